@@ -35,30 +35,45 @@ from typing import Final
 
 from kvorum.protocol.shared_state import SharedState
 
-STEP_UNITS_MAX: Final = 400  # Maximum units of work in one event loop iteration.
-STEP_UNITS_MIN: Final = 50  # Fewer units than this are not worth setting a timer.
+# Maximum amount of background work in one event loop iteration. One unit is about one microsecond.
+STEP_UNITS_MAX: Final = 400
+# The scheduler does not wake up for less background work than this many units (about one
+# microsecond each).
+STEP_UNITS_MIN: Final = 50
 PAUSE_MIN_US: Final = 500  # Minimum pause between two runs of background work.
-DELAY_CREDIT_MAX_US: Final = 100_000  # At most this much of an iteration's delay earns extra units.
-ADJUST_INTERVAL_US: Final = 500_000  # Interval between adjustments of the share.
+# If the event loop runs late, the budget that accrued during the delay may be spent at once. At
+# most this much of the delay is counted.
+DELAY_CREDIT_MAX_US: Final = 100_000
+# How often the share of the node's time that background work may use is adjusted.
+ADJUST_INTERVAL_US: Final = 500_000
 SAMPLES_MIN: Final = 50  # Number of latency samples needed to estimate the 99th percentile.
 SAMPLE_WINDOW_US: Final = (
-    10_000_000  # After this time, the percentile is estimated even from fewer samples.
+    # After this time, the 99th percentile latency is estimated even if there are fewer than
+    # ``SAMPLES_MIN`` samples.
+    10_000_000
 )
-# A pause in background work of this length restarts the measurement.
+# If no background work has run for this long, the latency samples are discarded, because they say
+# nothing about the effect of the new work.
 IDLE_RESET_US: Final = 2 * ADJUST_INTERVAL_US
 STEPS_PER_ITERATION_MAX: Final = (
     64  # Maximum number of task steps in one iteration, however cheap they are.
 )
-FULL_SHARE: Final = 1_000  # Shares are expressed in thousandths of the node's time.
-FAST_GROWTH_SHIFT: Final = 2  # Right shift that makes the share grow by 1/4.
-SLOW_GROWTH_SHIFT: Final = 4  # Right shift that makes the share grow by 1/16.
+# The share of a node's time that background work may use is expressed in thousandths, so this value
+# means 100%.
+FULL_SHARE: Final = 1_000
+# If request latency is well below its target, the background share grows by 1/4 (a right shift by
+# 2).
+FAST_GROWTH_SHIFT: Final = 2
+# If request latency is just below its target, the background share grows by 1/16 (a right shift by
+# 4).
+SLOW_GROWTH_SHIFT: Final = 4
 
-# Estimated costs of background work, in units.
+# Estimated costs of background work, in units of about one microsecond.
 RECORD_READ: Final = 3  # Look up, verify and hash one record.
 RECORD_SENT: Final = 20  # Encode one record and process the response.
 RECORD_RECEIVED: Final = 20  # Decode one record, merge it and respond.
-RUN_SENT: Final = 4  # Send one record as part of a sorted run.
-RUN_RECEIVED: Final = 12  # Decode, verify and log one record of a sorted run.
+RUN_SENT: Final = 4  # Send one record as part of a bulk transfer.
+RUN_RECEIVED: Final = 12  # Decode, verify and log one record of a bulk transfer.
 BYTES_SHIFT: Final = 9  # Every 512 bytes read or written cost one unit.
 
 
@@ -114,12 +129,15 @@ class BackgroundScheduler:
         self.share = self._share_max  # The current budget, in thousandths of the node's time.
         # The 99th percentile latency at the last adjustment, or -1 if there were too few requests.
         self.p99 = -1
-        self.spent = 0  # Total units that tasks have spent in their steps.
-        self._charged = 0  # Total units charged for work outside of steps.
+        # Total background work that tasks have done themselves, in units of about one microsecond.
+        self.spent = 0
+        # Total work that tasks have caused indirectly, for example by requesting records from peers
+        # (see ``charge``).
+        self._charged = 0
         self._used_at_adjustment = 0  # Total units spent and charged at the last adjustment.
 
     def wake(self, task: Task) -> None:
-        """Schedule a task. It is called repeatedly until it returns 0."""
+        """The sum of ``spent`` and ``_charged`` when the background share was last adjusted."""
         if task in self._active:
             return
         self._active.append(task)
@@ -143,7 +161,7 @@ class BackgroundScheduler:
         self._charged += units
 
     def charge_received(self, records: int, time: int) -> None:
-        """Charge the budget for the records that peers report to have sent within ``time``.
+        """Charge the budget for storing the records that peers say they sent within ``time``.
 
         The charge is limited to half of the budget for that time, so that a wrong report cannot
         starve this node's own tasks.
@@ -178,8 +196,8 @@ class BackgroundScheduler:
                     active.append(task)
         self._armed = False
         if active:
-            # ``_tokens`` is negative if a step cost more than its allowance. The pause is then long
-            # enough to pay off that debt.
+            # Pause until the budget allows another step. If the last step cost more than was
+            # available, ``_tokens`` is negative, and the pause is correspondingly longer.
             self._arm(
                 now + max((STEP_UNITS_MIN - self._tokens) * FULL_SHARE // self.share, PAUSE_MIN_US)
             )
@@ -191,7 +209,7 @@ class BackgroundScheduler:
         self._tokens = min(self._tokens + earned, STEP_UNITS_MAX + overdue)
 
     def _adjust_share(self, now: int) -> None:
-        """Adjust the share to the latencies of recent requests."""
+        """Adjust the share of time for background work to the latencies of recent requests."""
         earned = (now - self._adjusted_at) * self.share // FULL_SHARE
         used = self.spent + self._charged
         used_since = used - self._used_at_adjustment
@@ -216,6 +234,7 @@ class BackgroundScheduler:
         if p99 > target:
             self.share = max(min(self.share // 2, self.share * target // p99), self._floor)
         elif used_since * 2 >= earned:
-            # Grow the share only if it was used, because its effect is unknown otherwise.
+            # Give background work more time only if it has used most of its current share.
+            # Otherwise the low latency does not show that the current share is harmless.
             rise = self.share >> (FAST_GROWTH_SHIFT if p99 * 2 <= target else SLOW_GROWTH_SHIFT)
             self.share = min(self.share + max(rise, 1), self._share_max)

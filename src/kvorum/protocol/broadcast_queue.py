@@ -15,7 +15,7 @@ from kvorum.model.tables import TableSettings
 from kvorum.model.users import AclRegister
 from kvorum.wire.messages.gossip import GossipPayload
 
-# Each update is sent this many times log2(n), where n is the number of members.
+# Each update is sent ``RETRANSMIT_FACTOR * log2(n)`` times, where n is the number of members.
 RETRANSMIT_FACTOR: Final = 4
 UPDATES_PER_MESSAGE_MAX: Final = 8  # Maximum number of updates in one message.
 
@@ -59,8 +59,9 @@ class BroadcastQueue:
         queue_index = self._queue_of.get(key)
         if queue_index is not None:
             del self._queues[queue_index][key]
-        # A suspicion is sent half as often, and after other updates, because refutations must
-        # spread faster than suspicions when many members are suspected falsely.
+        # An update that suspects a member of having failed is sent half as often, and after other
+        # updates. This lets wrongly suspected members spread their refutations faster than the
+        # suspicions spread.
         start = 0
         if type(update) is MemberStatus and update.state is MemberState.SUSPECT:
             start = len(self._queues) // 2
@@ -84,7 +85,7 @@ class BroadcastQueue:
                     break
                 if type(update) is MemberStatus:
                     if update.member == target and update.by == 0:
-                        continue  # The target announced this state itself.
+                        continue  # Do not send a member a state that it announced itself.
                     if not preexisting or update not in news.statuses[:preexisting]:
                         news.statuses.append(update)
                 elif isinstance(update, AclRegister):

@@ -63,9 +63,10 @@ class PeerClocks:
             self._store_offset(member, wall + (now - asked_at) // 2 - now)
 
     def on_unsolicited(self, member: int, wall: int) -> None:
-        """Record the clock in an unsolicited message.
+        """Record a peer's clock from a message that is not a response to a request.
 
-        The message may have been delayed, so it is only a lower bound for the peer's clock.
+        The message may have been delayed for an unknown time, so the peer's clock may be further
+        ahead by now.
         """
         if (
             wall > self._env.wall
@@ -139,8 +140,9 @@ class PeerClocks:
         """
         if not self.ours_is_skewed:
             return ttl
-        # A value that expires late does little harm, but one that expires early is lost. So compute
-        # the median with and without this node's own clock, and use the later expiry.
+        # A value that expires late does little harm, but one that expires early is lost. Therefore
+        # compute the median clock offset twice, with and without this node's own clock, and use the
+        # result that gives the later expiry.
         offsets = list(self.offsets.values())
         return ttl + max(median_offset(offsets), median_offset([*offsets, 0])) or 1
 
@@ -148,7 +150,8 @@ class PeerClocks:
 def clock_floor(store: Store) -> int:
     """Return the timestamp above which the hybrid clock must start.
 
-    After a clean shutdown this is the last issued timestamp. After a crash it is the lease.
+    After a clean shutdown this is the last issued timestamp. After a crash it is the lease, the
+    upper bound on timestamps that was stored on disk in advance.
     """
     if store.clean_start and store.last_clock:
         return store.last_clock
@@ -157,17 +160,18 @@ def clock_floor(store: Store) -> int:
 
 
 class ClockLease:
-    """Renews the on-disk lease of the node's hybrid clock."""
+    """Keeps an upper bound (the lease) for the hybrid clock's timestamps stored on disk."""
 
     __slots__ = ("_clocks", "_pending", "_shared")
 
     def __init__(self, shared: SharedState, clocks: PeerClocks) -> None:
         self._shared = shared
         self._clocks = clocks
-        self._pending = 0  # The lease that is being synced to disk, or 0 if there is none.
+        # The new upper bound for timestamps that is being synced to disk, or 0 if there is none.
+        self._pending = 0
 
     def renew(self) -> None:
-        """Write a new lease if the current one is about to run out.
+        """Store a higher bound for timestamps if the clock is about to reach the current one.
 
         This does nothing if no table resolves conflicts by timestamp, or if the wall clock is
         skewed.

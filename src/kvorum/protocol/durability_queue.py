@@ -33,7 +33,7 @@ class AwaitsDisk(ABC):
         """Called when the write-ahead log has failed permanently."""
 
     def on_log_refused(self) -> None:
-        """Called when the write could not be appended to the log yet, so a crash would lose it."""
+        """Called when the write is not in the write-ahead log yet, because the append failed."""
 
 
 class _Callback(AwaitsDisk):
@@ -94,7 +94,7 @@ class DurabilityQueue:
             waiting.popleft()[1].on_disk_failed()
 
     def on_log_refused(self) -> None:
-        """Tell the waiters of the current iteration that their writes did not reach the log."""
+        """Notify the waiters of this event loop iteration that the append to the log has failed."""
         written = self._buffer.written_position
         for position, waiter in reversed(self._waiting):
             if position <= written:

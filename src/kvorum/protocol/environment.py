@@ -111,7 +111,7 @@ class PeerNetwork(ABC):
 
     @abstractmethod
     def write(self, link: Link, frames: list[bytes]) -> None:
-        """Send the frames that a link has queued in the current iteration."""
+        """Send the reads and writes that were queued for a peer in this event loop iteration."""
 
     @abstractmethod
     def forward(self, target: int) -> ClientChannel | None:
@@ -130,7 +130,8 @@ class PeerNetwork(ABC):
 class Environment(ABC):
     """Everything outside the node that the protocol can observe or affect."""
 
-    now: int  # Monotonic clock in microseconds. The driver sets it once per event loop iteration.
+    # Monotonic clock in microseconds. It is set once at the start of each event loop iteration.
+    now: int
     wall: int  # Wall clock in microseconds, set together with ``now``.
     random: "Random"
     faults: Faults = NO_FAULTS  # Fault injection points. Only the simulator enables any.
@@ -138,9 +139,11 @@ class Environment(ABC):
     def __init__(self, config: "NodeConfig") -> None:
         self.counters = Counters()
         self.latencies: list[int] = []  # Latencies of recently completed requests, in microseconds.
-        # Records longer than this are sent over the links for large values.
+        # Records longer than this many bytes are sent over a separate connection, so that they do
+        # not delay small ones.
         self.large_bytes = config.large_bytes
-        # The links to other members, by member id. On-demand members get one at first use.
+        # A link queues the reads and writes for one other member. These are the links by member id.
+        # A member that is connected only when needed gets its link at first use.
         self.links: dict[int, Link] = {}
         self.large_links: dict[int, Link] = {}
         # The members that this node connects to only when needed (see
@@ -148,9 +151,13 @@ class Environment(ABC):
         self.on_demand: dict[int, None] = {}
         # The links to the members that this node always stays connected to.
         self.permanent_links: list[Link] = []
-        self.dirty: list[Link] = []  # The links with queued data, which the driver must flush.
-        self.in_use: dict[int, None] = {}  # The members whose links may have outstanding requests.
-        # Manages the connections to peers. None until the driver has set it up.
+        # The links (per-peer request queues) that have data to send at the end of this event loop
+        # iteration.
+        self.dirty: list[Link] = []
+        # The members that may have outstanding reads or writes from this node.
+        self.in_use: dict[int, None] = {}
+        # Manages the connections to peers. It is None until the server or the simulator has set it
+        # up.
         self.peers: PeerNetwork | None = None
         self._config = config
 
@@ -176,10 +183,10 @@ class Environment(ABC):
         return None if self.peers is None else self.peers.forward(target)
 
     def on_topology(self, others: Sequence[Member], on_call: dict[int, None] | None = None) -> None:
-        """Keep links and connections to exactly these members.
+        """Keep request queues (links) and connections to exactly these members.
 
-        New links exist immediately, but connections are opened and closed after the current
-        iteration. The members in ``on_demand`` get a link and connections only when needed.
+        New links exist immediately, but connections are opened and closed after the current event
+        loop iteration. The members in ``on_call`` get a link and connections only when needed.
         """
         self.on_demand = on_call or {}
         wanted = {member.id: None for member in others}
@@ -215,7 +222,7 @@ class Environment(ABC):
         return [links[member] for member in sorted(self.in_use) if member in links]
 
     def forget_idle_links(self) -> None:
-        """Remove the members whose links are all idle from ``in_use``."""
+        """Remove the members that have no outstanding requests from ``in_use``."""
         used = [*self.links_in_use(self.links), *self.links_in_use(self.large_links)]
         self.in_use.clear()
         for link in used:
@@ -298,7 +305,7 @@ def record_latency(env: Environment, took: int) -> None:
 
 
 def first_request_number(env: Environment) -> int:
-    """Return the initial request number for queries that are answered on another connection.
+    """Return the first request number for queries whose responses use another connection.
 
     The number differs between restarts, so that a late response to this node's previous process is
     not mistaken for a response to a current query.

@@ -33,8 +33,8 @@ UNSUPPORTED_KIND: Final = (
     "nodes run"
 )
 MessageHandler = Callable[[int, Any], Message | None]
-# Handles one operation of a batch. It receives the partition, the epoch and the body, and returns a
-# status and a payload.
+# Handles one operation in a batch from another member. It receives the partition, the sender's
+# topology epoch and the operation's body, and returns a status and a payload.
 BatchHandler = Callable[[int, int, bytes], tuple[int, bytes]]
 
 
@@ -95,9 +95,10 @@ class Feature:
         return True
 
     def drain_writes(self) -> Callable[[], bool]:
-        """Start applying acknowledged writes that this feature has not yet stored as records.
+        """Start storing acknowledged writes that exist only in this feature's state as records.
 
-        Returns a function that is polled a few times a second, until it reports completion.
+        An example is a Raft entry that is committed but not applied yet. Returns a function that is
+        polled a few times a second, until it reports completion.
         """
         return _is_drained
 
@@ -121,7 +122,7 @@ class Feature:
         return False
 
     def on_stop(self) -> None:
-        """Called when the node begins to shut down. Refuse all blocked requests from now on."""
+        """Called when shutdown begins. From now on, refuse requests that wait for an event."""
 
     def describe(self, status: StatusAnswer) -> None:
         """Add this feature's statistics to the node's status."""
@@ -132,7 +133,7 @@ def _is_drained() -> bool:
 
 
 class TableKind(ABC):
-    """Serves the requests for one special kind of table, and controls its records' life cycle."""
+    """Handles the requests and records of a special kind of table, such as atomic tables."""
 
     @abstractmethod
     def on_request(
@@ -147,11 +148,14 @@ class TableKind(ABC):
         """Called when a scan finds a record whose value may have expired."""
 
     def is_deleted(self, record: bytes) -> bool:
-        """Return whether a record is a tombstone whose clock field is not a timestamp."""
+        """Return whether a record is a tombstone that can be removed regardless of its age.
+
+        This applies to kinds of tables in which a record's clock field is not a timestamp.
+        """
         return False
 
     def may_reap(self, key: bytes, record: bytes) -> bool:
-        """Return whether a reap round may remove a deleted or expired record."""
+        """Return whether a deleted or expired record may be removed from the store."""
         return True
 
 

@@ -6,8 +6,9 @@ from collections.abc import Iterable
 class Comparison:
     """The partitions that still need a complete comparison with one of their peers.
 
-    Only equal digests and Merkle diffs that begin after the request count. Such a diff is thorough:
-    it does not postpone leaves that are being written, so it finishes even under load.
+    A comparison counts only if it begins after this object was created. It is either an exchange of
+    equal digests or a Merkle diff. Such a diff does not postpone leaves that are being written, so
+    it finishes even under load.
     """
 
     __slots__ = ("_peers",)

@@ -1,4 +1,8 @@
-"""A region's lag monitor, which probes all members and sends them the region's watermarks."""
+"""The lag monitor: the one node in each region that measures the lag to the other regions.
+
+It probes all members, and sends them the region's *watermarks*: for each other region, the time up
+to which that region has all writes of this one.
+"""
 
 from collections.abc import Callable
 from itertools import count
@@ -12,14 +16,16 @@ from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages.lag import LagProbe, LagReport, TargetState
 
 PROBE_INTERVAL_US: Final = 250_000
-PROBE_INTERVAL_PER_MEMBER_US: Final = 2_000  # Limits the monitor's work in a large cluster.
+# The interval between lag probes grows by this much for each member, which limits the monitor's
+# work in a large cluster.
+PROBE_INTERVAL_PER_MEMBER_US: Final = 2_000
 
 
 def monitor_of(topology: Topology, region: str) -> int:
-    """Return the member that is the lag monitor of a region.
+    """Return the member that measures the replication lag for a region.
 
-    No other member takes over when the monitor is down, because a region's watermarks cannot
-    advance anyway while one of its members is down.
+    No other member takes over when that member is down. Nothing would be gained, because
+    replication cannot be confirmed while any member of the region is down.
     """
     return min(
         member.id for member in topology.staying or topology.members if member.region == region
@@ -27,7 +33,7 @@ def monitor_of(topology: Topology, region: str) -> int:
 
 
 class LagMonitor:
-    """Maintains a ``Watermark`` from this node's region to each other region."""
+    """Tracks the time up to which each other region has all writes of this node's region."""
 
     def __init__(
         self, shared: SharedState, probe_locally: Callable[[int, LagProbe], LagReport]
@@ -35,7 +41,8 @@ class LagMonitor:
         self._shared = shared
         self._probe_locally = probe_locally
         self._tasks = count(first_request_number(shared.env) + 1)
-        self._watermarks: dict[str, Watermark] = {}  # Keyed by target region.
+        # The replication progress to each other region, by the name of that region.
+        self._watermarks: dict[str, Watermark] = {}
         self._region_of: dict[int, str] = {}  # The region of each member.
         # The last report of each member, with its arrival time.
         self._reports: dict[int, tuple[LagReport, int]] = {}
@@ -63,7 +70,8 @@ class LagMonitor:
         for member, region in self._region_of.items():
             members[region][member] = None
         sources = members.pop(ring.region)
-        # A region that was removed may have sent some writes to this region but not to the others.
+        # A region that was removed may have sent some writes to this region but not to the other
+        # regions. Replication to those regions must then be verified again.
         has_lost_region = any(region not in topology.regions for region in before.values())
         previous, self._watermarks = self._watermarks, {}
         for region, targets in members.items():
@@ -89,7 +97,9 @@ class LagMonitor:
             elif shared.peer_features.reports_lag.get(member):
                 env.send(member, self._probe_for(member))
             elif member in env.on_demand and (link := env.link_to(member)) is not None:
-                link.request_connection()  # The handshake shows if it supports lag probes.
+                # Connect first, because only the handshake shows whether the member supports lag
+                # probes.
+                link.request_connection()
         self._schedule()
 
     def _probe_for(self, member: int) -> LagProbe:
@@ -118,7 +128,8 @@ class LagMonitor:
             return
         self._reports[member] = report, now
         if report.epoch != self._shared.ring.epoch:
-            # In another epoch, the member may stream to other regions or own other partitions.
+            # Ignore a report that was made under a different topology, in which the member may
+            # replicate to other regions or own other partitions.
             return
         for progress in report.targets:
             watermark = self._watermarks.get(progress.region)

@@ -63,34 +63,46 @@ from kvorum.wire.messages.anti_entropy import (
     SubrangesResponse,
 )
 
-BLOCK_SHIFT: Final = 6  # A block has 64 leaves, or all leaves of a partition if that has fewer.
-# The maximum numbers of blocks, leaves and keys in one query of normal size.
+# Merkle leaves are first compared in blocks of 64 (2**6). If a partition has fewer leaves, all of
+# them form one block.
+BLOCK_SHIFT: Final = 6
+# Maximum number of blocks in one query of normal size. ``LEAVES_MAX`` and ``KEYS_MAX`` limit its
+# leaves and keys.
 BLOCKS_MAX: Final = 128
 LEAVES_MAX: Final = 512
 KEYS_MAX: Final = 64
-# Limits for bulk transfers, in which the peer sends many records per batch entry.
+# Limits for bulk transfers, in which a peer packs many records into each message.
 BULK_RECORDS_MAX: Final = 4096  # Maximum number of records that are sent in response to one query.
 BULK_LEAVES_ACCEPTED_MAX: Final = (
     8192  # Maximum number of leaves that the responder accepts in a key query.
 )
-# Maximum number of leaves that the initiator puts into a key query. Listing more would take
-# milliseconds.
+# Maximum number of Merkle leaves that this node lists in a query that asks for records in bulk.
+# Listing more would block the event loop for milliseconds.
 BULK_LEAVES_SENT_MAX: Final = 1024
-# A bulk response may use the background budget that accrues in this time, or in one round trip if
-# that is longer.
+# The size of a bulk transfer is limited to the background work that the node may do in this time,
+# or in one round trip if that is longer.
 BULK_BUDGET_US: Final = 20_000
 # If responses are slow, because of the network or a busy machine, a few large queries are faster
 # than many small ones.
 SIZE_FACTOR_MAX: Final = 8  # Maximum factor by which the limits on leaves and keys are multiplied.
-BASE_ROUND_TRIP_US: Final = 20_000  # The size factor is the round-trip time divided by this value.
-# Maximum number of subranges in one query. Each has at most ``KEYS_MAX`` records.
+# Queries grow with the round-trip time. Their size limits are multiplied by the measured round-trip
+# time divided by this value.
+BASE_ROUND_TRIP_US: Final = 20_000
+# A Merkle leaf with many records is compared in subranges of at most ``KEYS_MAX`` records. This is
+# the maximum number of subranges in one query.
 SUBRANGES_MAX: Final = 256
-# No more subranges are added to a query once it has cost this many budget units.
+# No more subranges are added to a query once building it has cost this many units of background
+# work (about one microsecond each).
 SUBRANGES_COST_MAX: Final = 50_000
-RECHECK_DELAY_US: Final = 400_000  # Delay between the first and the second comparison of a leaf.
-BUSY_ROUNDS_MAX: Final = 6  # Number of diffs after which a busy leaf is compared key by key anyway.
+# A Merkle leaf that differs is compared again after this delay, because the difference may be only
+# a write in flight.
+RECHECK_DELAY_US: Final = 400_000
+# A Merkle leaf that keeps changing during the comparison is left for the next diff. After this many
+# diffs, it is compared key by key anyway.
+BUSY_ROUNDS_MAX: Final = 6
 QUERY_COST: Final = 30
-# A key query may always spend this many budget units on reading, however small the allowance is.
+# A query that compares keys may always spend this many units of background work on reading records,
+# even if less budget is available.
 READ_ALLOWANCE_MIN: Final = 100
 
 Row = tuple[bytes, bytes]
@@ -166,10 +178,11 @@ class ReplicaReader:
         allowance: int,
         rows_max: int = KEYS_MAX,
     ) -> tuple[list[Row], bytes, int]:
-        """Read the records from key ``start`` to ``end`` in some leaf ranges, within the allowance.
+        """Read the records from key ``start`` to ``end`` in some ranges of Merkle leaves.
 
-        Returns the records, the key up to which the result is complete, and the cost. Raises
-        ``EngineFailed`` if the storage engine cannot be read.
+        Reading stops early when the allowed amount of background work is used up. Returns the
+        records, the key up to which the result is complete, and the cost. Raises ``EngineFailed``
+        if the storage engine cannot be read.
         """
         rows: list[Row] = []
         cost = 0
@@ -199,7 +212,9 @@ class ReplicaReader:
         """Add a local record to a repair batch if it may be sent, and return the cost."""
         partition = self.partition_of(leaf_of(key))
         if batch.peer in self.shared.ring.keepers(partition):
-            return 1  # A draining replica accepts no more records.
+            # Skip the record if the peer is a former owner that is only handing over its data,
+            # because such a peer accepts no more records.
+            return 1
         generation = self.partitions.synced[partition]
         if generation < 0:
             batch.failed += 1
@@ -207,11 +222,12 @@ class ReplicaReader:
             # The partition cannot be synced now, or the record has since been removed or damaged.
             return 1
         if self.shared.ring.remote_entries:
-            # The peer may already have dropped the data of an expired record.
+            # If the value expired long ago, drop its data before sending the record, because the
+            # peer may have done so already.
             stored = self.records.drop_data(key, stored)
-        self.records.track_for_reaping(
-            key, stored
-        )  # The peer may lack the record because it has already reaped it.
+        # If this record is a tombstone, the peer may lack it because the peer has already removed
+        # it. Make it a candidate for removal here too.
+        self.records.track_for_reaping(key, stored)
         size = batch.add(key, stored, generation)
         self.env.counters.exchange_sent += 1
         self.env.counters.exchange_bytes += size
@@ -228,9 +244,7 @@ class ReplicaReader:
     def charge_received(
         self, records: int, records_max: int = 2 * KEYS_MAX, units: int = RECORD_RECEIVED
     ) -> None:
-        """Charge the background budget for the records that a diff makes a peer
-        send to this node.
-        """
+        """Charge the background budget for storing the records that a peer sends in a diff."""
         # The count comes from a peer. Cap it, so that a wrong value cannot stall this node's
         # background work.
         self.background.charge(min(max(records, 0), records_max) * units)
@@ -289,8 +303,8 @@ class MerkleDiff:
     ) -> None:
         """Prepare a diff of the leaf ranges in ``spans``.
 
-        ``busy_leaves`` counts, for each leaf, the diffs with this member in which the leaf was
-        busy. The diff starts at partition ``first`` and wraps around the ring.
+        ``busy_leaves`` counts, for each leaf, how many diffs with this member have skipped the leaf
+        because it kept changing. The diff starts at partition ``first`` and wraps around the ring.
         """
         self._reader = reader
         self.member = member
@@ -301,9 +315,13 @@ class MerkleDiff:
         self._first = first
         self._is_remote = reader.shared.ring.is_remote(member)
         self._work = self._compare(spans)
-        self._allowance = 0  # Budget units available for the current step.
+        # How much work the current step may do, in units of the background budget (about one
+        # microsecond each).
+        self._allowance = 0
         self._response: DiffResponse | None = None  # The peer's latest response.
-        self._size_factor = 1  # Factor by which queries may exceed their normal size.
+        # The size limits of queries are multiplied by this factor, which grows with the round-trip
+        # time.
+        self._size_factor = 1
         self._queried_at = 0  # When the last query was sent.
         self._round_trip_us = 0  # Round-trip time of the last query about blocks or leaves.
         self.progress_at = reader.env.now
@@ -312,9 +330,11 @@ class MerkleDiff:
         self.pause_until = 0
         # The partitions that could not be compared completely.
         self.uncertain: dict[int, None] = {}
-        # The diff has passed all partitions whose ``position`` is below this value.
+        # How far the diff has progressed: it has finished with every partition for which
+        # ``position`` returns a lower value.
         self.reached = 0
-        self._supports_subranges = False  # Whether the peer supports subrange queries.
+        # Whether the peer can compare a large Merkle leaf in parts (``SubrangesQuery``).
+        self._supports_subranges = False
         self._supports_bulk = (
             False  # Whether the peer can send records in bulk in response to a key query.
         )
@@ -440,7 +460,9 @@ class MerkleDiff:
         shift = reader.block_shift
         compared_at = self.progress_at
         leaves: list[int] = []
-        # For each leaf that differs, the XOR of both nodes' values at the first comparison.
+        # For each leaf that differed at the first comparison, the XOR of the two nodes' hashes. If
+        # the XOR is the same at the second comparison, the difference is not caused by writes in
+        # flight.
         suspects: dict[int, int] = {}
         for first in [block << shift for block in blocks]:
             end = first + (1 << shift)
@@ -462,9 +484,10 @@ class MerkleDiff:
         ]
 
     def _compare_leaves(self, leaves: list[int]) -> Work[dict[int, int]]:
-        """Return the XOR of both nodes' values for each leaf, or 0 if the peer cannot compare it.
+        """Return the XOR of the two nodes' hashes for each Merkle leaf.
 
-        Leaves that this node cannot compare are omitted.
+        The result is 0 for a leaf that is equal or that the peer cannot compare. Leaves that this
+        node cannot compare are omitted.
         """
         differences: dict[int, int] = {}
         leaves_max = LEAVES_MAX * self._size_factor
@@ -485,10 +508,11 @@ class MerkleDiff:
         return differences
 
     def _needs_key_comparison(self, leaf: int, before: int, difference: int) -> bool:
-        """Return whether a leaf should be compared key by key.
+        """Return whether the records in a Merkle leaf should be compared key by key.
 
-        That is the case if it still differs, and either is not busy or has been busy for too many
-        diffs.
+        The leaf must still differ at the second comparison. If its difference has changed since the
+        first comparison, writes are in flight, and the leaf is skipped unless that has happened in
+        too many diffs.
         """
         busy_leaves = self._busy_leaves
         if difference not in (0, before) and busy_leaves.get(leaf, 0) < BUSY_ROUNDS_MAX:
@@ -551,12 +575,14 @@ class MerkleDiff:
                 for leaf in leaves[:BULK_LEAVES_ACCEPTED_MAX]:
                     self._mark_uncertain(leaf)
             if not start < response.end <= end:
-                raise InvalidDiffResponse  # Without progress, the diff would never end.
+                # The peer's response has not advanced the comparison. Fail, because the diff would
+                # otherwise repeat the same query forever.
+                raise InvalidDiffResponse
             start = response.end
             yield from self._send(response)
 
     def _find_ranges(self, leaf: int, start: bytes) -> Work[list[tuple[bytes, bytes]]]:
-        """Compare a large leaf by subranges, beginning at key ``start``.
+        """Compare a Merkle leaf with many records in parts, beginning at key ``start``.
 
         Returns the key ranges that remain to be compared, in descending order.
         """

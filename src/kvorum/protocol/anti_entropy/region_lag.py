@@ -28,20 +28,22 @@ from kvorum.wire.messages.lag import LagProbe, LagReport, Step, TargetProgress, 
 if TYPE_CHECKING:
     from kvorum.protocol.anti_entropy.sessions import AntiEntropy
 
-CURRENT_LAG_US: Final = 2_000_000  # Up to this lag, streaming is assumed to deliver all writes.
+# If the replication lag is at most this long, writes are assumed to reach the other region as they
+# happen, without help from anti-entropy.
+CURRENT_LAG_US: Final = 2_000_000
 
 Route = tuple[str, str]  # A source region and a target region.
 
 
 class _LocalWatermark(NamedTuple):
-    """A watermark, converted to this node's clock."""
+    """The time up to which a region has all of another region's writes, on this node's clock."""
 
     watermark: int
-    heard_at: int  # When the last probe from the source region's monitor arrived.
+    heard_at: int  # When this node last received a lag probe from the source region.
 
 
 class _Task(NamedTuple):
-    """This node's work for one step of a verification."""
+    """This node's share of one step in verifying that another region has all writes."""
 
     number: int
     is_done: Callable[[], bool]
@@ -49,7 +51,7 @@ class _Task(NamedTuple):
 
 
 class ReplicationLag:
-    """This node's share of the work of measuring the replication lag."""
+    """Responds to lag probes, and reports the replication lag between regions."""
 
     __slots__ = (
         "_anti_entropy",
@@ -76,14 +78,18 @@ class ReplicationLag:
         self._partitions = partitions
         self._catch_up = catch_up
         self._hints = hints
-        self._streams: dict[str, RegionStream] = {}  # Keyed by target region.
+        # The writes that this node is sending to each other region, by the name of that region.
+        self._streams: dict[str, RegionStream] = {}
         self._watermarks: dict[Route, _LocalWatermark] = {}
         self._tasks: dict[Route, _Task] = {}
         self._monitor: LagMonitor | None = None
         self.on_topology()
 
     def on_topology(self) -> None:
-        """Adapt to the current topology. Running verifications are restarted by their monitors."""
+        """Adapt to the current topology.
+
+        A verification of the lag that is in progress is restarted by the node that leads it.
+        """
         shared, ring = self._shared, self._shared.ring
         regions = ring.topology.regions
         self._streams = {
@@ -116,20 +122,20 @@ class ReplicationLag:
         return None if known is None else self._shared.env.now - known.watermark
 
     def last_heard(self, source: str) -> int | None:
-        """Return the lag from ``source`` to this region at the time of the last probe from
-        ``source``.
-        """
+        """Return the lag from ``source`` to this region when ``source`` was last heard from."""
         known = self._watermarks.get((source, self._shared.ring.region))
         return None if known is None else known.heard_at - known.watermark
 
-    # Streamed writes.
+    # Writes that are sent to other regions as they happen.
 
     def stream_to(self, member: int) -> RegionStream:
-        """Return the stream to the region of a remote owner."""
+        """Return the tracker of the writes that are sent to a remote owner's region."""
         owner = self._shared.ring.member(member)
         stream = None if owner is None else self._streams.get(owner.region)
         if stream is None:
-            self.record_unsent()  # The write is addressed to an owner from an earlier topology.
+            # The member's region is not in the current topology, so this write cannot be tracked.
+            # Count it as not sent.
+            self.record_unsent()
             return RegionStream()
         return stream
 
@@ -144,7 +150,7 @@ class ReplicationLag:
         return all(lag is not None and lag <= CURRENT_LAG_US for lag in lags)
 
     def record_unsent(self) -> None:
-        """Record that a write may be acknowledged without being streamed to the other regions."""
+        """Record that a write may be acknowledged without being sent to the other regions."""
         for stream in self._streams.values():
             stream.missed += 1
 
@@ -155,8 +161,10 @@ class ReplicationLag:
             self._monitor.on_report(member, report)
 
     def on_probe(self, member: int, probe: LagProbe) -> LagReport:
-        """Store the watermarks in a monitor's probe, work on the requested steps, and return a
-        report.
+        """Handle a probe from the node that measures a region's replication lag.
+
+        Store the replication progress that the probe reports, do the verification steps that it
+        requests, and return this node's report.
         """
         shared, store = self._shared, self._shared.store
         progress: list[TargetProgress] = []
@@ -199,16 +207,17 @@ class ReplicationLag:
             task = self._tasks[route] = self._begin(target)
         finished = task.number if task.is_done() else 0
         stream = self._streams.get(target.region)
-        if stream is None:  # This node is in the target region.
+        # This node sends no writes to the target region, because it is in that region itself.
+        if stream is None:
             return TargetProgress(target.region, 0, 0, finished)
         stream.expire(now)
         return TargetProgress(target.region, stream.missed, stream.in_flight_for(now), finished)
 
-    # The steps of a verification.
+    # The steps that verify that another region has all acknowledged writes.
 
     @property
     def comparisons(self) -> list[Comparison]:
-        """The comparisons that verifications need from this node's anti-entropy."""
+        """The anti-entropy comparisons that this node must finish so that the lag is verified."""
         return [task.comparison for task in self._tasks.values() if task.comparison is not None]
 
     def _begin(self, target: TargetState) -> _Task:
@@ -221,12 +230,11 @@ class ReplicationLag:
             return self._compare(target.task, self._local_owners())
         elif target.step == Step.COMPARE:
             return self._compare(target.task, self._remote_owners(target.region))
-        return _Task(target.task, lambda: False)  # This step is carried out by other members.
+        # This node has nothing to do in this step, which other members carry out.
+        return _Task(target.task, lambda: False)
 
     def _drain(self, number: int) -> _Task:
-        """Return a task that ends once the writes in this node's hints and Raft logs are stored as
-        records.
-        """
+        """Return a task that waits until the current hints and Raft entries have become records."""
         hints = self._hints
         pending = [feature.drain_writes() for feature in self._shared.features]
         pending.append(lambda: hints.loaded and hints.count == 0)
@@ -238,7 +246,7 @@ class ReplicationLag:
         return _Task(number, is_done)
 
     def _local_owners(self) -> dict[int, tuple[int, ...]]:
-        """Return the owners of the moving partitions that this node holds but does not own."""
+        """Return the owners of each moving partition that this node stores but does not own."""
         return {
             partition.number: partition.owners
             for partition in self._partitions.held()

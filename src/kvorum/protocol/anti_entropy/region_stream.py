@@ -5,12 +5,13 @@ The writes themselves are sent by ``protocol/requests/cross_region_write.py``.
 
 from typing import Final
 
-# A write that is unconfirmed for this long counts as missed, and is left to anti-entropy.
+# If the other region has not confirmed a write within this time, the write counts as missed, and
+# anti-entropy must deliver it.
 CONFIRMATION_TIMEOUT_US: Final = 10_000_000
 
 
 class RegionStream:
-    """The unconfirmed and the missed writes from this process to one region."""
+    """Tracks the writes to one other region that are not confirmed yet or have failed."""
 
     __slots__ = ("_in_flight", "missed")
 

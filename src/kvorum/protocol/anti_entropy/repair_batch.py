@@ -15,7 +15,9 @@ from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.batch_client import OK, STALE_GENERATION, ReplyHandler
 from kvorum.wire.record_runs import pack_run
 
-RUN_BYTES: Final = 32 << 10  # A run is sent as soon as it reaches this size.
+# Records for a peer that lacks many of them are packed into one message, called a run. The run is
+# sent when it reaches this size.
+RUN_BYTES: Final = 32 << 10
 
 
 class RepairBatch:
@@ -53,7 +55,7 @@ class RepairBatch:
         self.failed = 0  # Number of records that were refused or lost.
 
     def add(self, key: bytes, stored: bytes, generation: int) -> int:
-        """Send a record, or buffer it for the current run. Returns its size in bytes."""
+        """Send a record, or buffer it to be sent in bulk. Returns its size in bytes."""
         self.pending += 1
         stored = with_local_dot(stored, NO_LOCAL_DOT)
         size = len(key) + len(stored)
@@ -91,7 +93,7 @@ class RepairBatch:
             done()
 
     def finish(self, delivered: bool, count: int = 1) -> None:
-        """Count the outcome of one record, or of a run of ``count`` records."""
+        """Count the success or failure of ``count`` records that were sent together."""
         self.pending -= count
         if delivered:
             self.sent += count
@@ -118,7 +120,10 @@ class _RecordDelivery(RecordSender):
 
 
 class _RunDelivery(ReplyHandler):
-    """Handles the response to a run of records. The next diff finds and resends refused records."""
+    """Handles the response to records that were sent in bulk.
+
+    Refused records are not retried here, because the next Merkle diff finds and resends them.
+    """
 
     __slots__ = ("_batch", "_count", "_key")
 
@@ -139,7 +144,9 @@ class _RunDelivery(ReplyHandler):
     @override
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
         if status == STALE_GENERATION:
-            # Called only for its side effect: this node learns the peer's higher reap generation.
+            # The peer refused the records because it has a higher reap generation (it may have
+            # removed tombstones since). This call makes this node adopt that generation. Its result
+            # is not needed.
             self._batch.generations.read_again(self._key, payload, hinted=False)
         self._batch.finish(False, self._count)
 

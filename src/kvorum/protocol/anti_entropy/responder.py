@@ -41,11 +41,12 @@ from kvorum.wire.messages.anti_entropy import (
 )
 
 DiffQuery = BlocksQuery | LeavesQuery | RecordsQuery | SubrangesQuery
-# One part in this many of a step's budget is spent on reading, and the rest on sending.
+# The budget of each step is divided by this number to get the part for reading records. The rest is
+# spent on sending them.
 READ_SHARE: Final = 3
 # After this time, the responder stops and responds with what it has compared so far.
 RESPONSE_DEADLINE_US: Final = 1_000_000
-# A peer's diff counts as running for this long after its last query.
+# A peer's Merkle diff is assumed to be still running for this long after its last query.
 PEER_DIFF_ACTIVE_US: Final = 2_000_000
 
 
@@ -62,7 +63,9 @@ class AntiEntropyResponder:
         self._member = 0  # The member whose query is being processed.
         # The remaining steps for the query that is being processed.
         self._work: Work[None] | None = None
-        self._allowance = 0  # Budget units available for the current step.
+        # How much work the current step may do, in units of the background budget (about one
+        # microsecond each).
+        self._allowance = 0
         # For each member, when its query was last received or worked on.
         self._active_at: dict[int, int] = {}
 
@@ -163,7 +166,7 @@ class AntiEntropyResponder:
         return QUERY_COST + len(leaves) // 4
 
     def _compare_subranges(self, query: SubrangesQuery) -> Work[list[int]]:
-        """Return the indexes of the subranges whose hashes differ on this node."""
+        """Return the indexes of the queried key ranges whose hashes differ on this node."""
         reader, bounds = self.reader, query.bounds
         hashes = unpack_hashes(query.hashes)[: max(0, min(SUBRANGES_MAX, len(bounds) - 1))]
         leaves = [(query.leaf, query.leaf + 1)]
@@ -171,14 +174,14 @@ class AntiEntropyResponder:
         for index, peer_hash in enumerate(hashes):
             at, end = bounds[index], bounds[index + 1]
             total = count = 0
-            # Stop reading once the subrange has more records than the peer can have hashed, because
-            # it must differ.
+            # The peer's hash covers at most ``KEYS_MAX`` records. If this node has more records in
+            # the range, the hashes must differ, so stop reading.
             while at < end and count <= KEYS_MAX:
                 self._active_at[self._member] = reader.env.now
                 if not (0 <= query.leaf < LEAVES and reader.can_compare(leaves)):
-                    # The replica cannot be compared now, for example because it was set aside.
-                    # Report every subrange as different, so that the key query that follows reports
-                    # the failure.
+                    # The local replica cannot be compared now, for example because it is stale.
+                    # This response has no way to report an error, so report every range as
+                    # different. The peer then queries the keys, and that query reports the error.
                     return [*range(len(hashes))]
                 rows, at, cost = reader.read_records(leaves, at, end, self._allowance)
                 total ^= xor_of_hashes(rows)
@@ -229,7 +232,8 @@ class AntiEntropyResponder:
         wanted += [key for key in theirs if key < end and self._lacks(key, leaves)]
         reader.charge_received(len(wanted))
         if not reader.can_compare(spans):
-            # The replica cannot be compared now, for example because it was set aside.
+            # The local replica cannot be compared now, for example because it is stale. Count a
+            # failure, so that the peer does not consider the partition synced.
             batch.failed += 1
         response = RecordsResponse(query.number, end, wanted, 0, 0, pack_hashes(hashes))
         batch.seal(partial(self._finish, member, query, response, batch))
@@ -242,8 +246,8 @@ class AntiEntropyResponder:
     def _finish(
         self, member: int, query: RecordsQuery, response: RecordsResponse, batch: RepairBatch
     ) -> None:
-        """Respond to a key query once every record sent for it has been
-        acknowledged or has failed.
+        """Respond to a query about keys, once all records sent for it are
+        acknowledged or failed.
         """
         if self._open.get(member) is query:
             del self._open[member]

@@ -51,19 +51,25 @@ from kvorum.wire.messages.anti_entropy import (
 )
 
 EARLY_ROUND_DELAY_US: Final = (
-    100_000  # Delay of a round that should run soon, for example after a new connection.
+    # Delay before an anti-entropy round that is needed early, for example after a peer has
+    # connected.
+    100_000
 )
 VERIFY_DELAY_US: Final = (
-    500_000  # Delay between the end of a diff and the round that verifies its result.
+    # After a Merkle diff has ended, the digests are compared again after this delay to check that
+    # the replicas are now equal.
+    500_000
 )
 DIFF_TIMEOUT_US: Final = 10_000_000  # A diff is abandoned if it makes no progress for this long.
 # The timeout doubles after each consecutive failure, up to this many times, because the peer may
 # just be slow.
 TIMEOUT_DOUBLINGS_MAX: Final = 3
-# Under load, a diff can repair up to this many records even if there was no network partition.
+# A Merkle diff that repairs at most this many records is considered normal under load. More repairs
+# suggest that the replicas were separated by a network partition.
 NORMAL_REPAIRS_MAX: Final = 100
-# After this many diffs by either side, two regions compare all partitions, however many records
-# still differ.
+# Peers in different regions first compare only the partitions in which both are the first owner.
+# After this many Merkle diffs, they compare all shared partitions, even if many records still
+# differ.
 FIRST_OWNED_DIFFS_MAX: Final = 4
 NO_COMPLETENESS_REPORT: Final = CompleteReplicas(b"", b"")
 
@@ -98,33 +104,41 @@ class AntiEntropySession:
         self._anti_entropy = anti_entropy
         self.member = member
         self.is_remote = is_remote  # Whether the peer is in another region.
-        # Whether the next diff is limited to the partitions in which both nodes are the first
-        # owner.
+        # Whether the next Merkle diff covers only the partitions in which both nodes are the first
+        # owner in their region. This keeps several pairs of owners from sending the same records
+        # between regions.
         self.first_owned_only = is_remote
         # Number of diffs by either side since ``first_owned_only`` was set.
         self.first_owned_diffs = 0
-        # Whether the last diff was skipped (see ``AntiEntropy._defers``).
+        # Whether the last Merkle diff with this remote peer was skipped. Under load, every second
+        # diff is skipped (see ``AntiEntropy._defers``).
         self.has_deferred = False
         self.peer_diff_number = -1  # The sequence number of the peer's latest diff.
         self.compared: list[int] = []  # The partitions that the current diff compares.
-        # The comparison requests that the current diff serves.
+        # The requests for a complete comparison, made to verify the replication lag, that the
+        # current Merkle diff will satisfy.
         self.comparisons: list[Comparison] = []
-        # The peer's latest report of which of its replicas are complete.
+        # The peer's latest report of the partitions for which it has all records.
         self.peer_completeness = NO_COMPLETENESS_REPORT
         # The partitions that both nodes hold. Change them only through ``share``.
         self.shared: dict[int, None] = {}
-        self._partitions: list[int] = []  # Cache for ``partitions``, or empty.
-        self._spans: list[tuple[int, int]] = []  # Cache for ``spans``, or empty.
+        # The cached result of the ``partitions`` property, or empty if it must be recomputed.
+        self._partitions: list[int] = []
+        # The cached result of the ``spans`` property, or empty if it must be recomputed.
+        self._spans: list[tuple[int, int]] = []
         self.diff: MerkleDiff | None = None
-        # For each leaf, the number of diffs in which it was busy.
+        # For each Merkle leaf, the number of diffs that skipped it because it was being written to.
         self.busy_leaves: dict[int, int] = {}
-        self.losses = 0  # The value of ``CatchUp.losses`` when the current diff began.
+        # How many times this node had lost records (``CatchUp.losses``) when the current Merkle
+        # diff began. A later loss means that the diff must be repeated.
+        self.losses = 0
         self.epoch = 0  # The topology epoch when the current diff began.
-        # The time since which all rounds have found equal digests, or ``UNEQUAL`` or
-        # ``NOT_COMPARED``.
+        # The time since which the two nodes' digests have always been equal. It is ``UNEQUAL`` if
+        # they differ, and ``NOT_COMPARED`` before the first comparison.
         self.equal_since = NOT_COMPARED
         self.failures = 0  # Number of consecutive diffs that failed.
-        self._due_at = -1  # Time of the next round, or -1 if none is scheduled.
+        # When the next anti-entropy round with this peer starts, or -1 if none is scheduled.
+        self._due_at = -1
 
     def share(self, partition: int, is_shared: bool) -> None:
         """Add a partition to the shared partitions, or remove it."""
@@ -161,7 +175,11 @@ class AntiEntropySession:
         return self._anti_entropy.env.now - since if since >= 0 else since
 
     def count_diff(self) -> None:
-        """Count a diff by either side, so that steady load cannot keep ``first_owned_only`` set."""
+        """Count a Merkle diff, and clear ``first_owned_only`` after too many of them.
+
+        Under steady load the replicas always differ a little, so the flag might otherwise never be
+        cleared.
+        """
         self.first_owned_diffs += 1
         if self.first_owned_diffs >= FIRST_OWNED_DIFFS_MAX:
             self.first_owned_only = False
@@ -271,8 +289,9 @@ class AntiEntropy(Task):
     def _find_sync_peers(self, partition: int) -> tuple[int, ...]:
         """Return the members with which this node compares its replica of a partition.
 
-        Replicas that receive writes compare with each other and with draining replicas. Owners also
-        compare with their counterparts in other regions.
+        Replicas that receive writes compare with each other, and with former owners that are still
+        handing over their data. An owner also compares with the owners at the same preference list
+        position in other regions.
         """
         shared = self._shared
         role = self._partitions.role_in(partition)
@@ -286,8 +305,7 @@ class AntiEntropy(Task):
         return tuple([member for member in members if member != shared.me])
 
     def counterparts(self, partition: int) -> tuple[int, ...]:
-        """Return the owners in other regions that have the same preference list position as this
-        node.
+        """Return the owners in other regions that are at this node's preference list position.
 
         If one region has fewer owners, each of them is paired with several owners of the other
         region.
@@ -305,9 +323,7 @@ class AntiEntropy(Task):
         return tuple(counterparts)
 
     def _is_first(self, partition: int, member: int) -> bool:
-        """Return whether this node and a remote member are each the partition's first owner in
-        their region.
-        """
+        """Return whether this node and a remote member are both first owners of a partition."""
         ring = self._shared.ring
         return ring.owners(partition)[0] == self._shared.me and any(
             entries[partition].owners[0] == member for entries in ring.remote_entries
@@ -319,7 +335,7 @@ class AntiEntropy(Task):
     # Requested comparisons.
 
     def expedite(self, comparison: Comparison) -> None:
-        """Schedule an early round with each peer that a new comparison needs."""
+        """Schedule an early anti-entropy round with each peer that ``comparison`` involves."""
         for session in self.sessions.values():
             if comparison.partitions_for(session.member):
                 session.schedule_by(self.env.now + self._jitter(EARLY_ROUND_DELAY_US))
@@ -339,8 +355,8 @@ class AntiEntropy(Task):
     # Rounds.
 
     def on_open(self, member: int) -> None:
-        """Schedule an early round after a new connection, because either side may have missed
-        writes.
+        """Schedule early anti-entropy with a reconnected member, as either may have
+        missed writes.
         """
         session = self.sessions.get(member)
         if session is not None:
@@ -348,8 +364,7 @@ class AntiEntropy(Task):
             session.schedule_by(self.env.now + self._jitter(EARLY_ROUND_DELAY_US))
 
     def on_control_reconnected(self, member: int) -> None:
-        """Abandon the running diff and schedule an early round, because a control connection is
-        new.
+        """Abandon the running diff and retry soon, because a control connection was replaced.
 
         Queries and responses travel on different control connections, one in each direction. If
         either was replaced, the last query or its response may have been lost.
@@ -390,9 +405,10 @@ class AntiEntropy(Task):
         message = AntiEntropyDigest(self._shared.ring.epoch, digest or 0, digest is not None, asks)
         if env.send(member, message):
             env.counters.exchange_rounds += 1
-        # Normally the peer starts the next round after one interval, so this node waits for two.
-        # Retry sooner if this node needs the result and the round may not provide it. For example,
-        # digests are not compared while one node has an older topology.
+        # The two nodes take turns starting rounds, one interval apart, so this node normally waits
+        # two intervals. Wait less if this node needs a completed comparison, because this round may
+        # not provide one. For example, digests are not compared while one node has an older
+        # topology.
         retry_soon = is_requested or (
             is_catching_up and (digest is None or bool(self._partitions.with_unsynced_owners))
         )
@@ -445,7 +461,7 @@ class AntiEntropy(Task):
                     self.resume(diff)
 
     def _yield_to(self, session: AntiEntropySession) -> None:
-        """Abandon this node's diff if it began while the peer's first query was still in flight.
+        """Abandon this node's Merkle diff if the peer started its own at about the same time.
 
         Otherwise both diffs would send the same records between the regions.
         """
@@ -456,8 +472,8 @@ class AntiEntropy(Task):
     def _on_digest(self, session: AntiEntropySession, theirs: AntiEntropyDigest) -> None:
         env, epoch = self.env, self._shared.ring.epoch
         if theirs.epoch != epoch:
-            # The nodes may disagree on which partitions they share. Gossip will spread the newer
-            # topology.
+            # Do not compare digests while the two nodes have different topologies, because they may
+            # disagree on which partitions they share. Gossip will spread the newer topology.
             return
         digest = self._digest(session)
         if theirs.wants_digest:
@@ -465,8 +481,8 @@ class AntiEntropy(Task):
                 env.send(session.member, self._completeness_report(session))
             env.send(session.member, AntiEntropyDigest(epoch, digest or 0, digest is not None))
         if theirs.is_valid and theirs.digest == digest:
-            # A running diff is no longer needed. It may be waiting for a response that was lost
-            # with the peer's connection.
+            # The digests are equal, so abandon any running Merkle diff. Such a diff may be stuck
+            # waiting for a response that was lost.
             session.diff = None
             env.counters.exchange_equal += 1
             if session.equal_since < 0:
@@ -483,13 +499,13 @@ class AntiEntropy(Task):
             return
         if theirs.is_valid and digest is not None:
             session.equal_since = UNEQUAL
-        if (
-            not theirs.wants_digest
-        ):  # A peer that asks for this node's digest starts the diff itself.
+        # Start a Merkle diff, unless the peer has asked for this node's digest. In that case the
+        # peer starts the diff itself.
+        if not theirs.wants_digest:
             self._begin_diff(session)
 
     def _completeness_report(self, session: AntiEntropySession) -> CompleteReplicas:
-        """Return a report of which of this node's replicas are complete."""
+        """Return a report of the partitions for which this node has all records."""
         partitions = self._partitions
         writable = [
             partition for partition in session.partitions if partitions.writable[partition] >= 0
@@ -544,11 +560,12 @@ class AntiEntropy(Task):
         self.resume(diff)
 
     def _defers(self, session: AntiEntropySession) -> bool:
-        """Decide whether to skip this diff with a peer in another region.
+        """Decide whether to skip this Merkle diff with a peer in another region.
 
         Under load, the digests of two regions always differ by the writes in flight, and a diff
-        would send many hashes only to find nothing. So while streaming works, every second diff is
-        skipped. The remaining diffs still find lasting differences, such as damaged records.
+        would send many hashes only to find nothing. Every second diff is therefore skipped while
+        writes are reaching the other region normally. The remaining diffs still find lasting
+        differences, such as damaged records.
         """
         may_defer = not session.has_deferred and not session.first_owned_only
         session.has_deferred = may_defer and self.lag.is_streaming_to(session.member)
@@ -631,11 +648,11 @@ class AntiEntropy(Task):
             self.env.report("caught_up", partitions=done, still_behind=catch_up.count)
 
     def _find_complete(self, session: AntiEntropySession, partitions: list[int]) -> dict[int, None]:
-        """Return the partitions that are now complete here, because the peer's replica was
-        complete.
+        """Return the partitions for which this node has all records after syncing with the peer.
 
-        In a cluster of two regions, a partition is also complete if both replicas were waiting only
-        for the other region, because no other node can have more records than the two together.
+        That is the case if the peer had all of the partition's records. In a cluster of two
+        regions, it is also the case if the two nodes had each synced with their own region, because
+        no other node can then have a record that both lack.
         """
         report, local, ring = session.peer_completeness, self._partitions, self._shared.ring
         if report is NO_COMPLETENESS_REPORT:

@@ -35,19 +35,19 @@ class _Reported:
 
     @property
     def streamed_until(self) -> int:
-        """The time before which all of the member's writes were either confirmed or missed."""
+        """The time before which none of the member's writes to the region is still in flight."""
         return self.report.probe_sent_at - self.progress.in_flight_for
 
 
 class Watermark:
-    """The state of replication from the monitor's region to one target region."""
+    """Tracks the time up to which one target region has all writes of this node's region."""
 
     def __init__(
         self, sources: Collection[int], targets: Collection[int], tasks: Iterator[int]
     ) -> None:
         """``sources`` and ``targets`` are the members of the two regions.
 
-        ``tasks`` yields positive numbers that this node has not used before.
+        ``tasks`` yields a unique positive id for each verification step.
         """
         self._sources = sources
         self._targets = targets
@@ -57,7 +57,9 @@ class Watermark:
         self._joining: set[int] = set()
         self._has_gap = True
         self._verifying_since = 0
-        self._has_newer_gap = False  # Whether the running verification began before the latest gap.
+        # Whether a write may have been missed since the running verification began. If so, another
+        # verification is needed after it.
+        self._has_newer_gap = False
         self.time: int | None = None
         self.is_revoked = False
         self.step = Step.NONE
@@ -73,16 +75,20 @@ class Watermark:
                     self._joining.discard(member)
                     self.record_gap()
         self._sources, self._targets = sources, targets
-        # Restart the verification, because records may move to a node that has already finished its
-        # step.
+        # Restart the check that the target region has all writes. Under the new topology, records
+        # may move to a node that has already been checked.
         self._begin(Step.NONE)
 
     def record_gap(self) -> None:
-        """Stop the watermark until a verification that begins after now has finished."""
+        """Record that the target region may have missed a write.
+
+        The watermark then stops advancing until a new verification has shown that the region has
+        all writes.
+        """
         self._has_gap = self._has_newer_gap = True
 
     def on_report(self, member: int, report: LagReport, progress: TargetProgress) -> None:
-        """Handle a report that a member made in the monitor's topology epoch."""
+        """Handle a member's lag report, which was made under the same topology as this node's."""
         before = self._reported.get(member)
         self._reported[member] = _Reported(report, progress)
         is_target = member in self._targets
@@ -95,8 +101,8 @@ class Watermark:
                 self.record_gap()
         elif (before.report.nonce, before.report.losses) != (report.nonce, report.losses):
             self.record_gap()
-            # Restart the verification, because the member may have lost the records that it
-            # received in earlier steps.
+            # Restart the check that the target region has all writes, because this member may have
+            # lost records that it received earlier in the check.
             self._begin(Step.NONE)
             if is_target and report.is_new_store and before.report.nonce != report.nonce:
                 self._revoke()
@@ -127,10 +133,10 @@ class Watermark:
             self._follow_streams()
 
     def _can_verify(self) -> bool:
-        """Return whether all members have reported, and the target region's replicas are complete.
+        """Return whether all members have reported, and the target region has its initial data.
 
-        A new region fetches the existing records itself, and a verification would send them a
-        second time.
+        A new region fetches the existing records itself. A verification that started earlier would
+        send those records a second time.
         """
         reported = self._reported
         return all(member in reported for member in self._sources) and all(
@@ -150,8 +156,9 @@ class Watermark:
         if any(member not in reported for member in self._sources):
             return
         streamed_until = min(reported[member].streamed_until for member in self._sources)
-        # Do not advance past the target region's latest report. A region that does not respond may
-        # have lost its data, or may have members that the monitor does not know about.
+        # The watermark must not pass the time of the target region's latest report. A region that
+        # has stopped responding may have lost its data, or may have added members that this node
+        # does not know about.
         answered_at = [
             reported[member].report.probe_sent_at for member in self._targets if member in reported
         ]

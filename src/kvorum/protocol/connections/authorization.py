@@ -42,7 +42,8 @@ from kvorum.wire.codec import decode_control
 from kvorum.wire.framing import CONTROL, GET, PUT
 from kvorum.wire.messages.users import UserChange, UserList
 
-# A put of a complete record, with its version metadata, requires the admin level instead.
+# The access level that gets and puts require. The exception is a put of a complete record with its
+# version metadata, as in a restore, which requires the admin level.
 LEVEL_OF: Final = {GET: AccessLevel.READ, PUT: AccessLevel.WRITE}
 ALLOWED_CACHE_MAX: Final = 10_000
 NO_LOGIN: Final = (
@@ -95,7 +96,8 @@ class Access:
         self._secrets = dict(enumerate(secrets))  # The secrets by number. Numbers are never reused.
         self._next_secret = len(secrets)
         self._newest = 0
-        # The callers that were reported for using an old key during the current minute.
+        # The users that have been logged during the current minute for using a key derived from an
+        # old cluster secret.
         self._reported_old_keys: dict[Caller, None] = {}
         self._minute = 0
         self._accounts = Accounts(node.tables, secrets[0], ca)
@@ -105,7 +107,9 @@ class Access:
         # Cache of the gets and puts that were allowed for users without a rate limit. It is cleared
         # whenever users, rights or secrets change.
         self._allowed_cache: dict[tuple[Caller, int, str], None] = {}
-        self._changes = 0  # The user registry's change count for which the cache is valid.
+        # The user registry's change counter when ``_allowed_cache`` was last cleared. The cache is
+        # outdated if the counter has moved on.
+        self._changes = 0
         self.is_required = is_required
 
     def renew(self, secrets: tuple[bytes, ...], ca: bytes) -> None:
@@ -192,8 +196,9 @@ class Access:
         )
 
     def _report_old_key(self, caller: Caller) -> None:
-        """Log, at most once a minute, a key that will stop working when the old
-        secret is removed.
+        """Log, at most once a minute, that a user's key was derived from an old cluster secret.
+
+        Such a key stops working when the old secret is removed.
         """
         env = self._node.env
         minute = env.now // 60_000_000
@@ -219,7 +224,8 @@ class Access:
     def table_name(self, table_id: bytes) -> str:
         """Return a table's name, or an empty string if there is no such table.
 
-        The node itself reports a missing table to the client.
+        A missing table is not an authorization error. The client gets that error later, when the
+        node handles the request.
         """
         settings = self._tables.live(table_id)
         return "" if settings is None else settings.name
@@ -242,7 +248,9 @@ class Access:
             )
         table = table_in(payload)
         if not table:
-            return True  # The frame is not a valid request. The node will reject it.
+            # Let the malformed frame through, because the node rejects it when it decodes the
+            # request.
+            return True
         if kind == PUT:
             kind += frame_flags(payload) & WHOLE_RECORD
         if self._changes != self._users.changes:
@@ -251,7 +259,9 @@ class Access:
         settings = self._tables.live(table)
         name = "" if settings is None else settings.name
         if settings is None and kind == GET and frame_flags(payload) & LEADER_SCAN:
-            name = EVERYTHING  # The Raft logs still contain the changes of dropped tables.
+            # The Raft logs still contain the changes of dropped tables. A dropped table has no name
+            # to check rights against, so reading its changes requires a right on all tables.
+            name = EVERYTHING
         request = (caller, kind, name)
         if request in self._allowed_cache:
             return True
@@ -264,7 +274,8 @@ class Access:
         if not any(self._users.limit(caller.user, limit) for limit in LIMITS):
             if len(self._allowed_cache) > ALLOWED_CACHE_MAX:
                 self._allowed_cache.clear()
-            # Requests with an old key are not cached, so that they continue to be logged.
+            # Cache the decision only for a key derived from the newest cluster secret. Uses of
+            # older keys must keep reaching the code that logs them.
             if caller.secret == self._newest:
                 self._allowed_cache[request] = None
             return True
@@ -277,7 +288,8 @@ class Access:
         needs = self.required_rights(message)
         for need in needs:
             if text := self.refusal(caller, need):
-                # Messages that only members send have no request number.
+                # A client may have sent a message type that is meant for members, and those types
+                # have no request number.
                 number = getattr(message, "request", 0)
                 client.refuse(number, NotAllowed(text))
                 return False

@@ -78,7 +78,8 @@ class InboundSessions:
         self.node = node
         self.config = config
         self.open: dict[InboundSession, None] = {}
-        # The sessions whose member is waiting for a sync ack.
+        # The sessions whose member is waiting for a sync ack, which confirms that its writes are on
+        # this node's disk.
         self.awaiting_sync_ack: dict[InboundSession, None] = {}
         # Number of client connections, including those of members that forward requests.
         self.client_count = 0
@@ -107,9 +108,7 @@ class InboundSessions:
         return len(self.open) - self.member_count
 
     def on_durable(self) -> None:
-        """Send the sync acks that are due, after more of the write-ahead log has
-        reached the disk.
-        """
+        """Tell the waiting members which of their writes have now reached this node's disk."""
         position = self.node.store.durable_position
         for session in list(self.awaiting_sync_ack):
             session.send_sync_ack(position)
@@ -133,7 +132,7 @@ class InboundSessions:
                 session.close_if_finished()
 
     def close_established(self) -> None:
-        """Close all connections that have finished their handshake, so that they must repeat it."""
+        """Close all established connections, so that each peer must repeat its handshake."""
         for session in list(self.open):
             if session.is_established:
                 session.connection.end()
@@ -159,7 +158,7 @@ class InboundSession(ConnectionSession):
         self._batches: BatchServer | None = None
         # The authenticated user. None for a member, or if no credentials are required.
         self.caller: Caller | None = None
-        # Frames that are held back until there is room for their responses.
+        # Received requests that are postponed because too much response data is waiting to be sent.
         self.held: list[bytes] = []
         self.active_at = 0  # When frames last arrived.
 
@@ -220,7 +219,8 @@ class InboundSession(ConnectionSession):
                     break
             if handled < len(payloads):
                 self._hold(payloads[handled:])
-            # The writes may already be on disk, in which case no later sync would trigger the ack.
+            # Check at once whether the writes can be confirmed as durable. They may already be on
+            # disk, in which case no later disk sync would trigger the confirmation.
             self.send_sync_ack(node.store.durable_position)
         elif payloads:
             if role == _CONTROL:
@@ -237,20 +237,20 @@ class InboundSession(ConnectionSession):
         return connection.large_output + connection.awaited_bytes > connection.output_bytes_max
 
     def _hold(self, payloads: list[bytes]) -> None:
-        """Hold back frames and stop reading until there is room for their responses."""
+        """Postpone these requests, and stop reading until enough output has been sent."""
         self.held = payloads
         self.connection.pause_reading()
 
     def resume_if_ready(self) -> None:
-        """Resume reading, unless frames are still held back or the other side is reading too
-        slowly.
-        """
+        """Resume reading, unless requests are postponed or the other side reads too slowly."""
         connection = self.connection
         if not self.held and not connection.paused and not connection.closed:
             connection.resume_reading()
 
     def apply_output_limit(self, frame: bytes) -> bytes:
-        """Return a large frame, or an error frame to send instead if too much output is unread."""
+        """Return a large response frame, or an error frame if the client has too much unread
+        output.
+        """
         connection = self.connection
         if self._role != _CLIENT:
             return SessionConnection.apply_output_limit(connection, frame)
@@ -267,8 +267,9 @@ class InboundSession(ConnectionSession):
                 "connection are still unread"
             )
             if frame[LENGTH_BYTES + FLAGS_OFFSET] >> RESOLUTION_SHIFT == Resolution.ATOMIC:
-                # In an atomic table, this frame can be the result of a write that was applied, so
-                # the request must not be reported as refused.
+                # Report an unknown outcome, not a refusal. In an atomic table, the discarded frame
+                # can be the response to a write that was applied, and a refusal would claim that
+                # nothing was written.
                 return unknown_frame(number, text)
             return refused_frame(number, OVERLOADED, text)
         else:
@@ -292,7 +293,7 @@ class InboundSession(ConnectionSession):
                 self.connection.send(encode(reply))
 
     def send_sync_ack(self, durable_position: int) -> None:
-        """Send the member a sync ack if one is due, and remember whether more are outstanding."""
+        """Confirm to the member the writes that are now on disk, and note if any remain."""
         batches = self._batches
         assert batches is not None
         if not batches.has_pending_sync_acks():
@@ -328,9 +329,7 @@ class InboundSession(ConnectionSession):
         return self._sessions.closing and hello is not None and hello.role == ROLE_CLIENT
 
     def _must_wait_for_users(self, payloads: list[bytes]) -> bool:
-        """Return whether a user is logging in before this node has fetched the users from its
-        peers.
-        """
+        """Return whether a login must wait until this node has fetched the users from its peers."""
         if self.is_established or self.node.tables.are_known:
             return False
         frames = self.held or payloads
@@ -429,7 +428,7 @@ class InboundSession(ConnectionSession):
         connection.end()
 
     def _decline_requests(self, payloads: list[bytes]) -> None:
-        """During shutdown, refuse forwarded requests, and hold back client requests unstarted."""
+        """During shutdown, refuse forwarded requests, and leave client requests unprocessed."""
         if self.is_leaving:
             self._hold(payloads)
             return
@@ -438,10 +437,11 @@ class InboundSession(ConnectionSession):
             self.connection.send(refused_frame(number, NOT_OWNER, "this node is stopping"))
 
     def close_if_finished(self) -> None:
-        """Close the connection unless a request is in flight. Held requests are never started."""
+        """Close the connection unless a request is in flight. Postponed requests are discarded."""
         connection = self.connection
-        # Wait while frames are queued. They may acknowledge writes that are not in the write-ahead
-        # log yet, so they must not be sent before the end of the event loop iteration.
+        # Do not close while responses are queued, because closing would send them at once. They may
+        # acknowledge writes that reach the write-ahead log only at the end of this event loop
+        # iteration.
         if self._role == _CLIENT and not connection.in_flight and not connection.dirty:
             connection.send(encode(Reject(STOPPING, "this node is stopping")))
             connection.end()
@@ -458,7 +458,9 @@ class InboundSession(ConnectionSession):
         if self._hello is not None:
             if self._hello.role == ROLE_CLIENT:
                 connection.send(encode(Reject("malformed", text)))
-            return  # Members are not sent the reason. It is in this node's log.
+            # Only clients are told why the connection is closed. For a member, the reason is in
+            # this node's log.
+            return
         if data[:4] in HTTP_STARTS:
             connection.send(HTTP_RESPONSE)
         else:
@@ -494,7 +496,8 @@ class CleanShutdown:
         sessions.closing = True
         self._sessions = sessions
         self._timeout_us = timeout
-        self._deadline = -1  # Set by the first step.
+        # When to stop waiting for requests in flight, or -1 until the shutdown has begun.
+        self._deadline = -1
         self._is_draining_done = False
 
     def advance_stop(self, busy: bool = False, farewell: bool = True) -> int:
@@ -506,7 +509,8 @@ class CleanShutdown:
         sessions = self._sessions
         node = sessions.node
         if self._is_draining_done:
-            # The last responses to forwarding members were sent in the previous iteration.
+            # The connections of members that forward requests can be closed now, because their last
+            # responses were sent in the previous event loop iteration.
             sessions.close_finished(forwarders=True)
             return STOPPED
         now = node.env.now
@@ -517,7 +521,9 @@ class CleanShutdown:
         if now < self._deadline and (busy or sessions.busy or node.has_pending_requests):
             sessions.close_finished()
             return STOP_POLL_US
-        # Do this first, because members close their connections when they hear of the shutdown.
+        # Close the finished connections before announcing the shutdown. Members that hear the
+        # announcement close their connections themselves, and would not learn which requests were
+        # never started.
         sessions.close_finished(forwarders=True)
         if farewell:
             node.membership.leave()

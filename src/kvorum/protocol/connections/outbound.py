@@ -24,7 +24,9 @@ from kvorum.wire.messages import (
 if TYPE_CHECKING:
     from kvorum.protocol.connections.peer_connector import Connector
 
-RESPONSE_BYTES_MIN: Final = 8  # The size of a response's kind, code and request number.
+# The smallest valid response to a forwarded request, in bytes: its kind, status code and request
+# number.
+RESPONSE_BYTES_MIN: Final = 8
 
 
 class OutboundSession(ConnectionSession):
@@ -39,7 +41,8 @@ class OutboundSession(ConnectionSession):
         self.target = connector.member.id
         self.role = connector.role
         self.is_welcomed = False  # Whether the handshake has succeeded.
-        # The handshake response can be a ``TopologySuperseded``, which contains a whole topology.
+        # Allow a large first frame on a control connection, because the response to the handshake
+        # can contain a whole topology (``TopologySuperseded``).
         if self.role == ROLE_CONTROL:
             self.reader.payload_bytes_max = self.node.config.frame_bytes_max
 
@@ -69,9 +72,9 @@ class OutboundSession(ConnectionSession):
         reply = decode_reply(payload)
         if isinstance(reply, Reject):
             self.node.on_reject(self.target, reply)
-            # A fenced node has already logged why it has no connections. A rejection about a lost
-            # region is not logged immediately, because the next attempt will use the newer
-            # topology.
+            # Log the rejection, unless this node is fenced (its region was declared lost), which it
+            # has already logged. A rejection because of a lost region is logged only if it
+            # persists, because the next attempt may succeed with a newer topology.
             if self.node.fencing.by is None:
                 self._connector.log_failure(reply.text, at_once=reply.code != GIVEN_UP)
         else:
@@ -153,8 +156,8 @@ class ControlSession(OutboundSession):
         self.node.on_control_open(self.target)
         topology_sync = self.node.topology_sync
         if welcome.topology_epoch < topology_sync.newest.epoch:
-            # Push the newer topology, because the member may not know any node from which to fetch
-            # it.
+            # If the member has an older topology, send it the newer one. The member may not know
+            # any node from which it could fetch that topology.
             newer = topology_sync.topology_since(welcome.topology_epoch, self.target)
             self.connection.send(encode(newer))
 

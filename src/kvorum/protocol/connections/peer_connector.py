@@ -48,9 +48,9 @@ if TYPE_CHECKING:
 HANDSHAKE_TIMEOUT_US: Final = 3_000_000
 # Interval between checks for a handshake that is stuck in TCP retransmission.
 HANDSHAKE_POLL_US: Final = 250_000
-# The maximum backoff of a data connection is this value times the number of unreachable members.
-# Only the data connection retries this often, because its success opens the other connections
-# immediately.
+# The maximum delay between attempts to open a data connection is this value times the number of
+# unreachable members. The other kinds of connections are retried less often, because they are
+# opened as soon as the data connection succeeds.
 BACKOFF_PER_UNREACHABLE_US: Final = 25_000
 BACKOFF_LIMIT_MIN_US: Final = 100_000
 # Retry interval while requests are waiting for the member, however many members are unreachable.
@@ -58,13 +58,15 @@ WAITING_RETRY_US: Final = 50_000
 # A missing connection is logged only after this time, because the other nodes may start a little
 # later than this one.
 LOG_FAILURE_AFTER_US: Final = 5_000_000
-# An on-demand connection is closed after this time without a message.
+# In a large cluster, some members are connected only when needed. Such a connection is closed after
+# this time without a message.
 IDLE_TIMEOUT_US: Final = 60_000_000
-QUEUED_MESSAGES_MAX: Final = 64  # Maximum number of messages that wait for an on-demand connection.
+# Maximum number of messages that are queued while a connection is being opened on demand.
+QUEUED_MESSAGES_MAX: Final = 64
 
 
 class Connector:
-    """Keeps the connection of one role to one member open."""
+    """Keeps one kind of connection (for example data or control) to one member open."""
 
     __slots__ = (
         "_attempted_at",
@@ -117,8 +119,8 @@ class Connector:
 
     def _dial(self) -> None:
         if not self.peers.knows(self.member.id):
-            # The member was removed during this event loop iteration, and ``PeerConnections.keep``
-            # will close this connector.
+            # The member was removed from the cluster during this event loop iteration, so do not
+            # connect. ``PeerConnections.keep`` will close this connector.
             return
         self._attempts += 1
         self._attempted_at = self.peers.env.now
@@ -126,7 +128,7 @@ class Connector:
         self.attempt = self.peers.dial(self)
 
     def _reconnect(self, since: int) -> None:
-        """Reconnect if necessary: immediately if urgent, otherwise one backoff after ``since``."""
+        """Reconnect if necessary: at once if urgent, or else after a backoff from ``since``."""
         if self.attempt is not None or self._is_closed:
             return
         if self._is_urgent:
@@ -148,15 +150,13 @@ class Connector:
             self._dial()
 
     def call(self) -> None:
-        """Connect immediately, unless there is a connection that is not stalled."""
+        """Connect immediately, unless there is a working connection already."""
         if self.connection is None or self._is_stalled:
             self._is_urgent = True
             self._reconnect(0)
 
     def want(self) -> None:
-        """Connect as soon as ``WAITING_RETRY_US`` allows, because requests are waiting for the
-        member.
-        """
+        """Connect early because requests are waiting, but at most once per ``WAITING_RETRY_US``."""
         if not self._is_wanted and (self.connection is None or self._is_stalled):
             self._is_wanted = True
             self.peers.later(
@@ -212,14 +212,16 @@ class Connector:
 
     @property
     def _link(self) -> Link | None:
-        """The link that this connection carries, or None if it is not the data connection."""
+        """The queue of reads and writes for the member, or None if this is not a
+        data connection.
+        """
         return self.peers.env.links.get(self.member.id) if self.role == ROLE_DATA else None
 
     @property
     def _is_stalled(self) -> bool:
-        """Whether the connection may be stalled by a network partition.
+        """Whether the connection may be stuck in TCP retransmission after a network partition.
 
-        The connection remains suspect even after the member has acknowledged all TCP segments. The
+        This can be true even after the member has acknowledged all of this node's TCP segments. The
         member's responses may be stuck in retransmission too, which only the member's kernel can
         see.
         """
@@ -235,9 +237,9 @@ class Connector:
         return is_overdue and self.was_held_up
 
     def usable_connection(self) -> SessionConnection | None:
-        """Return the connection, or None if there is none or it is stalled.
+        """Return the connection, or None if it is missing or stuck in TCP retransmission.
 
-        For a stalled connection, a replacement is requested.
+        If it is stuck, a second connection is opened to replace it.
         """
         if self._is_stalled:
             self.want()
@@ -277,8 +279,8 @@ class Connector:
                 # The old connection has recovered, so the new one is not needed.
                 connection.abort()
                 return
-            # Drop the old connection even if it is no longer retransmitting, because there can be
-            # only one.
+            # The new connection replaces the old one. Drop the old connection even if it has
+            # stopped retransmitting, because a connector holds only one connection.
             self.drop()
             self.peers.drop_held_up(self.member.id)
         self.connection, self.attempt = connection, None
@@ -302,10 +304,13 @@ class Connector:
     def log_failure(self, text: str, at_once: bool = False) -> None:
         """Log why there is no connection, if the problem persists. Each reason is logged once.
 
-        If the member is not connected at all, only the data connector logs the problem.
+        If all connections to the member are down, only the connector of the data connection logs,
+        so that the problem appears once.
         """
         if self.connection is not None:
-            return  # Only a replacement attempt failed. The existing connection is still open.
+            # Log nothing, because the existing connection is still open. Only an attempt to replace
+            # it has failed.
+            return
         env = self.peers.env
         if self._missing_since < 0:
             self._missing_since = env.now
@@ -336,27 +341,27 @@ class PeerConnections(PeerNetwork):
         self.node = node
         self.env = node.env
         self._members: dict[int, Member] = {}
-        self._connectors: dict[tuple[int, str], Connector] = {}  # Keyed by member and role.
+        # The connectors, by member id and connection role.
+        self._connectors: dict[tuple[int, str], Connector] = {}
         self._absent = 0  # Cached number of members without a data connection.
         self._counted_at = -1  # When ``_absent`` was computed.
 
     @abstractmethod
     def dial(self, connector: Connector) -> SessionConnection:
-        """Start connecting. The outcome is reported to ``connector`` only after
-        this has returned.
-        """
+        """Start connecting. The outcome must not be reported to ``connector`` during this call."""
 
     def later(self, delay: int, job: Callable[[], None]) -> None:
         """Run a job after ``delay`` microseconds.
 
-        It runs from a timer, so it never re-enters the node.
+        The job runs from a timer, so it is never called while the node is handling another event.
         """
         self.node.timers.at(self.env.now + delay, job)
 
     @override
     def on_topology(self, others: Sequence[Member]) -> None:
         """Maintain connections to exactly these members, at their current addresses."""
-        # Deferred, because closing a connection calls back into the node.
+        # Change the connections later, from a timer. Closing a connection calls back into the node,
+        # which is still applying the topology.
         self.later(0, lambda: self.keep(others))
 
     def keep(self, others: Sequence[Member]) -> None:
@@ -381,7 +386,10 @@ class PeerConnections(PeerNetwork):
         return member in self.env.links or member in self.env.on_demand
 
     def _connector(self, target: int, role: str) -> Connector | None:
-        """Return the connector for a member and role, creating it for an on-demand member."""
+        """Return the connector for a member and role.
+
+        For a member that is connected only when needed, the connector is created on first use.
+        """
         connector = self._connectors.get((target, role))
         if connector is None and target in self.env.on_demand and target in self._members:
             connector = self._connectors[target, role] = Connector(
@@ -398,7 +406,7 @@ class PeerConnections(PeerNetwork):
 
     @override
     def write(self, link: Link, frames: list[bytes]) -> None:
-        """Send the frames that a link has queued during this event loop iteration."""
+        """Send the reads and writes that were queued for a peer in this event loop iteration."""
         if self.env.links.get(link.peer) is link:
             role = ROLE_DATA
         elif self.env.large_links.get(link.peer) is link:
@@ -444,8 +452,9 @@ class PeerConnections(PeerNetwork):
         """The maximum backoff of a data connection, which grows with the number of unreachable
         members.
         """
-        # Count only once per event loop iteration, because a starting node dials all members in the
-        # same iteration.
+        # Count the unreachable members at most once per event loop iteration. A starting node
+        # connects to all members in one iteration, and would otherwise count them for every
+        # connection.
         if self._counted_at != self.env.now:
             self._counted_at = self.env.now
             links = self.env.links.values()

@@ -31,7 +31,7 @@ LARGE_FRAME: Final = 4096  # Frames with more bytes than this count toward ``out
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class SessionConnection(ClientChannel):
-    """The interface that a driver implements to give a session its connection."""
+    """The connection beneath a session. The server and the simulator each implement it."""
 
     __slots__ = ("confirms_writes", "dirty", "large_output", "output_bytes_max", "paused")
 
@@ -59,9 +59,7 @@ class SessionConnection(ClientChannel):
 
     @abstractmethod
     def schedule_held_frames(self) -> None:
-        """Schedule the session to process its held frames, after the input that has already
-        arrived.
-        """
+        """Schedule the session's postponed requests, to run after the input that is waiting."""
 
     @abstractmethod
     def end(self) -> None:
@@ -117,7 +115,8 @@ class ConnectionSession(ABC):
     def __init__(self, node: "Node", connection: SessionConnection) -> None:
         self.node = node
         self.connection = connection
-        # The driver feeds received bytes to this reader and passes the frames to ``handle_frames``.
+        # Splits the incoming bytes into frames. The server or the simulator feeds it, and passes
+        # the frames to ``handle_frames``.
         self.reader = FrameReader()
 
     @abstractmethod
@@ -145,24 +144,29 @@ class ConnectionSession(ABC):
 
 
 class RefusedWrites:
-    """Prevents acknowledgments from being sent for writes that the write-ahead log refused.
+    """Prevents acknowledgments of writes that could not be appended to the write-ahead log.
 
-    Connections with such frames queued are aborted, and their members retry the requests. All other
-    connections stay open, because reads still work and the puts that this node coordinates can
-    still succeed on the other owners.
+    Connections that have such acknowledgments queued are aborted, and their members retry the
+    requests. All other connections stay open, because reads still work and the puts that this node
+    coordinates can still succeed on the other owners.
     """
 
     __slots__ = ("_position",)
 
     def __init__(self) -> None:
-        self._position = -1  # The position of the write-ahead log at the last refusal.
+        self._position = -1  # The position of the write-ahead log when an append last failed.
 
     def on_refused(self, node: "Node", unsent: Iterable[SessionConnection]) -> None:
-        """Handle a refused log write. ``unsent`` are the connections that have queued frames."""
+        """Handle a failed append to the write-ahead log.
+
+        ``unsent`` are the connections that have queued frames.
+        """
         node.env.counters.log_refusals += 1
         position = node.store.position
         if position == self._position:
-            return  # Nothing has been written or acknowledged since the last refusal.
+            # Nothing has been written or acknowledged since the previous failure, so no connection
+            # needs to be aborted.
+            return
         self._position = position
         node.when_durable.on_log_refused()
         for connection in list(unsent):

@@ -26,24 +26,28 @@ HINTS_PER_QUERY_MAX: Final = 64  # Maximum number of hints in one query.
 BYTES_PER_QUERY_MAX: Final = 1 << 20
 RESPONSE_TIMEOUT_US: Final = 1_000_000  # How long to wait for the owners' responses.
 SKIP_OWNER_US: Final = (
-    5_000_000  # How long to skip an owner after none of its hints could be evicted.
+    # If none of the hints for an owner could be evicted, that owner's hints are not examined again
+    # for this long.
+    5_000_000
 )
 THRESHOLD_EIGHTHS: Final = (
-    7  # Eviction starts when the hints use this many eighths of a size limit.
+    # Eviction starts when the hints fill 7/8 of a size limit. This is the numerator of that
+    # fraction.
+    7
 )
-# Size of the dot and timestamp that precede the value of a last-write-wins record.
+# The value of a last-write-wins record is preceded by its dot (the id of the write) and its
+# timestamp. This is their size in bytes.
 ORDER_BYTES: Final = 24
 
-# The states that an owner can report for a key.
-MISSING: Final = 0  # The owner has no covering version, or does not serve the partition.
-IN_MEMORY: Final = (
-    1  # The owner has a covering version, but its storage engine keeps nothing on disk.
-)
-ON_DISK: Final = 2  # The owner has a covering version on disk.
+# The responses that an owner can give when it is asked whether it has a hinted write, or a newer
+# version of the key.
+MISSING: Final = 0  # The owner lacks the write, or does not serve the partition.
+IN_MEMORY: Final = 1  # The owner has the write, but its storage engine keeps nothing on disk.
+ON_DISK: Final = 2  # The owner has the write on disk.
 
 
 def version_metadata(record: bytes) -> bytes:
-    """Return a record without its values, which is enough to check whether another covers it."""
+    """Return a record without its values. The rest is enough to compare it with other versions."""
     end = values_offset(record)
     return record[: end + ORDER_BYTES] if record_flags(record, 0) & LWW else record[:end]
 
@@ -56,7 +60,11 @@ def is_covered(metadata: bytes, record: bytes) -> bool:
 
 
 class Eviction:
-    """Asks owners whether they cover this node's hints, and responds to such queries from peers."""
+    """Evicts the hints whose writes enough owners already have.
+
+    It asks the owners which of the hinted writes they have, and responds to such queries from
+    peers.
+    """
 
     __slots__ = (
         "_bytes_max",
@@ -85,16 +93,17 @@ class Eviction:
         self._bytes_max = shared.config.hint_bytes_max
         self._per_peer_max = shared.config.hint_bytes_per_peer_max
         self._number = first_request_number(shared.env)
-        # For each key in the outstanding query: the hint's stored record when the query was sent,
-        # and the states that owners have reported.
+        # For each key in the outstanding query: the hint as it was when the query was sent, and
+        # each owner's response about whether it has that write.
         self._queried: dict[bytes, tuple[bytes, list[int]]] = {}
         # The keys that were sent to each owner that has not responded yet.
         self._waiting: dict[int, list[bytes]] = {}
         self.queried_at = 0  # When the last query was sent.
-        self._queried_owner = 0  # The owner whose hints the last query was about.
-        # For each owner, how many hints of its backlog have been examined in the current pass.
+        self._queried_owner = 0  # The owner to which the hints in the last query are addressed.
+        # For each owner, how many of the hints addressed to it have been examined in the current
+        # pass over them.
         self._cursors: dict[int, int] = {}
-        # The owners for which the current pass has evicted hints.
+        # The owners for which at least one hint was evicted in the current pass over their hints.
         self._evicted_for: dict[int, None] = {}
         # For each owner without evictable hints, the time until which it is skipped.
         self._paused: dict[int, int] = {}
@@ -139,9 +148,7 @@ class Eviction:
         return owner if hints.refused_at + RESPONSE_TIMEOUT_US >= shared.env.now else 0
 
     def _send_queries(self, owner: int) -> None:
-        """Take the next hints in one owner's backlog, and ask their keys' owners if they cover
-        them.
-        """
+        """Take the next hints for ``owner``, and ask their keys' owners if they have the writes."""
         shared = self._shared
         begin = self._cursors.get(owner, 0)
         chosen = self._hints.backlogs[owner].oldest_keys(begin, HINTS_PER_QUERY_MAX)
@@ -159,7 +166,7 @@ class Eviction:
             examined += 1
             hint = self._hints.hint(key)
             if hint is None:
-                continue  # Handoff removes damaged hints.
+                continue  # Skip a damaged hint. Hinted handoff removes it when it tries to send it.
             size += len(hint.copy)
             self._queried[key] = hint.copy, []
             metadata = version_metadata(record_of(hint.copy))
@@ -178,7 +185,7 @@ class Eviction:
             self._queried.clear()
 
     def on_response(self, member: int, response: CoverageResponse) -> None:
-        """Record an owner's response. After the last response, evict the covered hints."""
+        """Record an owner's response. After the last one, evict the hints that are not needed."""
         keys = self._waiting.get(member)
         if response.number != self._number or keys is None or len(keys) != len(response.states):
             return
@@ -190,7 +197,7 @@ class Eviction:
             self.evict_if_needed()
 
     def _evict_covered(self) -> None:
-        """Evict the hints that enough owners cover, unless they have changed since the query."""
+        """Evict the hints whose writes enough owners have, unless they changed since the query."""
         shared = self._shared
         queried, self._queried = self._queried, {}
         self._waiting.clear()
@@ -214,7 +221,7 @@ class Eviction:
     # Responding to queries.
 
     def on_query(self, member: int, query: CoverageQuery) -> CoverageResponse | None:
-        """Report which of the queried versions this node's records cover, once those are on disk.
+        """Tell a peer which of its hinted writes this node has, once those are on disk.
 
         Returns None if the response will be sent later, or if this node cannot respond.
         """
@@ -234,9 +241,7 @@ class Eviction:
         return None
 
     def _covers(self, key: bytes, metadata: bytes) -> bool:
-        """Return whether this node owns the key and has a record that covers the
-        version metadata.
-        """
+        """Return whether this node owns the key and has the described version or a newer one."""
         shared = self._shared
         partition = shared.ring.partition_of_engine_key(key)
         if self._partitions.owned[partition] < 0:

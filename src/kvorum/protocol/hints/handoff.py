@@ -52,19 +52,23 @@ CREDIT_LIFETIME_US: Final = 3 * OFFER_INTERVAL_US
 # Maximum number of hints in flight to this node, from all senders together.
 CREDIT_ENTRIES: Final = 256
 CREDIT_BYTES: Final = 4 << 20
-# Maximum number of hints in flight to an owner that has not granted credit yet.
+# Maximum number of hints in flight to an owner that has not yet said how many it can accept.
 INITIAL_CREDIT_ENTRIES: Final = 8
 INITIAL_CREDIT_BYTES: Final = 64 << 10
-BACKOFF_MIN_US: Final = 100_000  # Backoff after the first refusal.
-BACKOFF_MAX_US: Final = 10_000_000  # Maximum backoff.
-PARKED_MAX: Final = 1_000  # Maximum number of keys per owner that can have an individual backoff.
-KEY_REFUSALS: Final = (MALFORMED, NOT_ASSIGNED)  # Refusals that concern only one key.
+# How long to pause the handoff to an owner after it first refuses a hint.
+BACKOFF_MIN_US: Final = 100_000
+BACKOFF_MAX_US: Final = 10_000_000  # The pause doubles with each further refusal, up to this limit.
+# A hint that an owner refuses can be postponed without pausing the others. This is the maximum
+# number of postponed hints per owner.
+PARKED_MAX: Final = 1_000
+# Refusals that concern only one hint, so that the owner's other hints can still be sent.
+KEY_REFUSALS: Final = (MALFORMED, NOT_ASSIGNED)
 # Refusals which mean that the record was outdated, and must be read and sent again.
 READ_AGAIN: Final = (LATER, STALE_GENERATION, OTHER_EPOCH)
 
 
 class Recipient:
-    """The state of the handoff to one owner: the hints in flight, and the owner's credit."""
+    """The state of the handoff to one owner: the hints in flight, and how many it accepts."""
 
     __slots__ = (
         "backoff_us",
@@ -91,15 +95,16 @@ class Recipient:
         self.parked: dict[bytes, int] = {}
 
     def forget_credit(self) -> None:
-        """Discard the credit, so that a new offer is sent immediately and few hints are sent until
-        then.
+        """Forget how many hints the owner accepts, so that it is asked again immediately.
+
+        Only a few hints are sent until it responds.
         """
         self.credit_until = -1
         self.offered_at = -OFFER_INTERVAL_US
 
 
 class Offerer(NamedTuple):
-    """The latest offer of a member that has hints for this node."""
+    """A member's latest announcement of the hints that it has for this node."""
 
     entries: int
     offered_at: int
@@ -123,7 +128,8 @@ class HintDelivery(RecordSender):
         has_disk = not shared.peer_features.volatile.get(owner, False)
         super().__init__(shared, generations, owner, key, epoch, hinted=True, wants_disk=has_disk)
         self._handoff = handoff
-        # The size at the first attempt, which is counted against the owner's credit.
+        # The hint's size when it was first sent. This amount counts toward the owner's limit on
+        # bytes in flight.
         self.size = size
 
     @override
@@ -132,9 +138,7 @@ class HintDelivery(RecordSender):
 
 
 class Handoff(Task):
-    """Sends this node's hints to their owners, and grants credit to nodes with
-    hints for this node.
-    """
+    """Sends this node's hints to their owners, and limits how fast peers send theirs."""
 
     __slots__ = (
         "_background",
@@ -167,7 +171,9 @@ class Handoff(Task):
         self._current = partitions.current
         self._recipients: dict[int, Recipient] = {}
         self._offerers: dict[int, Offerer] = {}  # The members that have hints for this node.
-        self._first_owner_index = 0  # Index of the owner that was served first in the last step.
+        # The index of the owner whose hints were sent first in the previous step. It rotates, so
+        # that the owners take turns.
+        self._first_owner_index = 0
         hints.load()
         self.wake()
 
@@ -179,8 +185,9 @@ class Handoff(Task):
             self._background.wake(self)
 
     def on_open(self, member: int) -> None:
-        """Repeat the offer on a new control connection, because the last offer or credit may be
-        lost.
+        """Announce the hints again on a new control connection.
+
+        The previous announcement (the offer), or the owner's response to it, may have been lost.
         """
         recipient = self._recipients.get(member)
         if recipient is not None:
@@ -198,7 +205,8 @@ class Handoff(Task):
         owners = [owner for owner, keys in self._hints.backlogs.items() if len(keys) > 0]
         if not owners:
             return 0
-        # Rotate the starting owner, so that no single owner uses up every allowance.
+        # Start with a different owner each time, so that one owner's hints cannot use up the whole
+        # background budget in every step.
         self._first_owner_index = (self._first_owner_index + 1) % len(owners)
         cost = 0
         for owner in owners[self._first_owner_index :] + owners[: self._first_owner_index]:
@@ -207,7 +215,7 @@ class Handoff(Task):
         return cost
 
     def _reassign_some(self, allowance: int) -> int:
-        """Update the owners of some hints in partitions that have moved, and return the cost."""
+        """Readdress some hints of moved partitions to the new owners, and return the cost."""
         shared = self._shared
         hints = self._hints
         partition, keys = next(iter(hints.outdated.items()))
@@ -223,7 +231,7 @@ class Handoff(Task):
         return cost
 
     def _reassign(self, key: bytes, is_only_replica: bool) -> bool:
-        """Update the owners of a hint. Returns False if that is not possible now.
+        """Readdress a hint to the current owners. Returns False if that is not possible now.
 
         ``is_only_replica`` means that no other node receives the partition's writes. The hint is
         then merged into this node's own records, because it would otherwise be lost.
@@ -231,7 +239,8 @@ class Handoff(Task):
         shared = self._shared
         hint = self._hints.hint(key)
         if hint is None:
-            # If the engine is available, the hint is damaged, and ``_send`` will remove it.
+            # The hint could not be read. If the storage engine has failed, try again later.
+            # Otherwise the hint is damaged, and ``_send`` will remove it.
             return not shared.store.buffer.unavailable_reason
         is_dropped = table_id_of(key) in shared.registry.dropped_ids
         if (
@@ -244,9 +253,7 @@ class Handoff(Task):
         return True
 
     def _step(self, owner: int, keys: Backlog, allowance: int) -> int:
-        """Send an owner as many hints as its credit and the allowance permit, and
-        return the cost.
-        """
+        """Send an owner as many hints as it accepts and the budget permits. Return the cost."""
         recipient = self._recipients.get(owner)
         if recipient is None:
             recipient = self._recipients[owner] = Recipient()
@@ -292,7 +299,7 @@ class Handoff(Task):
         return cost
 
     def _is_parked(self, recipient: Recipient, key: bytes) -> bool:
-        """Return whether a key is still in its backoff."""
+        """Return whether a key's hint is still postponed after a refusal."""
         until = recipient.parked.get(key)
         if until is None:
             return False
@@ -317,7 +324,8 @@ class Handoff(Task):
         partition = shared.ring.partition_of_engine_key(key)
         generation = self._current[partition]
         if generation < 0:
-            # The partition is not ready yet, which is normal shortly after a start.
+            # This node does not serve the partition yet, which is normal shortly after a start. Try
+            # this hint again later.
             self._park(owner, recipient, key, BACKOFF_MIN_US)
             return RECORD_READ
         self.env.faults.crash("handoff.before_send")
@@ -346,8 +354,10 @@ class Handoff(Task):
             recipient.parked[key] = now + pause
 
     def on_end(self, delivery: HintDelivery, status: int) -> None:
-        """Handle the outcome of a delivery: remove the hint, or back off for its
-        key or its owner.
+        """Handle the outcome of sending a hint.
+
+        A delivered hint is removed. After a refusal, either this hint or all hints for the owner
+        are postponed.
         """
         recipient = self._recipients[delivery.peer]
         recipient.in_flight.pop(delivery.key, None)
@@ -371,7 +381,9 @@ class Handoff(Task):
         shared = self._shared
         recipient.backoff_us = BACKOFF_MIN_US
         if not shared.store.writable or self.env.faults.hit("handoff.send_again"):
-            return  # The removal cannot be stored, so the hint is sent again later.
+            # The store does not accept writes, so the hint cannot be removed. It will be sent again
+            # later, which is harmless.
+            return
         if self._hints.mark_delivered(
             delivery.key, delivery.peer, delivery.copy
         ) and not self._hints.backlog(delivery.peer):
@@ -381,7 +393,7 @@ class Handoff(Task):
         self.wake()
 
     def on_credit(self, member: int, credit: HandoffCredit) -> None:
-        """Handle the credit with which an owner responds to an offer."""
+        """Handle an owner's response that says how many hints may be in flight to it."""
         recipient = self._recipients.get(member)
         if recipient is not None:
             recipient.credit_entries = credit.entries
@@ -392,7 +404,7 @@ class Handoff(Task):
     # Receiving.
 
     def on_offer(self, member: int, offer: HandoffOffer) -> HandoffCredit:
-        """Return the credit for a member that has hints for this node."""
+        """Tell a member that has hints for this node how many of them may be in flight."""
         now = self.env.now
         offerers = self._offerers
         before = offerers.pop(member, None)

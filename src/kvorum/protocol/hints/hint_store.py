@@ -53,9 +53,10 @@ class Backlog:
 
     def __init__(self) -> None:
         self._since: dict[bytes, int] = {}
-        # The keys of each age group, in order of arrival.
+        # The keys, grouped by the time interval in which their hints were created. Within a group,
+        # they are in order of arrival.
         self._groups: dict[int, dict[bytes, None]] = {}
-        self._ages: list[int] = []  # The age groups in ascending order.
+        self._ages: list[int] = []  # The keys of ``_groups``, oldest interval first.
         self.bytes = 0  # Total size of the hints. ``Hints`` updates it whenever a hint changes.
 
     def __len__(self) -> int:
@@ -102,15 +103,14 @@ class Backlog:
 
     @property
     def oldest(self) -> int:
-        """The creation time of the first hint in the oldest age group, or 0 if the backlog is
-        empty.
-        """
+        """The approximate creation time of the oldest hint, or 0 if there are no hints."""
         for key in self.oldest_keys(0, 1):
             return self._since[key]
         return 0
 
 
-# Upper bound on the bytes that a new version adds beyond the old hint and the put's payload.
+# When a put is merged into a hint, the result is at most this many bytes larger than the old hint
+# plus the put's payload.
 NEW_VERSION_OVERHEAD_BYTES: Final = 1024
 HINTS_PER_LOAD_STEP: Final = 128  # Number of hints that are indexed in one step after a start.
 FOREVER: Final = 1 << 60
@@ -152,7 +152,8 @@ class Hints:
         self._bytes_per_peer_max = shared.config.hint_bytes_per_peer_max
         # For each partition, the size of each hint by key.
         self._by_partition: dict[int, dict[bytes, int]] = {}
-        # The backlog of each owner. Use ``backlog`` to look one up without creating it.
+        # The keys of the hints that wait for each owner. Indexing creates an empty entry, so use
+        # the ``backlog`` method for lookups.
         self.backlogs: defaultdict[int, Backlog] = defaultdict(Backlog)
         self.bytes = 0  # Total size of all hints.
         self.refusal = ""  # The reason for the last refusal by ``keep_hint``.
@@ -160,7 +161,7 @@ class Hints:
         # The partitions whose hints may be addressed to former owners. Each maps to the keys that
         # remain to be checked, or to None if all must be checked.
         self.outdated: dict[int, list[bytes] | None] = {}
-        # The scan that ``load`` continues.
+        # The scan over the stored hints with which ``load`` rebuilds the index, one chunk per call.
         self._load_scanner = Scanner(shared.store, SPACE_HINTS, BEYOND_HINTS)
         self.loaded = False  # Whether the index has been fully rebuilt since the start.
 
@@ -275,8 +276,8 @@ class Hints:
     ) -> CreatedVersion:
         """Store the new version for a put that this node coordinates as a fallback node.
 
-        The hint gets its own local actor, and is addressed to all owners. Raises ``NotWritten`` if
-        the put is refused.
+        The version is stored in a hint that is addressed to all owners. The hint writes under its
+        own actor (writer id in the version vector). Raises ``NotWritten`` if the put is refused.
         """
         shared = self._shared
         stored = shared.store.get(SPACE_HINTS + key[1:])
@@ -302,7 +303,7 @@ class Hints:
         return version
 
     def on_topology(self, changed: list[int]) -> None:
-        """Mark partitions whose assignment has changed, so that handoff reassigns their hints."""
+        """Mark the changed partitions, so that their hints are readdressed to the new owners."""
         self.outdated |= dict.fromkeys(
             partition for partition in changed if partition in self._by_partition
         )
@@ -433,14 +434,16 @@ class Hints:
             partition = shared.ring.partition_of_engine_key(key)
             write_replicas = shared.ring.write_replicas(partition)
             if any(owner not in write_replicas for owner in hint.owners):
-                self.outdated[partition] = None  # The topology changed before this start.
+                # This hint is addressed to a member that no longer owns the partition, because the
+                # topology changed before this node started. Have the partition's hints readdressed.
+                self.outdated[partition] = None
         if rows:
             return
         damaged = [key for key in shared.store.buffer.quarantined() if key[:1] == SPACE_HINTS]
         if damaged and not shared.store.writable:
             return
-        # Damaged hints are in no backlog, so handoff would never remove them, and they would block
-        # the reaping of tombstones.
+        # Remove damaged hints now. They are not in the index, so hinted handoff would never remove
+        # them, and any hint for a key prevents the removal of that key's tombstone.
         for stored_key in damaged:
             self.discard_damaged(SPACE_RECORDS + stored_key[1:])
         self.loaded = True

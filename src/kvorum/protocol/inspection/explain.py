@@ -69,7 +69,8 @@ class Inspection:
 
     def _local_record(self, request: int, key: bytes) -> LocalRecord:
         shared = self._shared
-        # Only the record space may be read, because the other key spaces contain no records.
+        # Read the key only if it belongs to a table record. The store's other keys hold internal
+        # data, which must not be decoded as a record.
         stored = shared.store.get(key) if key[:1] == SPACE_RECORDS else None
         if stored is None:
             return LocalRecord(request, shared.me, None)
@@ -131,10 +132,9 @@ class Inspection:
             self._finish(self._number)
 
     def _request_record(self, member: int, key: bytes, explanation: _PendingExplain) -> LocalRecord:
-        """Ask a member for its stored record.
+        """Ask a member for its stored record, and return the result to show until it responds.
 
-        Returns a placeholder that is used unless the member responds, or the record itself for this
-        node.
+        For another member, that is a placeholder. For this node, it is the record itself.
         """
         if member == self._shared.me:
             return self.local_read(0, key)

@@ -37,15 +37,20 @@ from kvorum.protocol.core import Core
 from kvorum.protocol.members.gossip import Gossip
 from kvorum.wire.messages.gossip import Probe, ProbeAck, ProbeNack, ProbeRelayed, ProbeRequest
 
-HEALTH_MAX: Final = 8  # The worst local health score. Timeouts are multiplied by 1 + the score.
-# Number of independent confirmations at which a suspicion has its shortest timeout.
+# The worst value of the local health score, which rises when this node itself seems slow. Probe
+# timeouts are multiplied by 1 + the score.
+HEALTH_MAX: Final = 8
+# A suspected member is declared dead sooner if other members suspect it too. The timeout reaches
+# its minimum after this many confirmations.
 CONFIRMATIONS: Final = 3
-# How far the timeout has shrunk after c confirmations, in thousandths: log(c + 1) /
-# log(CONFIRMATIONS + 1).
+# Entry c says how far the suspicion timeout has moved from its maximum toward its minimum after c
+# confirmations, in thousandths. The formula is log(c + 1) / log(CONFIRMATIONS + 1).
 SHRINK_PERMILLE: Final = (0, 500, 792, 1000)
-# A helper sends a nack after this many thousandths of the probe timeout.
+# A member that probes a target for another node reports failure (a nack) after 80% of the probe
+# timeout. The value is in thousandths.
 NACK_PERMILLE: Final = 800
-# Random draws per helper needed, because some draws pick members that cannot help.
+# The members that are asked to probe a target indirectly (helpers) are picked at random. Some picks
+# are unsuitable, so this many are tried for each helper that is needed.
 TRIES_PER_HELPER: Final = 4
 INDIRECT_PROBES_MAX: Final = (
     1024  # Maximum number of concurrent indirect probes on behalf of other members.
@@ -65,8 +70,11 @@ class ProbeRound:
         self.number = number
         self.began = now
         self.answered = False
-        self.helpers = 0  # Number of helpers that were asked to probe the target.
-        self.nacks = 0  # Number of helpers that responded but could not reach the target either.
+        # Number of other members (helpers) that were asked to probe the target for this node.
+        self.helpers = 0
+        # Number of the members asked to help that reported that they could not reach the target
+        # either.
+        self.nacks = 0
 
 
 class IndirectProbe(NamedTuple):
@@ -78,7 +86,7 @@ class IndirectProbe(NamedTuple):
 
 
 class Suspicion:
-    """The state of a suspicion, until the member refutes it or is declared dead."""
+    """Tracks a member that is suspected of failure, until it responds or is declared dead."""
 
     __slots__ = ("began", "confirmed_by", "deadline", "is_local", "member")
 
@@ -127,13 +135,13 @@ class FailureDetector:
         self._order: list[int] = []
         # Index of the next target in ``_order``, which is shuffled again after each pass.
         self._next = 0
-        # Members to probe out of order, because their connections have closed.
+        # Members to probe ahead of their turn, because their connections have closed.
         self._urgent: dict[int, None] = {}
         self._urgent_last = False
         self._round: ProbeRound | None = None
-        self._indirect_probes: dict[
-            int, IndirectProbe
-        ] = {}  # Keyed by the number of this node's probe.
+        # The probes that this node is making on behalf of other members, by this node's probe
+        # number.
+        self._indirect_probes: dict[int, IndirectProbe] = {}
         self._suspicions: dict[int, Suspicion] = {}
         self._due = core.env.now + core.env.random.randrange(self._interval_us)
         core.timers.at(self._due, self._on_round)
@@ -220,11 +228,10 @@ class FailureDetector:
             self.probe_now(member)
 
     def probe_now(self, member: int) -> bool:
-        """Probe a member outside the rounds.
+        """Probe a member immediately, in addition to the periodic probes.
 
-        The probe also tells the member if it is considered down.
-
-        Returns False if there is no connection.
+        The probe also tells the member if it is considered down. Returns False if there is no
+        connection.
         """
         news = self._gossip.news_for(member)
         return self._core.env.send(member, Probe(self._next_number(), self._core.env.now, news))
@@ -240,7 +247,7 @@ class FailureDetector:
         return self._last_number
 
     def probe_indirectly(self, round_: ProbeRound) -> None:
-        """If the target has not responded yet, probe it again and ask helpers to probe it too."""
+        """If the target has not responded, probe it again and ask other members to probe it too."""
         if round_.answered or round_ is not self._round:
             return
         env = self._core.env
@@ -264,9 +271,7 @@ class FailureDetector:
         env.counters.indirect_probes += round_.helpers
 
     def _evaluate_round(self, round_: ProbeRound) -> None:
-        """Suspect the target of a finished round, unless it responded to a probe or on the data
-        link.
-        """
+        """Suspect the probed member, unless it has answered the probe or a read or write."""
         target = round_.target
         link = self._core.env.links.get(target)
         if round_.answered or (link is not None and link.last_response_at > round_.began):
@@ -280,8 +285,8 @@ class FailureDetector:
         current = self._members.of(target)
         assert current is not None
         if current.state < MemberState.DEAD and current.incarnation == round_.incarnation:
-            # A higher incarnation would mean that the member has refuted a suspicion since the
-            # round began.
+            # Suspect the member only if its incarnation number is unchanged. A higher number means
+            # that the member has announced that it is alive since this probe began.
             self._gossip.learn(accusation(current, MemberState.SUSPECT, self._core.me))
 
     def _worsen_health(self, by: int) -> None:
@@ -328,7 +333,8 @@ class FailureDetector:
         timers.at(
             env.now + self._timeout_us * NACK_PERMILLE // 1000, partial(self._send_nack, number)
         )
-        # Keep the probe beyond the nack, so that a late ack is still relayed.
+        # Remember the probe even after failure has been reported to the requesting member, so that
+        # a late ack is still relayed.
         timeout = max(INDIRECT_PROBE_TIMEOUT_US, self._timeout_us)
         timers.at(env.now + timeout, partial(self._forget, number))
         return None
@@ -343,13 +349,13 @@ class FailureDetector:
         self._indirect_probes.pop(number, None)
 
     def on_relayed(self, relayed: ProbeRelayed) -> None:
-        """Record that a helper has reached the target."""
+        """Record that another member has reached the target on this node's behalf."""
         round_ = self._round
         if round_ is not None and round_.number == relayed.number:
             round_.answered = True
 
     def on_nack(self, nack: ProbeNack) -> None:
-        """Record that a helper has responded but could not reach the target."""
+        """Record that a member that was asked to probe the target could not reach it."""
         round_ = self._round
         if round_ is not None and round_.number == nack.number and round_.nacks < round_.helpers:
             round_.nacks += 1
@@ -357,7 +363,7 @@ class FailureDetector:
     # Suspicions.
 
     def on_belief(self, current: MemberStatus, belief: MemberStatus) -> None:
-        """Start or end a suspicion after the belief about a member has changed."""
+        """Start or end a suspicion after a member's known state has changed."""
         member = belief.member
         suspicion = self._suspicions.pop(member, None)
         if suspicion is not None and suspicion.is_local and belief.state == MemberState.ALIVE:
@@ -394,8 +400,9 @@ class FailureDetector:
 
     @property
     def _confirmations_wanted(self) -> int:
-        """The confirmations needed for the shortest timeout, or 0 if the cluster is too small for
-        them.
+        """How many other members must confirm a suspicion for it to have the shortest timeout.
+
+        The result is 0 if the cluster has too few members for that.
         """
         return CONFIRMATIONS if len(self._members) - 1 >= CONFIRMATIONS else 0
 
@@ -403,8 +410,8 @@ class FailureDetector:
         """Return how long a suspect has to refute the suspicion, in microseconds."""
         config = self._core.config
         count = len(self._members) + 1
-        # Approximate log10 of the cluster size in tenths, as 3 per binary digit. The minimum is
-        # 1.0.
+        # Compute log10 of the cluster size, in tenths and without floats: each binary digit adds
+        # about 0.3. The result is at least 10 tenths.
         tenths = max(10, 3 * count.bit_length())
         shortest = self._interval_us * config.suspicion_factor * tenths // 10
         if not self._confirmations_wanted:
@@ -424,8 +431,9 @@ class FailureDetector:
         if self._suspicions.get(suspicion.member) is not suspicion or now < suspicion.deadline:
             return  # The suspicion has ended, or this timer is outdated.
         if self._heard_at <= suspicion.began and len(self._members) > 1:
-            # No member has been heard from since the suspicion began, so this node is probably
-            # isolated.
+            # Extend the deadline and do not declare the member dead. No member at all has been
+            # heard from since the suspicion began, so this node is probably the one that is cut
+            # off.
             suspicion.deadline = now + self.suspicion_timeout(CONFIRMATIONS)
             self._core.timers.at(suspicion.deadline, partial(self._on_suspicion_due, suspicion))
             return
@@ -435,7 +443,7 @@ class FailureDetector:
         self._gossip.learn(accusation(current, MemberState.DEAD, self._core.me))
 
     def on_belief_about_self(self, heard: MemberStatus) -> None:
-        """Refute a wrong belief about this node by increasing its incarnation number."""
+        """Refute a wrong rumor about this node's state by increasing its incarnation number."""
         own = self._gossip.own
         refutation = make_refutation(own, heard)
         if refutation is None:

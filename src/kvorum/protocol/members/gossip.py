@@ -34,13 +34,20 @@ from kvorum.wire.messages.gossip import (
     TopologyPush,
 )
 
-START_PULLS: Final = 3  # Number of push-pulls after a start.
-# The push-pull interval grows by its configured length for every this many members.
+# After it starts, a node exchanges its full gossip state (a push-pull) with this many members.
+START_PULLS: Final = 3
+# Full state exchanges (push-pulls) become rarer in a large cluster. For every this many members,
+# the configured interval is added once more.
 MEMBERS_PER_PULL_INTERVAL: Final = 128
-CORRECTIONS_MAX: Final = 2  # Maximum number of corrections that are queued for one member.
-# Maximum number of version pairs that are remembered as already compared.
+# A member that gossips outdated member states is sent the newer ones. At most this many are queued
+# for each member.
+CORRECTIONS_MAX: Final = 2
+# Maximum number of entries in ``Gossip._compared``, which remembers the recent attempts to
+# reconcile topology and table versions with peers.
 COMPARED_MAX: Final = 256
-ID_BYTES_MAX: Final = 16  # Maximum length of a store id or a nonce.
+# Maximum length in bytes of the two ids in a member's state: the id of its data store, and the
+# random nonce of its current start.
+ID_BYTES_MAX: Final = 16
 MEMBER_BITS: Final = 16
 FETCH_INTERVAL_US: Final = 50_000  # Minimum interval between two requests for a newer topology.
 
@@ -56,12 +63,14 @@ class Gossip:
     def __init__(self, core: Core) -> None:
         self._core = core
         self._members = core.members
-        # This node's belief about itself, which every gossip message carries.
+        # This node's own membership state, which every gossip message carries.
         self.own = core.handshakes.own_belief()
         self._number = 0
-        # For each member, the beliefs to send it because its own are outdated.
+        # For each member, the newer member states to send it, because it has gossiped outdated
+        # ones.
         self._corrections: dict[int, dict[int, MemberStatus]] = {}
-        # For each combination of a peer's versions and this node's, when they were last reconciled.
+        # When this node last tried to reconcile with a peer whose topology or tables differed. The
+        # key consists of the peer's versions and this node's versions.
         self._compared: dict[tuple[int, int, int, int], int] = {}
         self._pulls_left = START_PULLS
         self._fetched_at = -FETCH_INTERVAL_US
@@ -73,11 +82,12 @@ class Gossip:
         self._learn(belief, old=belief.state == MemberState.ALIVE and belief.incarnation == FIRST)
 
     def _learn(self, belief: MemberStatus, old: bool) -> None:
-        """Merge a belief, and broadcast it if it is likely to be new to other members.
+        """Merge a member's state, and broadcast it if it is likely to be news to other members.
 
-        An ``old`` belief is a member's first state, or the result of a push-pull. It is broadcast
-        only if this node already knew something about the member. Otherwise it is probably new only
-        to this node, for example just after a start.
+        ``old`` marks a state that has probably spread already: a member's first state, or one from
+        a full state exchange. Such a state is broadcast only if this node already knew something
+        about the member. Otherwise it is probably new only to this node, for example just after a
+        start.
         """
         if not _is_well_formed(belief):
             return
@@ -120,8 +130,7 @@ class Gossip:
         self._core.topology_sync.epochs[member] = news.topology_epoch
 
     def _correct(self, sender: int, belief: MemberStatus) -> None:
-        """If this node has a newer belief than the sender, queue it for the next message to the
-        sender.
+        """If the sender's view of a member is outdated, queue the newer state for the sender.
 
         This informs members that missed a refutation, and tells a restarted member what the others
         believe about it.
@@ -135,9 +144,7 @@ class Gossip:
     # Sending.
 
     def _news(self, beliefs: list[MemberStatus]) -> GossipPayload:
-        """Return a gossip payload with these beliefs and this node's topology and
-        table versions.
-        """
+        """Return a gossip payload with these member states and the topology and table versions."""
         core = self._core
         return GossipPayload(
             self.own, core.topology_sync.newest.epoch, core.tables.version, beliefs, []
@@ -163,13 +170,13 @@ class Gossip:
     # Push-pull.
 
     def on_open(self, member: int) -> None:
-        """Do a push-pull on a new connection, if it is one of the first since the start."""
+        """Exchange the full state on a new connection, if it is one of the first since startup."""
         if self._pulls_left:
             self._pulls_left -= 1
             self.pull(member)
 
     def periodic_pull(self) -> None:
-        """Do the periodic push-pull with a random member."""
+        """Exchange the full gossip state with a random member. This is called periodically."""
         on_demand = self._core.env.on_demand
         candidates = [
             belief.member
@@ -186,11 +193,10 @@ class Gossip:
         return pause + self._core.env.random.randrange(pause // 8)
 
     def _compare(self, member: int, news: GossipPayload, ask: Callable[[int], bool]) -> None:
-        """Call ``ask`` for a member whose versions differ, at most once per interval for the same
-        versions.
+        """Call ``ask`` to fetch the state of a member whose topology or table versions differ.
 
-        If the versions still differ afterwards, one side is rejecting some update, and asking again
-        immediately would not help.
+        For the same versions, this happens at most once per interval. If the versions still differ
+        afterwards, one side is rejecting some update, and asking again immediately would not help.
         """
         core = self._core
         pair = (
@@ -212,13 +218,14 @@ class Gossip:
         """Ask a member for its newer topology. Returns False if there is no connection."""
         core = self._core
         if core.peer_features.formats.get(member, 0) < TOPOLOGY_FORMAT:
-            return self.pull(member)  # The member's release does not support topology diffs.
+            # The member's release does not support topology diffs, so exchange the full state.
+            return self.pull(member)
         return core.env.send(member, TopologyPull(core.topology_sync.newest.epoch))
 
     def fetch_topology(self, member: int) -> bool:
-        """Ask for the topology of a member that requests have shown to have a newer one.
+        """Fetch the topology from a member whose requests or refusals show that it has a newer one.
 
-        Returns False, without asking, if the last such request was too recent.
+        Returns False, without asking, if this node has asked too recently.
         """
         now = self._core.env.now
         if now - self._fetched_at < FETCH_INTERVAL_US:
@@ -228,7 +235,7 @@ class Gossip:
         return True
 
     def pull(self, member: int) -> bool:
-        """Start a push-pull with a member. Returns False if there is no connection."""
+        """Start a full state exchange with a member. Returns False if there is no connection."""
         self._number += 1
         everything = self._news(self._members.statuses())
         sent = self._core.env.send(member, PushPull(self._number, everything))
@@ -279,9 +286,7 @@ class Gossip:
 
 
 def _is_well_formed(belief: MemberStatus) -> bool:
-    """Return whether a belief is well-formed. Malformed beliefs are neither merged
-    nor broadcast.
-    """
+    """Return whether a gossiped member state is well-formed. Malformed ones are ignored."""
     return (
         0 <= belief.incarnation <= INCARNATION_MAX
         and len(belief.store_id) <= ID_BYTES_MAX

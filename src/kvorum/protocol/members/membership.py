@@ -95,7 +95,7 @@ class Membership:
         self.gossip.on_open(member)
 
     def renew(self, start: "StoreStart") -> None:
-        """Announce this node's store id if it has been renewed."""
+        """Gossip the id of this node's data store if the store has been given a new one."""
         own = self.gossip.own
         if own.store_id != start.store_id:
             self.gossip.own = msgspec.structs.replace(
@@ -125,7 +125,7 @@ class Membership:
             ):
                 informed += self.detector.probe_now(belief.member)
 
-    # Acting on changed beliefs.
+    # Reacting to changes in the state of members.
 
     def on_belief(self, previous: MemberStatus, belief: MemberStatus) -> None:
         self.detector.on_belief(previous, belief)
