@@ -155,7 +155,7 @@ def refuse_region_leave(topology: Topology, region: str, undo: bool) -> None:
 def refuse_leave(topology: Topology, name: str, undo: bool, fewer_copies: bool) -> None:
     """Raise if the node cannot leave or, with ``undo``, is not leaving.
 
-    For example, a node cannot leave if no node with persistent storage would remain.
+    Unless ``fewer_copies`` is set, the last node with persistent storage cannot leave.
     """
     states = {member.name: member.state for member in topology.members}
     if name not in states:

@@ -6,7 +6,7 @@ from kvorum.model.cluster.topology import Topology
 
 
 def promotion_progress_text(topology: Topology, statuses: Statuses) -> str:
-    """Describe how much atomic table data the future primary region has received, if any."""
+    """Describe the progress of a change of the primary region, or return "" if none is running."""
     change = topology.home_change
     if change is None or change.next is None:
         return ""

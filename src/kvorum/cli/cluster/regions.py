@@ -62,7 +62,7 @@ class RegionSurvey:
         )
 
     def check_can_change(self, *regions: str) -> None:
-        """Raise if a region does not exist, or if the topology came from a region declared lost."""
+        """Raise if a region does not exist, or if a node reports that it was declared lost."""
         for region in self.members:
             if self.is_fenced(region):
                 raise BadRequest(
@@ -254,7 +254,8 @@ def _check_failover(survey: RegionSurvey, name: str, lost: list[str]) -> None:
 def _finish_failover(client: Client, name: str, lost: list[str]) -> int | None:
     """After a failover, make ``name`` the primary region if the cluster chose another one.
 
-    This is only necessary if several regions survive. Returns the topology epoch of the change.
+    This is only necessary if several regions survive. Returns the topology epoch of the change,
+    or None if no change was needed.
     """
     try:
         topology = client.learn_topology()

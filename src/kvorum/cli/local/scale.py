@@ -168,7 +168,7 @@ def _request_nodes(data: Path, regions: list[str]) -> ScaleRequest:
 
 
 def _is_rebalanced(topology: Topology, planned: dict[int, int]) -> bool:
-    """Return whether rebalancing is complete: new owners have taken over, and none is leaving."""
+    """Return whether all planned partition moves have finished, and no node is leaving."""
     if any(member.state for member in topology.members):
         return False
     owning = {owner for entry in topology.partitions for owner in entry.owners}

@@ -143,9 +143,10 @@ class Driver:
     # Running requests.
 
     def run_alone(self, request: Request[Any], caller: int) -> bool:
-        """Run a request on the fast path for a single thread, or return False if that fails.
+        """Run a request to completion on the fast path for a single thread.
 
-        The fast path sends the request and waits directly on its connection.
+        The fast path sends the request and waits directly on its connection. Returns False, without
+        sending anything, if the fast path cannot be used now.
         """
         sockets = self.sockets
         if not sockets.is_direct:

@@ -222,8 +222,8 @@ def batch_write_item(call: ApiCall) -> Steps[bytes]:
             totals.add(name, answer)
     answer = encode({"UnprocessedItems": unprocessed} | totals.response_members())
 
-    # The request is freed piece by piece, because freeing a million values at once would block the
-    # event loop.
+    # A large request is freed piece by piece in a thread, because freeing a million values at once
+    # would block the event loop.
     def forget() -> None:
         for container in (unprocessed, item_writes, request.request_items):
             container.clear()

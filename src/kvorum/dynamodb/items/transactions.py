@@ -136,7 +136,7 @@ def transact_write_items(call: ApiCall) -> Steps[bytes]:
 def _conclude(
     call: ApiCall, pending: list[PendingWrite], table: bytes, decision: bytes, proposal: bytes
 ) -> Steps[bool]:
-    """Try to commit or abort the transaction, unlock its items, and return if it committed.
+    """Commit or abort the transaction, unlock its items, and return whether it committed.
 
     Raises ``Failure`` with status 500 if the client has to retry.
     """
