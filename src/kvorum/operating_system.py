@@ -95,8 +95,8 @@ def sync_directory(path: str | os.PathLike[str]) -> None:
         try:
             descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
         except PermissionError:
-            # The user may be allowed to create files in the directory but not to open it, in which
-            # case it cannot be synced.
+            # The user may be allowed to create files in the directory but not to open it. Sync all
+            # file systems in that case.
             os.sync()
             return
         try:

@@ -5,8 +5,9 @@ from html import escape
 from typing import Final, NamedTuple
 
 # The value of "origin" for results that depend on the machine. It appears in the output of
-# ``kvorum evaluate --json``, so programs may depend on the text. The same applies to ``SEED``.
+# ``kvorum evaluate --json``, so programs may depend on the text.
 MACHINE: Final = "measured on this machine"
+# The value of "origin" for results that depend only on the seed. Programs may depend on the text.
 SEED: Final = "equal everywhere, by the seed"
 DEFAULT_COLUMNS: Final = ("", "kvorum", "Dynamo paper")
 

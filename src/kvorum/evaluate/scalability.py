@@ -40,8 +40,8 @@ PAUSE: Final = 1.0  # The mean pause between the requests of a simulated user, i
 KEYS_PER_USER: Final = 2
 WARM_SECONDS: Final = 10.0  # time for clients and nodes to connect
 SECONDS: Final = 20.0  # The minimum duration of each workload of simulated users.
-# A workload runs for at least this many seconds divided by the number of nodes, so that small
-# clusters run long enough.
+# Each workload of simulated users runs for at least this many seconds divided by the number of
+# nodes, so that small clusters run long enough.
 NODE_SECONDS: Final = 1000.0
 ROBOT_SECONDS: Final = 0.5
 PARALLEL_SIZES: Final = 2  # cluster sizes that run in parallel

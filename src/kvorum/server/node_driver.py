@@ -108,7 +108,7 @@ class NodeDriver:
             connection.flush()
 
     def _on_refused_write(self) -> None:
-        """Report a failed write to the write-ahead log, and drop the acks for the lost entries."""
+        """Report a failed write-ahead log write, and keep its entries from being acknowledged."""
         env = self.env
         refusal = self.node.store.refusal
         if refusal != self._last_refusal:

@@ -376,9 +376,7 @@ class Link:
 
     @property
     def is_only_probed(self) -> bool:
-        """Whether no request is waiting for the peer, apart from an empty test
-        batch (``probe``).
-        """
+        """Whether nothing is waiting for the peer, except possibly an empty test batch."""
         return not (
             self.to_retry or self.waiters or any(batch.handlers for batch in self.in_flight)
         )
@@ -530,9 +528,7 @@ class Link:
         self._wants_sync_ack = False
 
     def take_frames(self, now: int) -> list[bytes]:
-        """Remove and return the queued frames, which are sent when the event loop
-        iteration ends.
-        """
+        """Remove and return the queued frames, for sending at the end of a loop iteration."""
         if self._handlers:
             self._close_batch()
         for batch in self._unsent:

@@ -155,9 +155,7 @@ class Ring:
         return self._owners[partition]
 
     def next_owners(self, partition: int) -> tuple[int, ...]:
-        """Return the owners that a partition is moving to. Empty unless data is
-        being transferred.
-        """
+        """Return the future owners of a partition, or none if no data is being transferred."""
         return self.entries[partition].next_owners
 
     def others(self, partition: int) -> tuple[int, ...]:

@@ -79,9 +79,7 @@ class FallbackPlanner:
         self.lists = lists
 
     def choose(self) -> None:
-        """Fill up all fallback lists, and then improve their first entries until
-        nothing changes.
-        """
+        """Fill all fallback lists, then improve their first entries until nothing changes."""
         for partition, owners in enumerate(self._owners):
             self._complete(partition, owners)
             self._count(owners, self.lists[partition][0], 1)

@@ -57,9 +57,7 @@ def check_plan(
 def _check_lists(
     placed: PartitionPlacement, index: dict[int, int], owner_count: int, fallback_count: int
 ) -> str:
-    """Return an error if the owner or fallback list of a partition is invalid, else an empty
-    string.
-    """
+    """Return why a partition's owner or fallback list is invalid, or an empty string."""
     for member in placed.owners + placed.fallbacks:
         if member not in index:
             return f"member {member} is leaving, lost or unknown, but would hold a replica"

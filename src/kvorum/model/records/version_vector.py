@@ -174,9 +174,7 @@ class DotSet:
         return seen
 
     def encode(self) -> tuple[int, int, bytes]:
-        """Return the number of vector entries, the number of further ranges, and
-        the encoded set.
-        """
+        """Return the counts of vector entries and of further ranges, and the encoded set."""
         entries: list[bytes] = []
         runs: list[bytes] = []
         for actor in sorted(self.runs):

@@ -180,8 +180,8 @@ class InboundTls(TlsTransport):
         self._early: list[bytes] = []  # Output that was written before the handshake finished.
         self._arrived = b""  # Input that is buffered for protocol detection or for the handshake.
         self._is_plain = False
-        # Whether the connection uses TLS. This flag and the next are both false until the first
-        # bytes have arrived.
+        # Whether the connection uses TLS. This is false until the first bytes have shown which
+        # protocol the peer speaks.
         self._is_tls = False
         # When the connection entered the handshake queue, or 0 if it is not queued.
         self._waits_since = 0.0

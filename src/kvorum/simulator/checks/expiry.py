@@ -22,9 +22,9 @@ class ExpiryChecker:
 
     def __init__(self, world: "World") -> None:
         self._world = world
-        # The furthest that any node's wall clock has been ahead of the true time. The next
-        # attribute is the furthest that any has been behind.
+        # The furthest that any node's wall clock has been ahead of the true time.
         self._max_ahead_us = 0
+        # The furthest that any node's wall clock has been behind the true time.
         self._max_behind_us = 0
 
     def on_clock_set(self, skew: int) -> None:

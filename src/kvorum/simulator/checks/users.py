@@ -46,9 +46,7 @@ class UserEdit:
     refused: bool = False  # Whether the request was refused, and so certainly had no effect.
 
     def revokes(self, login: "UserKey") -> bool:
-        """Return whether this change revokes a key, assuming that the receiving
-        node knew the key.
-        """
+        """Return whether this change revokes a key, if the node that made it knew the key."""
         if self.user != login.user or self.refused:
             return False
         return self.what == "remove" or (self.what == "end" and self.serial >= login.serial)

@@ -17,14 +17,14 @@ from kvorum.fault_points import POINTS
 from kvorum.model.quorum import Durability
 from kvorum.simulator.plans.plan import SECOND, Distance, Plan, PlannedFault, PlannedWork, TablePlan
 
-# The faults inside the fault model, under which the cluster must keep all of its guarantees. The
-# faults in ``OUTSIDE`` are allowed to lose data.
+# The faults inside the fault model, under which the cluster must keep all of its guarantees.
 INSIDE: Final = (
     "kill", "kill_in_turn", "kill_all", "power_loss", "power_loss_of_all", "pause", "cut_one_way",
     "cut_pair", "isolate", "split", "cut_client", "slow_paths", "slow_disk", "reset",
     "reset_node", "clock_skew", "clock_step", "full_disk", "full_engine", "clean_restart",
     "failed_sync", "halves", "ring_of_paths", "bridge", "swizzle", "stalls", "failing_disk",
 )  # fmt: skip
+# The faults outside the fault model, which are allowed to lose data.
 OUTSIDE: Final = ("wiped_disk", "rolled_back_disk", "rot", "flipped_bit", "clock_far_off")
 
 # The share of the fault points (places in the code that can inject a fault) that each simulation

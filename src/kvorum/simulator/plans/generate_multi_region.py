@@ -42,8 +42,9 @@ DISK_LOSSES: Final = ("wiped_disk", "wiped_region", "rolled_back_disk", "flipped
 INSIDE: Final = ("cut_regions", "cut_regions", "cut_regions", "power_loss_of_region")
 
 # The share of simulations with an atomic table, among those in which the second region is added
-# later. ``ATOMIC_SHARE`` applies to all others.
+# later.
 ATOMIC_SHARE_ADDED: Final = 0.8
+# The share of simulations with an atomic table, among those that start with both regions.
 ATOMIC_SHARE: Final = 0.15
 # These faults may lose the Raft logs, after which an atomic table's history is not linearizable.
 LOG_LOSSES: Final = ("wiped_region", "leave_region", "lose_region", "give_up_region")

@@ -125,9 +125,7 @@ class Connection(SessionConnection, Receiver):
         self.process.put_off[self] = None
 
     def go_on(self) -> None:
-        """Resume deferred input, after all new input of the event loop iteration
-        has been handled.
-        """
+        """Process deferred input, once the event loop iteration has handled all new input."""
 
     def flush(self) -> None:
         """Send the output of the current event loop iteration."""

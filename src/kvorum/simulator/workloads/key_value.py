@@ -118,9 +118,7 @@ class SimulatedClient(SimulatedIoAdapter):
 
     @property
     def may_move_home(self) -> bool:
-        """Whether the client should switch to its own region, which has been added
-        since it began.
-        """
+        """Whether the client still uses another region although its own has been added."""
         return self.region != self.home and self.home in self.world.ring.topology.regions
 
     def work(self, work: PlannedWork) -> None:
