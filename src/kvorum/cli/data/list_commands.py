@@ -1,10 +1,5 @@
-"""The commands ``kvorum keys``, ``range`` and ``watch``, which stream one result per line."""
+"""The commands ``kvorum keys`` and ``kvorum range``, which stream one result per line."""
 
-import signal
-import sys
-import threading
-from collections.abc import Iterator
-from contextlib import contextmanager
 from itertools import islice
 from typing import Annotated
 
@@ -105,63 +100,3 @@ def _lines(record: Record[bytes]) -> bytes:
         return f"{sort_key}\t{elements_text(record.found)}\n".encode()
     values = [sibling.value for sibling in oldest_first(record.found) if sibling.value is not None]
     return "".join(f"{sort_key}\t{shown(value, len(value))}\n" for value in values).encode()
-
-
-@contextmanager
-def _unwinding_on_sigterm() -> Iterator[None]:
-    """On SIGTERM, run the cleanup of ``with`` blocks before the signal ends the process."""
-    if threading.current_thread() is not threading.main_thread():
-        yield
-        return
-    previous = signal.signal(signal.SIGTERM, lambda number, frame: sys.exit(128 + number))
-    try:
-        yield
-    except SystemExit:
-        signal.signal(signal.SIGTERM, previous)
-        signal.raise_signal(signal.SIGTERM)
-        raise
-    finally:
-        signal.signal(signal.SIGTERM, previous)
-
-
-def watch(
-    table: TableName = DEFAULT_TABLE,
-    name: Annotated[
-        str,
-        "--name TEXT",
-        (
-            "The name of this consumer. Its position in the change feed is saved under this "
-            "name, so that a later run resumes there."
-        ),
-    ] = "",
-    anew: Annotated[bool, "--anew", "Start with the oldest stored change."] = False,
-    timeout: Annotated[
-        float | None, "--timeout SECONDS", "Exit when no change has arrived for this long."
-    ] = None,
-    nodes: Nodes = DEFAULT_NODES,
-) -> None:
-    """Print the changes of an atomic table as they happen, one per line, until Ctrl-C.
-
-    The changes of one key are in order. During an outage the command waits and retries. With
-    --name it saves its position, also on Ctrl-C and SIGTERM. Changes are kept for a day: if the
-    saved position is older, or is from another cluster, start again with --anew.
-    """
-    with (
-        _unwinding_on_sigterm(),
-        connect_to(nodes) as client,
-        long_output() as write,
-        client.table(table).changes(name, anew=anew, timeout_seconds=timeout) as changes,
-    ):
-        for change in changes:
-            document = {
-                "key": bytes_document(change.key),
-                "sort_key": bytes_document(change.sort_key),
-                "value": None if change.value is None else bytes_document(change.value),
-                "index": change.index,
-                "expired": change.expired,
-                "deleted": change.deleted,
-            }
-            key = shown(change.key) + (f" {shown(change.sort_key)}" if change.sort_key else "")
-            removal = "(expired)" if change.expired else "(deleted)"
-            text = f"{key}: {removal if change.value is None else shown(change.value)}"
-            write(json_line(document) if out.as_json else text.encode() + b"\n")

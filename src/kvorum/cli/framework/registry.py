@@ -188,8 +188,8 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
             "Print the records of a key in the order of their sort keys.",
         ),
         "watch": Command(
-            "kvorum.cli.data.list_commands:watch",
-            "Print the changes of an atomic table as they happen, one per line, until Ctrl-C.",
+            "kvorum.cli.data.watch:watch",
+            "Print the changes of a table as they happen, one per line, until Ctrl-C.",
         ),
         "trigger": Command(
             "kvorum.cli.data.trigger:trigger",
@@ -249,6 +249,13 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
                 "drop": "kvorum.cli.data.tables:drop",
             },
             "Manage tables",
+        ),
+        "consumer": Group(
+            {
+                "list": "kvorum.cli.data.consumers:list_consumers",
+                "drop": "kvorum.cli.data.consumers:drop",
+            },
+            "Manage the consumers that follow tables",
         ),
         "aside": Group(
             {

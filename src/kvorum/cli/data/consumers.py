@@ -1,0 +1,72 @@
+"""The commands ``kvorum consumer list`` and ``kvorum consumer drop``."""
+
+from typing import Annotated
+
+from kvorum.admin.consumer_status import activity_text, backlog_text, consumer_document
+from kvorum.cli.framework.common_options import (
+    DEFAULT_NODES,
+    Nodes,
+    TableName,
+    Yes,
+    connect_to,
+    utf8,
+)
+from kvorum.cli.framework.output import out, require_consent
+from kvorum.errors import BadRequest
+
+
+def list_consumers(
+    table: Annotated[
+        str | None, "--table, -t NAME", "List only the consumers of this table.", {"check": utf8}
+    ] = None,
+    nodes: Nodes = DEFAULT_NODES,
+) -> None:
+    """List the consumers that follow tables, and how many keys each has yet to receive.
+
+    A consumer is created by follow() in Python, and by kvorum trigger or kvorum watch on a table
+    that is not atomic. Readers of change feeds and DynamoDB streams are not listed.
+
+    The backlog is "at least N" or "unknown" if the nodes have not counted all keys, for example
+    because there are very many, or because the table is being written to.
+    """
+    with connect_to(nodes) as client:
+        consumers = [consumer_document(consumer) for consumer in client.consumers(table)]
+    out.json(consumers)
+    out.table(
+        ["table", "consumer", ">backlog", "last active"],
+        [
+            [consumer.table, consumer.name, backlog_text(consumer), activity_text(consumer)]
+            for consumer in consumers
+        ],
+    )
+
+
+def drop(
+    name: Annotated[str, "NAME", "The name of the consumer.", {"check": utf8}],
+    table: TableName,
+    yes: Yes = False,
+    nodes: Nodes = DEFAULT_NODES,
+) -> None:
+    """Drop a consumer, and permanently delete the record of what it has received.
+
+    Its running processes stop with an error. If the name is used again, the new consumer receives
+    all existing keys, but never learns of keys that were deleted in the meantime. The table's
+    records are not affected.
+
+    The command asks for confirmation. If there is no terminal, for example in a script, pass --yes.
+    """
+    with connect_to(nodes) as client:
+        consumers = {consumer.name: consumer for consumer in client.consumers(table)}
+        if name not in consumers:
+            raise BadRequest(f"table {table!r} has no consumer {name!r}; see kvorum consumer list")
+        consumer = consumer_document(consumers[name])
+        out.note(
+            f"Dropping the consumer {name} of table {table} permanently deletes the record of what "
+            f"it has received (backlog: {backlog_text(consumer)}; last active: "
+            f"{activity_text(consumer)}). Its running processes stop. A new consumer of that name "
+            "receives all keys again, but none of the deletes that it has missed."
+        )
+        require_consent(f"Drop the consumer {name}?", yes, "nothing was dropped")
+        client.drop_consumer(table, name)
+    out.json({"outcome": "ok", "table": table, "dropped": name})
+    out.line(f"dropped the consumer {name} of table {table}")
