@@ -50,6 +50,7 @@ def test_responses_with_siblings_hints_and_a_dead_node_match_the_schema() -> Non
             rows.put("gone", b"pen", ttl_seconds=3600)
             client.create_table("carts", resolution="map")
             client.maps("carts")["alice"].update({"book": 1, "pen": 2})
+            client.maps("carts").follow("search").close()
         cluster.processes["d"].kill()
         wait_until(lambda: not _is_responding(admin, "d"), "d is dead, and shown as alive")
         with cluster.connect("a") as client:
@@ -82,6 +83,7 @@ def test_responses_with_siblings_hints_and_a_dead_node_match_the_schema() -> Non
             "/api/about",
             "/api/topology",
             "/api/tables",
+            "/api/consumers",
         ):
             assert checked(path)
 

@@ -7,6 +7,7 @@ from prometheus_client.exposition import choose_encoder
 
 from kvorum.admin import item_browser
 from kvorum.admin.cluster_client import Cluster
+from kvorum.admin.consumer_status import consumer_document
 from kvorum.admin.explain import explain_document
 from kvorum.admin.json_views import (
     context_from_text,
@@ -133,6 +134,10 @@ class Api:
         tables = await client.tables()
         tables += item_browser.under_own_names(tables)
         return json_response([table_document(table, client.topology) for table in tables])
+
+    async def consumers(self, request: Request) -> HttpResponse:
+        client = await self.cluster.client()
+        return json_response([consumer_document(consumer) for consumer in await client.consumers()])
 
     async def explain(self, request: Request) -> HttpResponse:
         requested = _requested_key(request)

@@ -21,8 +21,11 @@ from prometheus_client.core import (
 from prometheus_client.registry import Collector
 
 from kvorum.admin import dynamodb_metrics
+from kvorum.admin.consumer_status import Consumer, consumer_document
 from kvorum.build_info import BUILD
+from kvorum.client.follow.results import describe_consumers
 from kvorum.counters import DURATION_BOUNDS, MEANINGS
+from kvorum.features.follow.feature import Consumers
 from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import FULL_SHARE
 from kvorum.server.process import RunningNode
@@ -238,6 +241,7 @@ class Scrape(NamedTuple):
     # The storage engine's statistics, or None if the engine has failed. The other metrics are
     # exported even then.
     engine: EngineStats | None
+    consumers: list[Consumer]
 
 
 # Pairs of label values and a value. A histogram's value is a pair of buckets and sum.
@@ -539,6 +543,58 @@ DYNAMODB: Final = (
 )
 
 
+def _local_consumers(node: RunningNode) -> list[Consumer]:
+    """Describe every consumer, counting only the partitions whose first owner is this node."""
+    entries = node.turns.node.feature(Consumers).local_entries()
+    return [consumer_document(consumer) for consumer in describe_consumers(entries)]
+
+
+def _consumer_backlogs(scrape: Scrape) -> Samples:
+    """Yield the known backlogs. An unknown backlog has no sample, because it is not zero."""
+    for consumer in scrape.consumers:
+        if consumer.backlog is not None:
+            yield (consumer.table, consumer.name), consumer.backlog
+
+
+def _consumer_exactness(scrape: Scrape) -> Samples:
+    for consumer in scrape.consumers:
+        yield (consumer.table, consumer.name), float(consumer.is_exact)
+
+
+def _consumer_idle_times(scrape: Scrape) -> Samples:
+    """Yield the idle times. Infinity is the only true bound if the node has seen no request."""
+    for consumer in scrape.consumers:
+        seconds = float("inf") if consumer.idle_us is None else consumer.idle_us / MICROSECONDS
+        yield (consumer.table, consumer.name), seconds
+
+
+CONSUMERS: Final = (
+    MetricDefinition(
+        "consumer_backlog_keys",
+        "gauge",
+        ("table", "consumer"),
+        "keys that are known to await delivery to a consumer, in the partitions whose first owner "
+        "is this node; absent if the number is unknown",
+        _consumer_backlogs,
+    ),
+    MetricDefinition(
+        "consumer_backlog_exact",
+        "gauge",
+        ("table", "consumer"),
+        "1 if `kvorum_consumer_backlog_keys` is exact, and 0 if it is a lower bound or unknown",
+        _consumer_exactness,
+    ),
+    MetricDefinition(
+        "consumer_idle_seconds",
+        "gauge",
+        ("table", "consumer"),
+        "time since a consumer last asked this node for changes; infinite if it has not asked "
+        "since the node started",
+        _consumer_idle_times,
+    ),
+)
+
+
 def _node_gauge(gauge: Gauge) -> MetricDefinition:
     def read(scrape: Scrape) -> float:
         return float(getattr(scrape.status, gauge.field)) / gauge.divisor
@@ -563,7 +619,8 @@ def _counter(name: str, meaning: str) -> MetricDefinition:
 
 def describe() -> list[MetricDefinition]:
     """Return all of kvorum's metrics in the order in which the reference lists them."""
-    metrics = [*COMPUTED, *DYNAMODB, *map(_node_gauge, GAUGES), *map(_peer_gauge, PEER_GAUGES)]
+    metrics = [*COMPUTED, *DYNAMODB, *CONSUMERS]
+    metrics += [*map(_node_gauge, GAUGES), *map(_peer_gauge, PEER_GAUGES)]
     metrics += [_counter(name, meaning) for name, meaning in MEANINGS.items()]
     return [metric._replace(name=PREFIX + metric.name) for metric in metrics]
 
@@ -589,7 +646,8 @@ class NodeCollector(Collector):
         engine: EngineStats | None = None
         with suppress(EngineFailed):
             engine = self._node.opened.engine.stats()
-        scrape = Scrape(self._node, self._node.status(), engine)
+        consumers = _local_consumers(self._node)
+        scrape = Scrape(self._node, self._node.status(), engine, consumers)
         for metric in self._metrics:
             family = FAMILIES[metric.kind](metric.name, metric.meaning, labels=metric.labels)
             for labels, value in metric.read(scrape):

@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from kvorum.admin.consumer_status import Consumer
 from kvorum.admin.data_browser import (
     RECORDS_MAX,
     ChangeWish,
@@ -77,6 +78,7 @@ SCRIPT_PARTS: Final = {
         "cluster_actions.js",
         "cluster_nodes.js",
         "cluster_tables.js",
+        "cluster_consumers.js",
         "cluster_charts.js",
         "cluster_repairs.js",
     ),
@@ -236,6 +238,16 @@ ROUTES: Final[dict[str, dict[str, Operation]]] = {
             "List the tables",
             list[Table],
             Api.tables,
+            (),
+            _CLUSTER_ERRORS,
+        )
+    },
+    "/api/consumers": {
+        "GET": Operation(
+            "consumers",
+            "List the consumers that follow tables, with their backlogs",
+            list[Consumer],
+            Api.consumers,
             (),
             _CLUSTER_ERRORS,
         )

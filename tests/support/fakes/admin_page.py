@@ -37,6 +37,7 @@ class FakeCluster:
     def __init__(self, nodes: int, *, unstable: bool = False) -> None:
         self.polls = 0
         self.overview_changes: Json = {}
+        self.consumers: list[Json] = []
         self.failures_per_poll = 0
         self._unstable = unstable
         self._random = Random(100)
@@ -51,6 +52,7 @@ class FakeCluster:
             "/api/repairs": self._repairs,
             "/api/history": self._history,
             "/api/tables": list,
+            "/api/consumers": lambda: self.consumers,
             "/api/events": list,
         }
 

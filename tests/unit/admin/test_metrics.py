@@ -17,11 +17,14 @@ from kvorum.admin.metrics import (
     make_registry,
 )
 from kvorum.counters import DURATION_BOUNDS, MEANINGS, DynamoCounts, bucket_of
+from kvorum.features.follow.feature import Consumers
 from kvorum.model.cluster.topology import Topology
+from kvorum.model.consumers import ConsumerId
 from kvorum.storage.engine import EngineFailed, EngineStats
 from kvorum.storage.engines.memory import MemoryEngine
 from kvorum.wire.batch_client import OK
 from kvorum.wire.messages import PeerStatus, StatusAnswer
+from kvorum.wire.messages.consumers import ConsumerEntry
 from tests.support.fakes.admin import idle_node
 from tests.support.fakes.recording import OneNode
 from tests.support.members import some_topology
@@ -66,9 +69,11 @@ def busy_node(topology: Topology | None = None) -> OneNode:
 
 
 def test_exported_metrics_match_the_reference_exactly(
-    tmp_path: Path,
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     topology = some_topology(4, regions=("eu", "eu", "eu", "us"))
+    consumer = ConsumerEntry("carts", ConsumerId(bytes(8), "search", 0).receipts_table, 0, False, 7)
+    monkeypatch.setattr(Consumers, "local_entries", lambda _: [consumer])
     scraped = samples(busy_node(topology), str(tmp_path))
     kvorum_metrics = {
         name: labels for name, labels in scraped.items() if name.startswith("kvorum_")

@@ -7,7 +7,7 @@
 const POLL_INTERVAL_MS = 1000;
 const HIDDEN_POLL_INTERVAL_MS = 5000;
 const POLL_TIMEOUT_MS = 4000;
-// The table list and the history are more expensive for the cluster, and change more slowly.
+// The tables, the consumers and the history are more expensive for the cluster, and change more slowly.
 const SLOW_DATA_EVERY_POLLS = 10;
 
 const get = (path, query) => request(path, { query, timeoutMs: POLL_TIMEOUT_MS });
@@ -36,6 +36,8 @@ async function poll() {
   }
   renderRepairs(await get("api/repairs"));
   addEvents(await get("api/events", { after: state.lastEventNumber }));
+  // This comes last, because the nodes can take a second to count the backlogs.
+  if (includesSlowData) await refreshConsumers();
 }
 
 /* Listing the tables can fail during an outage, when the rest of the page matters most. */

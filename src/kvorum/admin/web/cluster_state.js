@@ -7,6 +7,7 @@ const state = {
   topology: null,
   overview: null,
   tables: [],
+  consumers: [],
   // The request counters of the last few polls, and the rates computed from them.
   counterSnapshots: [],
   rates: null,

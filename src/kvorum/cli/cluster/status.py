@@ -7,6 +7,7 @@ from typing import Annotated, Final
 from msgspec import to_builtins
 
 from kvorum.admin.availability import atomic_outages
+from kvorum.admin.consumer_status import Consumer, activity_text, backlog_text, consumer_document
 from kvorum.admin.fault_tolerance import margin_of
 from kvorum.admin.json_views import duration_text, table_document
 from kvorum.admin.rebalance_progress import moves_of, moves_text
@@ -34,6 +35,7 @@ from kvorum.cli.framework.error_handling import OK, REFUSED
 from kvorum.cli.framework.output import GREEN, RED, YELLOW, Styled, out, size_text
 from kvorum.cli.framework.time_arguments import Duration
 from kvorum.client.inspection_results import Statuses, TableDescription, answers_in
+from kvorum.client.sync_client import Client
 from kvorum.counters import MEANINGS
 from kvorum.errors import TRANSIENT_ERRORS, KvorumError, NotAllowed, SettingsInvalid
 from kvorum.model.cluster.regions import HOME, region_name
@@ -123,11 +125,17 @@ def _show_status(nodes: str, counters: bool, members: bool) -> None:
         topology = client.topology
         _check_rights(statuses)
         tables = client.tables()
+        consumers = _consumers_of(client)
     documents = [table_document(table, topology) for table in tables]
     states = states_of(topology, statuses)
     margin = margin_of(topology, tables, available_members(topology, states))
     outages = atomic_outages(topology, statuses, tables)
-    extra_fields = {"tables": documents, "margin": to_builtins(margin), "outages": outages}
+    extra_fields = {
+        "tables": documents,
+        "margin": to_builtins(margin),
+        "outages": outages,
+        "consumers": None if isinstance(consumers, KvorumError) else to_builtins(consumers),
+    }
     out.json(to_builtins(status_document(topology, statuses)) | extra_fields)
     coverage = coverage_of(topology, statuses)
     if margin.text:
@@ -156,6 +164,7 @@ def _show_status(nodes: str, counters: bool, members: bool) -> None:
     if moves := moves_text(moves_of(topology, statuses)):
         out.line(moves)
     out.line(_tables_text(tables))
+    _show_consumers(consumers)
     _show_software(statuses)
     if backup := _backup_text(statuses, time()):
         out.line(backup)
@@ -201,6 +210,25 @@ def _tables_text(tables: list[TableDescription]) -> str:
     if not parts and all(table.records is None for table in tables):
         return "table sizes: unknown"
     return f"table sizes (records, bytes): {', '.join(parts)}" if parts else "all tables are empty"
+
+
+def _consumers_of(client: Client) -> list[Consumer] | KvorumError:
+    """Describe the consumers. An error is returned, so that it cannot hide the other results."""
+    try:
+        return [consumer_document(consumer) for consumer in client.consumers()]
+    except KvorumError as error:
+        return error
+
+
+def _show_consumers(consumers: list[Consumer] | KvorumError) -> None:
+    if isinstance(consumers, KvorumError):
+        out.line(f"consumers: unknown ({consumers})")
+        return
+    for consumer in consumers:
+        out.line(
+            f"consumer {consumer.name} of table {consumer.table}: backlog "
+            f"{backlog_text(consumer)}, last active {activity_text(consumer)}"
+        )
 
 
 def _show_software(statuses: Statuses) -> None:

@@ -1,0 +1,67 @@
+"""The backlogs of consumers in the metrics of real nodes, and on the cluster page."""
+
+from prometheus_client.parser import text_string_to_metric_families
+
+from tests.support.fakes.admin_page import FakeCluster, serve_admin_page
+from tests.support.processes.browser import open_browser
+from tests.support.processes.cluster import RunningCluster
+from tests.support.processes.http import ask
+from tests.support.requirements import requires
+from tests.support.waiting import wait_until
+
+
+def scrape(cluster: RunningCluster) -> dict[str, list[float]]:
+    """Return the values of all nodes for the table ``followed``, by metric."""
+    values: dict[str, list[float]] = {}
+    for node in cluster.processes.values():
+        for family in text_string_to_metric_families(ask(node.admin, "/metrics").body.decode()):
+            for sample in family.samples:
+                if sample.labels == {"table": "followed", "consumer": "search"}:
+                    name = sample.name.removeprefix("kvorum_consumer_")
+                    values.setdefault(name, []).append(sample.value)
+    return values
+
+
+def has_exact_backlog(cluster: RunningCluster, keys: int) -> bool:
+    values = scrape(cluster)
+    return values["backlog_exact"] == [1, 1, 1] and sum(values["backlog_keys"]) == keys
+
+
+def test_backlog_metrics_of_all_nodes_add_up_to_the_backlog(cluster: RunningCluster) -> None:
+    with cluster.connect() as client:
+        client.create_table("followed")
+        table = client.table("followed")
+        table.set_many({str(number): b"value" for number in range(100)}, w=3)
+        table.follow("search").close()
+        # Nothing has been counted before the first scrape, and that must not look like zero.
+        assert scrape(cluster) == {"backlog_exact": [0] * 3, "idle_seconds": [float("inf")] * 3}
+        wait_until(lambda: has_exact_backlog(cluster, 100), "the nodes do not count 100 keys")
+        (listed,) = ask(cluster.processes["a"].admin, "/api/consumers").json()
+        assert (listed["name"], listed["backlog"]) == ("search", 100)
+        assert len(list(table.follow("search", timeout_seconds=0))) >= 100
+        wait_until(lambda: has_exact_backlog(cluster, 0), "the backlog does not return to zero")
+        assert min(scrape(cluster)["idle_seconds"]) < float("inf")
+        client.drop_table("followed")
+        wait_until(lambda: not scrape(cluster), "a dropped consumer is still exported")
+
+
+@requires("chromium")
+def test_page_shows_exact_incomplete_and_unknown_backlogs() -> None:
+    fake = FakeCluster(3)
+    fake.consumers = [
+        {"table": "carts", "name": name, "backlog": keys, "is_exact": is_exact, "idle_us": idle_us}
+        for name, keys, is_exact, idle_us in (
+            ("crm", 0, True, 0),
+            ("mail", 512, False, 120_000_000),
+            ("search", None, False, None),
+        )
+    ]
+    with serve_admin_page(fake) as url, open_browser(1280, 900) as page:
+        page.get(url)
+        page.wait_for_text("#consumers", "search")
+        assert page.texts("#consumers .number") == [
+            *("0", "0 s ago"),
+            *("at least 512", "2 min ago"),
+            *("unknown", "unknown"),
+        ]
+        assert page.console_messages() == []

@@ -1,0 +1,145 @@
+"""``kvorum watch``, ``kvorum consumer`` and the consumers in ``kvorum status``."""
+
+import json
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from kvorum import Client, Overloaded
+from kvorum.features.follow import backlog
+from kvorum.testing import Cluster
+from tests.support.command_line import Terminal, connect_commands_to
+
+
+@pytest.fixture
+def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
+    """A cluster for one test, because the commands list the consumers of all tables."""
+    with Cluster() as running:
+        connect_commands_to(running, monkeypatch)
+        yield running
+
+
+def watch(terminal: Terminal, table: str = "default", *options: str) -> list[str]:
+    assert terminal.run("watch", "-t", table, "--name", "tail", "--timeout", "1", *options) == 0
+    return sorted(terminal.stdout.decode().splitlines())
+
+
+def test_watch_prints_existing_keys_and_then_only_changes(
+    cluster: Cluster, terminal: Terminal
+) -> None:
+    table = cluster.client().table("default")
+    table.set_many({"a": b"1", "b": b"1"})
+    table.set("c", b"1", sort_key="x", ttl_seconds=60)
+    assert watch(terminal) == ["a: 1", "b: 1", "c x: 1"]
+    assert (watch(terminal), terminal.stderr) == ([], "")
+    table.put("a", b"2")
+    table.delete("b")
+    cluster.later(120)
+    assert watch(terminal) == ["a: (2 siblings) 1 | 2", "b: (deleted)", "c x: (deleted)"]
+    (line,) = watch(terminal, "default", "--anew", "--json")
+    assert json.loads(line)["siblings"] == [{"text": "1"}, {"text": "2"}]
+
+
+@pytest.mark.parametrize(
+    ("resolution", "write", "text", "state"),
+    [
+        ("lww", ("put", "k", "v"), "v", {"value": {"text": "v"}}),
+        ("atomic", ("put", "k", "v"), "v", {"value": {"text": "v"}, "expired": False}),
+        ("set", ("add", "k", "pen"), '["pen"]', {"elements": ["pen"]}),
+        ("map", ("add", "k", "pen=2"), '{"pen": 2}', {"elements": {"pen": 2}}),
+        ("counter", ("add", "k", "3"), "3", {"value": {"text": "3"}}),
+    ],
+)
+def test_watch_prints_every_kind_of_table(
+    terminal: Terminal, resolution: str, write: tuple[str, ...], text: str, state: dict[str, Any]
+) -> None:
+    assert terminal.run("table", "create", "things", "--resolution", resolution) == 0
+    assert terminal.run(*write, "-t", "things") == 0
+    assert watch(terminal, "things") == [f"k: {text}"]
+    (document,) = map(json.loads, watch(terminal, "things", "--anew", "--json"))
+    assert document.pop("index") > 0
+    assert document == {"key": {"text": "k"}, "sort_key": {"text": ""}, "deleted": False} | state
+
+
+def test_watch_needs_a_name_unless_the_table_is_atomic(terminal: Terminal) -> None:
+    assert terminal.run("watch") == 1
+    assert "Add --name" in terminal.stderr
+
+
+def test_watch_says_when_another_process_holds_the_consumer(
+    cluster: Cluster, terminal: Terminal
+) -> None:
+    table = cluster.client().table("default")
+    table.set("a", b"1")
+    with table.follow("tail") as changes:
+        next(changes)
+        assert watch(terminal) == []
+    assert "another process holds the consumer 'tail'" in terminal.stderr
+
+
+def test_list_and_status_show_an_exact_backlog(cluster: Cluster, terminal: Terminal) -> None:
+    assert terminal.run("status") == 0
+    assert b"consumer" not in terminal.stdout
+    watch(terminal)
+    cluster.client().table("default").set_many({"a": b"1", "b": b"1"})
+    cluster.sleep(5)
+    assert terminal.run("consumer", "list") == 0
+    assert terminal.stdout.splitlines()[1] == b"default\ttail\t2\t5 s ago"
+    assert terminal.run("status") == 0
+    assert b"consumer tail of table default: backlog 2, last active 5 s ago" in terminal.stdout
+    assert terminal.run("status", "--json") == 0
+    (consumer,) = json.loads(terminal.stdout)["consumers"]
+    assert (consumer["name"], consumer["backlog"], consumer["is_exact"]) == ("tail", 2, True)
+
+
+def test_incomplete_count_is_shown_as_a_lower_bound(
+    cluster: Cluster, terminal: Terminal, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(backlog, "NOTES_MAX", 2)
+    watch(terminal)
+    table = cluster.client().table("default")
+    table.set_many({("key", str(number)): b"1" for number in range(50)})
+    assert terminal.run("consumer", "list", "--table", "default") == 0
+    assert b"\tat least " in terminal.stdout
+
+
+def test_backlog_that_cannot_be_counted_is_unknown(
+    cluster: Cluster, terminal: Terminal, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster.client().table("default").follow("tail").close()
+    monkeypatch.setattr(backlog.Backlog, "_begin_scan", lambda *_: False)
+    assert terminal.run("consumer", "list") == 0
+    assert terminal.stdout.splitlines()[1] == b"default\ttail\tunknown\tunknown"
+    assert terminal.run("consumer", "list", "--json") == 0
+    assert json.loads(terminal.stdout)[0]["backlog"] is None
+
+
+def test_status_works_if_the_consumers_cannot_be_listed(
+    terminal: Terminal, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(client: Client) -> None:
+        raise Overloaded("too busy")
+
+    monkeypatch.setattr(Client, "consumers", refuse)
+    assert terminal.run("status") == 0
+    assert b"consumers: unknown (too busy)" in terminal.stdout
+    assert terminal.run("status", "--json") == 0
+    assert json.loads(terminal.stdout)["consumers"] is None
+
+
+def test_drop_says_what_is_lost_and_needs_confirmation(
+    cluster: Cluster, terminal: Terminal
+) -> None:
+    client = cluster.client()
+    watch(terminal)
+    client.table("default").set("a", b"1")
+    drop = ("consumer", "drop", "tail", "--table", "default")
+    assert terminal.run(*drop) == 2
+    assert "permanently deletes the record of what it has received (backlog: 1;" in terminal.stderr
+    assert len(client.consumers()) == 1
+    assert terminal.run(*drop, "--yes") == 0
+    assert client.consumers() == []
+    assert client.table("default")["a"] == b"1"
+    assert terminal.run(*drop, "--yes") == 1
+    assert "has no consumer 'tail'" in terminal.stderr
