@@ -416,6 +416,8 @@ class ClientSession(PendingRequests):
                 self._on_failure(request, connection, payload, message)
             elif isinstance(message, ControlRefused):
                 self._on_late_refusal(request, message)
+            elif kind == REFUSED:
+                request.late_refusal = decode_failure(payload)[1]
             return
         result = request.read(payload, message)
         if is_late:
@@ -679,6 +681,10 @@ class ClientSession(PendingRequests):
         if connection is not None:
             self._note_silence(request, connection, self.io.now)
             text = f"no answer from {connection.address} within {seconds:g} s"
+            if request.late_refusal and not request.is_write:
+                # If nodes take longer to refuse than the client waits before it tries another
+                # one, every refusal is late. The last node is then not the cause.
+                text = f"not served within {seconds:g} s: {request.late_refusal}"
         else:
             text = f"not answered within {seconds:g} s; {self.routes.causes(request)}"
         self._give_up(request, text, self.routes.error_for(request))

@@ -112,7 +112,7 @@ class Request(Generic[T]):
         "connection",
         "deadline",
         "done",
-        "doubt_reason",
+        "doubt_reason", "late_refusal",
         "elsewhere_until",
         "error",
         "frame_bytes",
@@ -177,6 +177,8 @@ class Request(Generic[T]):
         # Whether a node may have executed the request without the client knowing.
         self.in_doubt = False
         self.doubt_reason = ""  # The message of the last response that reported an unknown outcome.
+        # The reason in the last refusal that arrived after the request had moved to another node.
+        self.late_refusal = ""
         self.done = False
         self.result: Any = None
         self.error: KvorumError | None = None
