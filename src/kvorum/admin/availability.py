@@ -89,7 +89,10 @@ def _outage_seen_by(
     if not without_majority:
         return ""
     if not any(member.region == primary and member.id in reached for member in topology.members):
-        return f", because it cannot reach the primary region, {region_name(primary)}"
+        return (
+            f", because it cannot reach the primary region, {region_name(primary)}. If that region "
+            "is lost for good, see kvorum region failover --help"
+        )
     extent = ""
     if without_majority < len(entries):
         extent = f" for the keys of {without_majority} of {len(entries)} partitions"

@@ -107,7 +107,8 @@ def _explain_missing_package() -> Iterator[None]:
         yield
     except ModuleNotFoundError as error:
         raise SettingsInvalid(
-            f"this command needs an additional package: pip install {error.name}"
+            f"this command needs the package {error.name}. Install kvorum with its extra "
+            f"[secure], or run: pip install {error.name}"
         ) from None
 
 
