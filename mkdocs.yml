@@ -28,6 +28,7 @@ nav:
   - Write an application:
       - Data modeling: data.md
       - Triggers: triggers.md
+      - Redis commands: redis.md
       - DynamoDB API: dynamodb.md
       - Import and export: import.md
       - Testing with failures: testing.md

@@ -6,6 +6,7 @@ import pytest
 
 # Names that the manual has documented, or that third-party storage engines depend on.
 NAMES = {
+    "kvorum.django_cache": ("KvorumCache",),
     "kvorum.sessions.django": ("SessionStore",),
     "kvorum.sessions.flask": ("Sessions",),
     "kvorum.storage.engine": (
