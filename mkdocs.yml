@@ -28,6 +28,7 @@ nav:
   - Write an application:
       - Data modeling: data.md
       - Triggers: triggers.md
+      - Lookups and cascading deletes: lookups.md
       - Redis commands: redis.md
       - DynamoDB API: dynamodb.md
       - Import and export: import.md

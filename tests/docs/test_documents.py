@@ -40,6 +40,10 @@ written: 1000
 read:    1000
 left:    0
 """,
+    "lookups.py": """\
+sessions of ann:    ['s1', 's2']
+after deleting ann: ['s3']
+""",
     "plain_sockets.py": """\
 put: written
 get: book
@@ -214,6 +218,7 @@ class Shell:
         ("docs/concepts.md", 6),
         ("docs/data.md", 11),
         ("docs/triggers.md", 8),
+        ("docs/lookups.md", 10),
         ("docs/import.md", 5),
         ("docs/testing.md", 8),
         ("docs/operate/backup.md", 5),

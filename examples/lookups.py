@@ -1,0 +1,73 @@
+"""Maintain a lookup table and a cascading delete with two triggers (see docs/lookups.md).
+
+kvorum up
+python examples/lookups.py
+"""
+
+import kvorum
+from kvorum.triggers import run_trigger
+
+client = kvorum.connect()
+client.create_table("sessions", resolution="lww")
+for name in ("users", "sessions_by_user", "session_users"):
+    client.create_table(name, resolution="atomic")
+
+users = client.table("users", values=kvorum.JSON)
+sessions = client.table("sessions", values=kvorum.JSON)
+sessions_by_user = client.table("sessions_by_user", values=kvorum.JSON)  # The lookup table.
+session_users = client.table("session_users", values=kvorum.JSON)  # Where a session is listed.
+
+
+def edit_list(table, key, add=(), remove=()):
+    """Change a stored list atomically. The key is deleted when the list becomes empty."""
+    table.update(key, lambda lists: sorted(set(add).union(*lists) - set(remove)) or None)
+
+
+def index_session(change):
+    """The trigger on sessions: list a session under its current user, and under no other."""
+    session = change.key
+    current = set() if change.deleted else {change.value["user"]}
+    former = set(session_users.get(session).value or ()) - current
+    for user in current:
+        edit_list(session_users, session, add=[user])  # First, so that a retry finds the entry.
+        edit_list(sessions_by_user, user, add=[session])
+        if not users.get(user):  # The cascade may have run before this session was listed.
+            delete_sessions(user)
+    for user in former:
+        edit_list(sessions_by_user, user, remove=[session])
+        edit_list(session_users, session, remove=[user])
+
+
+def cascade(change):
+    """The trigger on users: delete the sessions of a deleted user."""
+    if change.deleted:
+        delete_sessions(change.key)
+
+
+def sessions_of(user):
+    """Return a user's sessions by id. Each one is checked, because the lookup table can lag."""
+    ids = sessions_by_user.get(user).value or []
+    records = zip(ids, sessions.get_many(ids, sloppy=False), strict=True)
+    return {id: found.value for id, found in records if found and found.value["user"] == user}
+
+
+def delete_sessions(user):
+    sessions.delete_many(list(sessions_of(user)))
+
+
+def run_triggers():
+    """Run both triggers until they are idle. In production, each is a kvorum trigger process."""
+    run_trigger(users, "cascade", cascade, until_idle=True)
+    run_trigger(sessions, "by-user", index_session, until_idle=True)
+
+
+if __name__ == "__main__":
+    users.set_many({"ann": {"name": "Ann"}, "ben": {"name": "Ben"}})
+    sessions.set_many({"s1": {"user": "ann"}, "s2": {"user": "ann"}, "s3": {"user": "ben"}})
+    run_triggers()
+    print("sessions of ann:   ", list(sessions_of("ann")))
+
+    users.delete("ann")
+    run_triggers()
+    print("after deleting ann:", [id for id in ("s1", "s2", "s3") if sessions.get(id)])
+    client.close()
