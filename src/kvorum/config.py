@@ -66,6 +66,7 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     background_share_max_percent: int = 40
     reap_interval_ms: int = 1_000
     replace_after_s: int = 600
+    consumer_notes_max: int = 256
 
     # Gossip and failure detection.
     indirect_probes: int = 3
@@ -191,6 +192,10 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         ),
         "scrub_interval_s": "Period in which the node reads and verifies every stored record once.",
         "reap_interval_ms": "Interval between checks for tombstones that can be removed.",
+        "consumer_notes_max": (
+            "Number of changed keys that the node remembers for each consumer of follow() in each "
+            "partition. It finds further changes by scanning the partition."
+        ),
         "flush_bytes": (
             "Amount of buffered writes that triggers a flush to the storage engine. Values "
             "above half of overlay_bytes_max are treated as that half."

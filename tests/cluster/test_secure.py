@@ -95,6 +95,29 @@ def test_connection_url_grants_the_current_permissions_of_its_user(
             client.table("default").put(kind, value)
 
 
+def test_consumer_needs_to_read_its_table_and_write_the_table_of_positions(
+    secure: RunningCluster,
+) -> None:
+    with secure.connect() as owner:
+        owner.create_table("followed")
+        owner.table("followed").set("alice", b"book")
+        added = owner.change_user("follower", "add", rights={"followed": "read"})
+        with kvorum.connect(connection_url_of(secure, added)) as client:
+            table = client.table("followed")
+            with pytest.raises(kvorum.NotAllowed, match=r"--write kvorum\.consumers"):
+                table.follow("copy")
+            rights = {"followed": "read", "kvorum.consumers": "write"}
+            owner.change_user("follower", "set", rights=rights)
+            with table.follow("copy", timeout_seconds=0) as changes:
+                assert [change.value for change in changes] == [b"book"]
+                # The receipts and the lease contain keys, so they need the right to read too.
+                owner.change_user("follower", "set", rights={"followed": "none"})
+                with pytest.raises(kvorum.NotAllowed, match="not allowed to read followed"):
+                    changes.commit()
+        owner.change_user("follower", "remove")
+        owner.drop_table("followed")
+
+
 @pytest.mark.parametrize("node_has_waits", [True, False])
 def test_liveness_probe_needs_no_permission(secure: RunningCluster, node_has_waits: bool) -> None:
     with secure.connect() as owner:

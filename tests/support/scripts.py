@@ -11,6 +11,7 @@ ms, so the traces are the same on every machine. The commands are:
                    [joins=us]          New nodes join this region, which does not exist yet.
                    [atomic=seats]      Create an atomic table, whose keys are written seats:k.
                    [exchange=shown]    Trace anti-entropy. exchange=off disables it.
+                   [follows=default]   Give this table a consumer of follow().
     table latest lww [ttl=9]           Create another table, whose keys are written latest:k.
     put a k=1 [with X] [as Y] [w=3] [durability=all] [retry]
                                        Put through node a, and run until a has begun the put.
@@ -20,6 +21,8 @@ ms, so the traces are the same on every machine. The commands are:
     range a k [r=3] [reverse]          Read all records of k, which are named k/1, k/2, ...
     delete a k [with X]                Delete k. Without X, the node reads the context first.
     again X                            Retry the put X with the same put id.
+    consume                            Run the consumer until it is idle; trace only its requests.
+    quietly 5s                         Run for the given time without a trace.
     deliver                            Run for 4 ms.
     pass 50ms | pass 2s | pass 30m     Run for the given time.
     cut a b | cut a | cut a > b        Disconnect two nodes, isolate one, or block one direction.
@@ -65,6 +68,7 @@ BEGIN_US = 1_500  # The time for a request to reach its node and be started ther
 DELIVER_US = 4_000
 CONNECT_US = 300_000  # The time that nodes are given to connect to each other.
 DASHES = "----"
+CONSUMER_LINES = ("client →", "consumer ")
 NAMES = "abcdefghijklmnopqrstuvwxyz"
 
 
@@ -227,6 +231,7 @@ class Stage:
             steady=True,
             regions=tuple(filter(None, options.get("regions", "").split(","))),
         )
+        plan.followed = tuple(options.get("follows", "").split())
         if "joins" in options:
             plan.regions, plan.founds_region = ("", options["joins"]), True
         self.run = Run(plan)
@@ -357,7 +362,23 @@ class Stage:
         self.client.call_session(lambda session: session.submit(put))
         self._pass(BEGIN_US)
 
+    def _do_consume(self, words: list[str], options: dict[str, str]) -> None:
+        assert self.world.follow is not None
+        self.world.follow.learn_tables()
+        earlier = self.take_lines()
+        assert self.world.follow.consumers[0].drain(self.client)
+        self._pass(CONNECT_US)
+        shown = [
+            line for line in self._lines if line.startswith(CONSUMER_LINES) or "Candidates" in line
+        ]
+        self._lines = earlier + shown
+
     # Time.
+
+    def _do_quietly(self, words: list[str], options: dict[str, str]) -> None:
+        earlier = self.take_lines()
+        self._do_pass(words, options)
+        self._lines = earlier
 
     def _do_deliver(self, words: list[str], options: dict[str, str]) -> None:
         self._pass(DELIVER_US)

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from kvorum.backup.consumers import read_consumers
 from kvorum.backup.data_file import BackupRow, DataFile, LeafSnapshot
 from kvorum.backup.files import is_full
 from kvorum.backup.manifest import FORMAT, Manifest
@@ -94,6 +95,7 @@ def make_backup(
             missing_regions=sorted(lacking) if has_regions else [],
             table_limits={table.table_id.hex(): table.limits for table in tables if table.limits},
             users=users,
+            consumers=read_consumers(client),
         )
         renumbered = [snapshot._replace(file=used.index(snapshot.file)) for snapshot in snapshots]
         return target.finish(file.path, manifest, renumbered), manifest

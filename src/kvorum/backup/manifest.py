@@ -66,6 +66,7 @@ class Manifest(msgspec.Struct):
     table_limits: dict[str, dict[str, int]] = {}  # Rate limits, keyed by table id.
     # None if the backup was made by an earlier release, which did not save users.
     users: SavedUsers | None = None
+    consumers: dict[str, list[str]] = {}  # The names of the consumers of ``follow()``, by table id.
     full_checksum: str = ""  # Checksum of all other fields, including those of future releases.
 
     def sum(self) -> str:

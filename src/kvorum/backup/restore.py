@@ -16,6 +16,7 @@ from hashlib import blake2b
 from time import sleep
 from typing import Any, Final, NamedTuple, cast
 
+from kvorum.backup.consumers import restore_consumers
 from kvorum.backup.data_file import BackupDamaged, BackupRow
 from kvorum.backup.manifest import BackupTable
 from kvorum.backup.repository import Backup
@@ -112,6 +113,7 @@ class Restore:
             temporary_name = targets[table["id"]] = self._create(table, name)
             names[temporary_name] = name
         self._write(targets)
+        self._restore_consumers(targets)
         self._set_limits(targets)
         for temporary_name, name in names.items():
             self._rename(temporary_name, name)
@@ -149,6 +151,7 @@ class Restore:
             )
         temporary_name = self._create(matches[0], new_name)
         self._write({matches[0]["id"]: temporary_name})
+        self._restore_consumers({matches[0]["id"]: temporary_name})
         self._set_limits({matches[0]["id"]: temporary_name})
         self._rename(temporary_name, new_name)
         return self._restored([new_name])
@@ -212,6 +215,12 @@ class Restore:
                 name: option for name, option in options.items() if name not in FIXED_FOR_ATOMIC
             }
         return cast(TableOptions, options)
+
+    def _restore_consumers(self, targets: dict[str, str]) -> None:
+        """Restore the tables' consumers, before a worker can find a table under its final name."""
+        for table_id, name in targets.items():
+            if consumers := self._backup.manifest.consumers.get(table_id):
+                restore_consumers(self._client, name, consumers)
 
     def _set_limits(self, targets: dict[str, str]) -> None:
         """Restore the tables' rate limits. Setting them earlier would slow down the restore."""

@@ -19,7 +19,7 @@ import re
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from kvorum.model.key_hashing import blake2b
+from kvorum.model.key_hashing import TABLE_ID_BYTES, blake2b
 from kvorum.model.records.record import HEAD_BYTES, Value, lww_record, pack_value
 
 INTERNAL_PREFIX: Final = "@consumer/"
@@ -62,6 +62,14 @@ def consumer_of(table: str) -> ConsumerId | None:
     """Return the consumer to which an internal table belongs, or None for any other table name."""
     match = _INTERNAL_NAME.fullmatch(table)
     return None if match is None else ConsumerId(bytes.fromhex(match[1]), match[2], int(match[3]))
+
+
+def internal_table_id(hash_key: bytes, table: str) -> bytes:
+    """Return the id of an internal table.
+
+    It is derived from the name, so that concurrent creations yield the same table.
+    """
+    return blake2b(table.encode(), digest_size=TABLE_ID_BYTES, key=hash_key).digest()
 
 
 def consumer_name_error(name: object) -> str:

@@ -9,6 +9,9 @@ are several every second. The formatter does not affect the run, and its output 
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
+import msgspec
+
+from kvorum.client.follow.requests import LEASE_KEY, Lease
 from kvorum.client.ops.requests import decode_found, decode_stored
 from kvorum.client.results import Found
 from kvorum.features.atomic.raft.append_entries import decode_append_entries
@@ -43,6 +46,7 @@ from kvorum.wire.client_frames import (
     FORWARDED,
     GET_HEAD_BYTES,
     TOMBSTONE,
+    WHOLE_RECORD,
     PutRequest,
     frame_flags,
     unpack_get,
@@ -73,6 +77,12 @@ from kvorum.wire.messages.anti_entropy import (
     RecordsResponse,
     SubrangesQuery,
     SubrangesResponse,
+)
+from kvorum.wire.messages.consumers import (
+    CandidatesAnswer,
+    CandidatesQuery,
+    LocalCandidates,
+    LocalCandidatesQuery,
 )
 from kvorum.wire.messages.gossip import (
     GossipMessage,
@@ -179,6 +189,9 @@ class TraceFormatter:
     def forgotten(self, machine: str, key: bytes, record: bytes) -> None:
         self._tell(f"{machine}  removes {self.key(key)} = {self.record(record)}")
 
+    def delivered(self, line: str) -> None:
+        self._tell(line)
+
     def let_go(self, machine: str, key: bytes, owner: str) -> None:
         self._tell(f"{machine}  removes its hint of {self.key(key)} for {owner}")
 
@@ -207,6 +220,7 @@ class TraceFormatter:
                 or self._after(message)
                 or self._gossip(message, end)
                 or self._lag(message)
+                or _candidates(message)
             )
             lines = [line] if line else []
         way = f"{self.host(end.host)} → {self.host(end.other.host)}"
@@ -246,6 +260,8 @@ class TraceFormatter:
         relayed = "  (forwarded)" if frame_flags(payload) & FORWARDED else ""
         if payload[0] == PUT:
             put = PutRequest(payload)
+            if self._is_internal(put.table_id):
+                return _consumer_put(put) + relayed
             name = self._learn(put.table_id, put.partition_key, put.sort_key)
             value = put.value[:VALUE_CHARACTERS].decode("ascii", "replace")
             verb = "Delete" if put.flags & TOMBSTONE else "Put"
@@ -253,7 +269,14 @@ class TraceFormatter:
         _, _, key_length, _, _, _, sort_length, table = unpack_get(payload, 0)
         key_end = GET_HEAD_BYTES + key_length
         sort_key = payload[key_end : key_end + sort_length]
+        if self._is_internal(table):
+            key = payload[GET_HEAD_BYTES:key_end]
+            return f"Get {'lease' if key == LEASE_KEY else 'receipt ' + key.decode()}{relayed}"
         return f"Get {self._learn(table, payload[GET_HEAD_BYTES:key_end], sort_key)}{relayed}"
+
+    def _is_internal(self, table_id: bytes) -> bool:
+        follow = self._world.follow
+        return follow is not None and table_id in follow.internal_ids
 
     def _after(self, message: Control) -> str:
         """Describe a get with ``after=``, including the latest writes in its context."""
@@ -348,6 +371,28 @@ class TraceFormatter:
             return f"Found {self._found(decode_found(payload))}"
         text = payload[FAILURE_HEAD_BYTES:].decode("utf-8", "replace")
         return f"{'Refused' if kind == REFUSED else 'Unknown'}: {text}"
+
+
+def _consumer_put(put: PutRequest) -> str:
+    """Return the line for a put of a consumer's lease or of one of its receipts."""
+    if put.flags & WHOLE_RECORD:
+        digest = Value(split_values(put.value)[0]).data
+        return f"Put receipt {put.partition_key.decode()} = {'a digest' if digest else 'no value'}"
+    lease = msgspec.msgpack.decode(put.value, type=Lease)
+    keys = ", ".join(key.decode() for key, _ in lease.open_keys) or "none"
+    return f"Put lease: {'held' if lease.holder else 'released'}, open keys: {keys}"
+
+
+def _candidates(message: Control) -> str:
+    """Return the line for a message that looks for a consumer's changes, or an empty string."""
+    if isinstance(message, CandidatesQuery):
+        return "CandidatesQuery"
+    if isinstance(message, LocalCandidatesQuery):
+        return f"LocalCandidatesQuery: partitions {', '.join(map(str, message.partitions))}"
+    if isinstance(message, CandidatesAnswer | LocalCandidates):
+        keys = ", ".join(key.decode() for key, _, _ in message.candidates) or "none"
+        return f"{type(message).__name__}: {keys}{', searching' if message.is_searching else ''}"
+    return ""
 
 
 def _anti_entropy(message: Control) -> str:

@@ -11,6 +11,7 @@ from kvorum.errors import CommandFailed, SettingsInvalid
 from kvorum.fault_points import POINTS
 from kvorum.operating_system import usable_cores
 from kvorum.simulator.plans.generate import draw_plan
+from kvorum.simulator.plans.generate_follow import draw_follow
 from kvorum.simulator.plans.generate_multi_region import draw_regions
 from kvorum.simulator.plans.plan import Plan
 from kvorum.simulator.plans.plan_file import PlanInvalid, read_plan, write_plan
@@ -19,6 +20,7 @@ from kvorum.simulator.run import (
     Result,
     RunStats,
     Totals,
+    run_follow,
     run_plan,
     run_regions,
     run_seed,
@@ -53,6 +55,11 @@ Regions = Annotated[
     bool,
     "--regions",
     "Simulate clusters with two regions, which are disconnected, added and removed.",
+]
+Follow = Annotated[
+    bool,
+    "--follow",
+    "Add consumers of follow() that crash and hang, to clusters with one or two regions.",
 ]
 
 
@@ -96,6 +103,7 @@ def simulate(
     ] = 0,
     require_points: RequirePoints = None,
     regions: Regions = False,
+    follow: Follow = False,
 ) -> None:
     """Run simulated clusters with injected faults, and check that all guarantees hold.
 
@@ -103,6 +111,8 @@ def simulate(
     and delay. If a seed fails, the command prints how to reproduce the failure. A plan is the
     scenario that a seed generates. It can be shrunk, and saved as a TOML file.
     """
+    if follow and (regions or plan_file is not None):
+        raise SettingsInvalid("--follow cannot be combined with --regions or --plan")
     if seed is not None or plan_file is not None:
         _check_single_run_options(
             seed, plan_file, {"--seeds": seeds, "--from": first, "--minutes": minutes}
@@ -113,7 +123,7 @@ def simulate(
             )
         if output is not None:
             _check_output(output)
-        draw = draw_regions if regions else draw_plan
+        draw = draw_follow if follow else draw_regions if regions else draw_plan
         plan = draw(seed or 0) if plan_file is None else _read(plan_file)
         _run_one(plan, trace, shrink, output)
         return
@@ -121,7 +131,8 @@ def simulate(
         raise SettingsInvalid("--trace, --shrink and --output require --seed or --plan")
     first = 1 if first is None else first
     count = seeds or (SEEDS if minutes is None else 1 << 30)
-    totals = _run_many(range(first, first + count), processes, minutes, regions)
+    option = " --follow" if follow else " --regions" if regions else ""
+    totals = _run_many(range(first, first + count), processes, minutes, option)
     _check_totals(totals, require_points)
 
 
@@ -189,12 +200,12 @@ def _run_one(plan: Plan, trace: bool, shrink: bool, output: Path | None) -> None
     _show_one(result, trace)
 
 
-def _run_many(seeds: range, processes: int, minutes: float | None, regions: bool) -> Totals:
+def _run_many(seeds: range, processes: int, minutes: float | None, option: str) -> Totals:
     """Run the seeds and print the results, even if the run is interrupted."""
     totals = Totals()
     started_at = time.monotonic()
     try:
-        _accumulate_results(totals, seeds, processes, minutes, regions)
+        _accumulate_results(totals, seeds, processes, minutes, option)
     except KeyboardInterrupt:
         out.note("interrupted; the results so far:")
         raise
@@ -204,16 +215,16 @@ def _run_many(seeds: range, processes: int, minutes: float | None, regions: bool
 
 
 def _accumulate_results(
-    totals: Totals, seeds: range, processes: int, minutes: float | None, regions: bool
+    totals: Totals, seeds: range, processes: int, minutes: float | None, option: str
 ) -> None:
     end = time.monotonic() + minutes * 60 if minutes is not None else None
-    run = run_regions if regions else run_seed
+    run = {"": run_seed, " --regions": run_regions, " --follow": run_follow}[option]
     results = run_seeds(seeds, processes or usable_cores(), run)
     with closing(results):
         for result in results:
             totals.add(result)
             if result.failures and len(totals.failed) <= FAILURES_SHOWN:
-                _show_failure(result, " --regions" if regions else "")
+                _show_failure(result, option)
             of_total = f" of {len(seeds):,}" if end is None else ""
             out.progress(f"{totals.seeds:,}{of_total} seeds, {len(totals.failed)} failed")
             if end is not None and time.monotonic() > end:

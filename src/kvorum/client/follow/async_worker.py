@@ -84,6 +84,7 @@ class AsyncWorker(Generic[V]):
         self.name = requests.checked_name(name)
         self.is_active = False  # Whether this worker holds the lease, as far as it knows.
         self.is_stopping = False  # Makes ``take`` return as soon as its current request ends.
+        self.logger = logger
         self._values = values
         self._skip_existing = skip_existing
         self._anew = anew
@@ -156,7 +157,7 @@ class AsyncWorker(Generic[V]):
                 continue
             if self._in_outage:
                 self._in_outage = False
-                logger.info("consumer %r of table %r can continue", self.name, self.table)
+                self.logger.info("consumer %r of table %r can continue", self.name, self.table)
             if changes:
                 self._pause = 0
                 return changes
@@ -303,7 +304,7 @@ class AsyncWorker(Generic[V]):
                 current = decode_lease(conflict.found)
                 if current is None or current.holder != self._id:
                     if self.is_active:
-                        logger.warning(
+                        self.logger.warning(
                             "another worker has taken over consumer %r of table %r; if handling a "
                             "change takes longer than the lease, raise lease_seconds",
                             self.name,
@@ -329,7 +330,7 @@ class AsyncWorker(Generic[V]):
             await self.confirm()
         except TRANSIENT_ERRORS as error:
             # Other keys can still be delivered. These stay in the lease until the next attempt.
-            logger.debug("consumer %r cannot write some receipts yet: %s", self.name, error)
+            self.logger.debug("consumer %r cannot write some receipts yet: %s", self.name, error)
         now = self.client._now()
         wait = min(LONGEST_POLL_US, self._renewed_at + self._lease_us // 3 - now)
         if self._stored_keys or self._skip_before:
@@ -474,7 +475,7 @@ class AsyncWorker(Generic[V]):
             raise error
         if not self._in_outage:
             self._in_outage = True
-            logger.warning(
+            self.logger.warning(
                 "consumer %r of table %r is paused, retrying: %s", self.name, self.table, error
             )
         if isinstance(error, Throttled):

@@ -76,8 +76,8 @@ class ConsumerDescription:
 
     - ``table``, ``name``: the followed table and the consumer's name.
     - ``backlog``: the number of keys that await delivery.
-    - ``is_exact``: if false, ``backlog`` is a lower bound. Nodes stop counting at a few hundred
-      keys per partition, and cannot count partitions whose owners are unavailable.
+    - ``is_exact``: if false, ``backlog`` is a lower bound. Nodes count only a few hundred keys
+      per partition (``consumer_notes_max``), and none in partitions without an available owner.
     - ``idle_seconds``: the time since a worker last asked for changes, or None if none has since
       the nodes were started.
     """

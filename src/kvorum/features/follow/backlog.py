@@ -26,8 +26,6 @@ from kvorum.protocol.shared_state import SharedState
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.messages.consumers import Candidate, LocalCandidates
 
-# The limit, in each partition, on noted keys, and separately on a scan's results.
-NOTES_MAX = 256
 # One request compares at most this many keys beyond its limit. Background work does the rest.
 EXTRA_COMPARISONS_MAX: Final = 512
 COMPARISON_COST: Final = 4 * RECORD_READ  # In units of background work.
@@ -45,13 +43,16 @@ class _Partition:
         "found",
         "in_first_scan",
         "needs_scan",
+        "notes_max",
         "rests_until",
         "scan_cost",
         "scanners",
         "written",
     )
 
-    def __init__(self) -> None:
+    def __init__(self, notes_max: int) -> None:
+        # The limit on noted keys, and separately on the results of a scan.
+        self.notes_max = notes_max
         self.written: dict[bytes, None] = {}  # Noted keys that have not been compared yet.
         self.changed: dict[bytes, None] = {}  # Noted keys that differed from their receipts.
         self.found: dict[bytes, None] = {}  # Keys that differed when a scan reached them.
@@ -66,7 +67,7 @@ class _Partition:
     def is_full(self) -> bool:
         """Whether a scan must pause until keys have been delivered."""
         noted = len(self.written) + len(self.changed)
-        return len(self.found) >= NOTES_MAX or len(self.found) + noted >= 2 * NOTES_MAX
+        return len(self.found) >= self.notes_max or len(self.found) + noted >= 2 * self.notes_max
 
     def overflow(self) -> None:
         """Make up for a key that could not be noted."""
@@ -110,7 +111,7 @@ class Backlog(Task):
             del partition.changed[key]
         elif key in partition.found:
             del partition.found[key]
-        elif len(partition.written) + len(partition.changed) >= NOTES_MAX:
+        elif len(partition.written) + len(partition.changed) >= partition.notes_max:
             if key not in partition.written:
                 partition.overflow()
             return
@@ -129,7 +130,9 @@ class Backlog(Task):
     def _partition(self, number: int) -> _Partition:
         partition = self._partitions.get(number)
         if partition is None:
-            partition = self._partitions[number] = _Partition()
+            partition = self._partitions[number] = _Partition(
+                self._shared.config.consumer_notes_max
+            )
         return partition
 
     # Requests.

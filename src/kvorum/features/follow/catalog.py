@@ -6,8 +6,7 @@ from typing import Final
 import msgspec
 
 from kvorum.errors import BadRequest
-from kvorum.model.consumers import ConsumerId, consumer_of
-from kvorum.model.key_hashing import TABLE_ID_BYTES, blake2b
+from kvorum.model.consumers import ConsumerId, consumer_of, internal_table_id
 from kvorum.model.quorum import SUPPORTS_CONSUMERS, Durability, Resolution
 from kvorum.model.tables import TableSettings
 from kvorum.protocol.environment import ClientChannel
@@ -29,12 +28,8 @@ class Catalog:
         self._registry = shared.registry
 
     def id_of(self, internal_name: str) -> bytes:
-        """Return the id of an internal table.
-
-        It is derived from the name, so that concurrent creations yield the same table.
-        """
-        key = self._shared.ring.hash_key
-        return blake2b(internal_name.encode(), digest_size=TABLE_ID_BYTES, key=key).digest()
+        """Return the id of an internal table."""
+        return internal_table_id(self._shared.ring.hash_key, internal_name)
 
     def receipts_of(self, consumer: ConsumerId) -> TableSettings | None:
         """Return a consumer's table of receipts, or None unless this node knows all its tables."""

@@ -96,10 +96,12 @@ class History(OutcomeObserver):
         super().watch(process)
         store = process.store
         put, delete = store.put, store.delete
-        atomic = self._world.atomic
+        atomic, follow = self._world.atomic, self._world.follow
 
         def watched(key: bytes, stored: bytes) -> None:
-            if key[0] == 1 and atomic is not None and atomic.owns(key):
+            if follow is not None and follow.owns(key):
+                put(key, stored)
+            elif key[0] == 1 and atomic is not None and atomic.owns(key):
                 put(key, stored)
                 atomic.on_record(process, key, stored)
             elif key[0] == 1:
@@ -119,7 +121,10 @@ class History(OutcomeObserver):
                     )
 
         def watched_delete(key: bytes) -> None:
-            if key[0] == 1 and atomic is not None and atomic.owns(key):
+            if follow is not None and follow.owns(key):
+                delete(key)
+                process.hints_shed = process.env.counters.hints_shed
+            elif key[0] == 1 and atomic is not None and atomic.owns(key):
                 atomic.on_delete(key, process.stored(key))
                 delete(key)
             elif key[0] == 1:

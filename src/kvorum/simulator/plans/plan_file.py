@@ -154,6 +154,8 @@ def _check(plan: Plan) -> None:
             )
         if distance.delay < 0:
             raise PlanInvalid("the delay of a distance must not be below 0")
+    if not set(plan.followed) <= set(names):
+        raise PlanInvalid("followed must name tables of the plan")
     for work in plan.work:
         if work.kind not in (*KINDS, DROP) or work.table not in names:
             raise PlanInvalid(f"unknown operation kind or table: {work.kind} in {work.table}")

@@ -5,11 +5,11 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 import kvorum
 from kvorum import JSON, TEXT, BadRequest, Client, QuorumNotMet, UnknownTable
 from kvorum.client.follow.worker import Worker
-from kvorum.features.follow import backlog
 from kvorum.features.follow.feature import Consumers
 from kvorum.model.quorum import KNOWN_RESOLUTIONS, SUPPORTS_CONSUMERS
 from kvorum.testing import Cluster
@@ -206,9 +206,10 @@ def test_anew_delivers_all_keys_again(client: Client) -> None:
 
 
 def test_absent_consumer_keeps_bounded_notes_and_misses_nothing(
-    cluster: Cluster, client: Client, monkeypatch: pytest.MonkeyPatch
+    cluster: Cluster, client: Client
 ) -> None:
-    monkeypatch.setattr(backlog, "NOTES_MAX", 2)
+    for node in nodes(cluster):
+        node.config = replace(node.config, consumer_notes_max=2)
     table = client.table("items", values=TEXT)
     drain(table)
     written = {f"k{number}": "1" for number in range(300)}

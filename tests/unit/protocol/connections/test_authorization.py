@@ -8,6 +8,7 @@ from kvorum.admin import origin_check as admin
 from kvorum.admin import routes as admin_routes
 from kvorum.client.ops.requests import decode_failure
 from kvorum.errors import NOT_ALLOWED, THROTTLED
+from kvorum.model.consumers import ConsumerId
 from kvorum.model.rate_limits import BYTES, REQUESTS
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.model.users import (
@@ -38,6 +39,7 @@ from kvorum.wire.framing import LENGTH_BYTES, REFUSED
 from kvorum.wire.messages import BulkPut, Message
 from kvorum.wire.messages.backup import CopyQuery, HashesQuery
 from kvorum.wire.messages.changes import WaitQuery
+from kvorum.wire.messages.consumers import CandidatesQuery, ConsumerDrop, ConsumerList, ConsumerOpen
 from kvorum.wire.messages.dynamodb import DynamoQuery
 from kvorum.wire.messages.listing import KeysQuery
 from kvorum.wire.messages.membership_changes import JoinQuery, MemberChange, RecoverQuery
@@ -68,6 +70,7 @@ ADMIN = READ[2:]
 WATCH = ("monitor", "admin")
 OWN = ("admin",)
 NONE = b""
+CONSUMER = ConsumerId(ID, "copy", 0)
 PUT = (b"k", NONE, NONE, b"v", NONE, b"client-1", 1, 0, 0, 0, 255, 255, 0)
 
 REQUESTS_AND_USERS: list[tuple[Message, tuple[str, ...]]] = [
@@ -90,6 +93,11 @@ REQUESTS_AND_USERS: list[tuple[Message, tuple[str, ...]]] = [
     (BulkPut(1, ID, b"client-1", 1, []), WRITE),
     (TraceQuery(1, ID, b"k"), READ),
     (TraceQuery(1, ID, b"k", put=True, client=b"client-1"), WRITE),
+    (ConsumerOpen(1, ID, "copy", True), OWN),
+    (ConsumerDrop(1, ID, "copy"), OWN),
+    (CandidatesQuery(1, CONSUMER.receipts_table, 1, 0), OWN),
+    (ConsumerList(1, ID, True), READ),
+    (ConsumerList(1, NONE, True), WATCH),
     (AsideQuery(1, NONE, 1), OWN),
     (AsideDiscard(1, []), OWN),
     (HashesQuery(1, [0]), OWN),

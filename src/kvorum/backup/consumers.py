@@ -1,0 +1,37 @@
+"""Saves the names of the consumers of ``follow()``, and makes them start anew after a restore.
+
+A consumer may have received changes that are newer than the backup. Its receipts are therefore not
+restored. If it simply received all keys again, it would keep the keys that the restored table
+lacks, so it is refused until its operator has emptied its copy and passes ``anew``.
+"""
+
+from collections.abc import Iterable
+
+from kvorum.client.arguments import BYTES
+from kvorum.client.follow.requests import make_list_request
+from kvorum.client.follow.worker import Worker
+from kvorum.client.sync_client import Client
+from kvorum.model.consumers import consumer_of
+
+
+def read_consumers(client: Client) -> dict[str, list[str]]:
+    """Return the names of all consumers, by the hexadecimal id of their table."""
+    names: dict[str, list[str]] = {}
+    if _supports_consumers(client):
+        for entry in client._run(make_list_request(None, with_backlog=False)).consumers:
+            if (consumer := consumer_of(entry.receipts_table)) is not None:
+                names.setdefault(consumer.table_id.hex(), []).append(consumer.name)
+    return names
+
+
+def restore_consumers(client: Client, table: str, names: Iterable[str]) -> None:
+    """Create the consumers of a restored table, in a state in which they must start anew."""
+    if _supports_consumers(client):
+        for name in names:
+            Worker(client, table, name, BYTES).mark_restored()
+
+
+def _supports_consumers(client: Client) -> bool:
+    """Return False if a node is known to be too old. Such a cluster cannot have consumers."""
+    connections = list(client._entered().routes.connections)
+    return all(connection.supports_consumers for connection in connections if connection.ready)

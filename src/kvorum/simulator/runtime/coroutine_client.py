@@ -1,0 +1,94 @@
+"""Runs a coroutine of the asyncio client on the simulator's clock, without an event loop."""
+
+import types
+from collections.abc import Coroutine, Generator, Iterable
+from typing import Any
+
+from kvorum.client.api.async_table_methods import AsyncCalls
+from kvorum.client.core.session import ClientSession
+from kvorum.client.ops.requests import Call, Put
+from kvorum.overrides import override
+from kvorum.simulator.runtime.client_io import SimulatedIoAdapter
+
+
+@types.coroutine
+def _suspend() -> Generator[None, None, None]:
+    yield
+
+
+class CoroutineClient(AsyncCalls):
+    """One simulated application process, which can be killed at any ``await``."""
+
+    _call = Call
+
+    def __init__(self, io: SimulatedIoAdapter, timeout: int) -> None:
+        super().__init__()
+        self._io = io
+        self._schedule = io.world.schedule
+        self._timeout = timeout
+        self._coroutine: Coroutine[None, None, None] | None = None
+
+    def start(self, coroutine: Coroutine[None, None, None]) -> None:
+        self._coroutine = coroutine
+        self._resume()
+
+    @property
+    def is_running(self) -> bool:
+        return self._coroutine is not None
+
+    def kill(self) -> None:
+        """End the coroutine. The requests that it has sent may still take effect."""
+        if self._coroutine is not None:
+            self._coroutine.close()
+            self._coroutine = None
+
+    def _resume(self) -> None:
+        if self._coroutine is not None:
+            try:
+                self._coroutine.send(None)
+            except StopIteration:
+                self._coroutine = None
+
+    @override
+    def _submit(self, batch: list[Any], call: Any) -> None:
+        def on_done() -> None:
+            call.settled()
+            if call.open <= call.enough:
+                self._schedule.after(0, self._resume)
+
+        def submit(session: ClientSession) -> None:
+            for request in batch:
+                request.on_done = on_done
+                call.open += 1
+                session.submit(request)
+
+        self._io.call_session(submit)
+
+    @override
+    async def _wait(self, call: Any, batch: list[Any]) -> None:
+        while call.open > call.enough:
+            await _suspend()
+
+    @override
+    async def _sleep(self, duration: int) -> None:
+        end = self._schedule.now + duration
+        self._schedule.at(end, self._resume)
+        while self._schedule.now < end:
+            await _suspend()
+
+    @override
+    def _release(self, puts: Iterable[Put[Any]]) -> None:
+        for put in puts:
+            self._io.session.release(put)
+
+    @override
+    def _entered(self) -> ClientSession:
+        return self._io.session
+
+    @override
+    def _draw_id(self) -> bytes:
+        return self._schedule.random_for(f"coroutine/{self._io.host}").randbytes(8)
+
+    @override
+    def _now(self) -> int:
+        return self._schedule.now

@@ -1,0 +1,240 @@
+"""Consumers of ``follow()`` that keep a copy of a table, and the check of those copies.
+
+Each consumer has two workers, which run the client's own code. They crash, and they hang for longer
+than their lease, often between a delivery and its receipt. All workers are gone while the cluster
+converges and reaps its tombstones. Then one worker runs until it is idle, and the copy must equal
+the table.
+
+The copy may differ if faults beyond the guarantees have destroyed receipts or the lease.
+"""
+
+import logging
+from typing import TYPE_CHECKING, Final
+
+from kvorum.client.arguments import BYTES
+from kvorum.client.follow.async_worker import AsyncWorker
+from kvorum.client.follow.requests import RecordKey
+from kvorum.client.follow.results import LatestChange
+from kvorum.client.ops.requests import Get, make_get
+from kvorum.errors import KvorumError
+from kvorum.model.consumers import ConsumerId, internal_table_id
+from kvorum.model.key_hashing import table_id_of
+from kvorum.simulator.plans.plan import SECOND
+from kvorum.simulator.runtime.coroutine_client import CoroutineClient
+from kvorum.simulator.workloads.key_value import SimulatedClient, key_name
+
+if TYPE_CHECKING:
+    from kvorum.simulator.simulation import World
+
+NAME: Final = "copy"
+LEASE_US: Final = SECOND
+RETRY_US: Final = SECOND // 4
+DRAIN_TIMEOUT_US: Final = 60 * SECOND
+EXPIRY_RETRIES: Final = 3
+# The probabilities that a worker crashes or hangs, before and after each delivery.
+CRASH_SHARE: Final = 0.04
+HANG_SHARE: Final = 0.03
+SILENT: Final = logging.Logger("simulated consumer", logging.CRITICAL)
+
+
+class SimulatedConsumer:
+    """One consumer, and its copy of the table."""
+
+    def __init__(self, world: "World", table: str) -> None:
+        self._world = world
+        self.table = table
+        self._random = world.schedule.random_for(f"consumer/{table}")
+        self.copy: dict[RecordKey, tuple[bytes, ...]] = {}
+        self._indexes: dict[RecordKey, int] = {}
+        self._processes: list[CoroutineClient] = []
+        self._last_error = "it keeps receiving changes or standing by"
+
+    def apply(self, change: LatestChange[bytes]) -> None:
+        """Handle a change as an application should, by ignoring one with a lower index."""
+        key, values = change.record_key, tuple(sorted(change.values))
+        is_outdated = change.index < self._indexes.get(key, 0)
+        name = b"/".join(filter(None, key)).decode()
+        shown = " | ".join(value[:24].decode() for value in values) or "deleted"
+        line = f"consumer  {'ignores' if is_outdated else 'receives'} {name} = {shown}"
+        if self._world.formatter is not None:
+            self._world.formatter.delivered(line)
+        self._world.count("outdated deliveries" if is_outdated else "deliveries")
+        if not is_outdated:
+            self.copy[key], self._indexes[key] = values, change.index
+
+    # Workers with faults.
+
+    def begin(self, duration: int) -> None:
+        """Start two workers. Some consumers are created only in the middle of the run."""
+        random, world = self._random, self._world
+        for _ in range(2):
+            delay = random.choice((0, 0, random.randrange(duration)))
+            world.schedule.after(delay, self._start_worker, world.add_client())
+
+    def _start_worker(self, client: SimulatedClient) -> None:
+        if not client.session.closed:
+            process = CoroutineClient(client, self._world.plan.client_timeout)
+            self._processes.append(process)
+            process.start(self._work(process, client))
+
+    def worker(self, process: CoroutineClient) -> AsyncWorker[bytes]:
+        worker = AsyncWorker(process, self.table, NAME, BYTES, lease_us=LEASE_US)
+        worker.logger = SILENT
+        return worker
+
+    async def _work(self, process: CoroutineClient, client: SimulatedClient) -> None:
+        worker, random = self.worker(process), self._random
+        while True:
+            try:
+                changes = await worker.take(random.choice((1, 4, 256)), SECOND)
+                for change in changes:
+                    if not await self._survives(process, client):
+                        return
+                    self.apply(change)
+                    if not await self._survives(process, client):
+                        return
+                await worker.confirm([change for change in changes if random.random() < 0.9])
+            except KvorumError as error:
+                self._world.schedule.tell(f"consumer of {self.table}: {error}")
+                await process._sleep(RETRY_US)
+
+    async def _survives(self, process: CoroutineClient, client: SimulatedClient) -> bool:
+        """Take some time, and sometimes hang. Return False if the worker crashes."""
+        world, random = self._world, self._random
+        dice = random.random()
+        if dice < CRASH_SHARE:
+            world.count("workers crashed")
+            world.schedule.after(random.randrange(2 * SECOND), self._start_worker, client)
+            return False
+        if dice < CRASH_SHARE + HANG_SHARE:
+            world.count("workers hung")
+            await process._sleep(random.randrange(3 * LEASE_US))
+        await process._sleep(random.choice((0, 0, 1_000, 20_000)))
+        return True
+
+    def stop(self) -> None:
+        """Kill all workers."""
+        for process in self._processes:
+            process.kill()
+
+    # The final check.
+
+    def drain(self, client: SimulatedClient, timeout: int = DRAIN_TIMEOUT_US) -> bool:
+        """Run a worker without faults until it is idle. Return False if it does not get there."""
+        schedule = self._world.schedule
+        process = CoroutineClient(client, self._world.plan.client_timeout)
+        process.start(self._drain(process))
+        schedule.run_until(schedule.now + timeout, lambda: not process.is_running)
+        is_idle = not process.is_running
+        process.kill()
+        return is_idle
+
+    async def _drain(self, process: CoroutineClient) -> None:
+        worker = self.worker(process)
+        while True:
+            try:
+                changes = await worker.take(wait=0)
+                for change in changes:
+                    self.apply(change)
+                if changes:
+                    await worker.confirm(changes)
+                elif worker.is_active:
+                    await worker.release()
+                    return
+                else:
+                    await process._sleep(RETRY_US)
+            except KvorumError as error:
+                self._last_error = str(error)
+                await process._sleep(RETRY_US)
+
+    def problems(self, client: SimulatedClient) -> list[str]:
+        """Drain the consumer, and describe how its copy differs from the table."""
+        if not self.drain(client):
+            return [f"the consumer of {self.table} never becomes idle: {self._last_error}"]
+        problems = []
+        for key in self._keys():
+            get = make_get(self.table, *key, None, None)
+            self._run(client, get)
+            name = f"{self.table}/{b'/'.join(filter(None, key)).decode()}"
+            if get.error is not None:
+                problems.append(f"{name} cannot be read: {get.error}")
+            elif (values := tuple(sorted(get.outcome().data))) != self.copy.get(key, ()):
+                problems.append(
+                    f"the consumer has {[value[:24] for value in self.copy.get(key, ())]} for "
+                    f"{name}, but the table has {[value[:24] for value in values]}"
+                )
+        return problems
+
+    def _run(self, client: SimulatedClient, get: Get[bytes]) -> None:
+        client.call_session(lambda session: session.submit(get))
+        schedule = self._world.schedule
+        schedule.run_until(schedule.now + DRAIN_TIMEOUT_US, lambda: get.done)
+
+    def _keys(self) -> list[RecordKey]:
+        """Return every key that the workloads may have written, or that was delivered."""
+        world = self._world
+        names = {key_name(number, world.plan.keys) for number in range(world.plan.keys)}
+        if any(table.atomic and table.name == self.table for table in world.plan.tables):
+            names = {f"{kind}{number}" for kind in "kn" for number in range(world.plan.keys)}
+        for write in world.history.writes.values():
+            if write.table.name == self.table:
+                names.add(write.name.partition("/")[2])
+        split = (name.encode().partition(b"/") for name in names)
+        return sorted({(key, sort_key) for key, _, sort_key in split} | set(self.copy))
+
+
+class FollowWorkload:
+    """The consumers of one simulation."""
+
+    def __init__(self, world: "World") -> None:
+        self._world = world
+        self.consumers = [SimulatedConsumer(world, table) for table in world.plan.followed]
+        self.internal_ids: set[bytes] = set()
+
+    def learn_tables(self) -> None:
+        """Compute the ids of the consumers' internal tables, once the followed tables exist."""
+        world = self._world
+        for process in world.running:
+            for table in process.node.registry.tables():
+                consumer = ConsumerId(table.id, NAME, 0)
+                for name in (consumer.receipts_table, consumer.lease_table):
+                    self.internal_ids.add(internal_table_id(world.ring.hash_key, name))
+
+    def owns(self, key: bytes) -> bool:
+        """Return whether an engine key is that of a receipt or a lease, or of a hint for one."""
+        return table_id_of(key) in self.internal_ids
+
+    def begin(self, duration: int) -> None:
+        self.learn_tables()
+        for consumer in self.consumers:
+            consumer.begin(duration)
+
+    def stop(self) -> None:
+        for consumer in self.consumers:
+            consumer.stop()
+
+    def check_final_state(self, client: SimulatedClient) -> None:
+        world = self._world
+        expiring = [table.name for table in world.plan.tables if table.ttl_seconds]
+        for consumer in self.consumers:
+            problems = consumer.problems(client)
+            # A value may have expired between the end of the consumer's run and the comparison.
+            for _ in range(EXPIRY_RETRIES if consumer.table in expiring else 0):
+                problems = problems and consumer.problems(client)
+            if not self._may_have_lost_receipts:
+                world.count("copies checked")
+                for problem in problems:
+                    world.fail(f"follow: {problem}")
+            else:
+                world.count(f"copies {'wrong' if problems else 'right'} after loss of data")
+
+    @property
+    def _may_have_lost_receipts(self) -> bool:
+        """Whether all disks that had acknowledged a receipt or a lease may have lost it."""
+        world = self._world
+        if world.plan.volatile or world.ring.topology.removals:
+            return True
+        destroyed = sum(machine.destroyed_at >= 0 for machine in world.all_machines.values())
+        # A region that is being added may have a single owner for a partition.
+        tolerated = 0 if world.plan.founds_region else (world.plan.n - 1) // 2
+        return destroyed > tolerated

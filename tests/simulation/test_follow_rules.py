@@ -1,0 +1,214 @@
+"""A consumer's copy equals its table under all faults, and each rule of the design is needed.
+
+Most rules matter only after a long coincidence, so each has a scenario that arranges it. The
+mistakes that random plans expose often enough must also be caught by the simulator's checker.
+"""
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from kvorum import TEXT, QuorumNotMet
+from kvorum.client.follow.worker import Worker
+from kvorum.model.consumers import NO_VALUE
+from kvorum.simulator.plans.generate_follow import draw_follow
+from kvorum.simulator.run import run_follow
+from kvorum.testing import Cluster
+from tests.simulation.mistakes import follow as mistakes
+from tests.simulation.mistakes.core import Patch
+from tests.support.seeds import assert_checker_catches, assert_seeds_pass
+
+KEYS = [f"k{number}" for number in range(12)]
+
+
+class Scene:
+    """A table, and a consumer that keeps a copy of it."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.client = cluster.client()
+        self.table = self.client.table("default", values=TEXT)
+        self.copy: dict[str, tuple[int, str | None]] = {}
+
+    def worker(self) -> Worker[str]:
+        return Worker(self.client, "default", "copy", TEXT, lease_us=1_000_000)
+
+    def apply(self, changes: list[Any]) -> None:
+        for change in changes:
+            if change.index >= self.copy.get(change.key, (0, None))[0]:
+                self.copy[change.key] = change.index, change.value
+
+    def drain(self) -> None:
+        self.cluster.sleep(1.1)  # Any earlier worker's lease ends.
+        worker = self.worker()
+        for _ in range(20):
+            changes = worker.take(wait=0)
+            if not changes:
+                break
+            self.apply(changes)
+            worker.confirm(changes)
+        worker.release()
+
+    def is_equal(self) -> bool:
+        self.drain()
+        copied = {key: value for key, (_, value) in self.copy.items() if value is not None}
+        return copied == {key: found.value for key, found in self.table.items()}
+
+    def restart(self) -> None:
+        self.cluster.kill("abc")
+        self.cluster.start("abc")
+
+
+def writes_arrive_by_repair(scene: Scene) -> None:
+    scene.drain()
+    scene.cluster.partition("c")
+    scene.cluster.client("c").table("default", values=TEXT).put_many(dict.fromkeys(KEYS, "1"), w=1)
+    scene.cluster.heal()
+
+
+def receipt_arrives_after_the_comparison(scene: Scene) -> None:
+    """A former worker's receipt for a key that has since been removed must be corrected."""
+    scene.drain()
+    scene.worker().redeliver([("k0", "")])
+    scene.copy["k0"] = 0, "left over"
+
+
+def more_writes_than_notes(scene: Scene) -> None:
+    for process in scene.cluster._world.running:
+        process.node.config = replace(process.node.config, consumer_notes_max=1)
+    scene.drain()
+    scene.table.put_many(((f"k{number}", "1") for number in range(100)), w=3)
+
+
+def value_expires(scene: Scene) -> None:
+    scene.table.set("k0", "1", ttl_seconds=4)
+    scene.drain()
+    scene.cluster.sleep(4)
+
+
+def notes_are_lost_in_a_crash(scene: Scene) -> None:
+    scene.drain()
+    scene.table.set("k0", "1")
+    scene.restart()
+
+
+def tombstone_is_reaped_before_a_crash(scene: Scene) -> None:
+    scene.table.set("k0", "1")
+    scene.drain()
+    scene.table.delete("k0")
+    scene.cluster.sleep(5)
+    assert not scene.table.get("k0").known
+    scene.restart()
+
+
+def key_changes_while_it_is_handled(scene: Scene) -> None:
+    scene.table.set("k0", "1")
+    worker = scene.worker()
+    changes = worker.take(wait=0)
+    scene.apply(changes)
+    scene.table.set("k0", "2")
+    worker.confirm(changes)
+    worker.release()
+
+
+def former_worker_delivers_late(scene: Scene) -> None:
+    scene.table.set("k0", "1")
+    outdated = scene.worker().take(wait=0)
+    scene.table.set("k0", "2")
+    scene.drain()
+    scene.apply(outdated)
+
+
+def key_vanishes_after_a_crash_of_the_worker(scene: Scene) -> None:
+    scene.table.set("k0", "1")
+    scene.apply(scene.worker().take(wait=0))
+    scene.table.delete("k0")
+
+
+def receipt_is_delayed(scene: Scene, seconds: int) -> None:
+    """A worker hangs with a receipt, and its successor delivers a delete after a stale read."""
+    scene.table.set("k0", "1")
+    former = scene.worker()
+    changes = former.take(wait=0)
+    scene.apply(changes)
+    former.mark_handled(changes)
+    key = changes[0].record_key
+    delayed = former._receipt(key, *former._confirmed[key], former._receipt_deadline)
+    scene.cluster.sleep(1.1)
+    successor = scene.worker()
+    (change,) = successor.take(wait=0)
+    change.found = scene.table.get("missing")
+    scene.apply([change])
+    successor.mark_handled([change])
+    assert successor._confirmed[key][0] == NO_VALUE
+    successor.release()
+    scene.cluster.later(seconds)
+    scene.cluster.sleep(10)
+    with suppress(QuorumNotMet):
+        scene.client._run(delayed)
+
+
+def receipt_is_delayed_for_an_hour(scene: Scene) -> None:
+    receipt_is_delayed(scene, 3600)
+
+
+def receipt_is_delayed_for_half_a_minute(scene: Scene) -> None:
+    receipt_is_delayed(scene, 20)
+
+
+Scenario = Callable[[Scene], None]
+Mistake = Callable[[Patch], None]
+CASES: list[tuple[Scenario, Mistake]] = [
+    (writes_arrive_by_repair, mistakes.notes_only_the_puts_that_it_coordinates),
+    (receipt_arrives_after_the_comparison, mistakes.receipts_raise_no_note),
+    (more_writes_than_notes, mistakes.forgets_an_overflow),
+    (value_expires, mistakes.does_not_scan_at_expiry),
+    (notes_are_lost_in_a_crash, mistakes.does_not_scan_after_a_start),
+    (tombstone_is_reaped_before_a_crash, mistakes.scans_only_the_records),
+    (key_changes_while_it_is_handled, mistakes.confirms_the_present_state),
+    (former_worker_delivers_late, mistakes.never_raises_the_index),
+    (key_vanishes_after_a_crash_of_the_worker, mistakes.ignores_the_open_batch),
+    (receipt_is_delayed_for_an_hour, mistakes.accepts_late_receipts),
+    (receipt_is_delayed_for_half_a_minute, mistakes.reaps_the_receipt_of_a_delete_at_once),
+]
+
+
+@pytest.fixture
+def cluster() -> Iterator[Cluster]:
+    with Cluster() as running:
+        yield running
+
+
+@pytest.mark.parametrize("has_mistake", [False, True])
+@pytest.mark.parametrize(("scenario", "mistake"), CASES)
+def test_copy_equals_the_table_only_without_the_mistake(
+    cluster: Cluster, scenario: Scenario, mistake: Mistake, has_mistake: bool, monkeypatch: Patch
+) -> None:
+    if has_mistake:
+        mistake(monkeypatch)
+    scene = Scene(cluster)
+    scenario(scene)
+    assert scene.is_equal() is not has_mistake
+
+
+def test_copy_equals_the_table_for_a_few_seeds() -> None:
+    assert_seeds_pass(draw_follow, 4)
+
+
+def test_seed_with_consumers_is_deterministic() -> None:
+    assert run_follow(8).digest == run_follow(8).digest
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("mistake", "seed"),
+    [
+        (mistakes.does_not_scan_after_a_start, 1),
+    ],
+)
+def test_simulator_catches_the_mistake(mistake: Mistake, seed: int, monkeypatch: Patch) -> None:
+    mistake(monkeypatch)
+    assert_checker_catches(draw_follow, "follow", seed)
