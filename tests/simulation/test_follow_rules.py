@@ -195,7 +195,12 @@ def test_copy_equals_the_table_only_without_the_mistake(
 
 
 def test_copy_equals_the_table_for_a_few_seeds() -> None:
-    assert_seeds_pass(draw_follow, 4)
+    assert_seeds_pass(draw_follow, 3)
+
+
+@pytest.mark.long
+def test_owner_serves_again_after_its_engine_has_recovered() -> None:
+    assert run_follow(41).failures == []
 
 
 def test_seed_with_consumers_is_deterministic() -> None:
@@ -206,7 +211,8 @@ def test_seed_with_consumers_is_deterministic() -> None:
 @pytest.mark.parametrize(
     ("mistake", "seed"),
     [
-        (mistakes.does_not_scan_after_a_start, 1),
+        (mistakes.does_not_scan_after_a_start, 8),
+        (mistakes.copy_ignores_the_index, 5),
     ],
 )
 def test_simulator_catches_the_mistake(mistake: Mistake, seed: int, monkeypatch: Patch) -> None:

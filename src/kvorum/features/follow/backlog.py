@@ -32,6 +32,7 @@ COMPARISON_COST: Final = 4 * RECORD_READ  # In units of background work.
 # Scans for expired values pause for this many times their duration, because a table in which values
 # expire all the time would otherwise be scanned without a break.
 EXPIRY_REST_FACTOR: Final = 4
+FAILURE_PAUSE_US: Final = 1_000_000  # Other owners serve for this long after the engine has failed.
 
 
 class _Partition:
@@ -100,6 +101,7 @@ class Backlog(Task):
         self._wanted: dict[int, None] = {}  # The requested partitions that have background work.
         self._rotation = 0  # Makes the partitions take turns in being offered first.
         self.asked_at = -1  # When a worker last asked this node, or -1 if none has.
+        self._failed_until = 0
 
     # Writes.
 
@@ -137,10 +139,16 @@ class Backlog(Task):
 
     # Requests.
 
+    @property
+    def has_failed(self) -> bool:
+        """Whether the engine has failed so recently that another owner should be asked."""
+        return self._shared.env.now < self._failed_until
+
     def report(self, numbers: list[int], limit: int) -> LocalCandidates:
         """Return up to ``limit`` candidates of some partitions, and start the search for more."""
         partitions = [self._partition(number) for number in numbers]
         report = LocalCandidates(0, [], self._offer(partitions, limit) if limit else [])
+        report.is_searching = self.has_failed
         wall = self._clocks.wall
         for number, partition in zip(numbers, partitions, strict=True):
             report.backlog += len(partition.changed) + len(partition.found)
@@ -191,6 +199,7 @@ class Backlog(Task):
                 try:
                     candidate = self._compare(partition, key)
                 except EngineFailed:
+                    self._failed_until = self._shared.env.now + FAILURE_PAUSE_US
                     return list(candidates.values())
                 del queue[key]
                 if candidate is not None:
@@ -246,6 +255,7 @@ class Backlog(Task):
                 cost = self._compare_written(partition, most) + self._scan(number, partition, most)
             except EngineFailed:
                 partition.needs_scan = True  # The scan may have passed keys without comparing them.
+                self._failed_until = self._shared.env.now + FAILURE_PAUSE_US
                 return 0
             if cost:
                 self._wanted[number] = None

@@ -262,18 +262,13 @@ class Consumers(Feature):
     def _serve(self, member: int, query: LocalCandidatesQuery) -> LocalCandidates:
         """Return this node's candidates in the requested partitions that it can serve."""
         backlog = self._backlogs.get(query.receipts_table)
-        if backlog is None:
+        if backlog is None or backlog.has_failed:
             return LocalCandidates(query.request, query.partitions)
         served: list[int] = []
         refused: list[int] = []
         for number in query.partitions:
             (served if self._can_serve(number, query.caught_up_only) else refused).append(number)
         response = backlog.report(served, max(0, min(query.limit, CANDIDATES_MAX)))
-        # This is checked after the attempt, because only a successful read clears the reason.
-        if self._core.store.buffer.unavailable_reason and (
-            response.is_searching or response.backlog
-        ):
-            return LocalCandidates(query.request, query.partitions)
         response.request, response.refused = query.request, refused
         return response
 
