@@ -199,8 +199,9 @@ def test_copy_equals_the_table_for_a_few_seeds() -> None:
 
 
 @pytest.mark.long
-def test_owner_serves_again_after_its_engine_has_recovered() -> None:
-    assert run_follow(41).failures == []
+@pytest.mark.parametrize("seed", [41, 2036])
+def test_failed_reads_of_the_engine_neither_hide_a_key_nor_stop_an_owner(seed: int) -> None:
+    assert run_follow(seed).failures == []
 
 
 def test_seed_with_consumers_is_deterministic() -> None:

@@ -216,17 +216,23 @@ class Backlog(Task):
 
     def _compare(self, partition: _Partition, key: bytes) -> Candidate | None:
         """Return a key with its digest if it differs from its receipt. Raises ``EngineFailed``."""
-        stored = self._records.get(key)
-        receipt = self._records.get(_in_table(key, self.receipts_id))
+        stored = self._read(key)
+        receipt = self._read(_in_table(key, self.receipts_id))
         if is_damaged(stored) or is_damaged(receipt):
-            if reason := self._shared.store.buffer.unavailable_reason:
-                raise EngineFailed(reason)
             return None  # The repair will note the key again.
         digest = self._digest(partition, record_of(stored)) if stored else NO_VALUE
         delivered = Value(split_values(record_of(receipt))[0]).data if receipt else NO_VALUE
         if digest == delivered:
             return None
         return partition_key_of(stored or receipt or b""), key[SORT_KEY_OFFSET:], digest
+
+    def _read(self, key: bytes) -> bytes | None:
+        """Return a stored record. Raises ``EngineFailed`` if it only seems to be damaged."""
+        stored = self._records.get(key)
+        # The reason must be checked at once, because the next successful read clears it.
+        if is_damaged(stored) and (reason := self._shared.store.buffer.unavailable_reason):
+            raise EngineFailed(reason)
+        return stored
 
     def _digest(self, partition: _Partition, record: bytes) -> bytes:
         """Return the digest of the values that a get would return, and schedule their expiry."""
