@@ -19,6 +19,7 @@ from aws_lambda_powertools.utilities.batch import (
 
 import kvorum
 from kvorum.cli.node.child_processes import LocalCluster
+from kvorum.client.dynamodb import DynamoRequest
 from kvorum.client.net.credentials import format_connection_url, read_ca
 from kvorum.server.tls.certificates import new_cluster
 from kvorum.testing.dynamodb import dynamodb_node
@@ -134,6 +135,16 @@ def test_function_follows_a_table_to_its_next_stream_and_notices_a_long_absence(
     seen.clear()
     run(anew=True)
     assert [change.key for change in seen] == ["b"]
+
+
+def test_node_without_stream_operations_is_reported_as_too_old(client, dynamodb, monkeypatch):
+    create(dynamodb, "old", StreamSpecification=STREAM)
+    # The node refuses this unknown operation as an earlier release refuses the real one.
+    monkeypatch.setattr(
+        dynamodb_stream, "DynamoRequest", lambda name, request: DynamoRequest(name + "2", request)
+    )
+    with pytest.raises(kvorum.BadRequest, match="upgrade all nodes"):
+        run_trigger(client.table("dynamodb.old"), "t", print)
 
 
 @contextmanager
