@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any, Final
 
-from opentelemetry.trace import Span, SpanKind, StatusCode, TracerProvider, get_tracer
+from opentelemetry.trace import INVALID_SPAN, Span, SpanKind, StatusCode, TracerProvider, get_tracer
 
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.ops.multi_request import Update
@@ -47,7 +47,7 @@ class Spans:
                 return run(request)
 
         def traced_run_many(batch: Batch, *arguments: Any, **options: Any) -> list[Any]:
-            with self._span("batch") as span:
+            with self._batch_span(batch) as span:
                 results = run_many(_described(span, batch), *arguments, **options)
                 return _with_errors_recorded(span, results)
 
@@ -66,7 +66,7 @@ class Spans:
                 return await run(request)
 
         async def traced_run_many(batch: Batch, *arguments: Any, **options: Any) -> list[Any]:
-            with self._span("batch") as span:
+            with self._batch_span(batch) as span:
                 results = await run_many(_described(span, batch), *arguments, **options)
                 return _with_errors_recorded(span, results)
 
@@ -76,12 +76,15 @@ class Spans:
 
         _replace_methods(client, traced_run, traced_run_many, traced_run_update)
 
-    def _request_span(self, request: Request[Any]) -> AbstractContextManager[object]:
-        # An idle consumer repeats its long poll forever, and the duration of a poll means nothing.
-        query = request.query if isinstance(request, ControlRequest) else None
-        if getattr(query, "wait_ms", 0) > 0:
-            return nullcontext()
+    def _request_span(self, request: Request[Any]) -> AbstractContextManager[Span]:
+        if _is_long_poll(request):
+            return nullcontext(INVALID_SPAN)
         return self._span(operation_name(request), request.table, request)
+
+    def _batch_span(self, batch: Batch) -> AbstractContextManager[Span]:
+        if isinstance(batch, list) and all(map(_is_long_poll, batch)):
+            return nullcontext(INVALID_SPAN)  # This span records nothing.
+        return self._span("batch")
 
     @contextmanager
     def _span(
@@ -101,6 +104,12 @@ class Spans:
                 host, port = request.connection.address
                 span.set_attributes({"server.address": host, "server.port": port})
             span.end()
+
+
+def _is_long_poll(request: object) -> bool:
+    """Long polls get no spans: an idle consumer repeats them, and their duration means nothing."""
+    wait_ms = getattr(request.query, "wait_ms", 0) if isinstance(request, ControlRequest) else 0
+    return wait_ms > 0
 
 
 def _replace_methods(client: Any, *methods: Callable[..., Any]) -> None:

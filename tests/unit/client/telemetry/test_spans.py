@@ -10,6 +10,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from opentelemetry.trace import SpanKind, StatusCode
 
 import kvorum
+from kvorum.client.ops.control_requests import make_wait_request
 
 
 @pytest.fixture
@@ -97,6 +98,14 @@ def test_idle_consumer_creates_no_spans(client, exporter):
         exporter.clear()
         assert list(changes) == []
         assert names(exporter) == []
+
+
+def test_long_poll_in_a_batch_creates_no_span(client, exporter):
+    poll = make_wait_request("default", "key", b"")
+    mark = client._run(poll).mark
+    exporter.clear()
+    client._run_many([make_wait_request("default", "key", b"", mark, 100_000)], False)
+    assert names(exporter) == []
 
 
 def test_concurrent_tasks_keep_their_own_parents(kvorum_cluster, provider, exporter):
