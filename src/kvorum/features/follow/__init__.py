@@ -21,8 +21,8 @@ Once the owners agree, rules 3 to 5 make the consumer's copy equal to the receip
 2 make the receipts equal to the records.
 
 Receipts are ordinary records, so hints, anti-entropy, partition moves and other regions carry them.
-A dropped table takes its consumers with it. Backups contain only the names of consumers, which must
-start anew after a restore. A wrong clock shifts the time at which an expiry is reported, and rule 5
+A dropped table takes its consumers with it. A restore brings back only the names of consumers,
+which must then start anew. A wrong clock shifts the time at which an expiry is reported, and rule 5
 relies on ``max_clock_skew_ms``. If a region is lost together with receipts or a lease that it had
-not replicated, a consumer may miss the keys that it received last.
+not replicated, a consumer's copy may stay wrong for the keys that it received last.
 """
