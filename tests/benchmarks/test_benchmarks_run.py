@@ -52,7 +52,7 @@ def test_micro_benchmark_saves_results_with_commit_and_machine(tmp_path: Path):
 
 
 @pytest.mark.parametrize("command", [["macro", "--check"], ["micro"], ["compare", "HEAD", "HEAD"]])
-def test_only_option_that_matches_nothing_is_rejected(command: list[str]):
+def test_benchmark_filter_that_matches_no_case_is_rejected(command: list[str]):
     refused = CliRunner().invoke(app, [*command, "--only", "mxi"])
 
     assert refused.exit_code == 2
@@ -139,7 +139,7 @@ def test_backups_benchmark_removes_expired_backups(tmp_path: Path):
     assert 0 < row["times_data_and_changes"] < 2
 
 
-def test_beside_benchmark_measures_each_operation_on_a_small_table(tmp_path: Path):
+def test_benchmark_of_concurrent_operations_runs_on_a_small_table(tmp_path: Path):
     beside.run(beside.Plan(records=50, others=KEYS, rounds=1), Console(quiet=True), tmp_path)
 
     rows = [json.loads(line) for line in (tmp_path / "beside.jsonl").read_text().splitlines()]
@@ -247,7 +247,7 @@ def test_atomic_benchmark_measures_atomic_and_default_tables(tmp_path: Path):
     assert all(row["default_us"] > 0 < row["atomic_us"] for row in rows)
 
 
-def test_dynamodb_start_measures_the_fixture_without_moto(tmp_path: Path):
+def test_dynamodb_startup_benchmark_runs_without_moto_installed(tmp_path: Path):
     (row,) = dynamodb_start.run(1, "no-such-program", Console(quiet=True), tmp_path)
 
     assert row["seconds"] > 0

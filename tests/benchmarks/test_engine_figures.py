@@ -10,7 +10,7 @@ from kvorum.cli.main import run
 from kvorum.cli.tools.bench_engine import MEASURES
 
 
-def test_bench_engine_reports_and_plots_every_metric(
+def test_engine_benchmark_reports_and_plots_every_metric(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     plot = tmp_path / "plot.svg"

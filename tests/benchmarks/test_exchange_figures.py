@@ -9,7 +9,7 @@ from rich.console import Console
 from benchmarks.maintenance.anti_entropy import DIFFERS, EQUAL, SECOND, Cluster, Plan, Shape, run
 
 
-def test_anti_entropy_traffic_of_equal_replicas_is_independent_of_data_size(tmp_path: Path):
+def test_anti_entropy_traffic_between_equal_replicas_does_not_grow_with_data_size(tmp_path: Path):
     shapes = (Shape(3, 8, 20), Shape(3, 64, 600), Shape(3, 8, 20, tables=9), Shape(5, 8, 20))
 
     rows = run(Plan(shapes, differences=1), Console(quiet=True), tmp_path)

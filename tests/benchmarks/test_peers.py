@@ -50,7 +50,7 @@ def load(store: Store, response_bytes: bytes) -> subprocess.CompletedProcess[str
     ("name", "response"),
     [(REDIS, b"+OK\r\n:2\r\n"), (ETCD, DATA + TRAILERS), (CASSANDRA, CQL_RESULT)],
 )
-def test_peerload_sends_the_next_request_after_a_response(name: str, response: bytes):
+def test_load_generator_sends_the_next_request_after_a_response(name: str, response: bytes):
     result = json.loads(load(STORES[name], response).stdout)
 
     assert result["operations"] > 1
@@ -64,7 +64,7 @@ def test_peerload_sends_the_next_request_after_a_response(name: str, response: b
         (CASSANDRA, CQL_ERROR, "full"),
     ],
 )
-def test_peerload_exits_on_an_error_response(name: str, response: bytes, message: str):
+def test_load_generator_exits_on_an_error_response(name: str, response: bytes, message: str):
     process = load(STORES[name], response)
 
     assert process.returncode == 1

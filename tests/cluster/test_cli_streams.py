@@ -127,7 +127,7 @@ def test_json_output_encodes_non_utf8_file_name_as_base64(bash: BashShell, tmp_p
     assert (code, json.loads(stdout)["file"]) == (0, {"base64": "/w=="})
 
 
-def test_listing_piped_into_head_exits_without_error(bash: BashShell) -> None:
+def test_list_command_exits_without_error_when_piped_into_head(bash: BashShell) -> None:
     with_many = 'for i in $(seq 20000); do echo \'{"key": "many/\'$i\'", "value": "v"}\'; done'
     assert bash(f"{with_many} | kvorum import -")[0] == 0
     for command in ("kvorum keys --prefix many/", "kvorum export --prefix many/"):

@@ -38,7 +38,7 @@ def pids_of(ready: Any) -> list[int]:
     return [node["pid"] for node in ready["nodes"].values()]
 
 
-def test_up_stops_on_ctrl_c_and_keeps_its_data(tmp_path: Path) -> None:
+def test_up_command_stops_on_ctrl_c_and_keeps_its_data(tmp_path: Path) -> None:
     port = free_port_range(3)
     for number in (1, 2):
         with up(tmp_path, port, "--partitions", "32") as (process, ready):
@@ -53,7 +53,7 @@ def test_up_stops_on_ctrl_c_and_keeps_its_data(tmp_path: Path) -> None:
     assert (tmp_path / "a.log").read_text().count("stopped") == 2
 
 
-def test_up_scales_a_running_cluster_and_keeps_its_size_across_restarts(
+def test_up_command_resizes_a_running_cluster_and_remembers_the_size(
     tmp_path: Path,
 ) -> None:
     port = free_port_range(2)
@@ -80,7 +80,7 @@ def test_up_scales_a_running_cluster_and_keeps_its_size_across_restarts(
         assert json.loads(process.stdout.readline()) == {"left": "b"}
 
 
-def test_up_serves_http_on_every_node_and_nodes_exit_when_it_is_killed(
+def test_nodes_serve_http_and_exit_when_the_up_command_is_killed(
     tmp_path: Path,
 ) -> None:
     port = free_port_range(6)
@@ -96,7 +96,7 @@ def test_up_serves_http_on_every_node_and_nodes_exit_when_it_is_killed(
         wait_until_gone(pids_of(ready))
 
 
-def test_up_reports_a_killed_node_and_the_cluster_remains_available(tmp_path: Path) -> None:
+def test_up_command_reports_a_killed_node_and_the_cluster_remains_available(tmp_path: Path) -> None:
     port = free_port_range(3)
     with up(tmp_path, port) as (process, ready):
         os.kill(ready["nodes"]["b"]["pid"], signal.SIGKILL)
@@ -120,7 +120,7 @@ def test_up_reports_a_killed_node_and_the_cluster_remains_available(tmp_path: Pa
         assert process.wait() == 0, "whoever killed the node knows it"
 
 
-def test_up_exits_with_code_1_if_a_node_has_crashed(tmp_path: Path) -> None:
+def test_up_command_exits_with_code_1_if_a_node_has_crashed(tmp_path: Path) -> None:
     with up(tmp_path, free_port_range(3)) as (process, ready):
         os.kill(ready["nodes"]["b"]["pid"], signal.SIGABRT)
         assert process.stdout is not None
@@ -129,7 +129,7 @@ def test_up_exits_with_code_1_if_a_node_has_crashed(tmp_path: Path) -> None:
         assert process.wait() == 1
 
 
-def test_commands_ignore_shadowing_modules_in_the_working_directory(
+def test_commands_do_not_import_python_modules_from_the_working_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in [*sys.stdlib_module_names, "kvorum", "msgspec", "lmdb"]:
@@ -176,7 +176,7 @@ def test_stale_pid_file_is_removed_at_the_next_start() -> None:
         assert node.pid_file.read_text() == f"{node.pid}\n"
 
 
-def test_up_names_the_port_that_is_in_use(tmp_path: Path) -> None:
+def test_up_command_reports_which_port_is_in_use(tmp_path: Path) -> None:
     port = free_port_range(3)
     with socket.create_server(("127.0.0.1", port + 1)):
         code, _, output = typed("up", "--data", str(tmp_path), "--port", str(port))
@@ -204,7 +204,7 @@ def test_up_names_the_port_that_is_in_use(tmp_path: Path) -> None:
         ),
     ],
 )
-def test_up_rejects_overlapping_port_ranges(
+def test_up_command_rejects_overlapping_port_ranges(
     tmp_path: Path, options: list[str], expected: str
 ) -> None:
     port = free_port_range(6)
@@ -258,7 +258,9 @@ def tables_of(cluster: RunningCluster) -> list[str]:
         return [table.name for table in client.tables()]
 
 
-def test_bench_follows_its_options_and_leaves_no_table_behind(cluster: RunningCluster) -> None:
+def test_bench_command_obeys_its_options_and_drops_its_table_afterwards(
+    cluster: RunningCluster,
+) -> None:
     before = tables_of(cluster)
     options = ["--seconds", "1", "--keys", "500", "--processes", "2", "--connections", "2"]
     options += ["--distribution", "uniform", "--json", "--nodes", ",".join(cluster.addresses)]

@@ -112,7 +112,7 @@ def project(tmp_path: Path) -> Iterator[Project]:
 
 
 @requires("namespaces")
-def test_down_and_up_keep_the_members_and_their_data(project: Project) -> None:
+def test_members_and_data_survive_a_restart_with_docker_compose(project: Project) -> None:
     project.up()
     wait_until(lambda: project.kvorum("put", "alice", "book", "--w=3"), "it takes no writes")
     project.up("node4")
@@ -122,7 +122,7 @@ def test_down_and_up_keep_the_members_and_their_data(project: Project) -> None:
 
 
 @requires("namespaces")
-def test_tls_file_requires_credentials_and_keeps_them_across_restarts(
+def test_compose_file_for_tls_requires_credentials_that_survive_restarts(
     project: Project, tmp_path: Path
 ) -> None:
     project.add_file("tls.yaml")
@@ -159,7 +159,7 @@ assert client.scan(TableName="carts")["Count"] == 2
 
 
 @requires("namespaces")
-def test_dynamodb_service_answers_under_its_name_with_its_tables_loaded(project: Project) -> None:
+def test_dynamodb_service_is_reachable_by_name_and_has_its_tables_loaded(project: Project) -> None:
     folder = DEPLOY / "compose"
     ((name, service),) = yaml.safe_load((folder / "dynamodb.yaml").read_text())["services"].items()
     ((source, mount, _),) = [volume.split(":") for volume in service["volumes"]]

@@ -123,7 +123,7 @@ def test_image_starts_a_healthy_node_that_stops_cleanly_on_the_stop_signal(
     assert not healthy(), "the check does not fail without a node"
 
 
-def test_image_ports_volumes_and_python_version_match_the_documentation() -> None:
+def test_container_image_matches_its_documentation() -> None:
     assert texts_of("EXPOSE")[0].split() == [
         str(DEFAULT_PORT),
         *(str(DEFAULT_PORTS[option]) for option in ("--http", "--admin", "--dynamodb")),

@@ -125,7 +125,9 @@ pod(os.environ["POD_NAME"], stateful_set, os.environ["KVORUM_NODES"], pathlib.Pa
 
 @requires("namespaces")
 @pytest.mark.long
-def test_pods_with_tls_serve_scale_and_back_up(network: HostNetwork, tmp_path: Path) -> None:
+def test_kubernetes_cluster_with_tls_can_be_scaled_and_backed_up(
+    network: HostNetwork, tmp_path: Path
+) -> None:
     spec = pod_spec_with_tls("kvorum.yaml", "StatefulSet")
     pods = [Pod(network, tmp_path, f"kvorum-{number}", spec) for number in range(4)]
     first, files = pods[0], pods[0].volume("files")

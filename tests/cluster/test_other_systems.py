@@ -84,7 +84,7 @@ def test_macos_runs_the_demo(monkeypatch):
 
 
 @pytest.mark.parametrize("tool", ["ps", "lsof"])
-def test_macos_inspects_processes_without_proc(tool, tmp_path, monkeypatch):
+def test_processes_are_inspected_on_macos_without_the_proc_file_system(tool, tmp_path, monkeypatch):
     program = {
         "ps": "while time.process_time() < 1.2: pass\n"  # Linux's ps shows whole seconds.
         "print(busy_seconds(os.getpid()) >= 1 and busy_seconds(2**22 + 1) == 0)",

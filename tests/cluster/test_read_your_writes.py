@@ -6,7 +6,7 @@ from kvorum.client.results import Found
 from tests.support.processes.cluster import RunningCluster
 
 
-def test_read_after_write_waits_until_the_replica_with_the_write_restarts(
+def test_read_waits_for_the_restart_of_the_only_replica_that_has_the_write(
     on_disks: RunningCluster,
 ) -> None:
     nodes = on_disks.processes

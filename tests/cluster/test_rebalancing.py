@@ -57,7 +57,7 @@ def kill_planner(cluster: RunningCluster) -> None:
     cluster.start_again(name)
 
 
-def test_growing_and_replacing_every_node_under_load_loses_no_writes() -> None:
+def test_no_write_is_lost_when_nodes_are_added_and_replaced_under_load() -> None:
     """Nodes are also killed and lose their disks. No write may be lost and no delete undone."""
     deleted: list[str] = []
     with running_cluster(1, "lmdb", n=3) as cluster:
@@ -139,7 +139,7 @@ def test_removed_node_exits_when_it_is_started_again() -> None:
         assert "was removed from the cluster" in removed.log_tail()
 
 
-def test_set_node_changes_the_zone_of_a_member() -> None:
+def test_set_node_command_changes_the_zone_of_a_member() -> None:
     with running_cluster() as cluster, cluster.connect() as client:
         command = [*KVORUM, "set-node", "b", "--zone", "north", "-N", cluster.addresses[0]]
         subprocess.run(command, check=True)

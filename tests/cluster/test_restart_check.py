@@ -9,7 +9,7 @@ from tests.support.processes.cluster import running_cluster
 KEYS = [f"k{number}" for number in range(40)]
 
 
-def test_data_survives_replacing_every_disk_when_each_step_waits_for_the_check() -> None:
+def test_replacing_each_disk_after_a_passing_status_check_loses_no_data() -> None:
     with running_cluster(engine="lmdb", partitions=16) as cluster:
         check = ("status", "--check", "--nodes", ",".join(cluster.addresses))
         with cluster.connect() as client:

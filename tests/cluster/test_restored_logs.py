@@ -20,7 +20,7 @@ def command(cluster: RunningCluster, *words: str) -> subprocess.CompletedProcess
 
 
 @pytest.mark.parametrize("partitions", [4, 8])
-def test_restore_requires_consumers_to_restart_and_keeps_indexes_increasing(
+def test_change_feed_consumers_must_start_over_after_a_restore(
     partitions: int, tmp_path: Path
 ) -> None:
     with running_cluster(1, partitions=4) as old, old.connect() as client:

@@ -143,7 +143,7 @@ def test_rolling_upgrade_and_rollback_lose_no_write(tmp_path: Path) -> None:
             assert upgraded_nodes() == set("bc")
 
 
-def test_failover_salvage_and_failback(site: Site) -> None:
+def test_runbook_for_region_failover_and_failback_works(site: Site) -> None:
     def has_seat(client: kvorum.Client, node: str) -> bool:
         try:
             return bool(client.local_get_many("seats", ["12A"], node=node)[0].values)
@@ -206,7 +206,7 @@ def test_move_to_another_data_center_loses_no_write(site: Site) -> None:
     assert regions(site) == {"us": ("primary", "def")}
 
 
-def test_restore_of_one_table_and_of_the_cluster(site: Site) -> None:
+def test_runbook_restores_one_table_and_the_whole_cluster(site: Site) -> None:
     def orders(address: str) -> dict[bytes, bytes | None]:
         with site.connect(address) as client:
             return {key: found.value for key, found in client.table("orders").items()}
@@ -233,7 +233,7 @@ def test_restore_of_one_table_and_of_the_cluster(site: Site) -> None:
     assert site.run(f"{old_credentials} kvorum get order-7 --table orders").strip() == "book"
 
 
-def test_restore_of_one_dynamodb_table(site: Site) -> None:
+def test_runbook_restores_one_dynamodb_table(site: Site) -> None:
     start_single_node(site, f"--dynamodb 127.0.0.1:{site.spare_port}")
     url = add_user(site, "--admin 'dynamodb.*' --monitor")
     site.run("kvorum secure ca /etc/kvorum/cluster.pem > ca.pem")

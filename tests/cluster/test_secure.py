@@ -179,7 +179,7 @@ def test_write_permission_is_sufficient_for_data_commands_on_a_table(
         owner.change_user("clerk", "remove")
 
 
-def test_user_with_write_permission_on_consumers_can_start_a_named_consumer(
+def test_starting_a_named_consumer_needs_write_permission_on_the_consumers_table(
     secure: RunningCluster,
 ) -> None:
     rights: dict[str, Right] = {"invoices": "read", "consumers": "write"}
@@ -349,7 +349,7 @@ def command_lines(group: int) -> str:
     return lines
 
 
-def test_no_secret_appears_in_files_output_errors_or_command_lines(
+def test_secrets_never_leak_into_files_or_output_or_command_lines(
     secure: RunningCluster,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,

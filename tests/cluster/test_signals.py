@@ -53,7 +53,7 @@ def test_sighup_reopens_a_rotated_log_and_the_node_keeps_serving() -> None:
 
 
 @requires("linux")
-def test_serve_with_cores_runs_one_member_per_core_and_restarts_a_killed_one(
+def test_cores_option_runs_one_node_per_core_and_restarts_a_killed_node(
     tmp_path: Path,
 ) -> None:
     port = free_port_range(2)
@@ -164,7 +164,7 @@ def test_sigterm_stops_a_node_during_wal_replay(
 
 
 @requires("namespaces")
-def test_pid_1_exits_on_sigterm_while_importing_its_command() -> None:
+def test_process_with_pid_1_exits_on_sigterm_during_startup() -> None:
     imports = "main.find_command = lambda words: os.kill(1, signal.SIGTERM)"
     code = f"import os, signal; from kvorum.cli import main; {imports}; main.main()"
     result = subprocess.run(

@@ -189,7 +189,7 @@ class Operator:
             assert result.values == (key.encode(),)
 
 
-def test_enabling_rotating_and_disabling_tls_fails_no_migrated_client(
+def test_clients_keep_working_while_tls_is_enabled_then_rotated_then_disabled(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     if not ROUNDS:

@@ -8,7 +8,7 @@ import sys
 from kvorum.testing.processes import Processes
 
 
-def test_watch_survives_a_restart_and_saves_its_position_on_sigterm():
+def test_watch_command_survives_a_restart_and_saves_its_position_on_sigterm():
     with Processes(1) as nodes:
         command = [sys.executable, "-m", "kvorum", "watch", "--table", "jobs", "--name", "mail"]
         command += ["--json", "--nodes", nodes.address("a")]

@@ -18,7 +18,9 @@ FOLDER = Path(__file__).parent / "backups"
 
 
 @pytest.mark.parametrize(("name", "first"), [("format-1", 0), ("format-2", 1)])
-def test_stored_backup_restores_all_records(name: str, first: int, tmp_path: Path) -> None:
+def test_backup_of_an_old_release_restores_all_records(
+    name: str, first: int, tmp_path: Path
+) -> None:
     """Before each of three backups, ``alice`` was changed and a key was added.
 
     In the ``format-2`` directory, pruning has removed the first backup and thinned the second.
@@ -42,7 +44,9 @@ def test_stored_backup_restores_all_records(name: str, first: int, tmp_path: Pat
 
 
 @pytest.mark.parametrize("name", ["format-1", "format-2", "with-users"])
-def test_stored_folder_accepts_new_backups_and_pruning(name: str, tmp_path: Path) -> None:
+def test_backup_folder_of_an_old_release_accepts_new_backups_and_pruning(
+    name: str, tmp_path: Path
+) -> None:
     extract(FOLDER / f"{name}.tar.xz", tmp_path)
     folder = tmp_path / name
     stored = backups_in(folder)
@@ -63,7 +67,9 @@ def test_stored_folder_accepts_new_backups_and_pruning(name: str, tmp_path: Path
                 assert check_backup(backup) == (backup.manifest.records, 0, [])
 
 
-def test_stored_backup_restores_users_limits_and_revocations(tmp_path: Path) -> None:
+def test_backup_of_an_old_release_restores_users_with_their_limits_and_revoked_keys(
+    tmp_path: Path,
+) -> None:
     extract(FOLDER / "with-users.tar.xz", tmp_path)
     [path] = backups_in(tmp_path / "with-users")
     with Cluster() as cluster, closing(Backup(path)) as backup:

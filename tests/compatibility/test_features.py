@@ -66,7 +66,7 @@ def test_consumer_resumes_from_its_saved_position_after_the_upgrade(
         assert ("seat 0", 0) not in received
 
 
-def test_atomic_table_keeps_values_contexts_and_indexes_after_the_upgrade(
+def test_atomic_table_keeps_its_values_and_versions_after_the_upgrade(
     nodes: PastNodes, expected: dict[str, Any]
 ) -> None:
     """Contexts from before the upgrade still work as conditions, and indexes keep increasing."""
@@ -80,7 +80,7 @@ def test_atomic_table_keeps_values_contexts_and_indexes_after_the_upgrade(
                 seats.put(key, 8, context=bytes.fromhex(last["context"]))
 
 
-def test_maps_sets_and_counters_keep_their_state_after_the_upgrade(nodes: PastNodes) -> None:
+def test_crdt_values_keep_their_state_after_the_upgrade(nodes: PastNodes) -> None:
     with nodes.connect() as client:
         for number in range(KEYS):
             cart = client.maps("carts")[f"cart {number}"]
@@ -105,7 +105,7 @@ def test_users_keep_their_credentials_and_permissions_after_the_upgrade(
             shop.table("seats").get("seat 0")
 
 
-def test_dynamodb_tables_keep_items_indexes_and_streams(
+def test_dynamodb_tables_keep_their_contents_after_the_upgrade(
     nodes: PastNodes, expected: dict[str, Any]
 ) -> None:
     tables, streams, stream = (

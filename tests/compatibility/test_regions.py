@@ -52,7 +52,7 @@ def test_each_region_receives_the_writes_that_it_missed(nodes: PastRegions, name
         assert client.maps("carts")["alice"].read() == dict.fromkeys(("eu", "us"), BACKUP_DAYS[-1])
 
 
-def test_atomic_table_continues_from_its_last_value(nodes: PastRegions) -> None:
+def test_atomic_table_keeps_its_last_value_after_the_upgrade(nodes: PastRegions) -> None:
     with nodes.client_of("b") as client:
         added = client.table("stock", values=kvorum.JSON).add("pens", 100)
         assert added.value == 2 * len(BACKUP_DAYS) + 10 + 100

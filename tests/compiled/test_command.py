@@ -109,14 +109,14 @@ def test_compiled_wheel_needs_no_compilation(compiled_wheel, tmp_path):
     assert json.loads(environment.run(environment.kvorum, "compile", "--json"))["changed"] is False
 
 
-def test_wheel_is_not_silently_pure_if_compilation_was_requested(source, tmp_path, capfd):
+def test_wheel_build_does_not_silently_skip_requested_compilation(source, tmp_path, capfd):
     with pytest.raises(subprocess.CalledProcessError):
         build_wheel(source, tmp_path, KVORUM_COMPILE="1", CC="no-such-compiler")
     assert "no C compiler called no-such-compiler" in capfd.readouterr().err
 
 
 @pytest.mark.parametrize("installer", ["pip", "uv"])
-def test_upgrade_and_uninstall_remove_the_libraries(installer, wheel, newer_wheel, tmp_path):
+def test_upgrade_and_uninstall_remove_the_compiled_modules(installer, wheel, newer_wheel, tmp_path):
     environment = install(wheel, tmp_path, installer)
     # This process stands for a running node that imports another module later.
     program = f"import kvorum; print(flush=True); input(); {SHOW_FILE}"
@@ -156,7 +156,7 @@ def test_upgrade_and_uninstall_remove_the_libraries(installer, wheel, newer_whee
         ("_compiled/kvorum__mypyc*", "not a library", "cannot be loaded"),
     ],
 )
-def test_stale_or_damaged_libraries_are_not_loaded(
+def test_stale_or_damaged_compiled_modules_are_not_loaded(
     pattern, content, reason, compiled_wheel, tmp_path
 ):
     environment = install(compiled_wheel, tmp_path, "uv")
@@ -175,7 +175,7 @@ def test_compiler_error_is_shown_and_changes_nothing(wheel, tmp_path, monkeypatc
     assert not is_compiled(environment)
 
 
-def test_libraries_that_fail_the_check_are_not_installed(wheel, tmp_path, monkeypatch):
+def test_compiled_modules_that_fail_the_check_are_not_installed(wheel, tmp_path, monkeypatch):
     environment = install(wheel, tmp_path, "uv")
     fake_compiler(tmp_path, 'while [ "$1" != -o ]; do shift; done; echo junk > "$2"', monkeypatch)
     assert "failed its check" in environment.run(environment.kvorum, "compile", code=1)

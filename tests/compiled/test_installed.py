@@ -15,7 +15,7 @@ pytestmark = [requires("compiler"), pytest.mark.timeout(1800)]
 
 OLD_PYTEST = ("pytest==7.2.2", "pluggy==1.0.0")
 APPLICATION_TEST = """
-def test_a_cluster(kvorum_cluster):
+def test_installed_package_runs_a_cluster(kvorum_cluster):
     kvorum_cluster.kill("b")
 """
 # In this order, pytest's import hook takes precedence over any hook that kvorum has installed.

@@ -29,7 +29,7 @@ def test_admin_port_conforms_to_its_openapi_document(tmp_path: Path) -> None:
         assert "Traceback" not in node.log.read_text()
 
 
-def test_responses_with_siblings_hints_and_a_dead_node_match_the_schema() -> None:
+def test_responses_of_a_degraded_cluster_match_the_schema() -> None:
     """The cluster has siblings, a tombstone, binary values, a dead node, and hints
     for that node.
     """

@@ -66,7 +66,7 @@ def client_ids_of_writes(node: FakeNode) -> list[bytes]:
 
 
 @each_fork
-def test_each_child_has_its_own_put_ids_and_leaves_the_parent_connected(node, fork):
+def test_forked_child_uses_its_own_put_ids_and_leaves_the_parent_connected(node, fork):
     run(
         node,
         f"""
@@ -86,7 +86,7 @@ def test_each_child_has_its_own_put_ids_and_leaves_the_parent_connected(node, fo
 
 
 @each_fork
-def test_asyncio_client_moves_to_the_event_loop_of_a_child(node, fork):
+def test_asyncio_client_works_in_the_event_loop_of_a_forked_child(node, fork):
     run(
         node,
         f"""
@@ -132,7 +132,7 @@ def test_client_in_a_daemon_does_not_touch_reused_file_descriptors(node, fork):
     assert node.values == {b"child": b"1"}
 
 
-def test_closed_client_stays_closed_in_a_child(node):
+def test_closed_client_stays_closed_in_a_forked_child(node):
     run(
         node,
         """
@@ -151,7 +151,7 @@ def test_closed_client_stays_closed_in_a_child(node):
     assert node.values == {}
 
 
-def test_child_of_a_signal_handler_does_not_take_the_parents_response(node):
+def test_child_forked_in_a_signal_handler_does_not_steal_the_response_of_its_parent(node):
     forked = threading.Event()
 
     def answer_after_the_fork(request):
@@ -188,7 +188,7 @@ def test_child_of_a_signal_handler_does_not_take_the_parents_response(node):
 
 
 @pytest.mark.parametrize("patches", ["", "thread=False"])
-def test_greenlets_share_a_client_that_was_used_before_gevent_patched(node, patches):
+def test_greenlets_can_share_a_client_that_was_used_before_monkey_patching(node, patches):
     run(
         node,
         f"""
@@ -246,7 +246,7 @@ def connect(node, is_direct):
 
 
 @INTERRUPTED
-def test_nested_call_works_and_the_interrupted_one_completes(
+def test_call_from_a_signal_handler_works_and_the_interrupted_call_completes(
     node, monkeypatch, place, name, is_direct
 ):
     node.values |= {b"outer": b"1", b"inner": b"2"}
@@ -260,7 +260,9 @@ def test_nested_call_works_and_the_interrupted_one_completes(
 
 
 @INTERRUPTED
-def test_close_in_a_handler_ends_the_interrupted_call(node, monkeypatch, place, name, is_direct):
+def test_closing_the_client_in_a_signal_handler_ends_the_interrupted_call(
+    node, monkeypatch, place, name, is_direct
+):
     client = connect(node, is_direct)
     node.answer = node.honest if name == "on_received" else lambda request: None
     interrupt_once(monkeypatch, place, name, client.close)
@@ -273,7 +275,7 @@ def test_close_in_a_handler_ends_the_interrupted_call(node, monkeypatch, place, 
         client.table("default").get("alice")
 
 
-def test_endless_nesting_is_refused(node, monkeypatch):
+def test_endlessly_nested_calls_from_signal_handlers_are_refused(node, monkeypatch):
     submit = ClientSession.submit
     with kvorum.connect(node.address) as client:
 
@@ -317,7 +319,7 @@ def test_real_signal_handlers_and_threads_all_get_their_own_responses(node):
     )
 
 
-def test_timeout_holds_under_frequent_signals(node):
+def test_timeout_is_enforced_despite_frequent_signals(node):
     node.answer = lambda request: None
     run(
         node,

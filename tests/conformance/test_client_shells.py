@@ -86,7 +86,7 @@ def test_invalid_connect_arguments_leak_no_socket(kind: str, address: str, secon
 
 
 @each_client
-def test_running_out_of_file_descriptors_raises_no_node_reachable(
+def test_client_reports_no_reachable_node_when_file_descriptors_run_out(
     node: FakeNode, kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse() -> None:
@@ -262,7 +262,7 @@ def test_client_reconnects_after_an_idle_connection_was_closed(node: FakeNode, k
 
 @each_client
 @pytest.mark.parametrize("reset", [False, True])
-def test_put_without_retry_succeeds_if_the_node_restarted_before_it(
+def test_put_needs_no_retry_if_the_node_restarted_while_the_client_was_idle(
     node: FakeNode, kind: str, reset: bool
 ) -> None:
     with connected(kind, node.address) as client:
@@ -354,7 +354,7 @@ def test_asyncio_client_refuses_requests_before_it_is_connected(node: FakeNode) 
     asyncio.run(main())
 
 
-def test_aconnect_can_be_awaited_and_then_entered(node: FakeNode) -> None:
+def test_result_of_aconnect_can_be_awaited_and_used_as_a_context_manager(node: FakeNode) -> None:
     async def main() -> None:
         client = await kvorum.aconnect(node.address)
         await client.table("default").put("alice", b"book")

@@ -41,7 +41,7 @@ def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeNode]:
 
 
 @pytest.mark.parametrize("kind", CLIENTS)
-def test_large_values_reconnects_and_refused_connections_work(node, kind):
+def test_client_handles_large_values_and_connection_failures_on_windows(node, kind):
     value = b"x" * (8 << 20)
     with connected(kind, f"localhost:{node.port}", timeout_seconds=60) as client:
         table = client.table("default")
@@ -84,7 +84,7 @@ def test_select_is_woken_when_another_thread_opens_a_connection(node, monkeypatc
     sockets.shut()
 
 
-def test_asyncio_client_needs_no_add_reader_even_with_epoll(monkeypatch):
+def test_asyncio_client_works_without_the_add_reader_method_of_the_event_loop(monkeypatch):
     monkeypatch.setattr(asyncio.SelectorEventLoop, "add_reader", no_add_reader)
     with FakeNode() as node, connected("asyncio", node.address) as client:
         client.table("default").put("alice", b"book")

@@ -63,7 +63,7 @@ def check_batches(name: str, location: str, last: int) -> None:
 
 
 @pytest.mark.parametrize("name", FILE_ENGINES)
-def test_every_commit_survives_kill_9(name: str, tmp_path: Path) -> None:
+def test_every_commit_survives_sigkill(name: str, tmp_path: Path) -> None:
     location = str(tmp_path / "engine")
     check_batches(name, location, write_until_killed(name, location))
 
@@ -172,7 +172,7 @@ def test_mysql_stats_and_bounded_scans_do_not_fetch_all_values(mariadb: MariaDb)
     engine.close()
 
 
-def test_mysql_engine_checks_record_size_against_max_allowed_packet(
+def test_mysql_engine_checks_record_size_against_the_packet_size_limit(
     mariadb: MariaDb, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("kvorum.storage.engines.mysql.RECORD_BYTES", 16 << 20)
@@ -332,7 +332,7 @@ print("closed", flush=True)
 @requires("compiler")
 @pytest.mark.parametrize("name", FILE_ENGINES)
 @requires("linux")
-def test_io_errors_yield_no_wrong_value_and_no_acknowledged_commit(
+def test_io_errors_never_cause_a_wrong_value_or_a_falsely_acknowledged_commit(
     name: str, tmp_path: Path
 ) -> None:
     location = tmp_path / "engine"

@@ -100,7 +100,7 @@ def scan_all(engine: Engine, limit: int = 1000) -> list[tuple[bytes, bytes]]:
     return all_rows
 
 
-def test_commit_applies_range_drops_then_deletes_then_puts(engine: Engine) -> None:
+def test_commit_drops_ranges_first_then_deletes_keys_and_then_writes_keys(engine: Engine) -> None:
     put(engine, (b"a", b"1"), (b"b", b"2"), (b"c", b"3"), (b"d", b"4"))
     engine.commit([(b"a", b"c")], [b"c", b"d", b"nothing"], [(b"b", b"new"), (b"d", b"new")])
     assert scan_all(engine) == [(b"b", b"new"), (b"d", b"new")]
@@ -147,7 +147,7 @@ def test_long_and_short_keys_are_scanned_in_byte_order(engine: Engine) -> None:
                 assert [key for key, _ in engine.scan(lo, hi, limit, reverse=True)] == last
 
 
-def test_ranges_of_long_keys_are_dropped_exactly(engine: Engine) -> None:
+def test_dropping_a_range_of_long_keys_removes_exactly_that_range(engine: Engine) -> None:
     expected = sorted(LONG_KEYS)
     for cut in range(len(expected)):
         put(engine, *[(key, b"x") for key in expected])

@@ -130,7 +130,7 @@ def test_tables_are_listed_with_their_sizes(client: Any, name: str) -> None:
     assert 300 * len(b"book") < listed.record_bytes < 100_000
 
 
-def test_delete_many_deletes_all_keys_and_reports_invalid_ones(table: Any, key: str) -> None:
+def test_bulk_delete_removes_all_valid_keys_and_reports_invalid_ones(table: Any, key: str) -> None:
     keys = [f"{key}-{number}" for number in range(300)]
     table.set_many(dict.fromkeys(keys, b"book"))
     table.put(keys[0], b"pen")
@@ -142,7 +142,7 @@ def test_delete_many_deletes_all_keys_and_reports_invalid_ones(table: Any, key: 
         table.delete_many(key)
 
 
-def test_repeated_set_many_creates_no_siblings(table: Any, key: str) -> None:
+def test_repeating_a_bulk_set_creates_no_siblings(table: Any, key: str) -> None:
     items = {f"{key}-{number}": b"%d" % number for number in range(300)}
     for _ in range(2):
         table.set_many([*items.items(), (key, b"first"), (key, b"last")])
@@ -162,7 +162,7 @@ def test_json_values_are_encoded_and_decoded(client: Any, key: str) -> None:
     assert (found.value, found.siblings[0].content_type) == (b'["book","pen"]', "application/json")
 
 
-def test_keys_items_and_records_paginate_automatically(
+def test_table_iterators_paginate_automatically(
     client: Any, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(listing, "PAGE_KEYS", 100)
@@ -275,7 +275,9 @@ def test_delete_without_context_removes_all_siblings(table: Any, key: str) -> No
     assert table.get(key).value == b"three"
 
 
-def test_update_merges_siblings_and_deletes_on_none(table: Any, key: str) -> None:
+def test_update_merges_siblings_and_deletes_the_key_if_the_function_returns_none(
+    table: Any, key: str
+) -> None:
     table.put(key, b"pen")
     table.put(key, b"book")
     table.update(key, lambda values: b"+".join(sorted(values)))
@@ -304,7 +306,7 @@ def test_each_sort_key_identifies_a_separate_record(table: Any, key: str) -> Non
     assert table.get(key).values == ()
 
 
-def test_put_many_with_contexts_replaces_all_values(table: Any, key: str) -> None:
+def test_bulk_put_with_contexts_replaces_all_values(table: Any, key: str) -> None:
     keys = [f"{key}-{number}" for number in range(700)]
     stored = table.put_many((item_key, item_key.encode()) for item_key in keys)
     overwrites = [
@@ -325,7 +327,7 @@ def test_large_and_empty_values_round_trip(table: Any, key: str) -> None:
 # Tables.
 
 
-def test_tables_are_created_changed_and_dropped(client: Any, name: str) -> None:
+def test_tables_can_be_created_and_changed_and_dropped(client: Any, name: str) -> None:
     created = client.create_table(name, r=2, w=2, resolution="siblings", durability="none")
     assert client.create_table(name, r=2, w=2, resolution="siblings", durability="none") == created
     with pytest.raises(kvorum.BadRequest, match="w is 2"):
@@ -374,19 +376,19 @@ def test_last_write_wins_table_keeps_only_the_latest_value(client: Any, name: st
         ("alice", {"context": 5}, "a context must be the .context"),
     ],
 )
-def test_invalid_put_arguments_raise_bad_request_with_the_reason(
+def test_put_explains_why_its_arguments_are_invalid(
     table: Any, key: Any, options: dict[str, Any], text: str
 ) -> None:
     with pytest.raises(kvorum.BadRequest, match=text):
         table.put(key, b"book", **options)
 
 
-def test_get_rejects_r_greater_than_the_replication_factor(table: Any) -> None:
+def test_get_rejects_a_read_quorum_greater_than_the_replication_factor(table: Any) -> None:
     with pytest.raises(kvorum.BadRequest, match="r=4"):
         table.get("alice", r=4)
 
 
-def test_oversized_keys_and_values_raise_too_large(table: Any, key: str) -> None:
+def test_oversized_keys_and_values_are_rejected(table: Any, key: str) -> None:
     with pytest.raises(kvorum.TooLarge, match="partition key"):
         table.put("k" * 2049, b"")
     with pytest.raises(kvorum.TooLarge, match="sort key"):
@@ -411,7 +413,7 @@ def test_put_that_requires_disk_durability_fails_on_in_memory_nodes(table: Any, 
     assert table.get(key).values == ()
 
 
-def test_missing_table_raises_unknown_table(client: Any, name: str) -> None:
+def test_using_a_missing_table_raises_an_unknown_table_error(client: Any, name: str) -> None:
     with pytest.raises(kvorum.UnknownTable, match=name):
         client.table(name).get("alice")
 
@@ -419,7 +421,7 @@ def test_missing_table_raises_unknown_table(client: Any, name: str) -> None:
 # Requests to individual nodes.
 
 
-def test_topology_status_and_explain_describe_the_cluster(client: Any, key: str) -> None:
+def test_inspection_methods_describe_the_cluster(client: Any, key: str) -> None:
     assert [member.name for member in client.topology.members] == ["a", "b", "c"]
     status = client.status("b")
     assert (status.name, status.member, status.n) == ("b", 2, 3)
@@ -437,7 +439,7 @@ def test_topology_status_and_explain_describe_the_cluster(client: Any, key: str)
     assert len({replica.record for replica in explained.replicas}) == 1
 
 
-def test_list_aside_and_discard_aside_validate_their_arguments(client: Any) -> None:
+def test_methods_for_quarantined_records_validate_their_arguments(client: Any) -> None:
     assert client.list_aside("a", limit=1) == []
     nothing = kvorum.AsideCopy(bytes(8), b"k", b"", (), (), b"\1" + bytes(40), bytes(32))
     assert client.discard_aside("a", [nothing]) == 0
@@ -449,7 +451,7 @@ def test_list_aside_and_discard_aside_validate_their_arguments(client: Any) -> N
         client.list_aside("z")
 
 
-def test_local_get_many_returns_the_records_of_a_single_node(client: Any, key: str) -> None:
+def test_local_bulk_get_returns_the_records_of_a_single_node(client: Any, key: str) -> None:
     table = client.table("default")
     table.put(key, b"book", w=3)
     table.delete(f"{key}-gone")
@@ -476,7 +478,7 @@ def test_client_discovers_all_nodes_from_one_address(cluster: RunningCluster, ke
         assert coordinators == {1, 2, 3}
 
 
-def test_get_many_of_large_values_stays_within_the_output_limit() -> None:
+def test_bulk_get_of_large_values_stays_within_the_output_limit() -> None:
     # The node's output limit per client is far smaller than the total size of the responses.
     config = {"client_output_bytes_max": 4 << 20}
     with running_cluster(nodes=3, engine="memory", config=config) as cluster:

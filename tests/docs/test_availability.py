@@ -88,13 +88,13 @@ def owners_of(client: kvorum.Client, name: str, key: str) -> str:
     return "".join(sorted(names[owner] for owner in client.explain(name, key).owners))
 
 
-def test_every_row_has_a_scenario() -> None:
+def test_every_row_of_the_availability_table_has_a_test_scenario() -> None:
     assert len(documented("One region")) == len(ONE_REGION)
     assert len(documented("Several regions")) == len(TWO_REGIONS)
 
 
 @pytest.mark.parametrize("row", range(len(ONE_REGION)))
-def test_availability_in_one_region(row: int) -> None:
+def test_documented_availability_holds_in_one_region(row: int) -> None:
     nodes, scenario = ONE_REGION[row]
     with Cluster(nodes) as cluster:
         client = cluster.client()
@@ -115,7 +115,7 @@ def test_availability_in_one_region(row: int) -> None:
 
 
 @pytest.mark.parametrize("row", range(len(TWO_REGIONS)))
-def test_availability_in_two_regions(row: int) -> None:
+def test_documented_availability_holds_in_two_regions(row: int) -> None:
     fail, node = TWO_REGIONS[row]
     with Cluster(regions=("eu", "us")) as cluster:
         create_tables(cluster.client())

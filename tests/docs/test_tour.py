@@ -85,7 +85,7 @@ def test_tour_page_refers_to_existing_symbols(page: str) -> None:
 
 
 @pytest.mark.parametrize("page", PAGES)
-def test_short_reference_requires_a_full_reference_on_the_same_or_an_earlier_page(
+def test_abbreviated_code_reference_must_follow_its_full_form(
     page: str,
 ) -> None:
     spans = INLINE_CODE.findall(text_of(page))

@@ -58,7 +58,7 @@ def send_request(
             return error.code, error.read().decode(), ""
 
 
-def test_fastapi_serves_carts(tmp_path: Path) -> None:
+def test_fastapi_example_serves_shopping_carts(tmp_path: Path) -> None:
     with serving(tmp_path, "uvicorn", f"--app-dir={EXAMPLES}", "web_fastapi:app") as url:
         assert send_request("PUT", f"{url}/carts/alice/book?quantity=2")[0] == 204
         assert send_request("PUT", f"{url}/carts/alice/pen?quantity=1")[0] == 204

@@ -30,7 +30,7 @@ def read(cluster: NetworkCluster, zone: str, r: int) -> tuple[float, float]:
 
 
 @pytest.mark.timeout(300)
-def test_gets_stay_in_the_client_zone_while_the_owner_there_is_up() -> None:
+def test_reads_stay_in_the_zone_of_the_client_while_the_local_replica_is_up() -> None:
     with network_cluster(3, zones=ZONES) as cluster:
         cluster.wait_until_alike(cluster.fill(len(KEYS)), 60.0)
         cluster.hosts.set_apart(ONE_WAY_SECONDS, ["a", CLIENT], ["b", OTHER_CLIENT], ["c"])

@@ -54,7 +54,7 @@ def test_every_file_is_in_the_index() -> None:
     assert kept_files == {kept.path_of(name).name for name in INDEX}
 
 
-def test_samples_leave_no_field_of_a_message_at_its_default() -> None:
+def test_samples_set_every_message_field_to_a_non_default_value() -> None:
     """A field that has its default value could change position without being noticed."""
     for message in [*HANDSHAKE, *CONTROL_MESSAGES]:
         for field in msgspec.structs.fields(message):
@@ -62,7 +62,7 @@ def test_samples_leave_no_field_of_a_message_at_its_default() -> None:
                 assert getattr(message, field.name) != field.default, (message, field.name)
 
 
-def test_make_refuses_to_change_a_stored_sample(
+def test_sample_generator_refuses_to_change_a_stored_sample(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert make.main([]) == 0

@@ -66,7 +66,7 @@ def test_init_and_secure_commands_write_their_files(tmp_path):
     assert (tmp_path / "cluster.pem").read_bytes() != before
 
 
-def test_up_recommends_wsl_only_on_windows():
+def test_up_command_recommends_wsl_only_on_windows():
     result = run("up", "--help")
     expected = (0, False) if hasattr(os, "fork") else (2, True)
     assert (result.returncode, "WSL" in result.stderr) == expected

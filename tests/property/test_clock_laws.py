@@ -12,7 +12,7 @@ wall_times = st.integers(0, 1_000)
     st.integers(0, 1_000),
     st.lists(st.tuples(st.sampled_from(["tick", "above"]), wall_times, wall_times)),
 )
-def test_tick_is_greater_than_all_earlier_timestamps(
+def test_new_timestamp_is_greater_than_all_earlier_timestamps(
     floor: int, steps: list[tuple[str, int, int]]
 ) -> None:
     clock = HybridClock(floor, max_clock_skew=100)
@@ -28,7 +28,7 @@ def test_tick_is_greater_than_all_earlier_timestamps(
 
 
 @given(st.lists(wall_times))
-def test_first_tick_after_restart_is_greater_than_all_leased_ticks(seen: list[int]) -> None:
+def test_first_timestamp_after_restart_exceeds_all_reserved_timestamps(seen: list[int]) -> None:
     clock = HybridClock(0, max_clock_skew=100, lease_span=200)
     issued = [0]
     for wall in seen:

@@ -58,7 +58,7 @@ def _few_values(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @given(st.lists(ADDS | DELETES | MERGES | CRASHES, max_size=40))
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
-def test_counter_equals_the_sum_of_increments_that_no_delete_observed(
+def test_counter_equals_the_sum_of_the_increments_that_were_not_deleted(
     steps: list[tuple[str, int, int]],
 ) -> None:
     replicas = [CounterReplica(store) for store in range(3)]
@@ -90,7 +90,7 @@ def test_counter_equals_the_sum_of_increments_that_no_delete_observed(
         assert not value.tombstone or not replicas[0].total
 
 
-def test_counter_with_many_actors_stays_compact() -> None:
+def test_counter_with_many_writers_stays_compact() -> None:
     record = b""
     for store in range(300):
         record = increment_counter(record, 1, make_dot(make_actor(b"%08d" % store, 1), 1), 0)

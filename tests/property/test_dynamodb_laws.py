@@ -49,7 +49,7 @@ def error_message(call: Callable[[], Any]) -> str:
 
 
 @given(trees)
-def test_and_or_not_have_the_same_precedence_as_in_python(tree: tuple[str, str]) -> None:
+def test_logical_operators_have_the_same_precedence_as_in_python(tree: tuple[str, str]) -> None:
     text, python = tree
     if "((" in text:
         return  # Double parentheses may be redundant, and the parser rejects redundant parentheses.

@@ -91,7 +91,7 @@ def test_hint_merge_keeps_all_writes_and_the_strictest_requirements(hints: list[
 
 
 @given(hint_lists(2), dots)
-def test_hint_merge_keeps_the_local_dot(hints: list[Hint], local_dot: bytes) -> None:
+def test_hint_merge_keeps_the_id_of_the_local_write(hints: list[Hint], local_dot: bytes) -> None:
     first, second = hints
     first.copy = encode_stored_record(local_dot, b"alice", record_of(first.copy))
     assert local_dot_of(merge_hints(first, second).copy) == local_dot

@@ -53,7 +53,7 @@ def test_member_status_is_independent_of_update_order(
 
 
 @given(statuses, st.lists(statuses))
-def test_refutation_overrides_all_earlier_statuses(
+def test_refutation_by_a_member_overrides_all_earlier_reports_about_it(
     local: MemberStatus, updates: list[MemberStatus]
 ) -> None:
     local = accusation(local, MemberState.ALIVE, 0)
@@ -67,7 +67,7 @@ def test_refutation_overrides_all_earlier_statuses(
 
 
 @given(statuses)
-def test_member_does_not_refute_its_own_or_an_older_status(local: MemberStatus) -> None:
+def test_member_does_not_refute_a_status_that_is_current_or_outdated(local: MemberStatus) -> None:
     local = accusation(local, MemberState.ALIVE, 0)
     assert make_refutation(local, local) is None
     older = MemberStatus(ME, MemberState.LEFT, local.incarnation - 1)

@@ -88,7 +88,7 @@ def test_reverting_a_change_restores_the_leaf_hashes(records, key, left, right):
     assert trees.leaves == before
 
 
-def test_entry_hash_ignores_the_local_dot():
+def test_merkle_hash_of_a_record_ignores_the_id_of_the_local_write():
     local_dot = dot(3, 7)
     key = key_of(5, 1)
     assert entry_hash(key, stored_record(4)) == entry_hash(key, stored_record(4, local_dot))
@@ -96,7 +96,7 @@ def test_entry_hash_ignores_the_local_dot():
     assert entry_hash(key, stored_record(4)) != entry_hash(key_of(5, 2), stored_record(4))
 
 
-def test_full_scan_clears_all_stale_leaves():
+def test_full_scan_recomputes_all_stale_merkle_leaves():
     records = {
         key_of(leaf, number): stored_record(leaf) for leaf in FEW_LEAVES for number in (1, 2)
     }
@@ -109,7 +109,7 @@ def test_full_scan_clears_all_stale_leaves():
     assert all(trees.leaves[leaf] == recompute_leaf(records, leaf) for leaf in range(LEAVES))
 
 
-def test_scan_repairs_and_reports_a_wrong_leaf_that_is_not_marked_stale():
+def test_scan_repairs_a_wrong_merkle_leaf_that_is_not_marked_stale():
     trees = build_trees({key_of(64, 1): 1})
     trees.signed[64] ^= 1
     trees.begin_scan(60)

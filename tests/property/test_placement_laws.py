@@ -31,7 +31,7 @@ def clusters(draw: st.DrawFn) -> tuple[tuple[Member, ...], int, int]:
 
 
 @given(clusters())
-def test_owners_are_distinct_spread_over_zones_and_balanced(
+def test_replicas_are_on_distinct_nodes_and_balanced_across_zones(
     cluster: tuple[tuple[Member, ...], int, int],
 ) -> None:
     members, n, partitions = cluster

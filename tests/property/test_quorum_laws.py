@@ -32,7 +32,7 @@ def mask(states: tuple[int, ...], members: tuple[int, ...]) -> int:
     return sum(1 << index for index in REPLICA_INDEXES if states[index] in members)
 
 
-def test_put_verdict_matches_enumeration_of_possible_responses() -> None:
+def test_put_outcome_matches_a_brute_force_check_of_possible_responses() -> None:
     for states in product(range(7), repeat=3):
         acked = mask(states, (ACKED, ACKED_DISKLESS, ON_DISK, ON_DISK_LAST))
         on_disk = mask(states, (ON_DISK, ON_DISK_LAST))
@@ -50,7 +50,7 @@ def test_put_verdict_matches_enumeration_of_possible_responses() -> None:
             assert put_verdict(acked, on_disk, pending, diskless, w, needed) == expected
 
 
-def test_shortage_is_reported_exactly_when_the_quorum_is_unreachable() -> None:
+def test_too_few_replicas_are_reported_exactly_when_the_quorum_is_unreachable() -> None:
     for available, diskless in product(range(8), repeat=2):
         for w, durability in product((1, 2, 3), Durability):
             needed = disk_acks_needed(durability, w)
@@ -58,6 +58,6 @@ def test_shortage_is_reported_exactly_when_the_quorum_is_unreachable() -> None:
             assert (shortage_text(available, diskless, w, needed) != "") == unreachable
 
 
-def test_required_disk_acks_never_exceed_w() -> None:
+def test_required_disk_acks_never_exceed_the_write_quorum() -> None:
     for w, durability in product(range(1, 8), Durability):
         assert 0 <= disk_acks_needed(durability, w) <= w

@@ -67,7 +67,7 @@ def read_range(cluster: Cluster, coordinator: int, query: RangeQuery) -> RangeAn
     reverse=st.booleans(),
     limit=st.integers(1, 4),
 )
-def test_range_pages_match_gets_of_the_same_keys(
+def test_range_query_returns_the_same_values_as_individual_gets(
     writes: list[tuple[int, bytes, int]],
     at: int,
     start: bytes,

@@ -304,7 +304,9 @@ def finish(cluster: ReapingCluster) -> None:
 
 
 @pytest.mark.parametrize("faults", [False, True], ids=["messages", "disks"])
-def test_reaping_neither_resurrects_deleted_values_nor_loses_live_ones(faults: bool) -> None:
+def test_tombstone_removal_neither_resurrects_deleted_values_nor_loses_live_ones(
+    faults: bool,
+) -> None:
     reaped = 0
     for seed in range(SEEDS):
         cluster = ReapingCluster(seed)
@@ -343,7 +345,7 @@ def disable_generation_check(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(ReplicaHandler, "on_put", on_put)
 
 
-def test_deleted_values_reappear_if_the_generation_check_is_disabled(
+def test_deleted_values_reappear_if_tombstone_removal_is_not_fenced(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     disable_generation_check(monkeypatch)

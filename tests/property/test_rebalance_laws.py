@@ -50,7 +50,9 @@ def changes(draw: st.DrawFn) -> MembershipChange:
 
 @settings(max_examples=200)
 @given(changes())
-def test_plan_is_valid_and_replanning_changes_nothing(change: MembershipChange) -> None:
+def test_rebalancing_plan_is_valid_and_planning_again_changes_nothing(
+    change: MembershipChange,
+) -> None:
     planned = change.plan(change.present)
     assert check_plan(change.members, change.n, change.present, planned, change.gone) == ""
     assert change.plan(planned) == planned
@@ -58,7 +60,7 @@ def test_plan_is_valid_and_replanning_changes_nothing(change: MembershipChange) 
 
 @settings(max_examples=100)
 @given(changes(), st.data())
-def test_replanning_a_partly_executed_plan_is_valid_and_leaves_no_moves(
+def test_partly_executed_rebalancing_can_be_planned_again_and_completed(
     change: MembershipChange, data: st.DataObject
 ) -> None:
     planned = change.plan(change.present)

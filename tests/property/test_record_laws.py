@@ -121,7 +121,7 @@ def test_merge_returns_the_superseding_record(second: list[bytes]) -> None:
 
 
 @given(records, records)
-def test_record_supersedes_another_exactly_when_it_has_all_its_dots(
+def test_record_supersedes_another_exactly_when_it_has_seen_all_its_writes(
     left: bytes, right: bytes
 ) -> None:
     assert supersedes(left, right) == (dots_of(dot_set_of(right)) <= dots_of(dot_set_of(left)))
@@ -234,7 +234,7 @@ def test_put_without_context_removes_no_value(record: bytes) -> None:
 
 
 @given(st.integers(1, 3), st.binary(max_size=9), st.booleans(), st.integers(0, 3))
-def test_first_record_matches_update_of_a_missing_record(
+def test_creating_a_record_equals_updating_a_missing_record(
     store: int, data: bytes, tombstone: bool, expiry: int
 ) -> None:
     new = value(dot(store, 1), data, tombstone=tombstone, expiry=expiry)
@@ -242,7 +242,9 @@ def test_first_record_matches_update_of_a_missing_record(
 
 
 @given(records, dot_lists)
-def test_context_after_put_excludes_unread_siblings(record: bytes, known: list[bytes]) -> None:
+def test_context_returned_by_a_put_excludes_siblings_that_were_not_read(
+    record: bytes, known: list[bytes]
+) -> None:
     updated = update(record, seen_of_dots(known), value(NEW_DOT))
     claimed = dots_of(context_after_put(updated, NEW_DOT))
     assert not claimed & (set(values_by_dot(updated)) - {NEW_DOT}), "covers unread siblings"
@@ -251,7 +253,7 @@ def test_context_after_put_excludes_unread_siblings(record: bytes, known: list[b
 
 
 @given(dot_lists, st.integers(0, 2**64 - 1))
-def test_context_round_trips_its_dots_and_is_bound_to_its_key(
+def test_context_encoding_round_trips_and_is_valid_only_for_its_key(
     known: list[bytes], clock: int
 ) -> None:
     context = context_of_dots(KEY, seen_of_dots(known), clock)
@@ -277,7 +279,7 @@ def test_random_bytes_are_rejected_as_context(garbage: bytes) -> None:
 
 
 @given(records, dot_lists)
-def test_has_same_dots_matches_set_equality(record: bytes, known: list[bytes]) -> None:
+def test_dot_comparison_agrees_with_set_equality(record: bytes, known: list[bytes]) -> None:
     context = context_of_dots(KEY, seen_of_dots(known), 3)
     assert has_same_dots(context, record) == (set(known) == dots_of(dot_set_of(record)))
 
@@ -299,7 +301,7 @@ def test_last_write_wins_in_any_merge_order(values: list[bytes]) -> None:
 
 
 @given(lww_values, lww_values, lww_values)
-def test_lww_merge_is_commutative_associative_and_idempotent(
+def test_last_write_wins_merge_obeys_the_merge_laws(
     first: bytes, second: bytes, three: bytes
 ) -> None:
     by_dot = {encoded[:16]: lww_record(encoded) for encoded in (first, second, three)}
@@ -310,7 +312,7 @@ def test_lww_merge_is_commutative_associative_and_idempotent(
 
 
 @given(records, st.sampled_from([0, 1_999, 2_000, 2_001]))
-def test_reader_sees_all_values_and_expired_values_as_tombstones(record: bytes, now: int) -> None:
+def test_reader_sees_expired_values_as_tombstones(record: bytes, now: int) -> None:
     visible = {version.dot: version for version in visible_values(record, now)}
     assert set(visible) == set(values_by_dot(record))
     for value_dot, encoded in values_by_dot(record).items():
@@ -343,7 +345,7 @@ def test_values_with_the_same_put_id_are_returned_once(written: list[tuple[bytes
     assert dot_set_of(response).runs == dot_set_of(record).runs
 
 
-def test_value_generator_covers_tombstones_expiry_and_content_types() -> None:
+def test_value_generator_produces_every_kind_of_value() -> None:
     kinds = [Value(value_of(dot(store, counter))) for store in (1, 2) for counter in range(1, 10)]
     assert {version.tombstone for version in kinds} == {True, False}
     assert {version.expiry for version in kinds} == {0, 2_000}
@@ -351,7 +353,7 @@ def test_value_generator_covers_tombstones_expiry_and_content_types() -> None:
 
 
 @given(records, records, st.binary(max_size=9), st.binary(max_size=9))
-def test_supersedes_at_an_offset_matches_supersedes(
+def test_supersedes_check_gives_the_same_result_at_any_buffer_offset(
     left: bytes, right: bytes, before: bytes, other: bytes
 ) -> None:
     expected = supersedes(left, right)
@@ -400,7 +402,7 @@ new_dots = st.builds(dot, st.integers(0, 4), st.just(1), st.sampled_from((0, 1, 
 
 
 @given(records, dot_lists, new_dots, st.binary(max_size=9))
-def test_fast_overwrite_with_new_actor_matches_the_slow_path(
+def test_fast_overwrite_by_a_new_writer_matches_the_slow_path(
     record: bytes, known: list[bytes], value_dot: bytes, partition_key: bytes
 ) -> None:
     """``fast_overwrite_with_new_actor`` applies only to a new actor whose context matches the
@@ -425,7 +427,7 @@ def test_fast_overwrite_with_new_actor_matches_the_slow_path(
 
 
 @given(records, records, new_dots, st.integers(0, 3), st.binary(max_size=9))
-def test_plain_successor_matches_merge(
+def test_fast_path_for_a_newer_record_agrees_with_the_full_merge(
     record: bytes, other: bytes, value_dot: bytes, writes: int, partition_key: bytes
 ) -> None:
     """``plain_successor`` accepts a received record only if a merge would give that same record."""
@@ -444,7 +446,7 @@ def test_plain_successor_matches_merge(
 
 
 @given(records, dot_lists)
-def test_record_has_seen_context_exactly_when_it_has_all_its_dots(
+def test_record_covers_a_context_exactly_when_it_has_seen_all_its_writes(
     record: bytes, wanted: list[bytes]
 ) -> None:
     context = context_of_dots(KEY, seen_of_dots(wanted), 1)
@@ -452,9 +454,7 @@ def test_record_has_seen_context_exactly_when_it_has_all_its_dots(
 
 
 @given(records, records)
-def test_merged_record_has_seen_both_contexts_and_missing_record_neither(
-    left: bytes, right: bytes
-) -> None:
+def test_merged_record_covers_the_contexts_of_both_inputs(left: bytes, right: bytes) -> None:
     merged = merge(left, right)
     for record in (left, right):
         context = context_of_record(KEY, record, 1)
@@ -464,7 +464,9 @@ def test_merged_record_has_seen_both_contexts_and_missing_record_neither(
 
 
 @given(lww_values, lww_values)
-def test_lww_record_has_seen_every_context_that_is_not_newer(left: bytes, right: bytes) -> None:
+def test_last_write_wins_record_covers_every_context_that_is_not_newer(
+    left: bytes, right: bytes
+) -> None:
     for encoded in (left, right):
         context = context_of_record(KEY, lww_record(encoded), Value(encoded).clock)
         assert has_seen(merge(lww_record(left), lww_record(right)), context)
@@ -473,7 +475,9 @@ def test_lww_record_has_seen_every_context_that_is_not_newer(left: bytes, right:
 
 
 @given(dots)
-def test_context_of_dot_matches_context_of_a_single_dot_set(only: bytes) -> None:
+def test_context_built_from_one_dot_equals_context_built_from_a_set_of_that_dot(
+    only: bytes,
+) -> None:
     context = context_of_dot(KEY, only, 7)
     check_context(KEY, context)
     assert context == context_of_dots(KEY, seen_of_dots([only]), 7)

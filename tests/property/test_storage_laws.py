@@ -57,7 +57,7 @@ def replay_bytes(content: bytes) -> list[Entry]:
 
 @settings(max_examples=25)
 @given(frame_lists)
-def test_wal_truncated_anywhere_replays_its_complete_frames(frames: list[list[Entry]]) -> None:
+def test_truncated_write_ahead_log_replays_its_complete_frames(frames: list[list[Entry]]) -> None:
     files, sizes = write_log(frames)
     content = files.read(segment_name(0))
     for length in range(len(content) + 1):
@@ -72,7 +72,9 @@ def test_wal_truncated_anywhere_replays_its_complete_frames(frames: list[list[En
 
 @settings(max_examples=10)
 @given(frame_lists)
-def test_bit_flip_drops_the_last_frame_or_raises_wal_corrupt(frames: list[list[Entry]]) -> None:
+def test_bit_flip_in_the_log_drops_the_last_frame_or_is_reported_as_corruption(
+    frames: list[list[Entry]],
+) -> None:
     """A flip in the last frame looks like a torn write. A flip anywhere else must
     raise an error.
     """
@@ -105,7 +107,7 @@ def test_replay_stops_at_the_first_lost_unsynced_frame(frames: list[list[Entry]]
 
 
 @given(st.binary(max_size=200), frame_lists)
-def test_torn_tail_containing_wal_frames_is_not_reported_as_corruption(
+def test_torn_log_tail_that_contains_valid_frames_is_not_reported_as_corruption(
     noise: bytes, frames: list[list[Entry]]
 ) -> None:
     """Frames of another segment that are embedded in a value have a different salt."""
@@ -329,7 +331,7 @@ def test_store_matches_model_under_random_operations_and_crashes() -> None:
 
 
 @given(st.integers(min_value=0, max_value=10_000))
-def test_full_engine_at_startup_fails_without_losing_data(seed: int) -> None:
+def test_startup_fails_without_losing_data_if_the_engine_is_full(seed: int) -> None:
     random = Random(seed)
     files = Disk()
     engine = DurableMemoryEngine()

@@ -21,7 +21,7 @@ from kvorum.simulator.simulation import World
 from tests.support.scripts import Stage
 
 
-def test_partial_heal_does_not_resume_a_node_that_must_stay_down() -> None:
+def test_partial_network_repair_does_not_resume_a_node_that_must_stay_down() -> None:
     stage = Stage()
     stage.do("cluster a b c n=3 r=2 w=2")
     world = stage.world
@@ -52,7 +52,7 @@ def drop_on_one_owner(value: str) -> World:
     return stage.world
 
 
-def test_tombstone_reaped_on_only_one_owner_is_not_a_violation() -> None:
+def test_checker_accepts_a_tombstone_that_only_one_owner_has_removed() -> None:
     """A reap round removes the tombstone one owner at a time, and the run may end in between."""
     assert drop_on_one_owner("").failures == []
 
@@ -89,7 +89,9 @@ def remove_tombstone_everywhere(reaped: bool) -> tuple[Stage, bytes, Process, Hi
 
 
 @pytest.mark.parametrize("reaped", [True, False])
-def test_hint_of_a_tombstone_may_be_evicted_only_after_a_valid_reap(reaped: bool) -> None:
+def test_hint_for_a_tombstone_may_be_evicted_only_after_the_tombstone_is_removed(
+    reaped: bool,
+) -> None:
     """After a valid reap, no node needs to keep the tombstone."""
     stage, key, fallback, hint = remove_tombstone_everywhere(reaped)
     stage.world.history._check_evicted_hint(fallback, key, hint)
@@ -106,7 +108,7 @@ def test_hint_of_a_dropped_table_may_be_evicted() -> None:
 
 
 @pytest.mark.parametrize("now", ["last_owners", "keepers", "fallbacks"])
-def test_previous_owner_still_justifies_hint_eviction_while_it_drains(now: str) -> None:
+def test_hint_may_be_evicted_while_a_previous_owner_still_holds_the_record(now: str) -> None:
     """The partition may move between an owner's confirmation and the eviction of the hint."""
     stage, key, _, deleted = deleted_everywhere()
     ring = stage.world.ring = stage.world.ring.copy(0)
@@ -123,7 +125,7 @@ def test_previous_owner_still_justifies_hint_eviction_while_it_drains(now: str) 
 
 
 @pytest.mark.parametrize("since", [True, False])
-def test_volatile_owner_may_lose_a_record_after_confirming_it_for_eviction(since: bool) -> None:
+def test_in_memory_owner_may_lose_a_record_after_its_hint_was_evicted(since: bool) -> None:
     """A volatile owner loses all data when it restarts, which may happen before the eviction."""
     stage, key, fallback, original_hint = remove_tombstone_everywhere(reaped=False)
     hint = Hint(2, 0, 0, original_hint.owners, original_hint.copy)
@@ -139,7 +141,9 @@ def test_volatile_owner_may_lose_a_record_after_confirming_it_for_eviction(since
 
 @pytest.mark.parametrize("volatile", [True, False])
 @pytest.mark.parametrize("ended", [True, False])
-def test_only_a_restarted_volatile_node_may_set_records_aside(volatile: bool, ended: bool) -> None:
+def test_only_a_restarted_in_memory_node_may_quarantine_records(
+    volatile: bool, ended: bool
+) -> None:
     """A reap may have happened in the meantime, while every node that knows of it is paused."""
     stage, key, _, _ = deleted_everywhere()
     process = stage.world.process(stage.world.ring.owners_of_engine_key(key)[0])
@@ -152,7 +156,7 @@ def test_only_a_restarted_volatile_node_may_set_records_aside(volatile: bool, en
 
 
 @pytest.mark.parametrize("rolled_back", [True, False])
-def test_only_a_rolled_back_node_may_store_a_reaped_value_again(rolled_back: bool) -> None:
+def test_only_a_rolled_back_node_may_store_a_deleted_value_again(rolled_back: bool) -> None:
     """The node may be isolated and not know of the reap."""
     stage, key, old, _ = deleted_everywhere()
     history = stage.world.history.keys[key]
@@ -202,7 +206,7 @@ def test_rewritten_hint_is_not_mistaken_for_an_evicted_hint() -> None:
 
 
 @pytest.mark.parametrize("rolled_back", [True, False])
-def test_reap_is_valid_if_the_owner_without_the_tombstone_was_rolled_back(
+def test_tombstone_removal_is_valid_if_the_owner_that_lacks_it_was_rolled_back(
     rolled_back: bool,
 ) -> None:
     """The tombstone may be reaped while another owner runs on data restored from a backup."""
@@ -219,7 +223,7 @@ def test_reap_is_valid_if_the_owner_without_the_tombstone_was_rolled_back(
     assert stage.failed_checkers == unproven
 
 
-def test_get_may_omit_a_reaped_version_that_a_backup_restores_later() -> None:
+def test_get_may_omit_a_deleted_version_that_a_backup_restores_later() -> None:
     stage, key, _, _ = deleted_everywhere()
     history = stage.world.history.keys[key]
     machines = list(stage.world.machines.values())
@@ -232,7 +236,7 @@ def test_get_may_omit_a_reaped_version_that_a_backup_restores_later() -> None:
     assert [history.reaped_since(moment) & 3 for moment in (250, 400, 401)] == [3, 3, 1]
 
 
-def test_reap_is_remembered_by_a_draining_replica_after_the_owner_is_rolled_back() -> None:
+def test_previous_owner_remembers_tombstone_removal_after_the_owner_is_rolled_back() -> None:
     stage, key, _, _ = deleted_everywhere()
     history = stage.world.history.keys[key]
     owner, keeper, *_ = stage.world.machines.values()
@@ -243,12 +247,12 @@ def test_reap_is_remembered_by_a_draining_replica_after_the_owner_is_rolled_back
     assert history.brought_back & 1, "but the owner's backup may bring it back"
 
 
-def test_live_value_lost_by_one_owner_is_a_violation() -> None:
+def test_checker_reports_a_live_value_that_one_owner_has_lost() -> None:
     checkers = [failure.partition(":")[0] for failure in drop_on_one_owner("1").failures]
     assert checkers[:2] == ["reaped alive", "unequal"]
 
 
-def test_actor_retired_on_only_one_owner_is_not_a_violation() -> None:
+def test_checker_accepts_a_writer_id_that_only_one_owner_has_retired() -> None:
     """The other owners may not have retired the actor yet."""
     stage = Stage()
     stage.play(

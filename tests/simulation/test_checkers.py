@@ -70,7 +70,7 @@ def test_checker_catches_an_unbounded_link_queue(is_correct: bool, monkeypatch: 
     assert any(failure.startswith("link bounds: ") for failure in failures) is not is_correct
 
 
-def test_checker_catches_a_move_that_ignores_progress_reports(monkeypatch: Patch) -> None:
+def test_checker_catches_a_partition_move_that_ignores_progress_reports(monkeypatch: Patch) -> None:
     """The mistake shows only if a new member is isolated while it receives its partitions."""
     moves_without_progress_reports(monkeypatch)
     for tenths in range(3, 10):

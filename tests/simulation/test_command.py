@@ -140,7 +140,7 @@ def test_unwritable_output_path_is_rejected_before_the_run(
     assert list(tmp_path.iterdir()) == []
 
 
-def test_unhit_fault_points_are_listed_and_fail_with_require_points(
+def test_unreached_fault_points_are_listed_and_can_fail_the_run(
     two_seeds: list[str], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setitem(POINTS, "nowhere.at_all", "nothing asks for it")
@@ -150,7 +150,7 @@ def test_unhit_fault_points_are_listed_and_fail_with_require_points(
     assert "never hit: " in capsys.readouterr().err
 
 
-def test_large_run_requires_all_fault_points_by_default(
+def test_large_simulation_must_reach_all_fault_points_by_default(
     two_seeds: list[str], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setitem(POINTS, "nowhere.at_all", "nothing asks for it")
@@ -163,7 +163,7 @@ def test_large_run_requires_all_fault_points_by_default(
     assert "nowhere.at_all" in capsys.readouterr().err
 
 
-def test_counters_that_stay_zero_are_listed_and_fail_a_very_large_run(
+def test_counters_that_stay_zero_fail_a_very_large_simulation(
     two_seeds: list[str], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(

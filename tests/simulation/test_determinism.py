@@ -12,7 +12,7 @@ from tests.support.seeds import first_seed, traces
 COUNT = 2
 
 
-def test_a_seed_gives_the_same_trace_in_processes_that_hash_differently() -> None:
+def test_seed_gives_the_same_trace_regardless_of_hash_randomization() -> None:
     lines = traces(COUNT, PYTHONHASHSEED="1")
     assert lines == traces(COUNT, PYTHONHASHSEED="2")
     digests = [line.split()[1] for line in lines]

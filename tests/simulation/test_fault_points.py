@@ -32,7 +32,7 @@ def test_disabled_fault_point_is_never_hit() -> None:
     assert not run_with_points(5).points
 
 
-def test_crash_point_kills_the_node_and_stops_firing_after_the_heal() -> None:
+def test_crash_point_kills_the_node_only_until_faults_are_healed() -> None:
     result = run_with_points(3, CRASH)
     lines = result.text.splitlines()
     hits = [index for index, line in enumerate(lines) if f"fault point {CRASH}" in line]

@@ -44,7 +44,7 @@ def small_plan(**changes: Any) -> Plan:
 
 
 @pytest.mark.parametrize("file", STORED_PLANS, ids=lambda file: file.stem)
-def test_stored_plan_violates_no_invariant(file: Path) -> None:
+def test_stored_simulation_plan_violates_no_invariant(file: Path) -> None:
     text = file.read_text(encoding="utf-8")
     assert text.startswith("# "), "a plan must begin with a comment that explains it"
     assert run_plan(read_plan(text)).failures == []
@@ -145,7 +145,7 @@ def test_each_fault_is_injected_and_violates_no_invariant(kind: str) -> None:
 
 
 @pytest.mark.parametrize("kind", FAULTS)
-def test_each_fault_can_be_injected_into_a_single_volatile_node(kind: str) -> None:
+def test_each_fault_can_be_injected_into_a_single_in_memory_node(kind: str) -> None:
     fault = PlannedFault(SECOND, kind, 2, 2, SECOND, 1, dice=3)
     tables = (
         TablePlan("default", 1, 1, Durability.NONE),

@@ -34,7 +34,7 @@ def test_failing_plan_shrinks_to_a_few_entries_and_still_fails(
     assert run(["simulate", "--plan", str(file)]) == OK, "it must pass without the mistake"
 
 
-def test_failure_kind_of_an_exception_includes_its_class() -> None:
+def test_failure_caused_by_an_exception_is_classified_by_exception_type() -> None:
     text = "exception: Traceback (most recent call last):\n  File x\n{}: why\n (at 1.000000 s)"
     assert kind_of(text.format("KeyError")) == "exception KeyError"
     assert kind_of(text.format("a.b.EngineFull")) == "exception a.b.EngineFull"

@@ -234,7 +234,7 @@ def test_latency_stays_under_the_threshold_while_an_empty_node_is_refilled() -> 
 
 
 @pytest.mark.long
-def test_latency_exceeds_the_threshold_with_a_fixed_background_share() -> None:
+def test_latency_exceeds_the_threshold_if_background_work_does_not_adapt() -> None:
     """The control experiment: without the controller, the same load exceeds the threshold."""
     fixed_share = NodeConfig(background_share_min_percent=NodeConfig().background_share_max_percent)
     cluster = LoadedCluster(RECORDS, RATE, config=fixed_share)
@@ -259,7 +259,7 @@ def test_p99_latency_less_than_doubles_while_a_node_joins() -> None:
     assert cluster.world.failures == []
 
 
-def test_background_share_falls_under_load_and_recovers_afterwards() -> None:
+def test_background_work_slows_down_under_load_and_recovers_afterwards() -> None:
     cluster = LoadedCluster(100, 500)
     for member in MEMBERS:
         cluster.background(member).wake(EndlessTask())

@@ -27,7 +27,7 @@ def test_leaked_threads_processes_and_sockets_are_reported(monkeypatch: pytest.M
     assert leaks.leaks_since(before) == []
 
 
-def test_missing_requirement_skips_the_test_or_fails_it_with_require_all(
+def test_missing_test_dependency_causes_a_skip_or_a_failure_in_strict_mode(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(requirements, "missing", lambda name: "there is none")

@@ -60,14 +60,14 @@ def test_every_module_is_used() -> None:
     assert not unused, f"no module imports these; use them or remove them: {', '.join(unused)}"
 
 
-def test_every_folder_of_tests_belongs_to_a_stage() -> None:
+def test_every_test_folder_belongs_to_a_ci_stage() -> None:
     staged = [folder for stage in STAGES for folder in stage.folders]
     folders = sorted({path.parts[1] for path in project_files() if path.match("tests/*/*.py")})
     forgotten = [name for name in folders if name not in (*staged, "support")]
     assert not forgotten, f"name these in scripts/stages.py: {', '.join(forgotten)}"
 
 
-def test_constraints_pin_every_requirement_without_addresses() -> None:
+def test_constraints_file_pins_every_requirement_and_contains_no_urls() -> None:
     lines = [
         line
         for line in (ROOT / "constraints.txt").read_text().splitlines()

@@ -128,7 +128,7 @@ def test_page_shows_node_statistics_and_reports_only_the_killed_node() -> None:
         assert browser.console_messages() == []
 
 
-def test_suggested_command_restarts_a_node_and_too_few_nodes_are_a_warning() -> None:
+def test_page_suggests_a_working_command_to_restart_a_dead_node() -> None:
     with running_cluster(engine="lmdb", admin=True) as cluster, open_browser(1280, 900) as browser:
         admin = open_page(browser, cluster)
         cluster.processes["c"].kill()
@@ -178,7 +178,7 @@ def test_page_shows_a_backup_that_was_just_made(cluster: RunningCluster, tmp_pat
         browser.wait_until(lambda: browser.text("#backup").endswith(" ago."), "no backup is shown")
 
 
-def test_network_partition_shows_unavailable_tables_and_replication_lag(tmp_path: Path) -> None:
+def test_page_shows_unavailable_tables_during_a_network_partition(tmp_path: Path) -> None:
     port = free_port_range(4)
     options = ("--regions=eu,us", "--nodes=1", "--engine=memory", "--partitions=8")
     ports = ("--http-port=0", f"--admin-port={port + 2}")

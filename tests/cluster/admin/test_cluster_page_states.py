@@ -57,7 +57,9 @@ def test_healthy_cluster_shows_no_warning_and_groups_nodes_by_zone(page: Browser
     assert page.console_messages() == []
 
 
-def test_headline_names_high_and_unknown_replication_lag(fake: FakeCluster, page: Browser) -> None:
+def test_headline_warns_about_high_or_unknown_replication_lag(
+    fake: FakeCluster, page: Browser
+) -> None:
     for lag_us, health, text in (
         (700_000, "Healthy", "Replication lag is 0.7 s."),
         (300_000_000, "Warning", "Replication lag is 5 min in region us."),
@@ -68,7 +70,9 @@ def test_headline_names_high_and_unknown_replication_lag(fake: FakeCluster, page
         page.wait_for_text("#health", health)
 
 
-def test_unreachable_region_gets_no_destructive_command(fake: FakeCluster, page: Browser) -> None:
+def test_page_suggests_no_destructive_command_for_an_unreachable_region(
+    fake: FakeCluster, page: Browser
+) -> None:
     unreachable = region("us", 60_000_000) | {"answering": 0}
     fake.overview_changes = {"regions": [region("home", 500_000), unreachable]}
     page.wait_for_text("#actions h3", "Region us is unreachable")

@@ -34,7 +34,7 @@ def open_editor(browser: Browser, text: str) -> None:
     browser.wait_until(lambda: browser.find_all(".editor textarea"), "no editor is shown")
 
 
-def test_keys_and_records_are_paginated_and_delete_asks_for_confirmation(
+def test_page_paginates_records_and_asks_before_deleting_one(
     cluster: RunningCluster,
 ) -> None:
     with cluster.connect() as client, open_browser(1280, 900) as browser:
@@ -169,7 +169,7 @@ def test_write_with_unknown_outcome_is_not_reported_as_failed(cluster: RunningCl
             browser.wait_for_text("#error", message)
 
 
-def test_key_opens_from_its_url_and_map_edit_keeps_concurrent_changes(
+def test_editing_a_map_in_the_page_keeps_concurrent_changes(
     cluster: RunningCluster,
 ) -> None:
     with cluster.connect() as client, open_browser(390, 800) as browser:
@@ -196,7 +196,7 @@ def test_key_opens_from_its_url_and_map_edit_keeps_concurrent_changes(
         assert browser.console_messages() == []
 
 
-def test_set_and_counter_edits_apply_only_the_difference(cluster: RunningCluster) -> None:
+def test_editing_a_set_or_counter_applies_only_the_difference(cluster: RunningCluster) -> None:
     with cluster.connect() as client:
         client.create_table("tags", resolution="set")
         client.create_table("views", resolution="counter")
@@ -219,7 +219,7 @@ def test_set_and_counter_edits_apply_only_the_difference(cluster: RunningCluster
         assert views.read() == 7
 
 
-def test_few_keys_are_sorted_and_values_are_shown_as_text(cluster: RunningCluster) -> None:
+def test_page_sorts_a_short_key_list_and_shows_values_as_text(cluster: RunningCluster) -> None:
     markup = "<b>bold</b>"
     with cluster.connect() as client, open_browser(1280, 900) as browser:
         client.create_table("notes")

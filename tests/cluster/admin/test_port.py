@@ -22,7 +22,7 @@ def without_sizes(tables: Any) -> list[dict[str, object]]:
     return [{name: value for name, value in table.items() if name not in SIZES} for table in tables]
 
 
-def test_the_port_and_the_command_line_say_the_same(cluster: RunningCluster) -> None:
+def test_admin_port_and_command_line_report_the_same_information(cluster: RunningCluster) -> None:
     with cluster.connect() as client:
         client.table("default").put("alice", b"book", w=3)
     nodes = ["--nodes", ",".join(cluster.addresses), "--json"]
@@ -49,7 +49,7 @@ def test_the_port_and_the_command_line_say_the_same(cluster: RunningCluster) -> 
     assert list(status["nodes"]["a"]) == list(told["nodes"]["a"])
 
 
-def test_a_dead_node_shows_within_five_seconds_and_one_alone_is_not_ready(
+def test_admin_port_reports_a_dead_node_within_five_seconds(
     cluster: RunningCluster,
 ) -> None:
     admin = admin_of(cluster)

@@ -95,7 +95,7 @@ def transfer(client: Any, stop: Event) -> None:
         client.transact_write_items(TransactItems=[{"Update": update} for update in updates])
 
 
-def test_backup_made_during_transactions_restores_a_complete_index_and_writable_items(
+def test_backup_made_during_transactions_is_restored_with_a_complete_index(
     tmp_path: Path,
 ) -> None:
     items = [{"id": {"S": str(n)}, "n": {"N": str(1000 * n)}} for n in range(ACCOUNTS)]

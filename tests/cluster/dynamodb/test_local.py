@@ -30,7 +30,7 @@ CARTS = dict(
 )
 
 @pytest.mark.parametrize("user", ["ann", "bob", "cy"])
-def test_starts_empty(kvorum_dynamodb, user):
+def test_local_dynamodb_starts_without_tables(kvorum_dynamodb, user):
     client, streams = boto3.client("dynamodb"), boto3.client("dynamodbstreams")
     # Checked before any request, so that a broken fixture sends nothing elsewhere.
     assert client.meta.endpoint_url == streams.meta.endpoint_url == kvorum_dynamodb.endpoint_url
@@ -43,7 +43,7 @@ def test_starts_empty(kvorum_dynamodb, user):
     kvorum_dynamodb.load("tables")
     assert client.scan(TableName="stock")["Count"] == 1
 
-def test_variables_are_restored():
+def test_local_dynamodb_restores_the_environment_variables_on_exit():
     assert os.environ["AWS_PROFILE"] == "production"
     assert "AWS_ENDPOINT_URL_DYNAMODB" not in os.environ
 """
@@ -101,7 +101,7 @@ def serving(ports, *options):
     assert process.returncode == 0
 
 
-def test_load_finishes_after_a_failure_and_never_overwrites_a_complete_table(tmp_path, tables):
+def test_loading_tables_resumes_after_a_failure_and_skips_complete_tables(tmp_path, tables):
     ports, options = free_ports(3), ("--data", tmp_path / "data", "--load", tables)
     (tables / "stock.items.json").write_text('{"no": "key"}\n')
     failed = subprocess.run(command(ports, *options), capture_output=True, text=True, check=False)

@@ -132,7 +132,7 @@ def test_export_and_import_round_trip_preserves_all_items(api, terminal, tmp_pat
     assert not (tmp_path / "out.csv").exists()
 
 
-def test_import_moves_index_entries_and_keeps_the_last_row_of_a_key(api, terminal, tmp_path):
+def test_import_updates_indexes_and_keeps_the_last_row_for_a_duplicate_key(api, terminal, tmp_path):
     name = create(api)
     api.put_item(TableName=name, Item=item("ann", 1, "old"))
     load(terminal, tmp_path, name, item("ann", 1, "new"), item("ann", "1.0", "paid"))
@@ -140,7 +140,7 @@ def test_import_moves_index_entries_and_keeps_the_last_row_of_a_key(api, termina
     assert keys_by_state == [[], [], [("ann", "1")]]
 
 
-def test_import_names_invalid_items_and_writes_the_others(api, terminal, tmp_path):
+def test_import_reports_invalid_items_and_writes_the_valid_ones(api, terminal, tmp_path):
     name = create(api)
     invalid = [
         {"user": {"S": "no sort key"}},
@@ -202,7 +202,7 @@ def test_import_reads_the_folder_of_an_export_only_if_it_is_complete(api, termin
     assert in_state(api, name, "new") == [("a", "1"), ("b", "1")]
 
 
-def test_get_keys_and_range_show_items(api, terminal, tmp_path):
+def test_read_commands_show_dynamodb_items(api, terminal, tmp_path):
     name = create(api)
     load(terminal, tmp_path, name, *(item("ann", at) for at in (1, 2, 10)), item("bob", 1))
     option = f"--table=dynamodb.{name}"
@@ -231,7 +231,7 @@ def test_native_table_with_dynamodb_prefix_remains_usable(terminal):
     assert terminal.stdout == b"book\n"
 
 
-def test_table_set_limits_a_table_and_import_waits_for_the_limit(api, terminal, tmp_path):
+def test_import_obeys_the_rate_limit_of_a_table(api, terminal, tmp_path):
     name = create(api)
     assert terminal.run("table", "set", f"dynamodb.{name}", "--limit", "20/s") == 0
     assert terminal.run("table", "show", f"dynamodb.{name}", "--json") == 0
@@ -251,7 +251,7 @@ def http_status(url, method, body=b""):
         return response.code
 
 
-def test_nodes_refuse_native_changes_of_storage_tables(nodes, api, terminal):
+def test_native_clients_cannot_change_the_tables_that_store_dynamodb_data(nodes, api, terminal):
     name = create(api)
     api.put_item(TableName=name, Item=item("ann", 1))
     node = nodes.processes["b"]
@@ -398,7 +398,7 @@ def test_admin_api_shows_items_under_the_name_of_their_table(nodes, api, termina
 
 
 @requires("chromium")
-def test_admin_page_shows_tables_by_name_and_items_as_read_only_attributes(nodes, api):
+def test_admin_page_shows_dynamodb_items_as_read_only(nodes, api):
     name = create(api)
     # The second item is too large to be returned as raw JSON.
     large = {"note": {"S": "<b>" + "x" * 5000}, "tags": {"L": [{"N": "1"}, {"S": "vip"}]}}

@@ -57,7 +57,7 @@ def assert_siblings(cluster: RunningCluster, *texts: str) -> None:
             assert len({sibling.dot for sibling in result.siblings}) == len(texts)
 
 
-def test_directory_restored_in_place_gets_a_new_store_id(
+def test_node_gets_a_new_identity_when_its_data_directory_is_restored_from_a_copy(
     cluster: RunningCluster, tmp_path: Path
 ) -> None:
     """The files are copied over the old ones, so the directory and the inodes stay the same."""

@@ -168,7 +168,7 @@ def test_no_durable_write_is_lost_when_the_whole_cluster_loses_power(tmp_path: P
             writers.check_promises("disk")
 
 
-def test_power_loss_check_catches_nodes_that_never_sync_their_wal(
+def test_power_loss_check_detects_nodes_that_never_sync_their_write_ahead_log(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     break_nodes(monkeypatch, tmp_path, *WITHOUT_REPAIR, "never_syncs_its_log")

@@ -127,7 +127,7 @@ def test_serve_rejects_an_unwritable_data_directory(tmp_path: Path, kind: str) -
         ("size=16k", 1, "No space left on device"),
     ],
 )
-def test_read_only_disk_is_a_settings_error_but_full_disk_is_not(
+def test_read_only_disk_is_reported_as_a_settings_error_but_a_full_disk_is_not(
     tmp_path: Path, options: str, expected: int, message: str
 ) -> None:
     """The exit codes differ because a service manager does not restart a misconfigured node."""

@@ -107,7 +107,7 @@ async def write_during_moves(addresses: dict[str, str]) -> list[Writer]:
 
 @pytest.mark.long
 @pytest.mark.timeout(300 + 60 * MOVES)
-def test_no_refused_write_is_visible_after_moves_of_the_primary_region(tmp_path: Path) -> None:
+def test_refused_writes_stay_invisible_after_the_primary_region_changes(tmp_path: Path) -> None:
     options = ("--regions", "eu,us", "--nodes", "3", "--partitions", "16")
     with up(tmp_path, free_port_range(6), *options) as (_, ready):
         addresses = {name: node["address"] for name, node in ready["nodes"].items()}

@@ -9,7 +9,7 @@ from tests.support.processes.cluster import running_cluster
 from tests.support.waiting import wait_until
 
 
-def test_failover_succeeds_and_fenced_region_cannot_remove_the_survivor() -> None:
+def test_old_primary_region_cannot_remove_the_new_one_after_a_failover() -> None:
     with running_cluster(1, "lmdb", partitions=16) as cluster:
 
         def run_at(node: str, command: str) -> CommandResult:

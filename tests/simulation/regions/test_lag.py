@@ -156,7 +156,7 @@ MISTAKES: list[tuple[Scenario, Mistake, str]] = [
 
 
 @pytest.mark.parametrize("history", dict.fromkeys(history for history, _, _ in MISTAKES))
-def test_lag_is_a_true_bound_and_returns_to_normal(history: Scenario) -> None:
+def test_reported_lag_is_an_upper_bound_and_returns_to_normal(history: Scenario) -> None:
     stage = Stage()
     history(stage)
     stage.world.lag.check_recovery()
@@ -166,7 +166,7 @@ def test_lag_is_a_true_bound_and_returns_to_normal(history: Scenario) -> None:
 
 
 @pytest.mark.parametrize(("history", "mistake", "checker"), MISTAKES)
-def test_checker_catches_mistake(
+def test_lag_checker_catches_each_deliberate_mistake(
     history: Scenario, mistake: Mistake, checker: str, monkeypatch: Patch
 ) -> None:
     mistake(monkeypatch)
@@ -237,7 +237,9 @@ def test_lag_does_not_depend_on_wall_clocks(node: str) -> None:
     assert 0 < region_seen_by(stage, "b").incoming_lag < SECOND
 
 
-def test_every_second_merkle_diff_is_skipped_while_streaming_works(monkeypatch: Patch) -> None:
+def test_every_second_merkle_comparison_is_skipped_while_replication_is_healthy(
+    monkeypatch: Patch,
+) -> None:
     stage = Stage()
     begin(stage, TWO)
     for sender, receiver in ((1, 2), (2, 1)):  # Some write is always in flight.
@@ -257,7 +259,7 @@ def test_every_second_merkle_diff_is_skipped_while_streaming_works(monkeypatch: 
     assert skipped[:4] == [True, False, True, False]
 
 
-def test_follower_applies_entries_that_it_could_not_apply_at_first(monkeypatch: Patch) -> None:
+def test_follower_retries_entries_that_it_could_not_apply_at_first(monkeypatch: Patch) -> None:
     """The idle leader does not repeat its commit index, so the follower must ask for it."""
     stage = Stage()
     begin(stage, SIX)

@@ -99,7 +99,7 @@ def test_writes_are_streamed_to_the_current_remote_owners(history: Callable[[Sta
 
 
 @pytest.mark.parametrize("history", [region_is_added, remote_node_is_replaced])
-def test_leader_with_outdated_remote_owners_is_caught(
+def test_checker_catches_a_leader_that_streams_to_outdated_remote_owners(
     history: Callable[[Stage], None], monkeypatch: Patch
 ) -> None:
     streams_to_outdated_remote_owners(monkeypatch)
@@ -118,7 +118,7 @@ def test_write_is_streamed_to_a_slow_owner_if_no_other_owner_answers() -> None:
     assert stage.world.machines[2].stored(stage._engine_key("k"))
 
 
-def test_node_that_skips_from_the_first_topology_notices_an_added_region() -> None:
+def test_node_notices_an_added_region_even_if_it_skipped_topology_versions() -> None:
     stage = Stage()
     region_is_added(stage)
     ring = Ring(stage.world.founding, 1)

@@ -44,7 +44,7 @@ def test_lost_majority_in_the_primary_region_is_an_outage_in_every_region() -> N
         ]
 
 
-def test_partial_outage_names_the_number_of_partitions() -> None:
+def test_partial_outage_report_includes_the_number_of_affected_partitions() -> None:
     with Cluster(5) as cluster:
         cluster.client().create_table("seats", resolution="atomic")
         cluster.kill("de")
@@ -54,7 +54,7 @@ def test_partial_outage_names_the_number_of_partitions() -> None:
         assert f"for the keys of {affected} of {topology.ring_size} partitions" in outage
 
 
-def test_margin_of_a_secondary_region_does_not_mention_atomic_tables() -> None:
+def test_fault_tolerance_report_of_a_secondary_region_omits_atomic_tables() -> None:
     with Cluster(regions=("eu", "us")) as cluster, cluster.client() as client:
         client.create_table("seats", resolution="atomic")
         client.set_table("default", r=1, w=1)

@@ -13,7 +13,7 @@ from tests.support.fakes.recording import OneNode
     ("on_disk", "volatile", "durability"),
     [(True, False, "yes"), (False, False, "not yet"), (False, True, "never")],
 )
-def test_replica_durability_is_yes_not_yet_or_never(
+def test_explain_shows_whether_each_replica_has_the_record_on_disk(
     on_disk: bool, volatile: bool, durability: str
 ) -> None:
     record = RECORDS["first"]
@@ -23,7 +23,7 @@ def test_replica_durability_is_yes_not_yet_or_never(
 
 
 @pytest.mark.parametrize("durable", [True, False])
-def test_local_read_reports_whether_the_node_is_volatile(durable: bool) -> None:
+def test_local_read_reports_whether_the_node_stores_data_only_in_memory(durable: bool) -> None:
     harness = OneNode(durable=durable).connect()
     harness.put(durability=0, w=1)
     assert harness.node.inspection.local_read(1, harness.key()).volatile is not durable
@@ -39,7 +39,7 @@ def test_local_read_reports_whether_the_node_is_volatile(durable: bool) -> None:
         ("lww", Resolution.ATOMIC, "1 value (atomic)"),
     ],
 )
-def test_verdict_describes_values_according_to_the_resolution_mode(
+def test_explanation_depends_on_the_conflict_resolution_mode(
     record: str, resolution: Resolution, expected: str
 ) -> None:
     summary = verdict([], RECORDS[record], resolution)

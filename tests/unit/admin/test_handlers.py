@@ -89,7 +89,7 @@ def test_healthy_node_is_live_and_ready() -> None:
     assert send_request("/health").json()["node"] == "a"
 
 
-def test_stopping_isolated_or_unwritable_node_is_live_but_not_ready() -> None:
+def test_node_that_cannot_serve_requests_is_live_but_not_ready() -> None:
     for response, reason in (
         (send_request("/health/ready", stopping=True), "the node is stopping"),
         (send_request("/health", OneNode()), "the node is not connected to any other node"),
@@ -157,19 +157,19 @@ def test_events_can_be_filtered_with_the_after_parameter() -> None:
     assert send_request("/api/events?after=x").json()["code"] == "bad_request"
 
 
-def test_get_key_returns_siblings_and_context() -> None:
+def test_key_endpoint_returns_siblings_and_context() -> None:
     document = send_request("/api/key?key=alice").json()
     assert document["values"] == [{"text": "book"}, {"base64": "/w=="}]
     assert document["context"] == "AQID"
     assert document["replicas"] == ["a", "b"]
 
 
-def test_get_key_rejects_value_too_large_to_display() -> None:
+def test_key_endpoint_rejects_a_value_that_is_too_large_to_display() -> None:
     response = send_request("/api/key?key=alice", table=FakeTable(bytes(300_000)))
     assert (response.status, response.json()["code"]) == (413, "too_large")
 
 
-def test_put_key_passes_on_the_callers_context() -> None:
+def test_key_endpoint_writes_with_the_context_of_the_caller() -> None:
     table = FakeTable()
     response = send_request(
         "/api/key", table=table, method="POST", headers=JSON, body=json.dumps(PUT).encode()
@@ -207,7 +207,7 @@ def test_invalid_request_body_is_rejected(headers: dict[str, str], body: str, te
     assert table.puts == []
 
 
-def test_empty_context_is_rejected_and_missing_context_writes_blindly() -> None:
+def test_write_accepts_a_missing_context_but_rejects_an_empty_one() -> None:
     table = FakeTable()
     empty = json.dumps({**PUT, "context": ""}).encode()
     response = send_request("/api/key", table=table, method="POST", headers=JSON, body=empty)
@@ -238,7 +238,7 @@ def test_cluster_errors_map_to_http_status_and_error_code() -> None:
     assert (response.status, response.json()["code"]) == (504, "outcome_unknown")
 
 
-def test_unknown_path_wrong_method_and_missing_key_return_errors() -> None:
+def test_requests_for_unknown_resources_or_methods_return_errors() -> None:
     assert send_request("/nothing").json()["code"] == "not_found"
     assert send_request("/api/key").json()["detail"].startswith("the query must include a key")
     response = send_request("/health", method="DELETE")
@@ -269,7 +269,7 @@ def test_invalid_query_string_is_rejected(target: str, text: str) -> None:
     assert text in response.json()["detail"]
 
 
-def test_errors_map_to_problem_documents_with_a_code() -> None:
+def test_errors_are_returned_as_problem_json_with_an_error_code() -> None:
     for error, status, code in (
         (QuorumNotMet("it failed"), 503, "quorum_not_met"),
         (InUse("it failed"), 400, "bad_request"),

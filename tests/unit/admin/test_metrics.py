@@ -86,7 +86,7 @@ def test_exported_metrics_match_the_reference_exactly(
         assert last in kvorum_metrics, f"{name} is described and never answered"
 
 
-def test_failing_engine_stats_do_not_hide_other_metrics(
+def test_failure_to_read_engine_statistics_does_not_hide_other_metrics(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     harness = OneNode()
@@ -156,7 +156,7 @@ def test_metrics_reflect_the_requests_that_the_node_served() -> None:
     assert scraped["kvorum_connections"] == {(): 3}
 
 
-def test_volatile_node_exports_no_disk_metric() -> None:
+def test_in_memory_node_exports_no_disk_metric() -> None:
     assert "kvorum_disk_free_bytes" not in samples(OneNode(durable=False))
 
 

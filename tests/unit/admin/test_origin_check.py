@@ -25,14 +25,14 @@ def send_request(path: str = "/health", method: str = "GET", **headers: str) -> 
     return ask(PORT, path, method=method, headers=named)
 
 
-def test_only_ip_addresses_and_own_host_names_are_accepted_as_host() -> None:
+def test_host_header_must_be_an_ip_address_or_a_name_of_the_node() -> None:
     for host in ("127.0.0.1:7490", "db-1.internal:7490", socket.gethostname()):
         assert send_request("/api/about", host=host).status == 200
     response = send_request("/api/about", host="evil.example:7490")
     assert (response.status, response.json()["code"]) == (421, "forbidden")
 
 
-def test_health_check_accepts_any_host_and_none_in_http_1_0() -> None:
+def test_health_check_accepts_any_host_header_or_none() -> None:
     assert send_request(host="").status == 400
     assert send_request("/health/ready", host="name-of-a-cluster-in-envoy").status == 200
     assert send_request("/api/about", host="name-of-a-cluster-in-envoy").status == 421
@@ -54,7 +54,7 @@ def test_same_origin_request_is_accepted() -> None:
 
 
 @pytest.mark.parametrize("site", ["cross-site", "same-site"])
-def test_sec_fetch_site_of_another_site_is_rejected(site: str) -> None:
+def test_request_that_the_browser_marks_as_cross_site_is_rejected(site: str) -> None:
     assert send_request("/api/status", sec_fetch_site=site).status == 403
     assert send_request("/", sec_fetch_site=site, sec_fetch_mode="no-cors").status == 403
     assert send_request("/", "POST", sec_fetch_site=site, sec_fetch_mode="navigate").status == 403
@@ -66,7 +66,7 @@ def test_cross_site_navigation_and_same_origin_fetch_are_accepted() -> None:
     assert send_request("/", sec_fetch_site="none").status == 200
 
 
-def test_responses_forbid_external_resources_framing_and_caching() -> None:
+def test_response_headers_set_a_strict_browser_security_policy() -> None:
     for response in (send_request(), send_request("/", host="evil.example")):
         assert response.headers["content-security-policy"].startswith("default-src 'none'; ")
         assert response.headers["x-frame-options"] == "DENY"

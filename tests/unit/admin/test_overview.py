@@ -32,7 +32,7 @@ def test_atomic_tables_are_unavailable_in_a_region_that_cannot_reach_the_primary
         assert overview_at(cluster, "d").unavailable_tables == {"us": ["seats"]}
 
 
-def test_storage_tables_are_reported_under_the_name_of_their_dynamodb_table() -> None:
+def test_internal_tables_are_reported_under_the_name_of_their_dynamodb_table() -> None:
     items = "dynamodb.carts.0123456789ab"
     assert public_names(["seats", "dynamodb", items, f"{items}.1"]) == ["seats", "dynamodb.carts"]
     assert public_names(["dynamodb"]) == ["dynamodb"]

@@ -27,7 +27,7 @@ def test_estimated_duration_is_rounded(seconds: int, text: str) -> None:
     assert rough_duration_text(seconds).startswith(text)
 
 
-def test_progress_counts_transferred_unreachable_and_lagging_replicas() -> None:
+def test_progress_report_counts_replicas_by_transfer_state() -> None:
     first = some_topology(4, partitions=8)
     template = OneNode().connect().node.status(0)
     statuses = {
@@ -59,7 +59,7 @@ def test_progress_counts_transferred_unreachable_and_lagging_replicas() -> None:
     )
 
 
-def test_progress_names_unreachable_nodes_that_block_a_leaving_node() -> None:
+def test_progress_report_lists_unreachable_nodes_that_block_a_leaving_node() -> None:
     first = some_topology(4, partitions=8)
     template = OneNode().connect().node.status(0)
     statuses = {

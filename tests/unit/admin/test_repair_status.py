@@ -45,7 +45,7 @@ def test_every_counter_is_classified_as_repair_work_or_not() -> None:
     assert {*shown, *NOT_WORK} == set(MEANINGS)
 
 
-def test_hints_are_listed_by_holder_and_owner_oldest_first() -> None:
+def test_hints_are_grouped_by_node_and_listed_oldest_first() -> None:
     statuses: Statuses = {
         "a": status(peer("b", 3, 5_000), peer("c", 2, 90_000), hints=4, hint_bytes=50),
         "b": status(peer("a"), peer("c", 1, 70_000), hints=1, hint_bytes=10),

@@ -13,7 +13,7 @@ from tests.support.fakes.recording import WALL, OneNode
 NOW = WALL // INTERVAL
 
 
-def test_history_sums_samples_and_names_nodes_without_any() -> None:
+def test_history_sums_the_samples_and_lists_nodes_that_have_none() -> None:
     status = OneNode().node.status(0)
     sample_of_a, sample_of_b = (
         Sample(NOW - 3, 1, 2, 3, 4, [6]),

@@ -60,7 +60,7 @@ def peer_b(**changes: Any) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("topology", [ONE_REGION, TWO_REGIONS])
-def test_healthy_cluster_is_safe(topology: Topology) -> None:
+def test_restart_is_safe_in_a_healthy_cluster(topology: Topology) -> None:
     assert reasons(topology, healthy(topology, records_aside=3, backup_due=1)) == []
 
 
@@ -123,7 +123,7 @@ def test_table_that_needs_every_replica_makes_a_restart_unsafe() -> None:
     assert "orders" in reasons(pair, healthy(pair), lenient, ATOMIC)[0]
 
 
-def test_fallback_nodes_do_not_make_a_single_replica_safe() -> None:
+def test_restart_is_unsafe_with_a_single_replica_despite_fallback_nodes() -> None:
     topology = some_topology(3, 1, partitions=8)
     assert reasons(topology, healthy(topology), PLAIN) == ["each partition has only one replica"]
 
@@ -142,7 +142,7 @@ def test_unknown_or_large_replication_lag_makes_a_restart_unsafe(lag: int, expec
     assert reason.startswith(f"the replication lag of region us {expected}")
 
 
-def test_rolling_upgrade_from_a_release_without_lag_measurement_can_proceed() -> None:
+def test_rolling_upgrade_can_proceed_if_old_nodes_do_not_measure_lag() -> None:
     older = msgspec.convert(["us", LAG_UNKNOWN, 0], RegionStatus)
     result = check_restart(TWO_REGIONS, healthy(TWO_REGIONS, regions=[older]), [PLAIN])
     assert result.safe

@@ -91,7 +91,7 @@ def receive(cluster: Cluster, node: str, key: bytes, record: bytes) -> None:
         )
 
 
-def test_backup_merges_all_replicas_and_later_copies_only_changes(
+def test_first_backup_merges_all_replicas_and_later_backups_are_incremental(
     cluster: Cluster, client: kvorum.Client, tmp_path: Path
 ) -> None:
     new, sibling = (first_record(value(dot(store, 1), b"new")) for store in (1, 2))
@@ -114,7 +114,7 @@ def test_backup_merges_all_replicas_and_later_copies_only_changes(
     assert len({path.name for path in tmp_path.glob("*.data")} - files) == 1, "nothing, no file"
 
 
-def test_backup_needs_a_majority_of_owners_unless_incomplete_is_allowed(
+def test_backup_needs_a_majority_of_owners_by_default(
     cluster: Cluster,
     client: kvorum.Client,
     asked: list[tuple[int, str]],
@@ -218,7 +218,7 @@ def test_deleted_data_file_is_copied_again_by_the_next_backup(
     assert records_in(tmp_path) == stored_records(cluster)
 
 
-def test_verify_detects_flipped_bits_truncation_and_missing_files(
+def test_verify_detects_corrupt_or_truncated_or_missing_files(
     client: kvorum.Client, tmp_path: Path
 ) -> None:
     back_up(client, tmp_path)

@@ -12,7 +12,7 @@ from kvorum.server.tls.certificates import LOCAL_HOSTS, read_cluster_file
 from tests.support.command_line import kvorum
 
 
-def test_secure_key_prints_credentials_before_user_exists(tmp_path: Path) -> None:
+def test_credentials_can_be_generated_before_the_user_exists(tmp_path: Path) -> None:
     file = tmp_path / "cluster.pem"
     assert kvorum("secure", "init", str(file)).code == 0
     result = kvorum("secure", "key", "shop", str(file), "--address", "10.0.0.1:7401")
@@ -37,7 +37,7 @@ def test_node_certificate_lists_hosts_for_https(
         assert (code, "--host: " in stderr) == (2, True)
 
 
-def test_secure_node_honors_days_and_validates_node_name(
+def test_node_certificate_command_applies_the_lifetime_and_validates_the_name(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -55,7 +55,7 @@ def test_secure_node_honors_days_and_validates_node_name(
 
 
 @pytest.mark.parametrize("name", ["", "./nowhere/cluster.pem"])
-def test_error_names_unwritable_file_as_given(name: str) -> None:
+def test_error_shows_the_unwritable_path_as_the_user_typed_it(name: str) -> None:
     result = kvorum("secure", "init", name)
     assert (result.code, result.err) == (
         2,

@@ -73,7 +73,9 @@ def test_list_shows_state_and_lag_during_failures(start_cluster: StartCluster) -
     assert listed("reachable_nodes") == {"eu": [], "us": ["e", "f"]}
 
 
-def test_promote_then_remove_keeps_all_data(start_cluster: StartCluster) -> None:
+def test_promoting_a_region_and_removing_the_old_primary_keeps_all_data(
+    start_cluster: StartCluster,
+) -> None:
     start_cluster("eu", "us")
     assert kvorum("region", "promote", "us").out == "ok: us is now the primary region\n"
     assert listed("role") == {"eu": "secondary", "us": "primary"}
@@ -101,7 +103,9 @@ def test_unsafe_or_ambiguous_commands_change_nothing(start_cluster: StartCluster
     assert_refused("failover us --also-lost us --yes", "cannot both", code=2)
 
 
-def test_failover_warns_with_last_lag_and_needs_no_voters(start_cluster: StartCluster) -> None:
+def test_failover_warns_about_the_last_known_lag_and_needs_no_quorum(
+    start_cluster: StartCluster,
+) -> None:
     cluster = start_cluster("eu", "us")
     cluster.kill("abc")
     cluster.sleep(20)
@@ -130,7 +134,7 @@ class Keyboard(io.StringIO):
         return True
 
 
-def test_json_prompt_carries_warning_and_can_be_declined(
+def test_prompt_in_json_mode_includes_the_warning_and_can_be_declined(
     start_cluster: StartCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     start_cluster("eu", "us").kill("abc")
@@ -144,7 +148,9 @@ def test_json_prompt_carries_warning_and_can_be_declined(
 
 
 @pytest.mark.parametrize("successor", ["us", "asia"])
-def test_failover_makes_named_survivor_primary(start_cluster: StartCluster, successor: str) -> None:
+def test_failover_makes_the_chosen_region_primary(
+    start_cluster: StartCluster, successor: str
+) -> None:
     start_cluster("eu", "us", "asia").kill("abc")
     assert_refused("failover us --also-lost asia --yes", "omit --also-lost asia")
     done = kvorum("region", "failover", successor, "--yes", "--json")
@@ -163,7 +169,7 @@ def test_failover_requires_naming_other_lost_regions(start_cluster: StartCluster
     assert listed("role") == {"asia": "primary"}
 
 
-def test_remove_declares_unreachable_region_lost_only_with_consent(
+def test_removing_an_unreachable_region_requires_confirmation(
     start_cluster: StartCluster,
 ) -> None:
     start_cluster("eu", "us").kill("def")
@@ -174,7 +180,7 @@ def test_remove_declares_unreachable_region_lost_only_with_consent(
     assert listed("role") == {"eu": "primary"}
 
 
-def test_fenced_region_cannot_remove_the_survivors(
+def test_fenced_region_cannot_remove_the_surviving_regions(
     start_cluster: StartCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     start_cluster("eu", "us").kill("def")

@@ -42,7 +42,7 @@ class FakeClient:
         return 9
 
 
-def test_incompletely_replicated_survivor_needs_incomplete_flag() -> None:
+def test_failover_to_a_partly_replicated_region_needs_the_incomplete_flag() -> None:
     client: Any = FakeClient("bdf", whole=b"\x1f")
     text = "3 of 8 partitions are not fully replicated in us, so .* only in eu .* --incomplete"
     with pytest.raises(BadRequest, match=text):
@@ -68,7 +68,7 @@ def test_region_is_not_declared_lost_without_confirmation() -> None:
     assert client.given_up == []
 
 
-def test_remove_needs_lost_flag_and_exactly_one_target() -> None:
+def test_remove_command_requires_the_lost_flag_and_exactly_one_target() -> None:
     with pytest.raises(SettingsInvalid, match="kvorum leave --region us"):
         remove(region="us")
     with pytest.raises(SettingsInvalid, match="specify either a node name or"):
@@ -77,6 +77,6 @@ def test_remove_needs_lost_flag_and_exactly_one_target() -> None:
         remove("a", region="us", lost=True)
 
 
-def test_recover_rejects_nodes_and_regions_together(nobody: str) -> None:
+def test_recover_command_rejects_a_mix_of_nodes_and_regions(nobody: str) -> None:
     with pytest.raises(SettingsInvalid, match="cannot be combined"):
         topology("recover", without="a", without_region="us", nodes=nobody)

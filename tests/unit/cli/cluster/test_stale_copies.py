@@ -81,7 +81,7 @@ def test_restore_adds_stale_value_as_sibling_only_once(
     assert aside_at(cluster, "c") == 2 * len(DELETED_KEYS) - 1
 
 
-def test_restore_does_not_overwrite_value_in_lww_table(
+def test_restore_does_not_overwrite_a_value_in_a_last_write_wins_table(
     terminal: Terminal, cluster: Cluster
 ) -> None:
     first, second = DELETED_KEYS[:2]

@@ -43,7 +43,9 @@ def test_check_fails_from_a_crash_until_the_node_has_recovered(regions: Cluster,
     assert kvorum("status", "--check", "--wait", "2min") == SAFE
 
 
-def test_wait_gives_up_during_a_network_partition_and_passes_after_it(regions: Cluster) -> None:
+def test_waiting_check_times_out_during_a_network_partition_and_passes_afterwards(
+    regions: Cluster,
+) -> None:
     regions.cut("us")
     started_at = regions.now
     done = kvorum("status", "--check", "--wait", "20s")

@@ -43,7 +43,9 @@ def back_up(cluster, tmp_path):
 
 
 @pytest.mark.parametrize("keep", ["6m", "6M"])
-def test_ambiguous_keep_makes_the_backup_and_removes_nothing(terminal, back_up, tmp_path, keep):
+def test_backup_with_an_ambiguous_keep_option_succeeds_but_removes_nothing(
+    terminal, back_up, tmp_path, keep
+):
     back_up(-10)
     assert terminal.run("backup", str(tmp_path), "--keep", keep) == 0
     assert len(backups_in(tmp_path)) == 2
@@ -71,13 +73,13 @@ def test_foreign_files_are_neither_read_nor_removed(terminal, back_up, tmp_path)
     assert {path.read_text() for path in foreign} == {"mine"}
 
 
-def test_folder_with_only_file_server_entries_counts_as_empty(terminal, tmp_path):
+def test_folder_that_holds_only_file_server_metadata_counts_as_empty(terminal, tmp_path):
     for name in (".snapshot", "@eaDir", "#recycle", "System Volume Information"):
         (tmp_path / name).mkdir()
     assert terminal.run("backup", str(tmp_path)) == 0
 
 
-def test_folder_without_marker_still_works_and_still_belongs_to_its_cluster(
+def test_folder_still_belongs_to_its_cluster_if_the_marker_file_is_missing(
     terminal, back_up, tmp_path
 ):
     back_up(-1)
@@ -89,7 +91,7 @@ def test_folder_without_marker_still_works_and_still_belongs_to_its_cluster(
     assert len(backups_in(tmp_path)) == 2
 
 
-def test_service_recreates_a_deleted_claim_file(back_up, tmp_path):
+def test_backup_service_recreates_its_deleted_claim_file(back_up, tmp_path):
     back_up(-1)
 
     def attempt():
@@ -107,14 +109,16 @@ def test_backup_dated_in_the_future_does_not_stop_pruning(terminal, back_up, tmp
     assert [path.exists() for path in (future, old, young)] == [False, False, True]
 
 
-def test_backup_dated_in_the_past_does_not_age_its_predecessors(terminal, back_up, tmp_path):
+def test_backup_with_a_wrong_early_date_does_not_make_older_backups_expire(
+    terminal, back_up, tmp_path
+):
     young = back_up(-1)
     back_up(-365)
     assert terminal.run("backup", str(tmp_path), "--keep", "5d") == 0
     assert young.exists()
 
 
-def test_clock_that_is_ahead_of_the_cluster_removes_no_young_backup(
+def test_recent_backups_are_kept_even_if_the_local_clock_is_ahead(
     terminal, back_up, tmp_path, monkeypatch
 ):
     old, young = back_up(-10), back_up(-1)
@@ -150,7 +154,9 @@ def test_reader_finds_contents_that_pruning_moves_to_another_file(
         assert check_backup(reader) == before == (before.records, 0, [])
 
 
-def test_backup_being_read_is_kept_with_nfs_locks(terminal, back_up, tmp_path, monkeypatch):
+def test_nfs_locks_protect_a_backup_from_pruning_while_it_is_read(
+    terminal, back_up, tmp_path, monkeypatch
+):
     flock = fcntl.flock
 
     def as_on_nfs(file, operation):
@@ -165,7 +171,7 @@ def test_backup_being_read_is_kept_with_nfs_locks(terminal, back_up, tmp_path, m
     assert (unread.exists(), read.exists()) == (False, True)
 
 
-def test_share_without_locks_and_folder_sync_takes_one_backup_at_a_time(
+def test_network_share_without_file_locks_allows_one_backup_at_a_time(
     terminal, back_up, cluster, tmp_path, monkeypatch
 ):
     fsync = os.fsync
@@ -193,7 +199,7 @@ def test_share_without_locks_and_folder_sync_takes_one_backup_at_a_time(
     assert not (tmp_path / LOCK).exists()
 
 
-def test_unreadable_backup_is_named_and_does_not_prevent_new_ones(
+def test_unreadable_backup_is_reported_and_does_not_prevent_new_backups(
     terminal, back_up, tmp_path, monkeypatch
 ):
     forbidden = back_up(-10)
@@ -213,7 +219,9 @@ def test_unreadable_backup_is_named_and_does_not_prevent_new_ones(
     assert ["unreadable" in entry for entry in terminal.document()] == [True, False]
 
 
-def test_root_gives_new_files_to_the_owner_of_the_folder(terminal, back_up, tmp_path, monkeypatch):
+def test_backup_run_as_root_gives_new_files_to_the_owner_of_the_folder(
+    terminal, back_up, tmp_path, monkeypatch
+):
     if os.geteuid() == 0:
         os.chown(tmp_path, 1, 1)
     owner, new_owners = tmp_path.stat().st_uid, {}
@@ -227,7 +235,7 @@ def test_root_gives_new_files_to_the_owner_of_the_folder(terminal, back_up, tmp_
 
 
 @pytest.mark.parametrize("form", ["stem", "name"])
-def test_restore_at_accepts_a_backup_name(terminal, back_up, cluster, tmp_path, form):
+def test_at_option_of_restore_accepts_a_backup_name(terminal, back_up, cluster, tmp_path, form):
     _, second, _ = back_up(-3), back_up(-2), back_up(-1)
     command = ("restore", str(tmp_path), "--table", "default", "--as", f"by-{form}", "--at")
     assert terminal.run(*command, "20200101T000000.000Z") == 2

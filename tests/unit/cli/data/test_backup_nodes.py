@@ -12,7 +12,7 @@ from tests.support.command_line import connect_commands_to
 KEY = "k" * 27
 
 
-def test_service_uses_the_members_that_it_learned_while_waiting(cluster, monkeypatch):
+def test_backup_service_discovers_new_members_between_backups(cluster, monkeypatch):
     monkeypatch.setattr(backup_nodes, "REFRESH_SECONDS", 0)
     tracker, fresh = (ClusterTracker(cluster.address("a")) for _ in range(2))
     tracker.refresh()

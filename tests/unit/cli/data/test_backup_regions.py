@@ -34,7 +34,7 @@ def write_only_in_us(cluster):
         receive(cluster, node, b"order", first_record(value(dot(1, 1), b"paid")))
 
 
-def test_write_that_has_not_been_replicated_is_read_from_its_region(cluster, tmp_path):
+def test_backup_reads_an_unreplicated_write_from_the_region_that_accepted_it(cluster, tmp_path):
     client = cluster.client("a")
     write_only_in_us(cluster)
     _, manifest = make_backup(client, tmp_path, "test")
@@ -43,7 +43,7 @@ def test_write_that_has_not_been_replicated_is_read_from_its_region(cluster, tmp
     assert b"order" in records_in(tmp_path)
 
 
-def test_region_that_lists_records_but_does_not_send_them_is_missing(cluster, tmp_path):
+def test_region_is_reported_missing_if_it_lists_records_but_does_not_send_them(cluster, tmp_path):
     client = cluster.client("a")
     client.table("default").set("order", b"placed", w=3)
     write_only_in_us(cluster)
@@ -59,7 +59,7 @@ def test_region_that_lists_records_but_does_not_send_them_is_missing(cluster, tm
 
 
 @pytest.mark.parametrize(("dead", "missing"), [("d", []), ("de", ["us"])])
-def test_region_is_missing_only_if_its_dead_nodes_could_hold_a_write(
+def test_region_is_reported_missing_only_if_its_dead_nodes_could_hold_a_write(
     cluster, tmp_path, dead, missing
 ):
     cluster.kill(dead)
@@ -106,7 +106,7 @@ def test_backup_during_a_network_partition_is_shown_as_incomplete_everywhere(
     assert b"incomplete" not in terminal.stdout
 
 
-def test_leaving_region_that_has_not_handed_over_its_writes_is_missing(cluster, tmp_path):
+def test_leaving_region_is_reported_missing_until_it_hands_over_its_writes(cluster, tmp_path):
     client = cluster.client("a")
     cluster.cut("us")
     cluster.client("d").table("default").set("order", b"paid")
@@ -116,7 +116,7 @@ def test_leaving_region_that_has_not_handed_over_its_writes_is_missing(cluster, 
     assert manifest.missing_regions[-1:] == ["us"]
 
 
-def test_node_that_missed_the_report_learns_of_the_last_backup(cluster, tmp_path):
+def test_node_learns_of_the_last_backup_even_if_it_missed_the_report(cluster, tmp_path):
     cluster.kill("f")
     client = cluster.client("a")
     _, manifest = make_backup(client, tmp_path, "test")

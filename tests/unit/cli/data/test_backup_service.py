@@ -57,7 +57,7 @@ def test_service_makes_and_prunes_backups_until_sigterm(
     assert terminal.run("backup", "verify", str(tmp_path)) == 0
 
 
-def test_service_reads_m_as_minutes(
+def test_backup_service_interprets_the_suffix_m_as_minutes(
     terminal: Terminal, hours: Callable[[float], None], tmp_path: Path
 ) -> None:
     hours(5.5 / 60)
@@ -157,7 +157,7 @@ def test_status_shows_the_age_of_the_last_backup(
         (("--keep", "0d"), "as 90min"),
     ],
 )
-def test_invalid_every_and_keep_options_are_rejected(
+def test_invalid_interval_and_retention_options_are_rejected(
     terminal: Terminal, tmp_path: Path, options: tuple[str, ...], text: str
 ) -> None:
     assert terminal.run("backup", str(tmp_path / "new"), *options) == 2

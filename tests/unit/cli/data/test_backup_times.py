@@ -46,7 +46,7 @@ def folder(cluster: Cluster, tmp_path: Path) -> Path:
         ("2026-10-26", b"2"),
     ],
 )
-def test_restore_at_selects_the_newest_backup_that_ended_by_then(
+def test_restore_selects_the_newest_backup_that_ended_before_the_given_time(
     terminal: Terminal, cluster: Cluster, folder: Path, at: str, value: bytes
 ) -> None:
     name = "then-" + "".join(letter for letter in at if letter.isalnum())
@@ -67,14 +67,14 @@ def test_restore_at_selects_the_newest_backup_that_ended_by_then(
         ("0001-01-01", "2026-12-20 10:14"),
     ],
 )
-def test_restore_at_rejects_ambiguous_invalid_or_too_early_times(
+def test_restore_rejects_a_time_that_selects_no_backup_unambiguously(
     terminal: Terminal, folder: Path, at: str, text: str
 ) -> None:
     assert terminal.run("restore", str(folder), "--at", at, "--table", "default") == 2
     assert text in terminal.stderr
 
 
-def test_times_printed_by_backup_list_are_accepted_by_restore_at(
+def test_restore_accepts_the_times_that_the_backup_list_prints(
     terminal: Terminal, folder: Path
 ) -> None:
     damaged = sorted(folder.glob("2*.json"))[1]
@@ -91,7 +91,7 @@ def test_times_printed_by_backup_list_are_accepted_by_restore_at(
     assert [("damaged" in entry) for entry in terminal.document()] == [False, True, False]
 
 
-def test_restore_at_and_backup_list_reject_a_manifest_path(
+def test_manifest_path_is_rejected_where_a_backup_folder_is_expected(
     terminal: Terminal, folder: Path
 ) -> None:
     manifest = next(folder.glob("2*.json"))

@@ -76,7 +76,7 @@ def first(new_cluster, tmp_path):
     return manifest
 
 
-def test_restore_brings_back_users_but_no_revoked_key(first, new_cluster):
+def test_restore_brings_back_users_but_not_revoked_keys(first, new_cluster):
     with new_cluster() as cluster:
         result = kvorum("restore", str(first), "--json")
         assert json.loads(result.out)["users"] == ["rotated-later", "shop"]
@@ -94,7 +94,7 @@ def test_restore_brings_back_users_but_no_revoked_key(first, new_cluster):
 @pytest.mark.parametrize(
     ("secret", "warning"), [(b"other", "different cluster.pem"), (b"", "without TLS")]
 )
-def test_restore_says_when_the_old_keys_do_not_apply(first, new_cluster, secret, warning):
+def test_restore_says_when_the_old_user_keys_no_longer_work(first, new_cluster, secret, warning):
     with new_cluster(secret) as cluster:
         result = kvorum("restore", str(first), "--only-users")
         assert (result.code, warning in result.err) == (0, True)
@@ -126,7 +126,7 @@ def test_backup_of_an_earlier_release_says_that_it_has_no_users(first, new_clust
         )
 
 
-def test_users_are_private_checksummed_and_stored_without_keys(first):
+def test_backup_protects_its_user_list_and_stores_no_secret_keys(first):
     text = first.read_text()
     assert first.stat().st_mode & 0o077 == 0
     assert key_of(SECRET, "shop", 2) not in text

@@ -71,7 +71,7 @@ def test_keys_and_values_are_taken_literally_from_the_command_line(
 @pytest.mark.parametrize(
     "arguments", [["get", "-x"], ["get", "--raw"], ["trace", "put", "k", "-v"]]
 )
-def test_data_that_looks_like_an_option_suggests_double_dash(
+def test_error_suggests_a_double_dash_for_data_that_looks_like_an_option(
     arguments: list[str],
 ) -> None:
     code, _, stderr = typed(*arguments, "--json")
@@ -80,7 +80,7 @@ def test_data_that_looks_like_an_option_suggests_double_dash(
 
 @pytest.mark.parametrize("command", ["get", "delete"])
 @pytest.mark.parametrize("known", [0, FOUND])
-def test_not_found_warns_if_too_few_owners_responded(
+def test_missing_key_message_warns_if_too_few_owners_responded(
     command: str, known: int, terminal: Terminal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     found = Found([], b"", known | MAY_MISS | FALLBACK_READ, 4, (4, 5))
@@ -92,6 +92,8 @@ def test_not_found_warns_if_too_few_owners_responded(
 
 
 @pytest.mark.parametrize("command", ["get", "delete"])
-def test_not_found_message_names_key_and_sort_key(command: str, terminal: Terminal) -> None:
+def test_missing_key_message_includes_the_key_and_the_sort_key(
+    command: str, terminal: Terminal
+) -> None:
     assert terminal.run(command, "alice", "--sort-key", "2026") == 3
     assert "'alice' with sort key '2026' has no value" in terminal.stderr

@@ -14,7 +14,7 @@ from tests.support.command_line import Terminal
 CENTURY = "3000000000"
 
 
-def test_keys_prints_one_key_per_line(terminal: Terminal) -> None:
+def test_keys_command_prints_one_key_per_line(terminal: Terminal) -> None:
     for key in ("list/b", "list/a", "list/two\nlines", "other"):
         assert terminal.run("put", key, "v") == 0
     assert terminal.run("keys", "--prefix", "list/") == 0

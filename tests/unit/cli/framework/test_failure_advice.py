@@ -4,7 +4,7 @@ from kvorum.cli.data import key_commands
 from kvorum.errors import NoNodeReachable
 
 
-def test_put_advises_a_smaller_read_quorum_only_where_it_can_be_chosen(terminal, cluster):
+def test_put_suggests_a_smaller_read_quorum_only_if_the_user_can_set_one(terminal, cluster):
     assert terminal.run("table", "create", "advice-atomic", "--resolution", "atomic") == 0
     assert terminal.run("table", "create", "advice-plain", "--strict") == 0
     cluster.kill("bc")
