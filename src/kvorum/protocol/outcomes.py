@@ -44,9 +44,11 @@ from kvorum.wire.framing import CONTROL, GET, LENGTH_BYTES, PUT, REFUSED, UNKNOW
 from kvorum.wire.messages.ranges import RangeQuery
 from kvorum.wire.messages.read_your_writes import AfterQuery
 
-# These writes also set ``TOMBSTONE``, so that older nodes that do not support them refuse them.
+# Flags of writes that are not deletes although they also set the ``TOMBSTONE`` flag. They set it so
+# that older nodes, which do not support these writes, refuse them.
 NOT_DELETES: Final = CHANGE | TOUCH | WHOLE_RECORD
-# A call of a leader-side function is counted as a delete if its name has this suffix.
+# A put that calls a function on the Raft leader is counted as a delete if the function's name has
+# this suffix.
 DELETE_FUNCTION_SUFFIX: Final = b".delete"
 
 
@@ -55,7 +57,7 @@ def allowing_for_write(frame: bytes) -> bytes:
 
     A refusal is converted to an unknown outcome. An unknown outcome loses its error code, because
     the code would tell the client that it can safely send the write as a new one. A conflict is
-    returned unchanged, because the leader's decision applies to all attempts with the same put id.
+    returned unchanged, because the Raft leader makes the same decision for all attempts at one put.
     """
     kind, code = frame[LENGTH_BYTES], frame[LENGTH_BYTES + CODE_OFFSET]
     if kind not in (REFUSED, UNKNOWN) or code == CONFLICT:
@@ -85,9 +87,9 @@ def count_response(
     kind = frame[LENGTH_BYTES]
     if kind == REFUSED:
         code = frame[LENGTH_BYTES + CODE_OFFSET]
-        # A change request has no context that could be bad. Leader-side functions use this code to
-        # make the caller prepare the write and send it again, for example for each new entry of a
-        # DynamoDB index.
+        # Do not count ``BAD_CONTEXT`` as a failure for a put with the ``CHANGE`` flag, which has no
+        # context. Functions that run on the Raft leader use this code to ask the caller to prepare
+        # the write and send it again, for example for each new entry of a DynamoDB index.
         is_retry = code == BAD_CONTEXT and payload[0] == PUT and frame_flags(payload) & CHANGE != 0
         _add_refusal(counts, CONFLICT if is_retry else code)
     elif kind == UNKNOWN:
@@ -151,7 +153,8 @@ def _counts_of_query(shared: SharedState, query: object) -> OperationCounts | No
 def _probes_log(payload: bytes) -> bool:
     """Return whether a get asks one particular owner for old entries of a Raft log.
 
-    The reader tries the owners one after another, so a refusal is not a failed request.
+    The client tries the owners one after another until one has the entries, so a refusal does not
+    count as a failed request.
     """
     reads_log = payload[GET_HEAD_BYTES : GET_HEAD_BYTES + 1] == SPACE_LOG
     flags, _, r, _, _, _ = get_head(payload)

@@ -27,7 +27,8 @@ class PeerFeatures:
         self._env = env
         self.volatile: dict[int, bool] = {}  # Whether the member keeps its data in memory only.
         self.formats: dict[int, int] = {}  # The newest topology format that the member can read.
-        # Whether the member supports ``OP_RANGE`` and ``OP_BULK``.
+        # Whether the member supports range reads (``OP_RANGE``) and bulk transfers of records
+        # (``OP_BULK``).
         self.ranges: dict[int, bool] = {}
         # Bit mask of the conflict resolution modes that the member supports.
         self.resolutions: dict[int, int] = {}
@@ -58,9 +59,9 @@ class PeerFeatures:
     def resolutions_of(self, member: int) -> int:
         """Return the conflict resolution modes that a member supports, or 0 if they are unknown.
 
-        An on-demand member may never have had a reason to connect. But nodes of earlier releases
-        connect to all members, so an on-demand member that has announced nothing must be running
-        this release.
+        In a large cluster, a member that connects only when needed may never have announced its
+        modes. Such a member is assumed to run this release, because nodes of earlier releases
+        connect to all members and would have announced theirs.
         """
         default = KNOWN_RESOLUTIONS if member in self._env.on_demand else 0
         return self.resolutions.get(member, default)

@@ -56,8 +56,9 @@ class Reconfiguration:
             if topology.removals == core.ring.topology.removals:
                 self._apply(topology)
                 return
-            # A node that learns of a lost region stops talking to nodes that have not. It must not
-            # forget that in a crash, so the topology is synced to disk first.
+            # The new topology declares a region lost, so this node will stop talking to nodes that
+            # do not know this yet. Sync the topology to disk first, so that a crash cannot undo
+            # that decision.
             core.store.put(KEY_TOPOLOGY, encode_topology(topology))
             core.when_durable.then(partial(self._apply_once_synced, topology))
 
@@ -78,8 +79,8 @@ class Reconfiguration:
             return
         others = [member for member in topology.members if member.id != core.me]
         env.on_topology(others, on_demand_members(topology, core.me, core.config.mesh_members_max))
-        # Store the topology before any state that is derived from it. Otherwise a crash could leave
-        # partition flags for a topology that the next start does not know.
+        # Store the topology before any per-partition state that is derived from it. Otherwise,
+        # after a crash, the stored state could belong to a topology that the node no longer has.
         core.store.put(KEY_TOPOLOGY, encode_topology(topology))
         before, last = core.ring.topology, core.ring.entries
         changed = core.partitions.change(topology)

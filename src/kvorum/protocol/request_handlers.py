@@ -18,7 +18,10 @@ if TYPE_CHECKING:
 
 
 class RequiredRight(NamedTuple):
-    """A right that a request needs: an access level on a table, ``MONITOR`` or ``EVERYTHING``."""
+    """A right that a request needs: an access level, and what it applies to.
+
+    That is a table, or one of the cluster-wide scopes ``MONITOR`` and ``EVERYTHING``.
+    """
 
     level: AccessLevel
     tables: str
@@ -54,7 +57,10 @@ def writers(shared: "SharedState", request: Any) -> list[RequiredRight]:
 
 
 def right_for_table(shared: "SharedState", level: AccessLevel, table_id: bytes) -> RequiredRight:
-    """Return the right needed for a table id. An unknown table needs none; it is refused later."""
+    """Return the right needed to access a table by its id.
+
+    No right is needed for an unknown table, because the request's handler refuses it anyway.
+    """
     settings = shared.registry.live(table_id)
     return NO_RIGHT if settings is None else RequiredRight(level, settings.name)
 
@@ -62,9 +68,9 @@ def right_for_table(shared: "SharedState", level: AccessLevel, table_id: bytes) 
 def right_to_create(shared: "SharedState", name: str) -> RequiredRight:
     """Return the right needed to create a table with this name.
 
-    If the table exists, the request changes nothing, and read access is enough, because
-    applications send it at every start. A user who may write to the table of consumer positions may
-    also create that table.
+    If the table exists, read access is enough. The request then changes nothing, and applications
+    send it at every start. The table in which change feed consumers store their positions may be
+    created by any user who may write to it.
     """
     if shared.registry.by_name(name) is not None:
         return RequiredRight(AccessLevel.READ, name)

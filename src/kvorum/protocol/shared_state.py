@@ -61,14 +61,17 @@ class SharedState:
         self.name = member.name
         self.software = software
         self.started_at = env.now
-        # State that many components read. Each has a single writer.
+        # The following state is read by many components, but each attribute is modified by only
+        # one.
         topology = ring.topology
         default = default_table(topology.default_r, topology.default_w, topology.default_durability)
-        self.registry = TableRegistry([default])  # Written by the table service.
+        # The settings of all tables. Only the table service (``Tables``) modifies them.
+        self.registry = TableRegistry([default])
         self.members = MemberStatusTable(
             self.peer_ids, env.now
-        )  # Written by the membership component.
-        self.peer_features = PeerFeatures(env)  # Written by the handshake component.
+        )  # The known state of each member. Only the membership components modify it.
+        # The features that each member supports. Only the handshake code modifies them.
+        self.peer_features = PeerFeatures(env)
         self.broadcasts = BroadcastQueue(self.members, config.gossip_bytes_max)
         self.timers = Timers()
         self.when_durable = DurabilityQueue(store)
@@ -104,7 +107,11 @@ class SharedState:
         """Make sure that the timeout sweep is scheduled, because requests may be in flight."""
 
     def disconnect_all(self) -> None:
-        """Close all connections, because their handshakes used an outdated list of lost regions."""
+        """Close all connections, so that their handshakes are repeated.
+
+        This is needed after a region was declared lost, because the handshake checks that both
+        nodes agree on the lost regions.
+        """
         for member in self.env.links:
             self.env.drop_peer(member)
         self.timers.at(self.env.now, self.close_inbound)

@@ -49,25 +49,32 @@ RETRY_PAUSE_US: Final = 100_000
 
 
 class StaleCopies(Task):
-    """The records that one store has set aside, and the task that moves more records there."""
+    """Quarantines (sets aside) the records of stale replicas, and serves them to operators."""
 
     __slots__ = ("_allowance", "_core", "_is_paused", "_moving", "_store", "count")
 
     def __init__(self, core: Core) -> None:
         self._core = core
         self._store = core.store
-        # For each partition that is being moved, its ``_move`` generator.
+        # For each partition whose records are being quarantined, the ``_move`` generator that does
+        # the work.
         self._moving: dict[int, Iterator[int]] = {}
-        self._allowance = 0  # The work units available to the current step.
+        # How much work the current step may do, in units of the background budget (about one
+        # microsecond each).
+        self._allowance = 0
         # True from a failure of the disk or engine until the retry timer fires.
         self._is_paused = False
-        # Number of records and hints that are set aside, including those from before this start.
+        # Number of records and hints that were quarantined (set aside) because their replica was
+        # stale, including those from before this start.
         self.count = int.from_bytes(core.store.get(KEY_ASIDE) or b"", "big")
 
-    # Moving records aside.
+    # Quarantining the records of stale replicas.
 
     def begin(self, partition: int, generation: int, dropped: int) -> None:
-        """Start setting a partition's records aside. The node enters ``generation`` afterwards."""
+        """Start quarantining the records of a partition whose replica is stale.
+
+        Afterwards the empty replica continues under the reap generation ``generation``.
+        """
         core = self._core
         self._start_over(partition)
         known = core.generations.known(partition)
@@ -76,14 +83,14 @@ class StaleCopies(Task):
         core.background.wake(self)
 
     def _start_over(self, partition: int) -> None:
-        """Tell the other components not to rely on anything that this replica has held."""
+        """Tell the other components that this replica's previous contents no longer count."""
         self._core.catch_up.clear_complete_flag(partition)
         self._core.requests.on_stale_copy(partition)
         for feature in self._core.features:
             feature.on_data_lost([partition])
 
     def end(self, partition: int) -> None:
-        """Stop moving a partition's records, because it is no longer assigned to this node."""
+        """Stop quarantining a partition's records, because the partition has left this node."""
         self._moving.pop(partition, None)
 
     @override
@@ -94,14 +101,16 @@ class StaleCopies(Task):
         return next(next(iter(self._moving.values())))
 
     def _move(self, partition: int, generation: int, dropped: int) -> Iterator[int]:
-        """Move a partition's records aside, and then its hints. Yields the cost of each step."""
+        """Quarantine a stale partition's records, then its hints. Yields the cost of each step."""
         core = self._core
         for space in (SPACE_RECORDS, SPACE_HINTS):
             bounds = partition_range(partition, core.ring.shift, space)
             scanner = Scanner(self._store, *bounds)
             while (rows := self._read(scanner)) != []:
                 yield self._pause() if rows is None else self._move_rows(space, rows)
-            self._store.drop_range(*bounds)  # Only damaged records are left in the range.
+            # Delete whatever is left in the key range. All readable records have been quarantined,
+            # so only damaged ones remain.
+            self._store.drop_range(*bounds)
         del self._moving[partition]
         core.env.counters.partitions_set_aside += 1
         self._start_over(partition)  # The replica is now empty, so it must catch up from scratch.
@@ -125,7 +134,7 @@ class StaleCopies(Task):
         self._core.background.wake(self)
 
     def _move_rows(self, space: bytes, rows: list[tuple[bytes, bytes]]) -> int:
-        """Move some records or hints aside; return the cost."""
+        """Quarantine some records or hints of a stale replica, and return the cost."""
         self.set_aside(rows)
         cost = 0
         for key, held in rows:
@@ -138,7 +147,7 @@ class StaleCopies(Task):
         return cost
 
     def set_aside(self, rows: list[tuple[bytes, bytes]]) -> None:
-        """Store these records or hints in the set-aside area. The caller removes the originals."""
+        """Copy these records or hints to the quarantine area. The caller removes the originals."""
         for key, held in rows:
             before = self._store.get(SPACE_ASIDE + key)
             self._store.put(SPACE_ASIDE + key, _merge_stale(key, before, held) if before else held)
@@ -151,7 +160,7 @@ class StaleCopies(Task):
     # Client requests.
 
     def on_request(self, client: ClientChannel, request: StaleCopyRequest) -> None:
-        """Handle a client's request to list or discard set-aside records."""
+        """Handle a request to list or discard the records quarantined from stale replicas."""
         if isinstance(request, AsideQuery):
             self._on_query(client, request)
         else:
@@ -198,17 +207,19 @@ class StaleCopies(Task):
 
 
 def _merge_stale(key: bytes, before: bytes, held: bytes) -> bytes:
-    """Merge two set-aside records, or two set-aside hints, of the same key."""
+    """Merge two quarantined records, or two quarantined hints, of the same key."""
     try:
         if key[:1] == SPACE_RECORDS:
             return merge_stored_records(before, held)
         return merge_hints(decode_hint(before), decode_hint(held)).encode()
     except PartitionKeyMismatch:
-        return held  # One of the two is damaged. Keep the newer one.
+        # The two records cannot be merged, because one of them is damaged. Keep the one that is
+        # being quarantined now.
+        return held
 
 
 def _as_message(key: bytes, held: bytes) -> CopyAside:
-    """Convert a set-aside record or hint to the message that is sent to clients."""
+    """Convert a quarantined record or hint to the message that is sent to clients."""
     if key[:1] != SPACE_HINTS:
         return CopyAside(key, partition_key_of(held), record_of(held))
     hint = decode_hint(held)

@@ -1,8 +1,8 @@
-"""Timers for control work, kept in one heap.
+"""Timers for periodic and background work, kept in one heap.
 
 A timer cannot be canceled; a component that no longer needs it ignores the callback. Client
-requests do not use timers. Their deadlines are checked by a periodic sweep from the head of a queue
-(``requests/admission.py``).
+requests do not use timers. They wait in a queue that is ordered by deadline, and a periodic sweep
+checks the head of that queue (``requests/admission.py``).
 """
 
 from collections.abc import Callable

@@ -16,8 +16,8 @@ from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages.lag import LagProbe, LagReport, TargetState
 
 PROBE_INTERVAL_US: Final = 250_000
-# The interval between lag probes grows by this much for each member, which limits the monitor's
-# work in a large cluster.
+# The interval between lag probes is at least this value times the number of members, which limits
+# the monitor's work in a large cluster.
 PROBE_INTERVAL_PER_MEMBER_US: Final = 2_000
 
 

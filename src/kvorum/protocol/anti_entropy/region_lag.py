@@ -133,8 +133,8 @@ class ReplicationLag:
         owner = self._shared.ring.member(member)
         stream = None if owner is None else self._streams.get(owner.region)
         if stream is None:
-            # The member's region is not in the current topology, so this write cannot be tracked.
-            # Count it as not sent.
+            # The member or its region is not in the current topology, so this write cannot be
+            # tracked. Count it as not sent.
             self.record_unsent()
             return RegionStream()
         return stream

@@ -40,13 +40,13 @@ class Checkpoint(msgspec.Struct, array_like=True):
     """The state that a clean shutdown saves for the next start."""
 
     leaves: bytes = b""  # The Merkle leaves, 64 bits each. Empty if some of them were unknown.
-    # For each partition, a bit mask of the owners that it must still sync with (see
-    # ``CatchUp.encoded``). Empty means all owners.
+    # For each partition, a bit mask of the owners with which this node must still run anti-entropy
+    # (see ``CatchUp.encoded``). If the field is empty, every partition must sync with all owners.
     awaited: bytes = b""
-    # The engine keys of the records that are candidates for reaping.
+    # The storage engine keys of the records that may be removable, such as tombstones.
     noted: list[bytes] = msgspec.field(default_factory=list)
-    # The partitions that need a scan for more reap candidates, each with the wall time at which the
-    # scan is due.
+    # The partitions that must be scanned for more removable records, each with the wall time at
+    # which the scan is due.
     due: list[tuple[int, int]] = msgspec.field(default_factory=list)
     # Table sizes, for older releases that do not read ``inventory``.
     sizes: list[tuple[bytes, int, int]] | None = None
@@ -67,9 +67,10 @@ def decode_checkpoint(encoded: bytes) -> Checkpoint:
 
 
 def mark_first_store(store: Store, ring: Ring) -> None:
-    """Declare that ``store`` is the member's first store, so that it has nothing to catch up on.
+    """Declare that ``store`` is the member's first data store, and replaces no lost disk.
 
-    This has no effect on a store that existed before the current start.
+    The member then cannot have lost any write, so it need not catch up. This has no effect on a
+    store that existed before the current start.
     """
     if store.start_count == 1:
         empty_masks = bytes(_mask_bytes(ring) * ring.partitions)
@@ -86,12 +87,16 @@ class CatchUp:
     __slots__ = ("_lost_all", "_mask_bytes", "_partitions", "_shared", "losses")
 
     def __init__(self, shared: SharedState, partitions: Partitions, awaited: bytes) -> None:
-        """Restore the state from ``awaited``, which is empty if there was no clean shutdown."""
+        """Restore from the checkpoint which members each partition must still sync with.
+
+        ``awaited`` is empty if there was no clean shutdown.
+        """
         self._shared = shared
         self._partitions = partitions
         partitions = partitions
-        self.losses = 0  # Number of events since the start in which records may have been lost.
-        # The value of ``losses`` at the last event that affected all partitions.
+        self.losses = 0  # How many times this node may have lost records since it started.
+        # The value of ``losses`` when this node last may have lost records in all partitions at
+        # once.
         self._lost_all = 0
         ring = partitions.ring
         size = self._mask_bytes = _mask_bytes(ring)
@@ -101,8 +106,9 @@ class CatchUp:
                 mask = int.from_bytes(awaited[offset : offset + size], "little")
                 owners = partition.owners
                 if partition.awaited or partition.role < ReplicaRole.PENDING:
-                    # Either the partition's owners have changed since the shutdown, so it already
-                    # waits for them, or this node does not receive its writes.
+                    # The saved state does not apply to this partition. If its owners have changed
+                    # since the shutdown, it already waits for the new owners. If this node does not
+                    # receive its writes, it has nothing to wait for.
                     continue
                 if mask >> len(owners):
                     partitions.await_all(partition)
@@ -121,12 +127,12 @@ class CatchUp:
             self._partitions.await_all(partition)
 
     def clear_complete_flags(self) -> None:
-        """Clear all complete flags, because this store may lack records that it once held."""
+        """Stop claiming to have all records of any partition, because some may have been lost."""
         self._partitions.clear_complete(self._partitions.held())
         self.await_all()
 
     def clear_complete_flag(self, number: int) -> None:
-        """Clear the complete flag of a partition whose stale replica has been set aside."""
+        """Stop claiming to have all records of a partition, because its replica was stale."""
         self._partitions.clear_complete([self._partitions.get(number)])
         self.on_record_lost(number)
 
@@ -173,15 +179,15 @@ class CatchUp:
     ) -> int:
         """Record that partitions were synced with ``member``, and return how many have caught up.
 
-        ``losses`` is the value of ``self.losses`` when the run began, or -1 for the current value.
-        A partition that has lost a record since then must sync again, because the record may have
-        been compared before it was lost.
+        ``losses`` is the value of ``self.losses`` when the anti-entropy run began, or -1 for the
+        current value. A partition that has lost a record since then must sync again, because the
+        record may have been compared before it was lost.
 
-        ``epoch`` is the topology epoch in which the run began. A partition whose assignment is
-        newer must also sync again, because until then ``member`` could accept writes whose quorum
-        was counted among the previous owners.
+        ``epoch`` is the topology epoch in which the run began. A partition whose owners have
+        changed since then must also sync again. Until that change, ``member`` could accept writes
+        that reached only the previous owners.
 
-        ``whole`` lists the partitions whose replica on ``member`` was complete.
+        ``whole`` lists the partitions for which ``member`` had all records.
         """
         shared = self._shared
         if losses < 0:
@@ -206,10 +212,11 @@ class CatchUp:
         return done
 
     def encoded(self) -> bytes:
-        """Encode the outstanding anti-entropy runs for the checkpoint, as a bit mask per partition.
+        """Encode, for the checkpoint, the members that each partition must still sync with.
 
-        Each bit stands for one owner. The bit after the last owner means that the partition also
-        waits for other members, and must sync with all of them after the restart.
+        Each partition has a bit mask with one bit per owner. One extra bit means that the partition
+        also waits for members that are not owners. It must then sync with all members that may have
+        its records after the restart.
         """
         size = self._mask_bytes
         masks = bytearray(size * self._partitions.ring.partitions)

@@ -40,7 +40,10 @@ class Merger:
         self._minter = version_writer
 
     def merge_received(self, key: bytes, copy: bytes) -> bool:
-        """Merge a received record into the local one. Returns False if that cannot be read now."""
+        """Merge a received record into the local record.
+
+        Returns False if the local record cannot be read now.
+        """
         held = self._records.get(key)
         if is_damaged(held) and self._buffer.unavailable_reason:
             return False  # The local record only looks damaged, because the engine is unavailable.
@@ -48,12 +51,16 @@ class Merger:
         return True
 
     def merge_in(self, key: bytes, held: bytes | None, copy: bytes, offset: int) -> None:
-        """Merge the received ``copy`` into the local record ``held``, unless it was just reaped."""
+        """Merge the received record ``copy`` into the local record ``held``.
+
+        A version that the owners have just agreed to remove is ignored.
+        """
         generations = self._generations
         if generations.reaped_lately and generations.was_reaped(key, copy[offset:]):
-            # All owners agreed to reap this version, but the sender missed that round. The sender
-            # will find a reaped tombstone by itself. But if the round only removed retired actors,
-            # the two replicas would keep differing, so the key is queued for another round.
+            # The owners agreed to remove this version, but the sender missed that removal. If the
+            # whole record was removed, the sender's own cleanup will deal with it. If a local
+            # record remains, only old version vector entries were removed. The two replicas would
+            # then keep differing, so queue the key for another removal round.
             if held:
                 self._records.recheck_in_next_round(key)
             return
@@ -66,7 +73,8 @@ class Merger:
         """Store the record that supersedes the other one, or else the merge of both."""
         own = local_dot_of(held)
         if held[HEAD_BYTES:offset] != copy[HEAD_BYTES:offset] or record_offset(held) != offset:
-            # Two partition keys cannot share a 192-bit keyed hash, so the sender's data is corrupt.
+            # The two records have the same storage key but different partition keys. A collision of
+            # the 192-bit hash is practically impossible, so the sender's data is corrupt.
             self._env.report("key_mismatch", engine_key=key.hex())
             return
         if held[offset:] == copy[offset:]:
@@ -74,8 +82,9 @@ class Merger:
         if own != NO_LOCAL_DOT:
             self._minter.check_received(own, copy[offset:])
         if lacks_data(copy, offset) or lacks_data(held, offset):
-            # One side has dropped the data of an expired value. The other side may still have that
-            # data and need it, if the value's expiry was extended.
+            # Merge the two records, because one replica has discarded the contents of an expired
+            # value to save space. The other replica may still have the contents, and they are
+            # needed if the value's expiry was extended.
             merged = held[:offset] + merge(held[offset:], copy[offset:])
             merged = self._records.without_data(key, merged)
             if merged != held:

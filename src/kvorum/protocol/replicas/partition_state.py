@@ -32,12 +32,15 @@ from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.keyspace import KEY_COMPLETE, KEY_EPOCH, KEY_UNADOPTED, SPACE_GENERATIONS
 from kvorum.protocol.shared_state import SharedState
 
-# Stands for "any member with a complete replica" in the list of members that a replica waits for.
-# It is needed because writes that all replicas of a region have missed exist only in another
-# region.
+# A placeholder in the list of members that a replica must sync with. It means "any member that has
+# all of the partition's records". Syncing within the region is not always enough, because a write
+# that all local replicas have missed exists only in another region.
 ANY_COMPLETE_REPLICA: Final = 0
-FIRST_GENERATION: Final = 0  # The reap generation with which every partition begins.
-NOT_READY: Final = -1  # Takes the place of a generation if this node does not serve the partition.
+# The initial reap generation of every partition. The generation increases before each removal of
+# tombstones, so that delayed records from before the removal can be refused.
+FIRST_GENERATION: Final = 0
+# Stored in place of a partition's reap generation while this node does not serve the partition.
+NOT_READY: Final = -1
 
 _generations: Final = Struct("<QQ")
 
@@ -57,14 +60,18 @@ class ReplicaState(IntEnum):
     """The state of this node's replica of a partition."""
 
     ABSENT = 0  # Not assigned to this node. Records left from an earlier topology are not served.
-    INITIALIZING = 1  # New, and without a reap generation yet. Accepts no reads or writes.
-    # Waiting for another node to confirm that it is not stale. Accepts no reads or writes.
+    # The replica is new, and has not yet learned the partition's reap generation (which counts
+    # tombstone removals) from the other nodes. It accepts no reads or writes.
+    INITIALIZING = 1
+    # After a restart, the replica waits for another node to confirm that it has missed no tombstone
+    # removal. It accepts no reads or writes.
     VERIFYING = 2
     # Accepts writes, but does not count toward read quorums because it may lack acknowledged
     # writes.
     CATCHING_UP = 3
     SERVING = 4  # Accepts writes and serves reads.
-    # Missed a reap round. Its records are being set aside, and it will then catch up again.
+    # The replica has missed a tombstone removal, so it may contain deleted values. Its records are
+    # being quarantined, and it will then be refilled from the other owners.
     STALE = 5
 
 
@@ -96,8 +103,11 @@ class Partition:
         self.owners = owners  # The owners' member ids, in the order of the preference list.
         self.role = ReplicaRole.NONE  # This node's role for the partition.
         self.state = ReplicaState.ABSENT  # The state of this node's replica.
-        self.generation = FIRST_GENERATION  # The reap generation that this node has entered.
-        # The last generation whose reap round is known to have removed anything.
+        # The partition's reap generation on this node. It increases before each removal of
+        # tombstones, and records that were read under a lower generation are refused.
+        self.generation = FIRST_GENERATION
+        # The latest reap generation in which records are known to have been removed. A replica that
+        # never reached this generation has missed that removal.
         self.dropped = FIRST_GENERATION
         # Whether this store has held all records of the partition at some time.
         self.complete = False
@@ -106,9 +116,12 @@ class Partition:
         # During a move: the owners that this node has not synced with since the partition's
         # assignment last changed.
         self.unsynced_owners: tuple[int, ...] = ()
-        self.lost_at = 0  # The value of ``CatchUp.losses`` when this partition last lost records.
-        # Another node's generation and last drop, if they prove that this VERIFYING replica is
-        # stale.
+        # The node's count of data loss events (``CatchUp.losses``) when this partition last lost
+        # records.
+        self.lost_at = 0
+        # Set if another node's report shows that this replica has missed a tombstone removal, but
+        # the store could not be written to at that time. It holds the reported ``generation`` and
+        # ``dropped``.
         self.stale_proof: tuple[int, int] | None = None
 
     def awaits(self, member: int) -> bool:
@@ -144,7 +157,7 @@ class Partitions:
     )  # fmt: skip
 
     def __init__(self, shared: SharedState) -> None:
-        """Load the partition states from the store. ``change`` later updates the ring in place."""
+        """Load the state of each partition from the store."""
         ring = shared.ring
         self._store = shared.store
         self.ring = ring
@@ -154,17 +167,24 @@ class Partitions:
         self.initializing: dict[int, Partition] = {}
         self.verifying: dict[int, Partition] = {}
         self.stale: dict[int, Partition] = {}
-        self.awaiting: dict[int, Partition] = {}  # The partitions whose ``awaited`` is not empty.
-        # The partitions whose ``unsynced_owners`` is not empty.
+        # The partitions that may lack writes until they have synced with certain members
+        # (``Partition.awaited``).
+        self.awaiting: dict[int, Partition] = {}
+        # The moving partitions that this node has not yet synced with all owners
+        # (``Partition.unsynced_owners``).
         self.with_unsynced_owners: dict[int, Partition] = {}
-        # The next four lists hold, for each partition, the generation under which this node serves
-        # it for one purpose, or ``NOT_READY``.
-        # Set if the node serves the partition in any role.
+        # The next four lists are indexed by partition. An item is the partition's reap generation
+        # if this node serves the partition in a certain way, and ``NOT_READY`` otherwise.
+        # ``current`` covers the partitions that this node serves in any role.
         self.current = [NOT_READY] * ring.partitions
-        # Set if the node stores writes as records rather than as hints.
+        # The reap generation of each partition whose writes this node stores as records rather than
+        # as hints, or ``NOT_READY``.
         self.writable = [NOT_READY] * ring.partitions
-        self.owned = [NOT_READY] * ring.partitions  # Set if the node is an owner.
-        self.synced = [NOT_READY] * ring.partitions  # Set if the node takes part in anti-entropy.
+        # The reap generation of each partition that this node serves as an owner, or ``NOT_READY``.
+        self.owned = [NOT_READY] * ring.partitions
+        # The reap generation of each partition for which this node takes part in anti-entropy, or
+        # ``NOT_READY``.
+        self.synced = [NOT_READY] * ring.partitions
         # For each partition, the epoch in which the cluster last changed its assignment, or 0 if it
         # never has. Requests from a coordinator with an older epoch are refused.
         self.epochs = [0] * ring.partitions
@@ -173,9 +193,9 @@ class Partitions:
         # Partitions that are no longer assigned to this node and whose records must still be
         # deleted.
         self._unassigned: list[int] = []
-        # The complete flags in their stored form. Keeping the bitmap ready matters when a whole
-        # disk turns out to be stale, because it is then stored once for each of thousands of
-        # partitions.
+        # A bitmap with each partition's ``complete`` flag, in the form in which it is stored. It is
+        # kept up to date and not rebuilt for each write, because it is written thousands of times
+        # if all replicas on a disk turn out to be stale.
         self._complete = bytearray(ring.partitions + 7 >> 3)
         self._load()
 
@@ -187,7 +207,9 @@ class Partitions:
             partition.generation, partition.dropped = _generations.unpack(encoded)
         unadopted = store.get(KEY_UNADOPTED)
         alone = len(ring.member_ids) == 1
-        # A node that was the only member never stored this list. It knows all generations.
+        # Detect a node that has run as the only member of its cluster. Such a node has never stored
+        # the list of uninitialized partitions, and has no reap generations to learn from other
+        # nodes.
         was_alone = (
             unadopted is None
             and store.start_count > 1
@@ -198,8 +220,8 @@ class Partitions:
         for number in range(ring.partitions):
             self._update_epoch(number)
             if ring.partition_epoch(number) > epoch:
-                # The assignment changed while the node was down, and the store does not record the
-                # previous owners.
+                # The partition's assignment changed while this node was down. The previous owners
+                # were not stored, so treat the partition as reassigned.
                 self._reassign(self.get(number))
                 continue
             role = self._compute_role(number)
@@ -240,7 +262,7 @@ class Partitions:
         ]
 
     def entered(self) -> Iterable[Partition]:
-        """Return the partitions whose generation has been raised, including unassigned ones."""
+        """Return the partitions whose reap generation is above the initial one, assigned or not."""
         return [partition for partition in self._all.values() if partition.generation]
 
     @property
@@ -262,12 +284,13 @@ class Partitions:
         changed = self.ring.apply_topology(topology)
         if had_far and not self.ring.remote_entries:
             for partition in list(self.awaiting.values()):
-                # The last remote region is gone, so no replica can be more complete than the local
-                # ones.
+                # The last remote region has been removed, so stop waiting for a replica there that
+                # has more records than those in this region.
                 self._stop_waiting_for(partition, ANY_COMPLETE_REPLICA)
         if self.ring.remote_entries and not had_far:
-            # A node with a new disk may have started with the initial topology, which has only one
-            # region.
+            # The topology now has other regions, so a replica that is catching up may also need
+            # records from there. This happens when a node with a new disk starts with the initial
+            # topology, which has only one region.
             for partition in list(self.awaiting.values()):
                 self._await_new(partition, partition.awaited)
         for number in changed:
@@ -325,7 +348,9 @@ class Partitions:
             if is_agreed(ring.topology):
                 self._forget(partition)
         elif partition.state in WRITABLE_STATES:
-            self.open(partition)  # Refresh the flat lists, which depend on this node's role.
+            # Recompute the per-partition lists that requests read, because they depend on this
+            # node's role.
+            self.open(partition)
         elif partition.state == ReplicaState.ABSENT:
             low, high = ring.partition_range(number)
             has_copy = partition.generation or self._store.scan(low, high, 1)
@@ -345,7 +370,7 @@ class Partitions:
         self.require_sync(partition, remote + partition.owners if moves else remote)
 
     def require_sync(self, partition: Partition, members: tuple[int, ...]) -> None:
-        """Require anti-entropy with these members, without marking the replica as catching up."""
+        """Require anti-entropy with these members. The replica keeps serving reads until then."""
         partition.unsynced_owners = self._without_self(members)
         if partition.unsynced_owners:
             self.with_unsynced_owners[partition.number] = partition
@@ -362,7 +387,7 @@ class Partitions:
         return tuple(others)
 
     def _forget(self, partition: Partition) -> None:
-        """Schedule the replica for deletion and forget its generation. The owners have its data."""
+        """Schedule the replica for deletion, and reset its state. The owners have its data."""
         self._unassigned.append(partition.number)
         if partition.generation:
             partition.generation = partition.dropped = FIRST_GENERATION
@@ -374,7 +399,7 @@ class Partitions:
         return left
 
     def _store_epoch(self) -> None:
-        """Store the flags that depend on the topology, and then the topology's epoch."""
+        """Store the per-partition state that depends on the topology, and then the epoch."""
         self.store_initializing()
         self.store_complete_flags()
         self._store.put(KEY_EPOCH, self.ring.epoch.to_bytes(8, "little"))
@@ -412,20 +437,21 @@ class Partitions:
     # Reap generations.
 
     def adopt(self, partition: Partition, generation: int, dropped: int) -> None:
-        """Set the generation that the other assigned nodes have reported."""
+        """Set a new replica's reap generation to the one that the other nodes have reported."""
         partition.generation = generation
         self.record_drop(partition, dropped)
 
     def enter(self, partition: Partition, generation: int, dropped: int) -> None:
-        """Serve the partition under a higher generation. The change is one
-        write-ahead log entry.
-        """
+        """Raise the partition's reap generation, in a single write-ahead log entry."""
         assert generation > partition.generation
         self.adopt(partition, generation, dropped)
         self.open(partition)
 
     def record_drop(self, partition: Partition, dropped: int) -> None:
-        """Store the partition's generation and its last drop, which never decreases."""
+        """Store the partition's reap generation, and the latest one that removed records.
+
+        The latter, ``dropped``, never decreases.
+        """
         partition.dropped = max(partition.dropped, dropped)
         state = _generations.pack(partition.generation, partition.dropped)
         self._store.put(SPACE_GENERATIONS + partition.number.to_bytes(2, "big"), state)
@@ -446,8 +472,9 @@ class Partitions:
     # Catching up.
 
     def await_members(self, partition: Partition, members: tuple[int, ...]) -> None:
-        """Set the members that the replica must still sync with. If there are none,
-        it is complete.
+        """Set the members that the replica must still sync with.
+
+        If there are none, the replica is marked as having all of the partition's records.
         """
         number = partition.number
         awaited = partition.awaited = self._without_self(members) if members else ()
@@ -469,17 +496,20 @@ class Partitions:
         self._require_move_syncs(partition)
 
     def _await_new(self, partition: Partition, members: tuple[int, ...]) -> None:
-        """Wait for these members, and also for any complete replica if this one
-        never was complete.
+        """Require anti-entropy with these members before the replica counts toward read quorums.
+
+        A replica that has never had all of the partition's records must also sync with some replica
+        that has them all.
         """
         if self.ring.remote_entries and not partition.complete:
             members += (ANY_COMPLETE_REPLICA,)
         self.await_members(partition, members)
 
     def on_synced(self, partition: Partition, member: int, is_whole: bool = False) -> None:
-        """Record an anti-entropy run with a member that began under the current assignment.
+        """Record that anti-entropy with a member has finished.
 
-        ``is_whole`` says that the member's replica was complete and not catching up at that time.
+        The run must have begun under the partition's current assignment. ``is_whole`` says that the
+        member had all of the partition's records at that time.
         """
         if member in partition.unsynced_owners:
             partition.unsynced_owners = tuple(
@@ -492,16 +522,14 @@ class Partitions:
             self._stop_waiting_for(partition, ANY_COMPLETE_REPLICA)
 
     def waits_only_for_remote(self, number: int) -> bool:
-        """Return whether a replica has synced with its own region and only waits for a complete
-        one.
-        """
+        """Return whether a replica has synced with its own region, but needs another region too."""
         return self.get(number).awaited == (ANY_COMPLETE_REPLICA,)
 
     def may_need_remote_read(self, key: bytes, are_behind: bool) -> bool:
         """Return whether the latest version of a key may exist only in another region.
 
-        An owner knows whether its replica still waits for a complete one. A fallback node does not
-        know that, so it must assume so whenever the owners that responded are catching up
+        An owner knows whether it still needs records from another region. A fallback node cannot
+        know that, so it assumes so whenever the owners that responded are catching up
         (``are_behind``).
         """
         partition = self.get(self.ring.partition_of_engine_key(key))
@@ -515,7 +543,7 @@ class Partitions:
             self.await_members(partition, remaining)
 
     def clear_complete(self, partitions: Iterable[Partition]) -> None:
-        """Clear the complete flags, because this store may lack records that it once held."""
+        """Stop claiming to have all records of these partitions, as some may have been lost."""
         for partition in partitions:
             self._set_complete(partition, False)
         self.store_complete_flags()
@@ -534,7 +562,7 @@ class Partitions:
         return bytes(self._complete)
 
     def store_complete_flags(self) -> None:
-        """Store the complete flags if they have changed and the store accepts writes."""
+        """Store the bitmap of complete partitions, if it has changed and the store is writable."""
         marks = self.complete_flags
         if self._store.writable and marks != (self._store.get(KEY_COMPLETE) or bytes(len(marks))):
             self._store.put(KEY_COMPLETE, marks)

@@ -42,34 +42,41 @@ from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages.reaping import GenerationQuery, GenerationState, GenerationStates
 
-# How long a new replica waits for all assigned nodes to report, counted from the first report.
+# A new replica asks the partition's other nodes for their reap generation. After the first
+# response, it waits at most this long for the rest.
 ADOPTION_TIMEOUT_US: Final = 1_000_000
-# How long a replica from before the current start waits for another node to confirm it.
+# After a restart, a replica waits at most this long for another node to confirm that it has missed
+# no tombstone removal.
 CONFIRM_TIMEOUT_US: Final = 1_000_000
-QUERY_INTERVAL_US: Final = 20_000  # Minimum interval between two queries about the same partition.
+# Minimum interval between two queries for the reap generation of the same partition.
+QUERY_INTERVAL_US: Final = 20_000
 
-# The payload of a ``STALE_GENERATION`` refusal: the current generation and the last drop.
+# The payload of a ``STALE_GENERATION`` refusal: the refusing node's reap generation, and the latest
+# generation in which records were removed.
 _stale: Final = Struct("<QQ")
 pack_stale: Final = _stale.pack
 
 
 def number_of(generation: int) -> int:
-    """Return the sequence number of a generation, without the id of the member that raised it."""
+    """Return the counter in a reap generation, without the id of the member that raised it."""
     return generation >> 16
 
 
 def raised_by(generation: int) -> int:
-    """Return the member that raised the generation."""
+    """Return the id of the member that raised a partition's reap generation to this value."""
     return generation & 0xFFFF
 
 
 def make_generation(number: int, member: int) -> int:
-    """Build a generation. The member id keeps the rounds of two different members distinct."""
+    """Build a reap generation from a counter and the id of the member that raises it.
+
+    The member id ensures that two members never choose the same generation.
+    """
     return number << 16 | member
 
 
 class _GenerationReport:
-    """The generations that one member has reported."""
+    """The reap generations that one member has reported for its partitions."""
 
     __slots__ = ("_entered", "epoch", "unadopted")
 
@@ -81,15 +88,16 @@ class _GenerationReport:
         }
 
     def generation_of(self, number: int) -> tuple[int, int]:
-        """Return the member's generation and last drop for a partition."""
+        """Return the member's reap generation, and the latest one that removed records."""
         return self._entered.get(number, (FIRST_GENERATION, FIRST_GENERATION))
 
 
 class ReapGenerations:
-    """Keeps this node's reap generations in step with those of the other assigned nodes.
+    """Keeps this node's reap generations in step with those of each partition's other nodes.
 
-    The generations themselves are stored in the lists of ``Partitions``, which are read for every
-    message.
+    A partition's reap generation increases before tombstones are removed, so that delayed records
+    from before the removal can be refused. The generations themselves are stored in the lists of
+    ``Partitions``, which are read for every message.
     """
 
     __slots__ = (
@@ -112,59 +120,63 @@ class ReapGenerations:
         records: RecordStore,
         on_stale_replica: Callable[[int, int, int], None],
     ) -> None:
-        """``on_stale_replica`` is called with the partition, its generation and its last drop."""
+        """``on_stale_replica`` is called when a replica has missed a tombstone removal.
+
+        Its arguments are the partition, the partition's current reap generation, and the latest
+        generation in which records were removed.
+        """
         self._shared = shared
         self._on_stale_replica = on_stale_replica
         self._records = records
         self._partitions = partitions
         self._partition_of = shared.ring.partition_of_engine_key
-        # For each partition that was found stale: writes under generations below this value went
-        # into the stale replica.
+        # For each partition whose replica was found stale, the reap generation at which it was
+        # replaced. Writes under lower generations went into the stale replica.
         self._stale_below: dict[int, int] = {}
-        # For each partition, when the other assigned nodes were last queried.
-        self._queried_at: dict[int, int] = {}
-        self._reported: dict[int, _GenerationReport] = {}  # The latest report of each member.
-        self._first_reported_at = -1
-        # For each partition and key, the digest of the version that was reaped under the current
+        # For each partition, when this node last asked the partition's other nodes for their reap
         # generation.
+        self._queried_at: dict[int, int] = {}
+        # The reap generations that each member has most recently reported.
+        self._reported: dict[int, _GenerationReport] = {}
+        self._first_reported_at = -1
+        # The versions that were removed under each partition's current reap generation, as digests
+        # by partition and key. If such a version arrives again, it is not stored.
         self._reaped: dict[int, dict[bytes, bytes]] = {}
         if partitions.verifying:
             shared.timers.at(shared.env.now + CONFIRM_TIMEOUT_US, self._end_verification)
         if partitions.initializing and not self._members_to_query():
-            # There is no other node to ask, so no report will arrive to trigger the adoption.
+            # New replicas are normally initialized when another node's report arrives. There is no
+            # other node to ask, so use a timer to initialize them.
             shared.timers.at(shared.env.now, self._ask_again)
 
     def known(self, partition: int) -> int:
-        """Return the generation that this node has entered, even if it does not serve the
-        partition.
-        """
+        """Return a partition's reap generation here, even if this node does not serve it."""
         return self._partitions.get(partition).generation
 
     def dropped(self, partition: int) -> int:
-        """Return the last generation whose round removed anything, or the first generation if none
-        did.
+        """Return the partition's latest reap generation in which records were removed.
+
+        The result is ``FIRST_GENERATION`` if none were ever removed.
         """
         return self._partitions.get(partition).dropped
 
-    # Entering higher generations.
+    # Raising a partition's reap generation.
 
     def enter(self, partition: int, generation: int, dropped: int) -> None:
-        """Enter a higher generation. It is logged before any write that depends on it."""
+        """Raise a partition's reap generation, and log that before any write that depends on it."""
         self._reaped.pop(partition, None)
         self._partitions.enter(self._partitions.get(partition), generation, dropped)
 
     def record_drop(self, partition: int, generation: int) -> None:
-        """Record that the round of ``generation``, which this node has entered, will remove
-        records.
-        """
+        """Record that records will be removed under ``generation``, this node's current one."""
         self._partitions.record_drop(self._partitions.get(partition), generation)
 
     def learn(self, partition: int, generation: int, dropped: int) -> bool:
-        """Enter the generation that another node has reported, if it is higher than ours.
+        """Adopt the reap generation that another node has reported, if it is higher than ours.
 
-        Returns whether this node is at ``generation`` afterwards. If the report proves that the
-        local replica is stale, the replica is set aside. Nothing happens while the store cannot
-        accept writes, because the generation will be reported again.
+        Returns whether this node is at ``generation`` afterwards. If the report shows that the
+        local replica has missed a tombstone removal, its records are quarantined. Nothing happens
+        while the store cannot accept writes, because the generation will be reported again.
         """
         partitions = self._partitions
         local_generation = self.known(partition)
@@ -175,7 +187,8 @@ class ReapGenerations:
         ):
             return False
         if dropped > generation:
-            # The report is malformed: a round cannot remove records before its generation exists.
+            # The report is malformed, because the generation that last removed records cannot be
+            # higher than the current generation.
             return False
         if not self._shared.store.writable or self._shared.me not in self._holders(partition):
             return False
@@ -190,12 +203,12 @@ class ReapGenerations:
         return True
 
     def read_again(self, key: bytes, stale: bytes, hinted: bool) -> tuple[bytes | None, int]:
-        """Read a record again after a peer has refused it because of its generation.
+        """Read a record again after a peer has refused it because of its old reap generation.
 
         ``stale`` is the payload of the peer's refusal. With ``hinted``, the key's hint is read
-        instead of its record. Returns the stored record without its local actor, and the generation
-        under which it was read. The record is None if it no longer exists, and ``DAMAGED`` if it
-        cannot be read or must not be sent.
+        instead of its record. Returns the record in the form that is sent to peers, and the
+        generation under which it was read. The record is None if it no longer exists, and
+        ``DAMAGED`` if it cannot be read or must not be sent.
         """
         if len(stale) != _stale.size:
             return DAMAGED, FIRST_GENERATION
@@ -215,28 +228,34 @@ class ReapGenerations:
         return self._partitions.ring.all_holders(partition)
 
     def on_topology(self) -> None:
-        """Ask the other nodes for the generations of the partitions newly assigned to this node."""
+        """Ask the other nodes for the reap generations of this node's newly assigned partitions."""
         partitions = self._partitions
         if partitions.verifying:
             self._shared.timers.at(
                 self._shared.env.now + CONFIRM_TIMEOUT_US, self._end_verification
             )
         if partitions.initializing:
-            # Discard earlier reports, because a reap round may have started since they were made.
+            # Discard the generations that members reported earlier, because a tombstone removal may
+            # have raised them since.
             self._reported.clear()
             self._first_reported_at = -1
             if not self._ask_all():
-                self._adopt()  # No other node is left that could know a higher generation.
+                # Initialize the new replicas now, because no other node is left that could know a
+                # higher reap generation.
+                self._adopt()
 
     def _members_to_query(self) -> list[int]:
-        """Return the other members that are assigned to any partition that is initializing here."""
+        """Return the members that share a partition whose replica on this node is initializing."""
         holders = {
             member for number in self._partitions.initializing for member in self._holders(number)
         }
         return sorted(holders - {self._shared.me})
 
     def _ask_all(self) -> bool:
-        """Query every member that may know a new replica's generation. Return whether any exist."""
+        """Ask the members that may know a new replica's reap generation for it.
+
+        Return whether there are any such members.
+        """
         query = self.states()
         others = self._members_to_query()
         for member in others:
@@ -244,8 +263,9 @@ class ReapGenerations:
         return bool(others)
 
     def ask_holders(self, partition: int) -> None:
-        """Ask the other assigned nodes for their generation, after a record carried
-        a higher one.
+        """Ask a partition's other nodes for their reap generation.
+
+        This is called when a received record carries a higher generation than this node's.
         """
         now = self._shared.env.now
         if now - self._queried_at.get(partition, -QUERY_INTERVAL_US) < QUERY_INTERVAL_US:
@@ -263,7 +283,7 @@ class ReapGenerations:
         return self.state_of(partition)
 
     def state_of(self, partition: int) -> GenerationState:
-        """Return the message that reports this node's generation of a partition."""
+        """Return the message that reports this node's reap generation for a partition."""
         adopted = self._partitions.current[partition] >= 0
         return GenerationState(partition, self.known(partition), self.dropped(partition), adopted)
 
@@ -272,14 +292,14 @@ class ReapGenerations:
         if state.adopted and 0 <= state.partition < self._partitions.ring.partitions:
             self.learn(state.partition, state.generation, state.dropped)
 
-    # The exchange of all generations on a new connection.
+    # When two nodes connect, they exchange the reap generations of all partitions.
 
     def states(self, answers: bool = False) -> GenerationStates:
-        """Return the message with all of this node's generations, which is sent on each new
-        connection.
+        """Return the message with all of this node's reap generations, for a new connection.
 
-        While this node is waiting for its peers' generations, the message asks for a reply, because
-        the peer may take seconds to open its own connection to this node.
+        While this node is waiting for its peers' generations, the message asks for a reply. The
+        peer would otherwise send its generations only on its own connection to this node, which may
+        take seconds to open.
         """
         partitions = self._partitions
         entered = [
@@ -294,8 +314,10 @@ class ReapGenerations:
         return GenerationStates(entered, unadopted, asks, epoch)
 
     def on_states(self, member: int, states: GenerationStates) -> None:
-        """Handle a member's report of all its generations, and open the replicas
-        that it confirms.
+        """Handle a member's report of its reap generations.
+
+        Start serving the local replicas that, according to the report, have missed no tombstone
+        removal.
         """
         missing = states.unadopted
         verifying = self._partitions.verifying
@@ -304,8 +326,9 @@ class ReapGenerations:
                 self.learn(number, generation, dropped)
                 partition = verifying.get(number)
                 if partition is not None and partition.generation < dropped <= generation:
-                    # The replica is stale, but ``learn`` could not act because the store is not
-                    # writable.
+                    # The report shows that this replica has missed a tombstone removal, but
+                    # ``learn`` could not quarantine it because the store is not writable. Keep the
+                    # evidence for later.
                     partition.stale_proof = (generation, dropped)
         for number, partition in list(verifying.items()):
             if (
@@ -322,16 +345,18 @@ class ReapGenerations:
             self._adopt(member)
 
     def is_verifying(self, partition: int) -> bool:
-        """Return whether the replica is only waiting for confirmation, which takes at most a
-        second.
+        """Return whether the replica is waiting to learn if it missed a tombstone removal.
+
+        This wait follows a restart, and takes at most a second.
         """
         verified = self._partitions.verifying.get(partition)
         return verified is not None and verified.stale_proof is None
 
     def _end_verification(self) -> None:
-        """Start serving the replicas that were neither confirmed in time nor proven stale.
+        """Stop waiting for other nodes to confirm that the local replicas are not stale.
 
-        A replica that was proven stale is set aside as soon as the store accepts writes.
+        The unconfirmed replicas start serving. A replica that is known to be stale is quarantined
+        as soon as the store accepts writes.
         """
         for number, partition in list(self._partitions.verifying.items()):
             if partition.stale_proof is None:
@@ -350,18 +375,20 @@ class ReapGenerations:
             self._shared.timers.at(self._shared.env.now + ADOPTION_TIMEOUT_US, self._ask_again)
 
     def _adopt(self, reporter: int = 0) -> None:
-        """Let new replicas adopt the highest generation that the other assigned nodes have
-        reported.
+        """Initialize new replicas with the highest reap generation that other nodes report.
 
         If ``reporter`` is given, only the partitions that are assigned to that member are examined.
 
-        A replica waits for all assigned nodes, but no longer than ``ADOPTION_TIMEOUT_US``. If a
-        node that did not report turns out to know a later drop, the replica is stale and is
-        refilled. If the cluster itself has assigned the partition to this node, one report is
-        enough, provided that it comes from an assigned node that knows of the assignment. That node
-        can no longer take part in a round that excludes this one. If no node of another region has
-        reported, the replica keeps waiting, because only that region may know that a round took
-        place.
+        A replica waits for reports from all nodes of its partition, but no longer than
+        ``ADOPTION_TIMEOUT_US``. If a node that did not report turns out to know of a later
+        tombstone removal, the replica is stale and is refilled.
+
+        If rebalancing has assigned the partition to this node, one report is enough, provided that
+        it comes from one of the partition's nodes that knows of the new assignment. That node will
+        not take part in a removal without this node.
+
+        If no node of another region has reported, the replica keeps waiting, because only that
+        region may know that a removal took place.
         """
         if not self._shared.store.writable:
             return
@@ -404,10 +431,11 @@ class ReapGenerations:
             self._reported.clear()
 
     def _has_enough_reports(self, partition: int, reported: list[int]) -> bool:
-        """Return whether the reports so far are enough in a cluster with several regions.
+        """Return whether enough nodes have reported a reap generation, given several regions.
 
-        They are enough if a reporting node knows the generation, because it has then taken part in
-        the last round, or if an owner in every other region has reported.
+        One report is enough if its sender already knows the partition's generation, because that
+        node has taken part in the last tombstone removal. Otherwise an owner in every other region
+        must have reported.
         """
         return any(
             not is_set(self._reported[member].unadopted, partition) for member in reported
@@ -416,31 +444,32 @@ class ReapGenerations:
             for entries in self._partitions.ring.remote_entries
         )
 
-    # Versions that were reaped under the current generation.
+    # Versions that were removed under the current reap generation.
 
     def remember_reaped(self, key: bytes, version: bytes) -> None:
-        """Remember a reaped version, so that it is not stored again under this generation."""
+        """Remember a removed version, so that it is not stored again if a peer sends it."""
         self._reaped.setdefault(self._partition_of(key), {})[key] = version
 
     def was_reaped(self, key: bytes, record: bytes) -> bool:
-        """Return whether exactly this version was reaped under the current generation."""
+        """Return whether exactly this version was removed under the current reap generation."""
         reaped = self._reaped.get(self._partition_of(key))
         return reaped is not None and reaped.get(key) == record_digest(record)
 
     @property
     def reaped_lately(self) -> bool:
-        """Whether any version is remembered as reaped."""
+        """Whether this node remembers any recently removed version."""
         return bool(self._reaped)
 
     # Stale replicas.
     def _retire(self, partition: int, generation: int, dropped: int) -> None:
-        """Set this node's replica aside, because it has missed the reap round ``dropped``."""
+        """Quarantine the local replica, which missed the removal in reap generation ``dropped``."""
         self._partitions.set_state(self._partitions.get(partition), ReplicaState.STALE)
         self._stale_below[partition] = generation
         self._on_stale_replica(partition, generation, dropped)
 
     def was_stale(self, key: bytes, generation: int) -> bool:
-        """Return whether a write under ``generation`` went into a replica that has since proved
-        stale.
+        """Return whether a write went into a local replica that was later found to be stale.
+
+        ``generation`` is the reap generation under which the write was made.
         """
         return generation < self._stale_below.get(self._partition_of(key), FIRST_GENERATION)

@@ -42,9 +42,9 @@ class RecordSender(ReplyHandler):
     ) -> None:
         """Prepare to send a key's record to a peer.
 
-        ``epoch`` is the partition's epoch, and ``hinted`` says that the record comes from a hint.
-        With ``wants_disk``, the transfer completes only when the record is on the peer's disk,
-        which an in-memory peer never reports.
+        ``epoch`` is the topology epoch in which the partition's owners last changed. ``hinted``
+        says that the record comes from a hint. With ``wants_disk``, the transfer completes only
+        when the record is on the peer's disk, which an in-memory peer never reports.
         """
         self.wants_disk = wants_disk
         self._shared = shared
@@ -54,10 +54,13 @@ class RecordSender(ReplyHandler):
         self._ended = False
         self.peer = peer
         self.key = key
-        self.copy = b""  # The record that was sent last, without the local actor.
+        self.copy = b""  # The record that was sent last, in the form that is sent to peers.
 
     def send(self, copy: bytes, generation: int) -> bool:
-        """Send a record that was read under ``generation``. Return whether the link accepted it."""
+        """Send a record, tagged with the reap generation under which it was read.
+
+        Return whether the record could be queued for the peer.
+        """
         env = self._shared.env
         self.copy = copy
         links = env.large_links if len(copy) > env.large_bytes else env.links
@@ -66,8 +69,8 @@ class RecordSender(ReplyHandler):
     def on_end(self, status: int) -> None:
         """Called once with the result, which is the status of a refusal or one of the following.
 
-        ``OK`` means that the peer has the record, or that it was reaped here in the meantime.
-        ``LOST`` means that the peer may or may not have it.
+        ``OK`` means that the peer has the record, or that the record has been removed from this
+        node in the meantime. ``LOST`` means that the peer may or may not have it.
         """
 
     def end(self, status: int) -> None:
@@ -76,7 +79,7 @@ class RecordSender(ReplyHandler):
             self._ended = True
             self.on_end(status)
 
-    # Callbacks from the link.
+    # Callbacks for the peer's response.
 
     @override
     def on_ok(self, peer: int) -> None:

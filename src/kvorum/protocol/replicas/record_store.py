@@ -51,17 +51,22 @@ from kvorum.protocol.replicas.table_stats import TableStatsIndex
 from kvorum.protocol.shared_state import SharedState
 
 CHECKPOINT_CANDIDATES_MAX: Final = (
-    4096  # Maximum number of reap candidates that are saved in a checkpoint.
+    # Maximum number of keys of removable records (reap candidates) that are saved at a clean
+    # shutdown.
+    4096
 )
 REAP_CANDIDATES_MAX: Final = (
-    256  # Maximum number of reap candidates in one partition. A scan finds the rest.
+    # Maximum number of keys of removable records (reap candidates) that are tracked for one
+    # partition. A scan finds the others later.
+    256
 )
 NOW: Final = 0  # The time in ``due`` for a partition that should be scanned immediately.
-# How long the data of an expired value is kept. The clocks of two regions must differ by less.
+# The contents of an expired value are kept this long before they may be discarded to save space.
+# The clocks of two regions must differ by less than this.
 EXPIRED_DATA_GRACE_US: Final = 3_600_000_000
 REAPABLE_FLAGS: Final = (
     EXPIRES | HAS_TOMBSTONE
-)  # The flags of a record that can be reaped now or later.
+)  # Record flags which indicate that the record can be removed, either now or when it expires.
 
 
 class RecordStore:
@@ -99,16 +104,21 @@ class RecordStore:
         self._actors_usual: i64 = ring.n
         self._buffer = store.buffer
         self._put = store.put  # The simulator replaces ``Store.put`` to observe writes.
-        # If ``Store.put`` was not replaced, ``write`` calls the buffer directly, which is faster.
+        # Whether the simulator has replaced ``Store.put`` to observe writes. If not, ``write``
+        # bypasses that method and calls the write buffer directly, which is faster.
         self._is_watched = store.put != store.buffer.put
-        # The keys of the reap candidates, by partition. A candidate may be outdated, so its record
-        # is examined again before it is reaped.
+        # The next two dictionaries hold the keys of records that may be removable (reap
+        # candidates), by partition. A record may have changed since it was listed, so it is
+        # examined again before it is removed.
         self.unreaped: dict[int, dict[bytes, None]] = {}  # Records that contain a tombstone.
-        # Records that name more actors than the key has owners.
+        # Records whose version vector has more entries than the key has owners, so that some
+        # entries may be obsolete.
         self.many_actors: dict[int, dict[bytes, None]] = {}
-        # For each partition, the wall time from which a scan may find further records to reap.
+        # For each partition, the wall time at which it should be scanned for more tombstones and
+        # expired records to remove.
         self.due: dict[int, int] = {}
-        # For each partition, the wall time from which a scan may find expired data to drop.
+        # For each partition, the wall time at which it should be scanned for expired values whose
+        # contents can be discarded.
         self.data_due: dict[int, int] = {}
 
     def get(self, key: bytes) -> bytes | None:
@@ -133,12 +143,15 @@ class RecordStore:
         ):
             self.track_for_reaping(key, copy)
         self.trees.change(key, held, copy)
+        # Most puts replace a value by one of the same length, and so need not update the table's
+        # statistics.
         if (
             held is None
             or len(held) != len(copy)
-            # If either record has a tombstone, equal lengths do not imply that both hold a value.
+            # A value may have replaced a tombstone of the same length or the reverse, which changes
+            # the table's record count.
             or (head | record_head(held)) >> FLAGS_SHIFT & HAS_TOMBSTONE
-        ):  # Skipped for most puts, because they do not change the table's statistics.
+        ):
             self.table_stats.change(key, held, copy)
         if self._is_watched:
             self._put(key, copy)
@@ -173,15 +186,20 @@ class RecordStore:
             by_partition.pop(partition, None)
 
     def remove_candidate(self, notes: dict[int, dict[bytes, None]], key: bytes) -> None:
-        """Remove a reap candidate. Its partition stays in the dictionary until it
-        is next examined.
+        """Remove a key from the candidates for tombstone removal.
+
+        The partition's entry stays in ``notes``, even if it is empty, until the partition is next
+        examined.
         """
         noted = notes.get(self._shared.ring.partition_of_engine_key(key))
         if noted:
             noted.pop(key, None)
 
     def track_for_reaping(self, key: bytes, copy: bytes) -> None:
-        """Make a record a reap candidate, or schedule a scan, if any part of it can be reaped."""
+        """Track a record for cleanup if it has a tombstone, an expiry or obsolete metadata.
+
+        The record becomes a candidate for removal, or a scan is scheduled that finds it later.
+        """
         offset = record_offset(copy)
         flags = record_flags(copy, offset)
         if flags & HAS_TOMBSTONE:
@@ -192,7 +210,7 @@ class RecordStore:
             self._add_candidate(self.many_actors, key)
 
     def track_scanned(self, key: bytes, copy: bytes, expired_by: int) -> None:
-        """Make a scanned record a reap candidate if it has a tombstone or has expired.
+        """Make a scanned record a candidate for removal if it has a tombstone or has expired.
 
         The caller must have checked that the partition has room for another candidate.
         """
@@ -210,18 +228,14 @@ class RecordStore:
             self.track_for_reaping(key, copy)
 
     def is_reapable(self, key: bytes, record: bytes, expired_by: int) -> bool:
-        """Return whether a reap round may remove the record, provided that all
-        owners agree on it.
-        """
+        """Return whether the record may be removed, provided that all owners agree on it."""
         if is_reapable(record, expired_by, self._max_clock_skew):
             return True
         kind = self._shared.kind_of(key)
         return kind is not None and kind.is_deleted(record)
 
     def schedule_expiry_scan(self, key: bytes, record: bytes) -> None:
-        """Schedule a scan for the time at which the record can be reaped, if there
-        is such a time.
-        """
+        """Schedule a scan for the time at which the record becomes removable, if it ever does."""
         self.schedule_scan(key, reapable_at(record, self._max_clock_skew), EXPIRED_DATA_GRACE_US)
 
     def schedule_scan(self, key: bytes, at: int, longer: int = 0) -> None:
@@ -261,20 +275,18 @@ class RecordStore:
         return copy
 
     def recheck_in_next_round(self, key: bytes) -> None:
-        """Make the next reap round examine a record of which another owner has a
-        different version.
-        """
+        """Queue a record for the next removal round, because another owner's version differs."""
         self._add_candidate(self.many_actors, key)
 
     def candidate_capacity(self, partition: int) -> int:
-        """Return how many more reap candidates the partition can hold."""
+        """Return how many more keys fit into the partition's list of candidates for removal."""
         candidates = (self.unreaped, self.many_actors)
         return REAP_CANDIDATES_MAX - max(
             len(by_partition.get(partition, ())) for by_partition in candidates
         )
 
     def checkpoint_candidates(self) -> tuple[list[bytes], list[tuple[int, int]]]:
-        """Return the reap candidates and the scan times that a checkpoint saves."""
+        """Return the candidates for removal and the scan times, to be saved at a clean shutdown."""
         notes = (*self.unreaped.values(), *self.many_actors.values())
         keys = dict.fromkeys(chain.from_iterable(notes))
         due = {**self.due}
@@ -283,9 +295,7 @@ class RecordStore:
         return list(islice(keys, CHECKPOINT_CANDIDATES_MAX)), sorted(due.items())
 
     def restore_candidates(self, keys: list[bytes], due: list[tuple[int, int]]) -> None:
-        """Restore the reap candidates from a checkpoint, skipping records that no
-        longer qualify.
-        """
+        """Restore the saved candidates for removal, except those that are no longer removable."""
         for partition, at in due:
             if 0 <= partition < self._partitions:
                 self.due[partition] = self.data_due[partition] = at
@@ -298,7 +308,7 @@ class RecordStore:
 
     @property
     def candidate_count(self) -> int:
-        """The number of reap candidates."""
+        """The number of records that are listed as candidates for removal."""
         notes = (*self.unreaped.values(), *self.many_actors.values())
         return sum(len(noted) for noted in notes)
 

@@ -12,7 +12,8 @@ from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_READ
 from kvorum.storage.store import Store
 
 ROWS_MAX: Final = 64  # The usual maximum number of records in one chunk.
-READ_BYTES: Final = 64 << 10  # A chunk ends with the record that takes it past this size.
+# A chunk of a scan is complete as soon as its records exceed this many bytes.
+READ_BYTES: Final = 64 << 10
 CHUNK_COST: Final = 10
 
 
@@ -27,7 +28,8 @@ class Scanner:
         self._store = store
         self._reverse = reverse
         self.at = at  # All keys before this one have been read.
-        # The exclusive upper bound. With ``reverse``, all keys from this one on have been read.
+        # The exclusive upper bound of the keys that remain to be read. A reverse scan lowers it as
+        # it proceeds.
         self.end = end
         self.cost = CHUNK_COST  # The cost of the last chunk, in background work units.
 

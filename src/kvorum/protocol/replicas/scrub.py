@@ -60,7 +60,9 @@ class Scrub(Task):
         self._pause_us = max(
             shared.config.scrub_interval_s * 1_000_000 * SCRUB_LEAVES // LEAVES, 1_000
         )
-        self._quarantines = 0  # Number of quarantined records at the last check.
+        # The number of damaged records that the store had quarantined at the last call of
+        # ``check_quarantine``.
+        self._quarantines = 0
         self._scrub_at = 0  # The next leaf for the periodic scrub.
         self._scanner = Scanner(store)
         self.trees: MerkleTrees = records.trees
@@ -78,11 +80,11 @@ class Scrub(Task):
         shared.timers.at(shared.env.now + self._pause_us, self.on_timer)
 
     def encoded(self) -> bytes:
-        """Return the leaves for the checkpoint, or empty bytes if any leaf is stale."""
+        """Return the Merkle leaves for the checkpoint, or empty bytes if any must be recomputed."""
         return bytes(self.trees.encoded(0, LEAVES)) if not self.trees.stale_count else b""
 
     def check_quarantine(self) -> None:
-        """Mark the leaves of records that were quarantined since the last call as stale."""
+        """Schedule the recomputation of the Merkle leaves that contain newly damaged records."""
         buffer = self._shared.store.buffer
         new = buffer.quarantine_count - self._quarantines
         if new:
@@ -120,8 +122,8 @@ class Scrub(Task):
         if scanner.done or (trees.stale_count and not trees.stale[self._leaf]):
             stale = trees.first_stale(0) if trees.stale_count else NO_LEAF
             if stale != NO_LEAF:
-                # Stop at the next valid leaf, so that one damaged record does not cause a full
-                # scan.
+                # Recompute only up to the next Merkle leaf that is still valid, so that one damaged
+                # record does not cause a scan of all records.
                 known = trees.stale.find(0, stale)
                 self._begin(stale, known if known >= 0 else LEAVES)
             elif inventory.is_partial:
@@ -133,10 +135,12 @@ class Scrub(Task):
         try:
             rows = scanner.read(min(ROWS_MAX, allowance // RECORD_READ + 1), until)
         except EngineFailed:
-            scanner.stop()  # The next timer resumes the scan.
+            # The storage engine has failed. Stop for now, and let the next timer resume the scan.
+            scanner.stop()
             return 0
         if shared.store.buffer.quarantine_count != self._quarantines:
-            # This read found a damaged record that the leaf still includes, so restart the leaf.
+            # The read found a damaged record. The Merkle leaf's hash still includes that record, so
+            # the leaf must be recomputed from its beginning.
             self.check_quarantine()
             scanner.stop()
             return scanner.cost
@@ -153,5 +157,5 @@ class Scrub(Task):
 
     @property
     def _leaf(self) -> int:
-        """The leaf of the next key to read."""
+        """The Merkle leaf that contains the next key to read."""
         return leaf_of(self._scanner.at + b"\0\0")

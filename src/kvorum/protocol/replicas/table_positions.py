@@ -18,29 +18,33 @@ from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS, position_prefix
 
 PREFIX_BYTES: Final = 4
 PREFIXES: Final = 1 << 8 * PREFIX_BYTES
-LEAF_SHIFT: Final = 16  # Right shift that turns a prefix into the number of its leaf.
+# Shifting a prefix (the upper 32 bits of a ring position) right by this many bits gives the number
+# of its Merkle leaf.
+LEAF_SHIFT: Final = 16
 LEAVES: Final = PREFIXES >> LEAF_SHIFT
-# Maximum number of prefixes, including duplicates, before they are sorted and deduplicated.
+# The array of tracked ring positions is sorted and deduplicated when it reaches this length.
 UNSORTED_MAX: Final = 8192
-# Maximum number of distinct prefixes. Beyond that, the bitmap of leaves is smaller.
+# Maximum number of distinct ring positions that are tracked individually. A table with more of them
+# uses a bitmap with one bit per Merkle leaf, which is then smaller.
 DISTINCT_MAX: Final = UNSORTED_MAX // 2
 # Up to this many new prefixes are inserted one by one instead of sorting the whole array.
 FRESH_MAX: Final = 64
 
 
 def prefix_of(key: bytes) -> int:
-    """Return the prefix of an engine key."""
+    """Return the prefix of a storage engine key: the upper 32 bits of its ring position."""
     return position_prefix_32(key)
 
 
 def prefix_of_bound(key: bytes) -> int:
-    """Return the prefix of a range's lower bound, which may be shorter than a full engine key."""
+    """Return the ring position prefix of a range's lower bound, which may be a partial key."""
     return PREFIXES if key >= SPACE_HINTS else prefix_of(key + b"\0\0\0\0")
 
 
 def key_at(prefix: int) -> bytes:
-    """Return the lowest engine key with a prefix. For ``PREFIXES``, return the end
-    of all records.
+    """Return the lowest storage engine key whose ring position starts with ``prefix``.
+
+    For ``PREFIXES``, which is one more than the highest prefix, return the end of all records.
     """
     return (
         SPACE_HINTS if prefix >= PREFIXES else SPACE_RECORDS + prefix.to_bytes(PREFIX_BYTES, "big")
@@ -48,17 +52,18 @@ def key_at(prefix: int) -> bytes:
 
 
 class TablePositions:
-    """The prefixes, or the leaves, at which one store may have records of one table."""
+    """The positions on the ring at which this node may have records of one table."""
 
     __slots__ = ("_last", "_leaves", "_prefixes", "_sorted_count")
 
     def __init__(self, noted: bytes = b"", leaves: bytes = b"") -> None:
-        """Start empty, or with the result of ``encoded``."""
+        """Start empty, or restore the state that the ``encoded`` method has returned."""
         self._prefixes = _swapped(array("I", noted))
         # Length of the sorted, duplicate-free part of the array. New prefixes are appended after
         # it.
         self._sorted_count = len(self._prefixes)
-        # One bit for each leaf. Empty while prefixes are stored individually.
+        # For a large table, one bit for each Merkle leaf that may contain its records. Empty while
+        # positions are tracked individually.
         self._leaves = bytearray(leaves)
         self._last = -1  # The prefix that was added last.
 
@@ -73,7 +78,7 @@ class TablePositions:
         return not self._prefixes and not any(self._leaves)
 
     def has(self, key: bytes) -> bool:
-        """Return whether a record's prefix is tracked."""
+        """Return whether the ring position of a record's key is tracked."""
         prefix = prefix_of(key)
         if self._leaves:
             return self._leaves[prefix >> 19] >> (prefix >> 16 & 7) & 1 == 1
@@ -82,10 +87,12 @@ class TablePositions:
         return at < len(self._prefixes) and self._prefixes[at] == prefix
 
     def add(self, key: bytes) -> None:
-        """Track the prefix of a new record."""
+        """Track the ring position of a new record."""
         prefix = position_prefix_32(key)
         if prefix == self._last:
-            return  # The records of one partition key are often written consecutively.
+            # This position was just added. That is common, because records with the same partition
+            # key share a position and are often written consecutively.
+            return
         self._last = prefix
         if self._leaves:
             self._leaves[prefix >> 19] |= 1 << (prefix >> 16 & 7)
@@ -115,9 +122,9 @@ class TablePositions:
         self._sorted_count = len(noted)
 
     def runs(self, first: int, gap: int, most: int) -> list[tuple[int, int]]:
-        """Return the next ranges of prefixes to read, starting at ``first``, as (start, end) pairs.
+        """Return the next ranges of ring positions to read from ``first`` on, as (start, end).
 
-        Together the ranges cover ``most`` tracked prefixes, or all that remain. Two ranges are
+        Together the ranges cover ``most`` tracked positions, or all that remain. Two ranges are
         merged unless they are more than ``gap`` apart.
         """
         ranges: list[tuple[int, int]] = []
@@ -158,9 +165,10 @@ class TablePositions:
         return LEAVES
 
     def clear(self, first: int, end: int) -> None:
-        """Stop tracking a range of prefixes in which a scan found no record.
+        """Stop tracking a range of ring positions in which a scan found no record.
 
-        A leaf that the range covers only partly stays tracked.
+        If positions are tracked by Merkle leaf, a leaf that is only partly in the range stays
+        tracked.
         """
         self._last = -1
         if self._leaves:

@@ -10,7 +10,9 @@ from kvorum.protocol.replicas.scanner import CHUNK_COST, READ_BYTES, Scanner
 from kvorum.protocol.replicas.table_stats import TableStatsIndex
 from kvorum.storage.store import Store
 
-SEEK_COST: Final = 3  # The cost of seeking to one prefix, in background work units.
+# The cost of seeking to one ring position, in units of background work (about one microsecond
+# each).
+SEEK_COST: Final = 3
 
 
 class TableScanner(Scanner):

@@ -48,7 +48,8 @@ class _TableStats:
 class TableStatsIndex:
     """The statistics of all tables in one store.
 
-    Deleted keys are not counted as records, but their bytes are counted until they are reaped.
+    Deleted keys are not counted as records, but their tombstones count toward the size until they
+    are removed.
     """
 
     __slots__ = ("_entries", "_tables", "counted_to", "found_to", "is_estimate")
@@ -58,7 +59,8 @@ class TableStatsIndex:
         self._entries = 0  # Number of stored records in all tables, including tombstones.
         self.counted_to = SPACE_HINTS
         self.found_to = SPACE_HINTS
-        # Whether the counts are only estimates, because records were dropped or damaged uncounted.
+        # Whether the counts are only estimates. That happens when records disappear without being
+        # subtracted one by one, because a whole partition is dropped or a record is damaged.
         self.is_estimate = False
 
     # Counting.
@@ -102,9 +104,9 @@ class TableStatsIndex:
                 # The old record was damaged, so it is unknown how it had been counted.
                 self.is_estimate = True
         if not held and copy is not None:
-            stats.positions.add(
-                key
-            )  # This includes a damaged record, which a scan may have skipped.
+            # Track the position of a new record. Do so also if it replaces a damaged record,
+            # because a scan may have skipped that one.
+            stats.positions.add(key)
 
     def scanned(self, rows: list[tuple[bytes, bytes]], start: bytes, end: bytes) -> int:
         """Account for the result of a scan. ``rows`` are all records from ``start`` to ``end``.
@@ -144,8 +146,10 @@ class TableStatsIndex:
         self._tables.pop(table_id, None)
 
     def on_damaged(self, key: bytes) -> None:
-        """Track the position of a damaged record, which scans skip but which may
-        have been counted.
+        """Track the ring position of a damaged record.
+
+        Scans skip damaged records and would never report the position, although the record may be
+        included in the counts.
         """
         self._stats_for(key).positions.add(key)
         self.is_estimate = self.is_estimate or key < self.counted_to
@@ -164,7 +168,7 @@ class TableStatsIndex:
         return (0, 0) if stats is None else (max(0, stats.records), max(0, stats.bytes))
 
     def agrees_with(self, other: "TableStatsIndex") -> bool:
-        """Return whether both have the same counts. This is true if either has no exact counts."""
+        """Return whether two indexes have the same counts. Inexact counts agree with anything."""
         if any(index.is_estimate or index.is_partial for index in (self, other)):
             return True
         tables = dict.fromkeys((*self._tables, *other._tables))
@@ -194,10 +198,10 @@ class TableStatsIndex:
         return key >= self.found_to or self._stats_for(key).positions.has(key)
 
     def runs(self, table_id: bytes, at: bytes, end: bytes, most: int) -> list[tuple[bytes, bytes]]:
-        """Return the next ranges of engine keys in which a table may have records.
+        """Return the next ranges of storage engine keys in which a table may have records.
 
-        The ranges lie between ``at`` and ``end``, and cover about ``most`` of the table's prefixes,
-        or all that remain. They may also contain records of other tables.
+        The ranges lie between ``at`` and ``end``, and cover about ``most`` of the table's tracked
+        ring positions, or all that remain. They may also contain records of other tables.
         """
         if at >= self.found_to:
             return [(at, end)]

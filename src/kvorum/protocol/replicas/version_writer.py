@@ -102,13 +102,14 @@ from kvorum.wire.client_frames import PutRequest
 SIBLINGS_TABLE: Final = Resolution.SIBLINGS
 MAP: Final = Resolution.MAP
 COUNTER: Final = Resolution.COUNTER
-# Limit for the version vector entries and runs of a record. The counts are stored in 16 bits, and
-# the records of three replicas may be merged into one. Only a forged context can come near this
-# limit.
+# Limit on the number of entries in a record's version vector, including its extra ranges of
+# counters. That number is stored in 16 bits, and must still fit after the records of three replicas
+# are merged. Only a forged context can come near this limit.
 VERSION_VECTOR_SIZE_MAX: Final = 16_384
 CONTEXT_BYTES_USUAL: Final = 4_096
 CONTEXT_BYTES_MIN: Final = CONTEXT_HEAD_BYTES + CHECKSUM_BYTES
-# Records longer than this many bytes are not kept in memory for the deduplication of retries.
+# A completed put is remembered so that retries are recognized. Its record is kept in memory with it
+# only if the record has at most this many bytes.
 RETAINED_RECORD_BYTES_MAX: Final = 1024
 HASH_COLLISION: Final = "this key cannot be stored, because a different key has the same hash"
 
@@ -134,17 +135,18 @@ class CreatedVersion:
         """``clock`` is the new value's timestamp, and ``copy`` is the key's whole stored record."""
         self.dot = dot
         self.clock = clock
-        # The record to replicate. It is read again if a peer finds it outdated, or after
-        # ``release``.
+        # The record to send to the other replicas. It is read from the store again if a peer
+        # refuses it as outdated, or if ``release`` has freed it.
         self.copy = copy
         self._created = copy
-        # The response and a summary of the write, which remain after ``release``.
+        # The cached result of ``response``. It and a summary of the write remain available after
+        # ``release`` has freed the record.
         self._response = (b"", 0)
         self._write = (False, b"", b"")
 
     @property
     def record(self) -> bytes:
-        """The record that the put created, or empty bytes after ``release``."""
+        """The record that the put created, or empty bytes once ``release`` has freed it."""
         return record_of(self._created) if self._created else b""
 
     def response(self, key: bytes, wall: int) -> tuple[bytes, int]:
@@ -171,7 +173,10 @@ class CreatedVersion:
         self._created = self.copy = b""
 
     def remember_crdt_update(self, put: PutRequest, key: bytes) -> None:
-        """Remember a CRDT update. Its context covers only its own dot, because it read nothing."""
+        """Remember the response to an update of a set, map or counter, for retries.
+
+        The context in that response covers only this update, because the client has read nothing.
+        """
         self._response = context_of_dot(key, self.dot, self.clock), 0
         self._created = b""
         self._write = (put.is_delete, put.content_type, xxh3_128_digest(put.value))
@@ -181,7 +186,9 @@ class CreatedVersion:
         type and value.
         """
         if put.is_record or put.is_touch:
-            return True  # These puts are idempotent, so repeating them is harmless.
+            # Puts of this kind are idempotent, so they need not be compared. Repeating them is
+            # harmless.
+            return True
         return self._written() == (put.is_delete, put.content_type, xxh3_128_digest(put.value))
 
     def _written(self) -> tuple[bool, bytes, bytes]:
@@ -218,14 +225,17 @@ class VersionWriter:
         self._records = records
         self.clock = clock
         # The clock for tables that keep siblings, where timestamps do not resolve conflicts. It is
-        # separate so that a temporarily wrong wall clock does not push ``clock`` ahead.
+        # separate from ``clock``, which last-write-wins tables use, so that writes to sibling
+        # tables cannot push that clock ahead while the wall clock is wrong.
         self.plain_clock = HybridClock(clock.last, clock.max_clock_skew)
-        # Whether the store id is known to be unique. An id generated at this start is unique, but
-        # an older id may also be in use by a clone of the disk.
+        # Whether the id of this data store, under which it creates versions, is known to be unique.
+        # An id that was generated at this start is unique, but a copy of the disk may be using an
+        # older id too.
         self.confirmed = not shared.store.clean_start
         # Peers cannot receive a larger record.
         self._record_bytes_max = shared.config.record_bytes_max
-        # If not empty, the reason why the store id must be renewed before the next version.
+        # If not empty, this data store needs a new id before it creates another version, and this
+        # is the reason.
         self._renewal_reason = ""
 
     def create_version(
@@ -277,7 +287,10 @@ class VersionWriter:
     def _put_with_new_actor(
         self, held: bytes, context: bytes, clock: int, expiry: int, put: PutRequest
     ) -> bytes | None:
-        """Apply a plain put to a record that has no local actor yet, and give it one."""
+        """Apply a plain put to a record that this node has no actor for yet, and create one.
+
+        An actor is the writer id under which this node appears in the record's version vector.
+        """
         store = self._store
         if not store.upcoming_stamp:
             return None
@@ -322,10 +335,10 @@ class VersionWriter:
         ttl: int,
         put: PutRequest,
     ) -> CreatedVersion:
-        """Create a version on top of ``held``, which is the record in a hint.
+        """Create a new version of ``held``, which is the record in a hint.
 
-        A hint has its own local actor. The caller must store the result in the same step. Raises
-        ``NotWritten``.
+        A hint is written under its own actor (writer id in the version vector). The caller must
+        store the result before it handles anything else. Raises ``NotWritten``.
         """
         if not self.confirmed:
             self._renew_unconfirmed_id()
@@ -334,9 +347,10 @@ class VersionWriter:
     def restore_record(self, key: bytes, partition_key: bytes, record: bytes) -> CreatedVersion:
         """Merge a whole record from a backup into this node's record. Raises ``NotWritten``.
 
-        No version is created, and the values keep their dots. The record does not get a local
-        actor, even if it names an actor of this store. The backup may be older than that actor's
-        last writes, so continuing the actor from the backup would reuse their dots.
+        No version is created, and the values keep their dots (the unique ids of their writes). This
+        node does not resume writing under an actor (writer id) in the record, even one that it has
+        used before. The backup may be older than that actor's last writes, so their dots would be
+        used twice.
         """
         held = self._store.get(key)
         if is_damaged(held):
@@ -355,17 +369,19 @@ class VersionWriter:
         return CreatedVersion(first.dot, first.clock, copy)
 
     def check_readable(self) -> None:
-        """Raise ``NotWritten`` if the engine is unavailable, since a failed read is then not
-        damage.
+        """Raise ``NotWritten`` if the storage engine is unavailable.
+
+        A record that cannot be read in that state must not be treated as damaged and overwritten.
         """
         reason = self._store.buffer.unavailable_reason
         if reason:
             raise NotWritten(OVERLOADED, reason)
 
     def _find_written(self, held: bytes, put: PutRequest) -> CreatedVersion | None:
-        """Return the put's version if another node has already written it to this record (rule 5).
+        """Return the put's version if the record already contains it, written by another node.
 
-        A put with the same id but a different value is a different write, and is stored.
+        This keeps a retried put from being written twice (rule 5 in the module docstring). A put
+        with the same id but a different value is a different write, and is stored.
         """
         if put.put_id == NO_PUT_ID or partition_key_of(held) != put.partition_key:
             return None
@@ -387,7 +403,7 @@ class VersionWriter:
         ttl: int,
         put: PutRequest,
     ) -> CreatedVersion:
-        """Assign a dot and compute the record with the new value. The caller stores the record."""
+        """Assign the write a unique id (a dot) and build the new record, without storing it."""
         record = b""
         own = NO_LOCAL_DOT
         if held:
@@ -413,8 +429,9 @@ class VersionWriter:
             self._tick_lww(
                 highest_clock(record) if record else 0, context_clock(context) if context else 0
             )
-            # ``put.after`` marks a value that is copied from an earlier write. It gets the next
-            # timestamp after that write, so that any later write still wins over it.
+            # If this put copies the value of an earlier write, ``put.after`` is that write's
+            # timestamp. Use the next timestamp after it, so that any write that happened later
+            # still wins.
             clock = put.after + 1 if put.after else self.clock.last
         else:
             clock = self.plain_clock.tick(wall)
@@ -528,11 +545,10 @@ class VersionWriter:
     def _tick_lww(self, floor: int, read: int) -> None:
         """Advance the clock past the timestamps of the record and the context.
 
-        Raises ``NotWritten``.
-
-        The clock must stay within the lease on disk. A timestamp that is too far in the future is
-        refused, unless this node's own clock has already been that far. Refusing would then only
-        block the key.
+        The clock must stay below the upper bound that is stored on disk (the lease). A timestamp
+        that is too far in the future is refused with ``NotWritten``. The exception is a timestamp
+        that this node's own clock has already reached, because refusing it would only make the key
+        unwritable.
         """
         clock = self.clock
         wall = self._env.wall
@@ -550,7 +566,8 @@ class VersionWriter:
                 "the clocks of all nodes are synchronized"
             )
             raise NotWritten(BAD_CONTEXT, text)
-        # A wall clock beyond the lease may be wrong by hours, so it must not advance the clock yet.
+        # The clock may not pass the upper bound that is stored on disk (the lease). Check the wall
+        # time before using it, because a wall time beyond that bound may be wrong by hours.
         if wall > clock.lease or clock.tick_above(wall, floor) > clock.lease:
             raise NotWritten(
                 OVERLOADED,
@@ -559,10 +576,11 @@ class VersionWriter:
             )
 
     def _next_dot(self, own: bytes, record: bytes, context: bytes, count: int = 1) -> bytes:
-        """Return the next dot of the local actor, or the first dot of a new actor (rule 3).
+        """Return the dot (unique id) for a new write to this record. Raises ``NotWritten``.
 
-        The actor is guaranteed to have ``count`` unused dots, starting with this one. Raises
-        ``NotWritten``.
+        A dot is an actor (a writer id) and a counter. This node continues its own actor for the key
+        if it has one, and otherwise creates a new actor (rule 3 in the module docstring). The actor
+        is guaranteed to have ``count`` unused dots, starting with this one.
         """
         store = self._store
         try:
@@ -579,12 +597,15 @@ class VersionWriter:
             stamp = store.next_stamp()
         except OSError as error:
             raise _no_new_id(error) from error
-        # Taking a stamp may renew the store id, so the id must be read afterwards.
+        # Read ``store_id`` only after ``stamp`` has been allocated, because allocating a stamp can
+        # give the store a new id.
         return make_dot(make_actor(store.store_id, stamp), 1)
 
     def _is_ahead(self, actor: bytes, counter: int, record: bytes, context: bytes) -> bool:
-        """Return whether the record or the context shows a later write by the local
-        actor (rule 4).
+        """Return whether the record or context shows a write that this node made but has lost.
+
+        Such a write has this node's actor and a counter above ``counter`` (rule 4 in the module
+        docstring).
         """
         if record and entry_counter(record, actor) > counter:
             return True
@@ -637,8 +658,10 @@ class VersionWriter:
         self._env.counters.siblings_made += 1
 
     def check_received(self, own: bytes, record: bytes) -> None:
-        """Renew the store id if a received record shows a later local write than
-        ``own`` (rule 4).
+        """Give the store a new id if a received record shows that it has lost one of its writes.
+
+        That is the case if the record contains a later write by this node than ``own``, the last
+        one that it remembers (rule 4 in the module docstring).
         """
         if own[:STORE_ID_BYTES] == self._store.store_id and not record_flags(record, 0) & LWW:
             actor = own[:ACTOR_BYTES]
@@ -648,10 +671,11 @@ class VersionWriter:
                 )
 
     def renew_store_id(self, reason: str, lost: bool = True) -> None:
-        """Generate a new store id, sync it to disk, and log the event.
+        """Give this data store a new id, so that its future writes cannot reuse old version ids.
 
-        ``lost`` says that the store may lack data that it once wrote. Raises ``OSError`` if the id
-        cannot be stored. No version is created until that succeeds.
+        The id is synced to disk, and the event is logged. ``lost`` says that the store may lack
+        data that it once wrote. Raises ``OSError`` if the id cannot be stored. No version is
+        created until that succeeds.
         """
         self.confirmed = False
         self._renewal_reason = reason
@@ -664,19 +688,20 @@ class VersionWriter:
         self._env.report("incarnation_ended", reason=reason, store_id=self._store.store_id.hex())
 
     def renew_store_id_soon(self, reason: str) -> None:
-        """Renew the store id now or, if the disk fails, before the next version is created."""
+        """Give the data store a new id now or, if the disk fails, before the next write."""
         try:
             self.renew_store_id(reason)
         except OSError as error:
             self._env.report("incarnation_not_ended", reason=reason, error=str(error))
 
     def confirm(self) -> None:
-        """Record that another member has responded, and knows of no clone of this store."""
+        """Record that another member has responded, and knows of no copy of this data store."""
         self.confirmed = not self._renewal_reason
 
     def _renew_unconfirmed_id(self) -> None:
-        """Renew the store id because it is unconfirmed or must be replaced. Raises
-        ``NotWritten``.
+        """Give the data store a new id, because the current one may not be safe to write under.
+
+        Raises ``NotWritten``.
         """
         try:
             if self._renewal_reason:
@@ -691,5 +716,5 @@ class VersionWriter:
 
 
 def _no_new_id(error: OSError) -> NotWritten:
-    """Return the error for a put that is refused because a new store id cannot be saved."""
+    """Return the error for a put that fails because the data store cannot save its new id."""
     return NotWritten(OVERLOADED, f"this node's data directory cannot be written: {error}")

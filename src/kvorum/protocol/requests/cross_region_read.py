@@ -60,7 +60,7 @@ class RemoteRegionRead(ReplyHandler):
 
     @override
     def on_later(self, peer: int) -> None:
-        """Retry a busy owner, because giving up would let the read return without its records."""
+        """Retry an owner that is busy. Giving up could return a result that lacks its records."""
         owner = self._owner
         if owner is None or owner.member != peer or self.get.answered:
             return
@@ -78,7 +78,9 @@ class RemoteRegionRead(ReplyHandler):
         ):
             return
         if status == STALE_GENERATION:
-            self._owner = None  # The read restarts under the higher reap generation.
+            # Stop waiting for this owner. It may have removed tombstones since the read began, so
+            # the whole read starts again under its higher reap generation.
+            self._owner = None
             self.get.on_refusal(peer, status, payload)
             return
         self._fail(peer)

@@ -18,7 +18,8 @@ from kvorum.protocol.requests.replica_set import RemoteReplica
 from kvorum.wire.batch_client import OK, OP_CROSS_REGION_PUT, STALE_GENERATION, pack_put
 
 OWNERS_TRIED_MAX: Final = 3  # Maximum number of owners that are tried for one write.
-# Maximum number of retries of one write after an owner has responded with ``LATER``.
+# Maximum number of retries of one write when the remote owner responds that it is temporarily
+# unable to accept it (``LATER``).
 RETRIES_MAX: Final = 3
 
 
@@ -52,7 +53,10 @@ class CrossRegionWrite(RecordSender):
         self._stream.begin(self._began_at)
 
     def begin(self, copy: bytes, generation: int) -> None:
-        """Send the record, which was read under ``generation``, to the next responsive owner."""
+        """Send the record to the next responsive owner in the other region.
+
+        ``generation`` is the reap generation under which the record was read.
+        """
         self.copy, self._generation = copy, generation
         while self._tried < len(self._owners) and self._tried < OWNERS_TRIED_MAX:
             owner = self._owners[self._tried]
@@ -61,8 +65,8 @@ class CrossRegionWrite(RecordSender):
             if owner.is_responsive and self.send(copy, generation):
                 return
         if not self._was_sent:
-            # Try even a slow owner, because a missed write holds back the replication watermark
-            # until anti-entropy has compared the regions.
+            # No owner is responsive, so try a slow one. If the write were not sent at all, the
+            # reported replication lag would grow until anti-entropy had compared the regions.
             for owner in self._owners:
                 self.peer = owner.member
                 if owner.link.alive and self.send(copy, generation):
@@ -71,7 +75,7 @@ class CrossRegionWrite(RecordSender):
 
     @override
     def send(self, copy: bytes, generation: int) -> bool:
-        """Send the record to the current owner. Return whether the link accepted it."""
+        """Send the record to the current owner. Return whether it could be queued."""
         env = self._shared.env
         self.copy, self._generation = copy, generation
         links = env.large_links if len(copy) > env.large_bytes else env.links
@@ -102,7 +106,8 @@ class CrossRegionWrite(RecordSender):
     @override
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
         if status == STALE_GENERATION:
-            # If the record no longer exists here, it does not count as delivered, because it may be
+            # The owner has a higher reap generation, so read the record again and resend it. If the
+            # record is not found here, the write counts as undelivered, because it may exist only
             # in a hint.
             stored, generation = self._generations.read_again(self.key, payload, False)
             if stored and not self._ended and self.send(stored, generation):
@@ -111,7 +116,10 @@ class CrossRegionWrite(RecordSender):
 
     @override
     def on_later(self, peer: int) -> None:
-        """Retry the same owner, which may have been waiting for a new reap generation."""
+        """Retry the same owner, which could not accept the record yet.
+
+        It may have been waiting to learn the partition's new reap generation.
+        """
         self._retries += 1
         if self._ended or self._retries > RETRIES_MAX or not self.send(self.copy, self._generation):
             self.end(LOST)

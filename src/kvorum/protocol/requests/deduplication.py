@@ -10,11 +10,13 @@ promptly needs only a few entries.
 from collections import OrderedDict
 from typing import Final
 
-# One sweep examines up to this many clients and puts, or 1/128 of all puts if that is more. That
-# fraction exceeds the number of puts that arrive between two sweeps.
+# One periodic sweep for expired puts examines up to this many clients and puts, or 1/128 of all
+# remembered puts if that is more. Fewer puts than that arrive between two sweeps, so the sweep
+# keeps up.
 SWEEP_STEPS: Final = 1000
 SWEEP_SHIFT: Final = 7
-# Maximum number of a client's settled puts that one call removes. Later calls remove the rest.
+# When a client confirms that it has the responses to its earlier puts, one call forgets at most
+# this many of them. Later calls forget the rest.
 SETTLED_PER_CALL_MAX: Final = 1000
 
 # Values that ``recall`` can return instead of a put.
@@ -31,20 +33,25 @@ class _ClientPuts:
     __slots__ = ("added_at", "earlier", "latest", "lowest", "put")
 
     def __init__(self) -> None:
-        self.latest = 0  # The counter of the latest put.
+        self.latest = 0  # The sequence number that the client gave its latest put.
         self.added_at = 0  # The time at which the latest put was added.
-        self.put: object | None = None  # The latest put, or None if it is settled or has expired.
-        self.lowest = 0  # All puts with lower counters are settled.
-        # Maps counters to (time added, put), oldest first. An ``OrderedDict`` finds its first entry
-        # in constant time, whereas a plain dictionary would have to skip all deleted entries.
+        # The latest put, or None if the client has confirmed its response or the put is too old to
+        # be retried.
+        self.put: object | None = None
+        # The client has confirmed that it needs no response to any put with a lower sequence
+        # number, so those puts are forgotten.
+        self.lowest = 0
+        # The puts before the latest one, oldest first, as a map from sequence number to (time
+        # added, put). An ``OrderedDict`` finds its first entry in constant time, whereas a plain
+        # dictionary would have to skip all deleted entries.
         self.earlier: OrderedDict[int, tuple[int, object]] = OrderedDict()
 
 
 class PutIds:
     """The puts that clients may still retry on this node.
 
-    A client without open puts is kept until its latest put is two windows old, so that a delayed
-    duplicate of a settled put is still recognized.
+    A client that has received all its responses is still remembered for twice the retry window, so
+    that a delayed duplicate of one of its puts is recognized.
     """
 
     __slots__ = ("_clients", "_unswept_clients", "count", "puts_max", "window_us")
@@ -63,7 +70,7 @@ class PutIds:
         return self.count >= self.puts_max
 
     def find(self, client: bytes, counter: int) -> object | None:
-        """Return the put with this id, or None. Unlike ``recall``, this settles nothing."""
+        """Return the put with this id, or None. Unlike ``recall``, this forgets no puts."""
         client_puts = self._clients.get(client)
         if client_puts is None:
             return None
@@ -98,7 +105,8 @@ class PutIds:
     def recall(self, client: bytes, counter: int, lowest_open: int) -> object | None:
         """Return the put with this id, ``SETTLED``, ``PUT_FORWARDED``, or None if it is unknown.
 
-        The client's puts with counters below ``lowest_open`` are settled first.
+        First forget the client's puts with counters below ``lowest_open``, because the client needs
+        no more responses to them.
         """
         client_puts = self._clients.get(client)
         if client_puts is None:
@@ -118,7 +126,8 @@ class PutIds:
         return SETTLED if counter < client_puts.lowest else None
 
     def _settle_earlier(self, puts: OrderedDict[int, tuple[int, object]], lowest_open: int) -> None:
-        # Puts arrive almost in counter order. The sweep eventually removes the few that do not.
+        # Remove confirmed puts only from the front, because puts arrive almost in the order of
+        # their counters. The periodic sweep removes the few that arrived out of order.
         for _ in range(min(len(puts), SETTLED_PER_CALL_MAX)):
             if next(iter(puts)) >= lowest_open:
                 break
@@ -126,10 +135,11 @@ class PutIds:
             self.count -= 1
 
     def sweep(self, now: int) -> None:
-        """Forget puts that are older than two windows. Each call does a bounded amount of work.
+        """Forget puts that are older than twice the retry window.
 
-        The sweep proceeds client by client. With a single queue of all puts, one put that is never
-        settled would prevent the removal of all later puts.
+        Each call does a bounded amount of work. The sweep proceeds client by client. With a single
+        queue of all puts, one put whose client never confirms the response would delay the removal
+        of all later puts.
         """
         limit = now - 2 * self.window_us
         if not self._unswept_clients:
@@ -151,6 +161,7 @@ class PutIds:
                 return  # The next sweep continues with this client.
             if client_puts.added_at <= limit:
                 self.count -= client_puts.put is not None
-                # The client's earlier puts are older, so they have already been removed.
+                # The client's latest put has expired. Its earlier puts are older and have already
+                # been removed, so forget the client.
                 del self._clients[client]
             self._unswept_clients.pop()

@@ -48,7 +48,8 @@ if TYPE_CHECKING:
 HINT_BACKOFF_US: Final = 1_000_000
 # Refusals after which the record is sent to a fallback node.
 FALLBACK_STATUSES: Final = (OVERLOADED, UNWRITABLE, NOT_READY)
-# The payload to pass when rereading a record although no peer has reported a higher generation.
+# A substitute for the payload of a ``STALE_GENERATION`` refusal. It is used to read a record again
+# when no peer has refused it.
 NO_STALE_REPORT: Final = bytes(16)
 
 
@@ -67,9 +68,10 @@ class PutFallbacks:
     def __init__(self, replicas: ReplicaSet) -> None:
         self._replicas = replicas
         self.assigned = 0  # The mask of fallback nodes that have been assigned to an owner.
-        self._replaced = 0  # The mask of owners that have a fallback node.
-        # If this node coordinates as a fallback, its local hint replaces the first owner that
-        # fails.
+        # Bit mask of the owners for which a fallback node is already standing in.
+        self._replaced = 0
+        # If this node coordinates the put as a fallback node, its own hint stands in for the first
+        # owner that fails. This is true until that has happened.
         self._local_hint_unassigned = bool(replicas.my_bit & replicas.fallback_mask)
         # The mask of fallback nodes that were skipped because they could not accept the hint.
         self.skipped = 0
@@ -120,17 +122,21 @@ class PutFallbacks:
             member for member, bit in replicas.bits.items() if bit & replicas.write_mask
         ]
         for fallback, owner in self.absent_owner.items():
-            if owner not in write_replicas:  # A hint for a former owner would be refused.
+            # Readdress the hint to a current owner, because the fallback node would refuse a hint
+            # for a former one.
+            if owner not in write_replicas:
                 self.absent_owner[fallback] = write_replicas[0]
 
     def restart(self, acked: int) -> None:
-        """Reset the assignments for a retried put, except for fallbacks that have the write."""
+        """For a retried put, make the fallback nodes available again, unless they
+        have the write.
+        """
         bits = self._replicas.bits
         self.assigned &= acked
         self.skipped = 0
         self._replaced = 0
-        # ``absent_owner`` keeps all assignments, because responses to earlier hints may still
-        # arrive.
+        # Do not clear ``absent_owner``, which maps each fallback node to its owner, because
+        # responses to the hints that were already sent may still arrive.
         for fallback, owner in self.absent_owner.items():
             if bits[fallback] & acked:
                 self._replaced |= bits[owner]
@@ -169,7 +175,9 @@ class PutReplication(ReplyHandler):
     disk_needed: int  # How many of the ``w`` replicas must have the record on disk.
     sloppy: bool
     version: CreatedVersion
-    generation: int  # The reap generation under which the record in ``version`` was read.
+    # The partition's reap generation when the record in ``version`` was read. A replica that has
+    # since moved to a higher generation, to remove tombstones, refuses the record.
+    generation: int
     acked: int
     on_disk_mask: int
     failed: int  # Nodes that refused the record, and fallback nodes that were skipped.
@@ -186,10 +194,11 @@ class PutReplication(ReplyHandler):
         """Respond to the client if the outcome is certain."""
 
     def _start_with_fallback(self, owner: RemoteReplica, entry: bytes, large: bool) -> None:
-        """Use a fallback node from the start, because ``owner`` is overdue or disconnected.
+        """Send a hint to a fallback node at once, because ``owner`` is overdue or disconnected.
 
-        The record is still sent to an overdue owner, unless a fallback replaces it and it has been
-        unresponsive for so long that the record would only lengthen its queue.
+        An overdue owner normally receives the record too. It is skipped only if a fallback node has
+        the hint and the owner has been unresponsive for a long time, because the record would only
+        lengthen its queue.
         """
         has_fallback = self._send_to_fallback(owner.member)
         link = owner.large_link if large else owner.link
@@ -199,8 +208,8 @@ class PutReplication(ReplyHandler):
     def _send_to(self, owner: RemoteReplica) -> bool:
         """Send the record to one node. Return False if that is not possible now.
 
-        If the link does not accept the record, the node is added to ``lost``, so that the record is
-        sent when the node reconnects.
+        If the record cannot be queued for the node, the node is added to ``lost``, so that the
+        record is sent when the node reconnects.
         """
         if not self.version.copy and not self._reread_record(NO_STALE_REPORT):
             self.failed |= owner.bit
@@ -217,7 +226,8 @@ class PutReplication(ReplyHandler):
                 # This is a former owner that is not acting as a fallback, so it does not need the
                 # record.
                 return True
-            # The fallback may have been skipped earlier for another owner.
+            # Clear the fallback node's failure bit, which is set if it was skipped earlier because
+            # it had no room for another owner's hints.
             self.failed &= ~owner.bit
             absent_owner = put_fallbacks.absent_owner[owner.member]
             entry = pack_hint(
@@ -247,7 +257,7 @@ class PutReplication(ReplyHandler):
         return True
 
     def _reread_record(self, stale: bytes) -> bool:
-        """Reread the local record, under the reap generation that a peer has reported.
+        """Read the local record again, after adopting the reap generation in a peer's refusal.
 
         Return False if the record is gone or no longer contains this write, so that it cannot be
         sent.
@@ -304,9 +314,11 @@ class PutReplication(ReplyHandler):
         if self.put_fallbacks is not None:
             self.put_fallbacks.on_topology(replicas, before)
         if self.answered:
-            return  # Anti-entropy brings the new owners up to date.
+            # Do not send the record to the new owners. They receive it through anti-entropy.
+            return
         for owner in replicas.remote_replicas:
-            # A connected node is in ``lost`` if it refused the record because of the older epoch.
+            # Detect an owner that refused the record because this node's topology was outdated.
+            # Such an owner is marked in ``lost`` although it is still connected.
             refused = self.lost & owner.bit and owner.link.connected
             is_new = not before.bits.get(owner.member, 0) & before.write_mask
             if refused or (is_new and not self.acked & owner.bit):
@@ -323,13 +335,15 @@ class PutReplication(ReplyHandler):
         finished = self.failed | self.acked
         pending = replicas.write_mask & ~finished  # Nodes that may still accept the write.
         if self.sloppy:
-            # While any owner can still become overdue, any fallback node may still be used.
+            # Count the fallback nodes as possible replicas as long as any owner has not responded,
+            # because that owner may still time out and be replaced by one.
             if pending:
                 pending |= replicas.fallback_mask & ~finished
             elif self.put_fallbacks is not None:
                 pending = self.put_fallbacks.assigned & ~finished
-        # Only refusals are final, because a disconnected owner may return before the deadline. A
-        # replica that acked, reconnected and then refused will send no sync ack.
+        # These nodes will never confirm that the write is on disk: in-memory nodes, and nodes that
+        # have refused it, even after an earlier ack. Disconnected owners are not included, because
+        # they may return before the deadline.
         no_disk = replicas.volatile | self.failed
         if not replicas.sets:
             return put_verdict(
@@ -368,8 +382,9 @@ class PutReplication(ReplyHandler):
             self._send_to(owner)
             return
         if status == OTHER_EPOCH:
-            # If the peer's topology is newer, this node fetches it, and ``on_topology`` resends the
-            # record.
+            # The peer refused the record because the two nodes have different topologies. If the
+            # peer's is newer, do not count a failure. This node fetches that topology, and
+            # ``on_topology`` then resends the record.
             if int.from_bytes(payload, "little") <= self.replicas.epoch:
                 self._send_to(owner)
             else:
@@ -405,7 +420,8 @@ class PutReplication(ReplyHandler):
 
     @override
     def on_lost(self, peer: int) -> None:
-        # Track the loss even if the put has finished, because the client may retry it.
+        # Mark the peer as needing the record again even if the put has finished, because the client
+        # may retry the put.
         bit = self.replicas.bits[peer]
         if not self.acked & self.on_disk_mask & bit:
             self.lost |= bit

@@ -58,7 +58,7 @@ from kvorum.wire.client_frames import LWW as ANSWER_LWW
 SIBLINGS: Final = Resolution.SIBLINGS
 RESPONSE_FLAGS: Final = [0] * (max(Resolution) + 1)
 RESPONSE_FLAGS[Resolution.LWW] = ANSWER_LWW
-# Only range reads of atomic tables use this code path.
+# For atomic tables, only range reads use these flags. Their gets are served by the Raft leader.
 RESPONSE_FLAGS[Resolution.ATOMIC] = Resolution.ATOMIC << RESOLUTION_SHIFT
 RESPONSE_FLAGS[Resolution.SET] = Resolution.SET << RESOLUTION_SHIFT
 RESPONSE_FLAGS[Resolution.MAP] = Resolution.MAP << RESOLUTION_SHIFT
@@ -72,11 +72,12 @@ NO_OWNERS: Final[list[RemoteReplica]] = []
 class LocalState(Enum):
     """What the coordinator's own replica or hint contributes to a read."""
 
-    # It counts toward the quorum, whether or not it has a record for the key.
+    # The local replica counts toward the quorum, whether or not it has a record for the key.
     COMPLETE = 0
-    # It may lack acknowledged writes, so it counts only as a last resort.
+    # The local replica may lack acknowledged writes, so it counts toward the quorum only as a last
+    # resort.
     CATCHING_UP = 1
-    # It is damaged or unreadable, or this node does not store the partition.
+    # The local record is damaged or unreadable, or this node does not store the partition.
     UNUSABLE = 2
 
 
@@ -134,7 +135,8 @@ class QuorumRead(ReplyHandler):
         self.r = r if r < replicas.n else replicas.n
         self.sloppy = table.sloppy
         self.table = table
-        # The reap generation under which all counted records were read.
+        # The partition's reap generation, which increases before tombstones are removed. Only
+        # records that were read under this generation count toward the quorum.
         self.generation = FIRST_GENERATION
         self.started_at = env.now
         self.answered = False  # Whether the read has ended.
@@ -151,7 +153,10 @@ class QuorumRead(ReplyHandler):
         self.unqueried_owners = NO_OWNERS
 
     def set_quorum(self, r: int, sloppy: int) -> None:
-        """Override the table's ``r`` and ``sloppy``. The values 0 and ``DEFAULT`` keep them."""
+        """Override the table's ``r`` and ``sloppy`` settings for this read.
+
+        Pass ``r=0`` or ``sloppy=DEFAULT`` to keep the table's setting.
+        """
         if r:
             self.requested_r = r
             self.r = r if r < self.replicas.n else self.replicas.n
@@ -174,7 +179,10 @@ class QuorumRead(ReplyHandler):
 
     @abstractmethod
     def on_stale_generation(self, stale: bytes) -> None:
-        """Read again under the higher reap generation that a peer has reported in ``stale``."""
+        """Read again, because a peer reports that tombstones may have been removed.
+
+        ``stale`` is the payload of the peer's refusal, which contains its higher reap generation.
+        """
 
     @abstractmethod
     def deliver(self) -> None:
@@ -214,9 +222,10 @@ class QuorumRead(ReplyHandler):
             self.on_quorum()
 
     def _start_as_non_owner(self) -> None:
-        """Start on a node that is not an owner. Its record counts only if too few owners respond.
+        """Start the read on a node that is not an owner of the key.
 
-        A node that was an owner when the request arrived may have no local data at all.
+        This node's record counts only if too few owners respond. It may also have no local data at
+        all, if it stopped being an owner after the request arrived.
         """
         replicas = self.replicas
         local_bit = replicas.my_bit & replicas.substitute_mask
@@ -306,7 +315,7 @@ class QuorumRead(ReplyHandler):
     # Responses and timeouts.
 
     def count_response(self, bit: int) -> None:
-        """Count the response of a complete replica, and finish the read if it makes a quorum."""
+        """Count the response of an up-to-date replica, and finish the read if it makes a quorum."""
         self.counted |= bit
         if self.answered:
             return
@@ -316,7 +325,7 @@ class QuorumRead(ReplyHandler):
             self.check_quorum()
 
     def count_catching_up(self, bit: int) -> None:
-        """Record the response of an owner that is catching up, and query another one instead."""
+        """Record the response of an owner that may be missing writes, and query one more owner."""
         self.catching_up |= bit
         if self.answered:
             return
@@ -336,7 +345,8 @@ class QuorumRead(ReplyHandler):
                 self.on_stale_generation(payload)
             return
         if status == OTHER_EPOCH and int.from_bytes(payload, "little") > self.replicas.epoch:
-            return  # The node will fetch the newer topology, and then restart this read.
+            # The peer has a newer topology. This node will fetch it, and then restart this read.
+            return
         if status == RECORD_DAMAGED:
             self.on_damaged(peer)
         self.refused |= self.replicas.bits[peer]
@@ -353,7 +363,7 @@ class QuorumRead(ReplyHandler):
             self._fail(peer)
 
     def expects_large_record(self) -> bool:
-        """Hook: return whether a retry should use the link for large records."""
+        """Hook: return whether a retry should use the separate connection for large records."""
         return False
 
     @override
@@ -385,8 +395,8 @@ class QuorumRead(ReplyHandler):
     def check_quorum(self) -> None:
         """Hook: end the read if the responses that can still arrive cannot make a quorum.
 
-        Owners that are catching up are counted as a last resort. An override calls this method if
-        it has no quorum.
+        Owners that may be missing writes are counted as a last resort. A subclass that overrides
+        this method must call it while the quorum has not been reached.
         """
         assert not self.answered
         unqueried = len(self.unqueried_owners)
@@ -409,8 +419,9 @@ class QuorumRead(ReplyHandler):
     def on_quorum(self) -> None:
         """Hook: enough replicas in this region have responded, so deliver the result.
 
-        If none of them is a complete owner, another region is read first, and this method is called
-        again afterwards. An override can demand more responses before it calls this method.
+        If none of them is an owner that has all of the partition's records, another region is read
+        first, and this method is called again afterwards. An override can demand more responses
+        before it calls this method.
         """
         if (
             self.replicas.regions
@@ -431,7 +442,7 @@ class QuorumRead(ReplyHandler):
             self.on_quorum()
 
     def on_remote_read_done(self) -> None:
-        """Finish the read, now that a complete replica in another region has responded."""
+        """Finish the read, now that an up-to-date owner in another region has responded."""
         self.remote_state = RemoteState.FINISHED
         if not self.answered:
             self.on_quorum()
@@ -463,9 +474,10 @@ class QuorumRead(ReplyHandler):
 
     @property
     def _has_complete_owner(self) -> bool:
-        """Whether an owner with a complete replica has responded.
+        """Whether an owner that has all of the partition's records has responded.
 
-        Fallback nodes do not qualify, because they may be as new as the rest of the region.
+        A fallback node's response is not enough, because in a new region the fallback nodes lack
+        the older records too.
         """
         return (self.counted & self.replicas.owner_mask) != 0
 
@@ -476,7 +488,10 @@ class QuorumRead(ReplyHandler):
 
     @property
     def _is_isolated(self) -> bool:
-        """Whether ``r`` is 1 and no other owner is reachable. They may have replaced this node."""
+        """Whether ``r`` is 1 and this node cannot reach any other owner.
+
+        The rest of the cluster may then have replaced this node, so its data may be outdated.
+        """
         return self.r == 1 and not any(other.link.alive for other in self.replicas.other_owners)
 
     # Describing the outcome.
@@ -512,7 +527,9 @@ class QuorumRead(ReplyHandler):
     def repair_local(self, key: bytes, record: bytes) -> None:
         """Hook: merge a record into the local replica."""
         if self.replicas.hinted:
-            return  # The local record is a hint, which is handed off when the owners return.
+            # Do not repair the local record, because it is only a hint. It is sent to the owners
+            # and removed when they return.
+            return
         self.env.counters.own_repairs += 1
         copy = encode_stored_record(NO_LOCAL_DOT, self.partition_key, record)
         self.core.replica.repair(key, copy, self.generation)
@@ -535,7 +552,7 @@ class QuorumRead(ReplyHandler):
 class RestartableRead(QuorumRead):
     """A quorum read that restarts itself when the owners of its partition change.
 
-    Gets do not need this, because ``Requests`` replaces them in place in its queue.
+    Gets do not use this class, because ``Requests`` restarts them itself.
     """
 
     __slots__ = ()

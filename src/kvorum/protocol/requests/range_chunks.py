@@ -29,7 +29,8 @@ from kvorum.protocol.replicas.table_stats import TableStatsIndex
 from kvorum.storage.store import Store
 from kvorum.wire.messages.ranges import RangeChunkQuery, RangeChunkResponse
 
-# Maximum number of chunks that are compared for peers in one event loop iteration.
+# Range reads proceed in parts called chunks. This node serves at most this many chunks to its peers
+# in one event loop iteration.
 CHUNKS_PER_ITERATION_MAX: Final = 4
 HASH_BYTES: Final = 8
 
@@ -68,7 +69,9 @@ class ChunkReader:
         self._inventory = inventory
         self._forward = Scanner(store)
         self._backward = Scanner(store, reverse=True)
-        self._counted_at = -1  # The time of the event loop iteration to which ``_served`` refers.
+        # The time of the event loop iteration for which ``_served`` counts the chunks served to
+        # peers.
+        self._counted_at = -1
         self._served = 0
 
     def read(self, start: bytes, end: bytes, reverse: bool, hinted: bool) -> RangeChunk:
@@ -99,7 +102,7 @@ class ChunkReader:
         return RangeChunk(start, walk.at, dict(rows), damaged)
 
     def admit_peer_chunk(self) -> bool:
-        """Count a peer's chunk. Return False if this iteration's limit has been reached."""
+        """Count a peer's request for a chunk. Return False if this iteration has served enough."""
         now = self._env.now
         if now != self._counted_at:
             self._counted_at = now
@@ -137,9 +140,9 @@ def is_equal(answer: RangeChunkResponse, start: bytes, end: bytes) -> bool:
 
 
 def end_of_key(key: bytes) -> bytes:
-    """Return the first engine key after all records of a partition key.
+    """Return the first storage engine key after all records of a partition key.
 
-    ``key`` is the engine key of the partition key's record with an empty sort key.
+    ``key`` must be the storage engine key for that partition key and an empty sort key.
     """
     return (int.from_bytes(key, "big") + 1).to_bytes(len(key), "big")
 

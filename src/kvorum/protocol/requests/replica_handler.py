@@ -58,7 +58,9 @@ from kvorum.wire.batch_server import BatchHandler
 from kvorum.wire.messages.ranges import RangeChunkInvalid, decode_chunk_query, encode_chunk_message
 from kvorum.wire.record_runs import unpack_run
 
-RETRY_LATER: Final = "ask again"  # A transient refusal that applies only to the current batch.
+# A reason for refusing writes that lasts only for the current batch. The coordinator is told to
+# send them again.
+RETRY_LATER: Final = "ask again"
 
 
 class ReplicaHandler(BatchHandler):
@@ -101,10 +103,11 @@ class ReplicaHandler(BatchHandler):
         self._env = shared.env
         self._records = records
         self._generations = generations
-        # By partition: the reap generation under which this node accepts puts, or a negative
-        # number.
+        # For each partition whose puts this node accepts, its reap generation, which a put must
+        # match. The other partitions have a negative number.
         self._taken = partitions.writable
-        # Like ``_taken``, but also includes the partitions for which this node is a fallback.
+        # For each partition that this node serves in any role, including as a fallback node, its
+        # reap generation. The other partitions have a negative number.
         self._current = partitions.current
         # By partition: the topology epoch in which its assignment last changed.
         self._epochs = partitions.epochs
@@ -116,7 +119,8 @@ class ReplicaHandler(BatchHandler):
         self._dropped = shared.registry.dropped_ids
         self._large_bytes = shared.config.large_bytes
         self.chunks = ChunkReader(shared.env, shared.store, records.table_stats)
-        self._refusal = ""  # The reason why this batch cannot write, or empty if it can.
+        # Why the writes in the current batch are refused, or empty if they are accepted.
+        self._refusal = ""
         self._ring = shared.ring
         self._shift = shared.ring.shift
 
@@ -129,10 +133,10 @@ class ReplicaHandler(BatchHandler):
 
     @override
     def position(self) -> int:
-        """Return the log position that must be durable before the sync ack for this batch is sent.
+        """Return the write-ahead log position that must be on disk before this batch is durable.
 
-        This applies even if the batch changed nothing, because an identical earlier write may not
-        be on disk yet.
+        The coordinator's confirmation waits for this position even if the batch changed nothing,
+        because an identical earlier write may not be on disk yet.
         """
         return self._buffer.position
 
@@ -163,7 +167,9 @@ class ReplicaHandler(BatchHandler):
             self.payload = str(error).encode()
             return MALFORMED
         if local_dot_of(copy) != NO_LOCAL_DOT:
-            # If this store adopted another store's actor, it could create dots that already exist.
+            # The record still contains the sender's private writer id (its local actor). Refuse it,
+            # because two nodes that write under the same id could give different writes the same
+            # version.
             counters.replica_refusals += 1
             self.payload = b"a record must be sent without the sender's local actor"
             return MALFORMED
@@ -193,10 +199,10 @@ class ReplicaHandler(BatchHandler):
 
     @override
     def on_run(self, body: bytes, epoch: int, generation: int) -> int:
-        """Store or merge a sorted run of records, and return the response status.
+        """Store or merge records that were sent in bulk, and return the response status.
 
-        If a single scan shows that this node has no records in the run's key range, the records are
-        stored without merging.
+        The records are sorted by key. If a single scan shows that this node has no records in their
+        key range, they are stored without merging.
         """
         rows = unpack_run(body)
         status = self._check_run(rows, epoch, generation)
@@ -217,7 +223,7 @@ class ReplicaHandler(BatchHandler):
         return OK
 
     def _check_run(self, rows: list[tuple[bytes, bytes]], epoch: int, generation: int) -> int:
-        """Return ``OK`` if the run is valid and can be stored, or else a refusal status."""
+        """Return ``OK`` if records sent in bulk are valid and can be stored, or else a refusal."""
         self.payload = b""
         partition = -1
         last = b""
@@ -322,10 +328,13 @@ class ReplicaHandler(BatchHandler):
             return self._on_generation_mismatch(partition, local_generation, generation)
         if not as_fallback and self._generations.is_verifying(partition):
             self.payload = b""
-            # Verification takes at most a second, whereas a refusal could fail the put permanently.
+            # This node has just restarted, and is checking that its replica is not stale. That
+            # takes at most a second, so ask the coordinator to retry. A refusal could fail the put
+            # permanently.
             return LATER
         if epoch > self._ring.partition_epoch(partition):
-            # The newer topology may assign the partition to this node.
+            # The coordinator has a newer topology, which may assign the partition to this node.
+            # Note that, so that this node fetches it.
             self.saw_newer_topology = True
             self.payload = b""
             return LATER
@@ -343,8 +352,9 @@ class ReplicaHandler(BatchHandler):
     ) -> int:
         """Return the status for an operation whose reap generation differs from this node's.
 
-        If the sender's generation is higher, this node asks the partition's other nodes for it. If
-        it is lower, the sender must read its record again.
+        If the sender's generation is higher, this node asks the partition's other nodes to confirm
+        it. If it is lower, tombstones may have been removed since the sender read its record, so
+        the sender must read the record again.
         """
         if generation > local_generation:
             self._generations.ask_holders(partition)
@@ -356,10 +366,11 @@ class ReplicaHandler(BatchHandler):
         return STALE_GENERATION
 
     def repair(self, key: bytes, copy: bytes, generation: int) -> None:
-        """Merge the result of a get, which was read under ``generation``, into the local record.
+        """Merge the result of a get into the local record, as read repair.
 
-        Nothing is stored if the table was dropped or a reap round has run since the get started, or
-        if the store does not accept writes.
+        ``generation`` is the reap generation under which the get read its records. Nothing is
+        stored if the generation has changed since then, because tombstones may have been removed.
+        Nothing is stored either if the table was dropped or the store does not accept writes.
         """
         if (
             self._taken[self._ring.partition_of_engine_key(key)] == generation
@@ -419,7 +430,7 @@ class ReplicaHandler(BatchHandler):
 
     @override
     def on_range(self, key: bytes, body: bytes, epoch: int, generation: int, large: bool) -> int:
-        """Compare a range chunk with the coordinator's, and return the response status.
+        """Compare part of a key range with the coordinator's records, and return the status.
 
         As for a get, a fallback node uses the hints that it stores for the owners.
         """

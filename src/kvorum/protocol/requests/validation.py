@@ -74,7 +74,8 @@ def is_late(put: PutRequest) -> bool:
     """Return whether a put that is older than the request timeout is a delayed first attempt.
 
     A node receives such puts after it has been paused. No client is waiting for them anymore, and
-    applying them could overwrite newer writes. A retry is not late, however old its id is.
+    applying them could overwrite newer writes. A retry never counts as late, however long ago the
+    put was first sent.
     """
     return not put.again and not put.flags & REPEATABLE
 
@@ -82,7 +83,8 @@ def is_late(put: PutRequest) -> bool:
 def check_unusual(config: NodeConfig, n: int, put: PutRequest, table: TableSettings) -> None:
     """Raise ``NotWritten`` unless the put is a valid whole-record write or CRDT change.
 
-    These puts look like deletes with a value, so that older nodes refuse them.
+    These puts are encoded as a delete that carries a value. Older nodes, which do not support them,
+    refuse that combination.
     """
     put.is_record = put.flags & WHOLE_RECORD != 0
     put.is_change = put.flags & CHANGE != 0
@@ -145,9 +147,9 @@ def _record_error(record: bytes, table: TableSettings) -> str:
 def _check_change(config: NodeConfig, n: int, put: PutRequest, table: TableSettings) -> None:
     """Raise ``NotWritten`` if a CRDT change is invalid, and decide whether it must read first.
 
-    A removal reads first, because it removes only the additions that it has seen. A write to a map
-    reads first so that it wins over earlier writes. A change with an expiry reads first so that it
-    does not revive expired elements.
+    Three kinds of changes read the key first. A removal does, because it removes only the additions
+    that it has seen. A write to a map does, so that it wins over earlier writes. A change with an
+    expiry does, so that it does not revive expired elements.
     """
     sizes = (put.key_length, put.sort_length, put.context_length, put.value_bytes)
     is_out_of_range = (
@@ -182,8 +184,8 @@ def _check_change(config: NodeConfig, n: int, put: PutRequest, table: TableSetti
 def _check_add(put: PutRequest, table: TableSettings) -> None:
     """Raise ``ValueError`` if an addition to a counter is invalid.
 
-    Each store keeps its own sums, so an addition that is retried on another node would be counted
-    twice.
+    An addition must not be repeatable on another node. Each node keeps its own running total for a
+    counter, so the amount would be counted twice.
     """
     if put.flags & REPEATABLE:
         raise ValueError(

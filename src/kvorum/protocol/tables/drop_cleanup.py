@@ -36,7 +36,7 @@ class DropCleanup(Task):
         self.ids: dict[bytes, None] = {}
         self._in_progress: dict[
             bytes, None
-        ] = {}  # The tables whose records the current scans remove.
+        ] = {}  # The dropped tables whose records are being removed by the scans in progress.
         # Stack of the remaining scans. The last one is in progress.
         self._scanners: list[Scanner] = []
 
@@ -86,7 +86,8 @@ class DropCleanup(Task):
     def _end(self) -> None:
         """Finish the cleanup of the scanned tables, and record that they have no records left."""
         shared, table_ids = self._shared, self._in_progress
-        # Scans skip damaged records, but have quarantined all of them by now.
+        # Also remove the damaged records of the dropped tables. The scans did not return them, but
+        # have put them on the store's list of quarantined keys.
         for key in shared.store.buffer.quarantined():
             if key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET] in table_ids:
                 self._forget(key, b"")

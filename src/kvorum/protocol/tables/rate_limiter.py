@@ -50,7 +50,8 @@ class MeteredChannel(ClientChannel):
 
     def __init__(self, limits: "RateLimiter", client: ClientChannel, subject: str) -> None:
         super().__init__()
-        # Inherit the count, so that the client's limit on requests in flight still applies.
+        # Copy the client's number of requests in flight to this wrapper, so that the limit on that
+        # number still applies.
         self.in_flight = client.in_flight
         client.begin_request()
         self._client = client
@@ -87,8 +88,8 @@ class RateLimiter:
         Returns the error if the request is throttled, and None otherwise.
         """
         shared = self._shared
-        # The size of the response is not known yet. So a request is admitted while any bytes are
-        # left, and an overdraft delays the next request.
+        # The size of the response is not known yet, so admit the request if any of the byte budget
+        # is left. A response that exceeds the budget delays the next request.
         now = shared.env.now
         for kind, wanted in ((BYTES, 1), (REQUESTS, SECOND)):
             limit = self._tables.users.limit(subject, kind)
@@ -131,12 +132,12 @@ class RateLimiter:
         return handler is not None and handler.is_counted
 
     def set_gate(self, gate: Gate) -> None:
-        """Let ``gate`` decide on all client requests instead of the rate limits."""
+        """Let the function ``gate`` admit or refuse all client requests, in place of the limits."""
         self._gate = gate
         self.limited_tables[b""] = ""
 
     def remove_gate(self) -> None:
-        """Remove the gate, so that the rate limits apply again."""
+        """Undo ``set_gate``, so that the rate limits apply again."""
         self._gate = None
         del self.limited_tables[b""]
 

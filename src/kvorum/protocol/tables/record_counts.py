@@ -16,10 +16,11 @@ from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages import TablesUpdate, TablesUpdated
 
 RESPONSE_TIMEOUT_US: Final = 1_000_000  # How long to wait for the other members.
-# For this long, a result is reused for callers that do not wait for a new count.
+# How long a completed count is reused for callers that cannot wait for a new one.
 CACHE_LIFETIME_US: Final = 10_000_000
 
-# Maps a table id to its number of records and their size in bytes, without replication.
+# Maps a table id to its number of records and their size in bytes. Each record is counted once, not
+# once per replica.
 Sizes = dict[bytes, tuple[int, int]]
 
 
@@ -46,14 +47,18 @@ class RecordCounter:
         self._sizes: Sizes = {}
         self._counted_at = -CACHE_LIFETIME_US  # When the latest count began.
         self._cached_is_estimate = True  # Whether the cached result is an estimate.
-        self._has_estimates = False  # Whether any member has reported an estimate in this round.
+        # Whether any member has reported only estimated sizes during the count in progress.
+        self._has_estimates = False
         self._round = 0
-        self._awaited: dict[int, None] = {}  # The members that have not responded in this round.
-        # The table sizes that each member has reported in this round.
+        # The members that have not yet responded to the count in progress.
+        self._awaited: dict[int, None] = {}
+        # The table sizes that each member has reported for the count in progress.
         self._reports: dict[int, list[tuple[bytes, int, int]]] = {}
-        self._waiting: list[Callable[[], None]] = []  # The callbacks that wait for this round.
-        # The callbacks that wait for the next round. They arrived after this round began, so it may
-        # miss their clients' writes.
+        # The callbacks to run when the count in progress has finished.
+        self._waiting: list[Callable[[], None]] = []
+        # The callbacks of requests that arrived while a count was already in progress. That count
+        # may miss writes that the clients made just before asking, so these requests wait for the
+        # next count.
         self._waiting_for_next: list[Callable[[], None]] = []
 
     @property

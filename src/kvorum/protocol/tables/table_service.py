@@ -59,10 +59,10 @@ from kvorum.wire.messages import (
 
 BEYOND_IDS: Final = b"\xff" * 9  # Sorts after every table id and every user name.
 CONFIRM_TIMEOUT_US: Final = 1_000_000  # How long to wait for the other members.
-# Maximum number of members to wait for after a start. Gossip does only this many initial
-# push-pulls.
+# After a start, a node waits for at most this many members to send their tables and users. It must
+# not wait for more, because gossip fetches the full state from only this many members.
 INITIAL_SYNCS_MAX: Final = 3
-TABLES_MAX: Final = 10_000  # Dropped tables do not count toward this limit.
+TABLES_MAX: Final = 10_000  # Maximum number of tables in a cluster. Dropped tables do not count.
 RESERVED_PATH_SEGMENTS: Final = (".", "..")  # Names that cannot be used as a segment of a URL path.
 ROWS_PER_READ: Final = 10_000  # Number of settings that are read at a time when a node starts.
 
@@ -95,10 +95,12 @@ class Tables:
     """Maintains this node's copy of the tables and users, and handles requests to change them.
 
     Tables and users may have been added or removed while a node was down. After a start, the node
-    therefore syncs with other members before it creates tables or lets users log in. It waits until
-    the members that have responded form a majority together with itself (but for at most three
-    members), or for one second. Otherwise it could create a second table with an existing name, and
-    the two tables would hide each other's records.
+    therefore syncs with other members before it creates tables or lets users log in. Otherwise it
+    could create a second table with an existing name, and the two tables would hide each other's
+    records.
+
+    The wait ends when this node and the members that have responded form a majority, when three
+    members have responded, or after one second.
     """
 
     __slots__ = (
@@ -133,7 +135,8 @@ class Tables:
         store, ring = shared.store, shared.ring
         self._number = 0
         self._changes: dict[int, _PendingChange] = {}
-        # Number of members to sync with after this start, or 0 once the wait is over.
+        # How many members must send their tables and users after this node's start, or 0 once the
+        # node has stopped waiting for them.
         self._syncs_needed = min(len(ring.member_ids) // 2, INITIAL_SYNCS_MAX)
         self._synced_members: dict[int, None] = {}
         self._awaiting: list[Callable[[], None]] = []
@@ -159,7 +162,10 @@ class Tables:
         return not self._syncs_needed
 
     def when_known(self, callback: Callable[[], None]) -> None:
-        """Call ``callback`` once the initial sync is over, or immediately if it already is."""
+        """Call ``callback`` once this node has fetched the tables and users after its start.
+
+        If it has already done so, the callback is called immediately.
+        """
         if self._syncs_needed:
             self._awaiting.append(callback)
         else:
@@ -172,7 +178,7 @@ class Tables:
             self.end_initial_sync()
 
     def end_initial_sync(self) -> None:
-        """End the initial sync, and proceed with the tables and users that this node knows."""
+        """Stop waiting for other members' tables and users, and use those that are known."""
         self._syncs_needed = 0
         awaiting, self._awaiting = self._awaiting, []
         for callback in awaiting:
@@ -250,8 +256,8 @@ class Tables:
         for settings in tables:
             problem = settings_error(settings, shared.ring.n)
             if problem:
-                # Invalid settings must not be stored, because they would make every request for the
-                # table fail, and the next start too.
+                # Do not store invalid settings. They would make every request for the table fail,
+                # and would prevent this node from starting again.
                 shared.env.report("table_refused", table=settings.name, reason=problem)
             elif self._adopt(settings):
                 shared.env.report("table_learned", table=settings.name, dropped=settings.dropped)
@@ -267,10 +273,11 @@ class Tables:
                 shared.broadcasts.enqueue(name, current)
 
     def on_updated(self, member: int, updated: TablesUpdated) -> None:
-        """Handle a member's confirmation.
+        """Handle a member's confirmation that it has received a change to tables or users.
 
-        It also confirms all earlier changes. They were sent earlier on the same connection, because
-        a new connection begins by resending all unconfirmed changes.
+        This also confirms all earlier changes. The member must have received those first, because a
+        connection delivers in order, and a new connection begins by resending all unconfirmed
+        changes.
         """
         if not updated.number:
             self.counting.on_response(member, updated)
@@ -316,8 +323,8 @@ class Tables:
     ) -> TableAnswer:
         """Return the response that describes some tables to a client.
 
-        If an older client does not support a table's conflict resolution mode, the mode is reported
-        as siblings.
+        If an older client does not support a table's conflict resolution mode, the table is
+        described as one that keeps siblings.
         """
         conflicts = dict.fromkeys(
             [settings.name for settings in tables if self._registry.conflicts(settings.name)]
@@ -425,9 +432,9 @@ class Tables:
 
         Raises ``BadRequest`` for unsupported settings.
 
-        The table's id is derived from its name. If two applications create the table on two nodes
-        that cannot reach each other, they therefore still get the same table. With two separate
-        tables, conflicting conditional writes could both succeed.
+        The table's id is derived from its name. Two applications that create the table on nodes
+        that cannot reach each other therefore still get the same table. With two separate tables,
+        conflicting conditional writes could both succeed.
         """
         shared = self._shared
         number, name = 0, settings.name.encode()
@@ -450,7 +457,7 @@ class Tables:
         return atomic
 
     def _create_late(self, client: ClientChannel, create: TableCreate) -> None:
-        """Handle a create request that had to wait for the initial sync."""
+        """Handle a create request that waited for this node to fetch the tables after its start."""
         client.end_request()
         if client.closed:
             return
@@ -504,8 +511,8 @@ class Tables:
         if current.name == DEFAULT_TABLE:
             text = f"the built-in table {DEFAULT_TABLE!r} cannot be dropped"
             raise BadRequest(text)
-        # Reset the resolution, so that members with an older release can decode the dropped table's
-        # settings.
+        # Reset the dropped table's conflict resolution mode, so that members with an older release,
+        # which may not know that mode, can decode its settings.
         settings = msgspec.structs.replace(
             current,
             dropped=True,
@@ -553,8 +560,8 @@ class Tables:
         problem = settings_error(settings, self._shared.ring.n)
         current = self._registry.by_id(settings.id)
         wanted = settings.max_record_bytes
-        # The current value stays valid, because it may have been set on a node that allows larger
-        # records.
+        # Always accept the table's current record size limit, even if it is above this node's
+        # maximum. It may have been set through a node that allows larger records.
         current_max = 0 if current is None else current.max_record_bytes
         allowed = self._shared.config.record_bytes_max
         if wanted > max(allowed, RECORD_BYTES, current_max):
@@ -572,8 +579,8 @@ class Tables:
             and current is not None
             and current == msgspec.structs.replace(settings, version=current.version)
         ):
-            # Only the limits change. A new version of the unchanged settings would overwrite
-            # concurrent changes by other clients.
+            # Only the rate limits change, so do not create a new version of the table's settings.
+            # That version could overwrite concurrent changes by other clients.
             settings, changed = current, []
         else:
             self._adopt(settings)
@@ -629,7 +636,7 @@ class Tables:
         if member in shared.env.on_demand:
             return member not in shared.members.gone
         link = shared.env.links.get(member)
-        # There is no link if the member has left the cluster in the meantime.
+        # ``link`` is None if the member has left the cluster since the change was sent.
         return link is not None and link.connected
 
     def finish(self, change: _PendingChange) -> None:

@@ -83,9 +83,10 @@ class Accounts:
     def _response(
         self, request: int, changed: AclRegister, key: str, ca: bytes, unreached: list[int]
     ) -> UserAnswer:
-        """Return a response with the user's current state, in which the new key is the latest."""
+        """Return a response with the user's current state, and the access key just created."""
         records = self._described([changed.user])
-        # Other requests have created keys in the meantime.
+        # Concurrent requests may have created newer access keys for this user. The response must
+        # still name the key that this request has created as the last one.
         if key and records and records[0].last > changed.last:
             if records[0].first > changed.last:
                 key = ""  # The new key has already been revoked.

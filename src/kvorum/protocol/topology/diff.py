@@ -31,14 +31,16 @@ from kvorum.model.cluster.topology_history import NOTES_MAX
 from kvorum.model.placement.legacy_fallbacks import entries_with_fallbacks
 from kvorum.wire.messages.gossip import AssignmentDelta, PromotionDelta, TopologyDelta
 
-# Cache of the latest results. Nodes that share a process apply the same diff to the same topology.
+# Cache of the latest results of ``apply_change``. It helps when several nodes run in one process,
+# because they all apply the same diff to the same topology.
 _APPLIED: Final[deque[tuple[Topology, bytes, Topology]]] = deque(maxlen=2)
 
 
 def make_change(since: int, members: Sequence[Member], after: Topology) -> TopologyDelta:
     """Return the diff to ``after`` from the topology of epoch ``since``, which had ``members``.
 
-    ``after`` must be a topology that the cluster has agreed on, which implies the newest format.
+    ``after`` must be a topology that the cluster has agreed on by vote. Only those are guaranteed
+    to have the newest format.
     """
     assert after.format >= TOPOLOGY_FORMAT
     before = {member.id: member for member in members}
@@ -118,8 +120,8 @@ def _changed(before: Topology, change: TopologyDelta) -> Topology:
             if not 0 <= number < len(entries):
                 raise TopologyInvalid(f"there is no partition {number}")
             entries[number] = entry
-    # This assumes that the new epoch directly follows ``before``. The hash check catches a wrong
-    # result.
+    # Derive the list of removed regions, assuming that the new topology directly follows
+    # ``before``. If that assumption is wrong, the hash check below rejects the result.
     removals = removals_after(before, new_members)
     notes = change.history
     home_change = change.home_change if isinstance(change, PromotionDelta) else None

@@ -36,18 +36,21 @@ from kvorum.wire.framing import CONTROL
 from kvorum.wire.messages import StatusQuery, TableList, TableQuery, TopologyQuery
 from kvorum.wire.messages.membership_changes import RecoverQuery
 
-# The requests that a fenced node still serves. Clients use ``TableQuery`` to check that a node is
-# up.
+# The requests that a node still serves after it has been fenced because its region was declared
+# lost. Clients use ``TableQuery`` to check that a node is up.
 SERVED_WHILE_FENCED: Final = (TopologyQuery, StatusQuery, TableQuery, TableList)
 
 
 class Fencing:
-    """Tracks whether this node is fenced. ``by`` is the topology that declared its region lost."""
+    """Tracks whether this node is fenced: its region was declared lost, so it refuses requests.
+
+    ``by`` is the topology that declared the region lost, or None if the node is not fenced.
+    """
 
     __slots__ = ("_core", "by")
 
     def __init__(self, core: Core) -> None:
-        """Restore the fence from the store, unless a newer topology includes this node again."""
+        """Load whether this node was fenced. A newer topology that includes it lifts the fence."""
         self._core = core
         self.by: Topology | None = None
         stored = core.store.get(KEY_FENCED_BY)
@@ -72,8 +75,9 @@ class Fencing:
         )
 
     def begin(self, by: Topology) -> None:
-        """Fence this node. If it is already fenced, remember the surviving side's
-        newer topology.
+        """Stop serving requests, because the topology ``by`` declares this node's region lost.
+
+        If the node is already fenced, only remember the newer topology.
         """
         if self.by is not None and not is_newer(by, self.by):
             return
@@ -89,13 +93,14 @@ class Fencing:
 
     def _halt(self, by: Topology) -> None:
         self.by = by
-        # Do not wait for the initial sync of users, because a fenced node has no peer connections.
+        # Logins normally wait until this node has fetched the users from its peers. End that wait,
+        # because a fenced node has no connections to peers.
         self._core.tables.end_initial_sync()
         self._core.limits.set_gate(self._admit)
         self._core.timers.hold()
 
     def end(self) -> None:
-        """Lift the fence, because a newer topology includes this node."""
+        """Resume normal operation, because a newer topology includes this node again."""
         core = self._core
         self.by = None
         core.store.delete(KEY_FENCED_BY)

@@ -44,8 +44,9 @@ PUSH_FANOUT: Final = 4
 def newest_topology(store: Store, given: Topology) -> Topology:
     """Return the topology to start with: the stored one, unless ``given`` is newer.
 
-    Raises ``SettingsInvalid`` if the two belong to sides that have declared each other lost. In
-    that case the data belongs to a different node, even though both nodes have the same id.
+    Raises ``SettingsInvalid`` if the two topologies come from parts of a split cluster that have
+    declared each other lost. The stored data then belongs to a different node, even though both
+    nodes have the same id.
     """
     stored = store.get(KEY_TOPOLOGY)
     if not stored:
@@ -110,15 +111,17 @@ class TopologySync:
         try:
             self._adopt(apply_change(self.newest, change))
         except TopologyInvalid:
-            # If earlier diffs are missing, ask for the changes since this node's epoch. Otherwise
-            # this node has a different topology for the base epoch, and needs the complete
-            # document.
+            # The diff does not apply. If it starts after this node's epoch, ask for the changes
+            # since that epoch. Otherwise the two nodes have different topologies for the same
+            # epoch, so ask for the complete topology.
             return TopologyPull(self.newest.epoch if change.since > self.newest.epoch else 0)
         self._push_to_neighbors()
         return None
 
     def _push_to_neighbors(self) -> None:
-        """Push a new topology to some neighbors, because in a large cluster no node notifies all
+        """Send a new topology on to some of the members that this node is connected to.
+
+        In a large cluster the topology spreads in this way, because no node is connected to all
         members.
         """
         env, epochs, newest = self._core.env, self.epochs, self.newest.epoch
@@ -146,16 +149,17 @@ class TopologySync:
                 return
             if not is_active(topology, core.me):
                 if all(member.id != core.me for member in newest.members):
-                    # This node was already leaving. Finish now, because the voters that would
-                    # confirm its departure may be fenced.
+                    # This node was already leaving when its region was declared lost. Shut down
+                    # now, because the voters that would confirm its departure may no longer
+                    # respond.
                     core.env.leave("it has left the cluster")
-                # Otherwise only this node was declared lost, and it finds out when its handshakes
-                # are rejected.
+                # Only this node was declared lost, not its region. It stops once the other members
+                # reject its handshakes.
                 return
             if core.fencing.by is not None:
                 core.fencing.end()
-            # Send complete documents from now on, because a diff does not list the regions that
-            # were declared lost earlier.
+            # Forget the earlier topologies, so that members that still have one of them are sent
+            # the complete topology. A diff would not tell them which regions were declared lost.
             self._members.clear()
         self._members[self.newest.epoch] = self.newest.members
         if len(self._members) > DIFF_BASES_MAX:
@@ -169,7 +173,9 @@ class TopologySync:
         """Adopt a topology that has just been agreed on, and send the diff to these members."""
         before = self.newest.epoch
         if not is_newer(topology, self.newest):
-            return  # Another proposer has completed the same ballot, and is spreading the result.
+            # This node already has the topology. Another proposer has completed the same Paxos
+            # ballot, and is spreading the result.
+            return
         self._adopt(topology)
         on_demand = self._core.env.on_demand
         for member in members:
