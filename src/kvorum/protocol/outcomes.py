@@ -87,9 +87,10 @@ def count_response(
     kind = frame[LENGTH_BYTES]
     if kind == REFUSED:
         code = frame[LENGTH_BYTES + CODE_OFFSET]
-        # Do not count ``BAD_CONTEXT`` as a failure for a put with the ``CHANGE`` flag, which has no
-        # context. Functions that run on the Raft leader use this code to ask the caller to prepare
-        # the write and send it again, for example for each new entry of a DynamoDB index.
+        # For a put with the ``CHANGE`` flag, count ``BAD_CONTEXT`` as a conflict, because such a
+        # put has no context that could be invalid. Functions that run on the Raft leader use this
+        # code to ask the caller to prepare the write and send it again, for example for each new
+        # entry of a DynamoDB index.
         is_retry = code == BAD_CONTEXT and payload[0] == PUT and frame_flags(payload) & CHANGE != 0
         _add_refusal(counts, CONFLICT if is_retry else code)
     elif kind == UNKNOWN:

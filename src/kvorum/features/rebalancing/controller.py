@@ -183,7 +183,9 @@ class RebalanceController:
     def on_timer(self) -> None:
         core = self._core
         if not 0 <= self._wakes_at <= core.env.now:
-            return  # Ignore this timer, because the wake-up was rescheduled after it was set.
+            # Ignore this timer, because the wake-up that it was set for has been rescheduled or has
+            # already run.
+            return
         self._wakes_at = -1
         if core.ring.member(core.me) is None:
             self._finish_leaving()

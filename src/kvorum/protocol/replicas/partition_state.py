@@ -370,7 +370,7 @@ class Partitions:
         self.require_sync(partition, remote + partition.owners if moves else remote)
 
     def require_sync(self, partition: Partition, members: tuple[int, ...]) -> None:
-        """Require anti-entropy with these members. The replica keeps serving reads until then."""
+        """Require anti-entropy with these members, without excluding the replica from reads."""
         partition.unsynced_owners = self._without_self(members)
         if partition.unsynced_owners:
             self.with_unsynced_owners[partition.number] = partition

@@ -186,8 +186,8 @@ class CreatedVersion:
         type and value.
         """
         if put.is_record or put.is_touch:
-            # Puts of this kind are idempotent, so they need not be compared. Repeating them is
-            # harmless.
+            # Writes of a whole record and changes of only the expiry time are idempotent, so they
+            # need not be compared. Repeating them is harmless.
             return True
         return self._written() == (put.is_delete, put.content_type, xxh3_128_digest(put.value))
 

@@ -314,7 +314,8 @@ class PutReplication(ReplyHandler):
         if self.put_fallbacks is not None:
             self.put_fallbacks.on_topology(replicas, before)
         if self.answered:
-            # Do not send the record to the new owners. They receive it through anti-entropy.
+            # The client already has its response, so do not send the record to the new owners. They
+            # receive it through anti-entropy.
             return
         for owner in replicas.remote_replicas:
             # Detect an owner that refused the record because this node's topology was outdated.
@@ -382,9 +383,9 @@ class PutReplication(ReplyHandler):
             self._send_to(owner)
             return
         if status == OTHER_EPOCH:
-            # The peer refused the record because the two nodes have different topologies. If the
-            # peer's is newer, do not count a failure. This node fetches that topology, and
-            # ``on_topology`` then resends the record.
+            # The peer refused the record because it was sent under another topology. If this node
+            # has the peer's topology by now, resend at once. Otherwise this node fetches that
+            # topology, and ``on_topology`` then resends the record.
             if int.from_bytes(payload, "little") <= self.replicas.epoch:
                 self._send_to(owner)
             else:

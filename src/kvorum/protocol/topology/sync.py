@@ -149,12 +149,12 @@ class TopologySync:
                 return
             if not is_active(topology, core.me):
                 if all(member.id != core.me for member in newest.members):
-                    # This node was already leaving when its region was declared lost. Shut down
-                    # now, because the voters that would confirm its departure may no longer
+                    # This node had already left the topology when a region was declared lost. Shut
+                    # down now, because the voters that would confirm its departure may no longer
                     # respond.
                     core.env.leave("it has left the cluster")
-                # Only this node was declared lost, not its region. It stops once the other members
-                # reject its handshakes.
+                # If this node was still a member, it was declared lost individually, not with its
+                # region. It stops once the other members reject its handshakes.
                 return
             if core.fencing.by is not None:
                 core.fencing.end()
