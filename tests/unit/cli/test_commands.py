@@ -14,7 +14,7 @@ from kvorum.testing.clients import SimulatedClient
 from tests.support.command_line import Terminal, connect_commands_to
 
 
-def test_get_wait_returns_first_value_and_then_changed_value(
+def test_get_with_wait_option_returns_when_the_value_changes(
     terminal: Terminal, cluster: Cluster
 ) -> None:
     def write(value: bytes) -> None:
@@ -95,7 +95,7 @@ def test_binary_values_and_hex_keys_round_trip(terminal: Terminal, tmp_path: Pat
     assert terminal.run("get", "00ff", "--hex-key") == 3
 
 
-def test_blind_delete_keeps_existing_values(terminal: Terminal) -> None:
+def test_delete_without_a_context_keeps_existing_values(terminal: Terminal) -> None:
     terminal.run("put", "seen by nobody", "book")
     assert terminal.run("delete", "seen by nobody", "--blind") == 0
     assert terminal.run("get", "seen by nobody", "--json") == 0
@@ -118,7 +118,7 @@ def test_put_stores_content_type_and_ttl(terminal: Terminal) -> None:
     assert expires - written == timedelta(hours=1)
 
 
-def test_write_and_table_commands_print_json(terminal: Terminal) -> None:
+def test_write_commands_and_table_commands_can_print_json(terminal: Terminal) -> None:
     for command in (["put", "told", "v", "--w", "3"], ["delete", "told", "--w", "3"]):
         assert terminal.run(*command, "--json") == 0
         document = terminal.document()
@@ -151,7 +151,7 @@ def test_bad_requests_are_refused_with_the_reason(terminal: Terminal) -> None:
         assert expected in terminal.stderr, arguments
 
 
-def test_table_can_be_created_listed_changed_and_dropped(terminal: Terminal) -> None:
+def test_table_commands_manage_the_whole_life_cycle_of_a_table(terminal: Terminal) -> None:
     create = ("table", "create", "logs", "--resolution", "lww", "--r", "1", "--ttl", "60")
     assert terminal.run(*create) == 0
     assert terminal.run(*create) == 0
@@ -196,7 +196,7 @@ def test_explain_shows_what_each_owner_holds(terminal: Terminal) -> None:
     assert b"none of the replicas that responded has this key" in terminal.stdout
 
 
-def test_status_names_nodes_and_partitions(terminal: Terminal) -> None:
+def test_status_lists_the_nodes_and_partitions(terminal: Terminal) -> None:
     assert terminal.run("status", "--counters") == 0
     text = terminal.stdout.decode()
     assert "16 partitions: 16 with all of 3 owners up" in text
@@ -205,7 +205,7 @@ def test_status_names_nodes_and_partitions(terminal: Terminal) -> None:
     assert terminal.document()["partitions_by_owners_up"] == [0, 0, 0, 16]
 
 
-def test_status_members_shows_each_nodes_view_of_its_peers(terminal: Terminal) -> None:
+def test_status_can_show_how_each_node_sees_its_peers(terminal: Terminal) -> None:
     assert terminal.run("status", "--members") == 0
     lines = terminal.stdout.decode().splitlines()
     believed = [line.split("\t")[:3] for line in lines if "\talive\t" in line]
@@ -230,7 +230,7 @@ def test_table_create_reports_unreachable_nodes(terminal: Terminal, cluster: Clu
     assert terminal.document()["unreached"] == ["b", "c"]
 
 
-def test_write_explains_failure_of_its_preceding_read(terminal: Terminal, cluster: Cluster) -> None:
+def test_write_reports_why_the_read_before_it_failed(terminal: Terminal, cluster: Cluster) -> None:
     cluster.kill("bc")
     at_a = ("--nodes", cluster.address("a"))
     for command in (["put", "k", "v"], ["trace", "put", "k", "v"]):
@@ -248,7 +248,9 @@ def test_write_explains_failure_of_its_preceding_read(terminal: Terminal, cluste
     assert any(line.startswith("a: ") for line in told), "below is where the pipe ends too"
 
 
-def test_status_and_explain_name_unreachable_node(terminal: Terminal, cluster: Cluster) -> None:
+def test_status_and_explain_commands_report_an_unreachable_node(
+    terminal: Terminal, cluster: Cluster
+) -> None:
     cluster.kill("b")
     assert terminal.run("put", "k", "v") == 0
     assert terminal.run("status") == 0
@@ -257,7 +259,7 @@ def test_status_and_explain_name_unreachable_node(terminal: Terminal, cluster: C
     assert b"no response: b" in terminal.stdout
 
 
-def test_fallback_nodes_count_with_sloppy_but_not_with_strict(
+def test_fallback_nodes_satisfy_a_sloppy_quorum_but_not_a_strict_one(
     terminal: Terminal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with Cluster(4, engine="memory") as larger:

@@ -44,7 +44,7 @@ def test_every_error_has_its_exit_code(error: KvorumError, code: int) -> None:
     assert error_handling.report(error, as_json=False) == code
 
 
-def test_json_error_has_kind_message_exit_code_and_put_id(
+def test_json_error_contains_all_documented_fields(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     assert error_handling.report(OutcomeUnknown("perhaps", b"\x01"), as_json=True) == 4
@@ -65,7 +65,7 @@ def test_text_error_starts_with_program_name_and_label(capsys: pytest.CaptureFix
     assert capsys.readouterr().err.startswith("kvorum: siblings: the key has 2 values")
 
 
-def test_version_names_release_and_build() -> None:
+def test_version_output_shows_the_release_and_the_build_type() -> None:
     assert kvorum("--version") == (0, f"kvorum {__version__} (pure Python)\n", "")
 
 
@@ -115,7 +115,9 @@ def test_help_lists_every_command_within_terminal_width(monkeypatch: pytest.Monk
 
 
 @pytest.mark.parametrize("name", registry.NAMES)
-def test_registry_summary_matches_command_help(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_command_summary_in_the_registry_matches_the_help_text(
+    name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("COLUMNS", "1000")
     usage, _, summary, *_ = kvorum(*name.split(), "--help").out.splitlines()
     assert usage.startswith(f"Usage: kvorum {name} ")
@@ -123,7 +125,7 @@ def test_registry_summary_matches_command_help(name: str, monkeypatch: pytest.Mo
 
 
 @pytest.mark.parametrize("word", registry.SUGGESTIONS)
-def test_command_from_other_database_suggests_equivalents(word: str) -> None:
+def test_error_suggests_equivalents_for_a_command_of_another_database(word: str) -> None:
     assert registry.find_command(word.split())[0] != word
     code, _, output = kvorum(*word.split())
     names = registry.SUGGESTIONS[word].split(", ")
@@ -199,7 +201,7 @@ INVALID_COMMAND_LINES = [
 
 
 @pytest.mark.parametrize("arguments", INVALID_COMMAND_LINES)
-def test_usage_and_settings_errors_exit_with_2_in_text_and_json(
+def test_usage_and_settings_errors_exit_with_code_2_in_every_output_format(
     arguments: list[str],
 ) -> None:
     code, _, output = kvorum(*arguments)
@@ -213,7 +215,7 @@ def test_usage_and_settings_errors_exit_with_2_in_text_and_json(
     assert document["message"]
 
 
-def test_json_usage_error_names_invalid_option() -> None:
+def test_json_usage_error_identifies_the_invalid_option() -> None:
     assert json.loads(kvorum("get", "k", "--r", "0", "--json").err) == {
         "error": "usage",
         "kind": "BadParameter",
@@ -227,7 +229,7 @@ def test_arguments_after_double_dash_are_not_options() -> None:
 
 
 @pytest.mark.parametrize("option", ["--log-json", "--json"])
-def test_serve_reports_startup_errors_as_json_with_log_json(option: str) -> None:
+def test_serve_reports_startup_errors_as_json_if_json_logging_is_on(option: str) -> None:
     done = kvorum("serve", "--name", "a", "--topology", "/nonexistent/t.json", option)
     assert json.loads(done.err)["kind"] == "SettingsInvalid"
     assert "--topology" in json.loads(kvorum("serve", "--name", "a", option).err)["message"]
@@ -238,7 +240,7 @@ def test_help_is_text_even_with_json_flag() -> None:
     assert (code, "Usage: kvorum get" in output) == (0, True)
 
 
-def test_connection_error_names_address_and_gives_advice(nobody: str) -> None:
+def test_connection_error_shows_the_address_and_gives_advice(nobody: str) -> None:
     code, _, output = kvorum("get", "k", "--nodes", nobody)
     assert (code, f"{nobody}: Connection refused" in output) == (1, True)
     assert "kvorum up" in output, "how to get one"
@@ -257,7 +259,7 @@ def test_a_second_ctrl_c_ends_a_command_without_a_traceback() -> None:
     assert (done.returncode, done.stderr) == (130, b"")
 
 
-def test_init_writes_topology_and_reports_placement(tmp_path: Path) -> None:
+def test_init_command_writes_the_topology_and_reports_the_placement(tmp_path: Path) -> None:
     file = tmp_path / "topology.json"
     nodes = [f"--node={name}=127.0.0.1:{7401 + at},zone={name}" for at, name in enumerate("abcd")]
     output = json.loads(kvorum("init", str(file), *nodes, "--partitions", "64", "--json").out)
@@ -267,7 +269,7 @@ def test_init_writes_topology_and_reports_placement(tmp_path: Path) -> None:
     assert output["placement"]["zone_violations"] == 0
 
 
-def test_up_refuses_to_create_cluster_over_existing_data(tmp_path: Path) -> None:
+def test_up_command_refuses_to_create_a_cluster_over_existing_data(tmp_path: Path) -> None:
     for name in ("a", "b"):
         (tmp_path / name / "store").mkdir(parents=True)
         (tmp_path / name / "store" / "identity").write_text("{}")
@@ -299,7 +301,7 @@ def test_init_writes_no_file_for_invalid_arguments(
     assert (code, expected in output, file.exists()) == (2, True, False)
 
 
-def test_init_overwrites_only_with_force(tmp_path: Path) -> None:
+def test_init_command_overwrites_a_file_only_with_the_force_flag(tmp_path: Path) -> None:
     file = tmp_path / "topology.json"
     file.write_text("precious")
     init = ("init", str(file), "--node", "a=127.0.0.1:7401")
@@ -310,7 +312,7 @@ def test_init_overwrites_only_with_force(tmp_path: Path) -> None:
     assert (topology.n, topology.default_r) == (1, 1)
 
 
-def test_up_rejects_options_that_contradict_existing_cluster(tmp_path: Path) -> None:
+def test_up_command_rejects_options_that_contradict_the_existing_cluster(tmp_path: Path) -> None:
     assert kvorum("init", str(tmp_path / "topology.json"), "--node", "a=127.0.0.1:7401").code == 0
     for arguments, expected in (
         (["--nodes", "3"], "--nodes 1"),

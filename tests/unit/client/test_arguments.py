@@ -61,7 +61,7 @@ def test_invalid_address_is_rejected(text: str) -> None:
         parse_address(text)
 
 
-def test_address_list_is_parsed_despite_quotes_spaces_and_duplicates() -> None:
+def test_address_list_parser_tolerates_sloppy_input() -> None:
     both = [Address("a", 1), Address("b", 7401)]
     assert parse_addresses("a:1, b") == parse_addresses(["a:1", "b", "a:1"]) == both
     for given in ("a:1,b\r\n", "'a:1, b'", "'a:1','b'", "a:1,b,", ['"a:1"', " b "]):
@@ -113,13 +113,13 @@ def test_invalid_put_argument_is_rejected(changes: dict[str, Any], text: str) ->
         put(**changes)
 
 
-def test_oversized_key_sort_key_or_content_type_is_rejected() -> None:
+def test_oversized_key_or_sort_key_or_content_type_is_rejected() -> None:
     for changes in ({"key": "k" * 65536}, {"sort_key": b"s" * 65536}, {"content_type": "t" * 256}):
         with pytest.raises(TooLarge):
             put(**changes)
 
 
-def test_delete_without_a_context_sets_the_read_first_flag() -> None:
+def test_delete_without_a_context_asks_the_node_to_read_the_key_first() -> None:
     assert make_delete("t", "k").flags == TOMBSTONE | READ_FIRST
     assert make_delete("t", "k", b"c").flags == TOMBSTONE
 
@@ -141,7 +141,7 @@ def test_durations_are_converted_to_microseconds_and_range_checked() -> None:
             timeout_microseconds(seconds)
 
 
-def test_keys_are_encoded_and_table_and_resolution_names_are_validated() -> None:
+def test_keys_are_encoded_and_names_are_validated() -> None:
     assert key_bytes("ü") == "ü".encode()
     with pytest.raises(BadRequest, match="a table name must be"):
         table_name("")
@@ -168,7 +168,7 @@ def test_invalid_table_setting_value_is_rejected(name: str, wrong: Any, expected
             make_request("t", options)
 
 
-def test_unknown_table_setting_error_lists_the_allowed_ones() -> None:
+def test_error_for_an_unknown_table_setting_lists_the_valid_settings() -> None:
     for options in ({"size": 5}, {"resolution": "lww"}):
         wrong: Any = options
         with pytest.raises(TypeError, match="allowed settings are r, w, durability"):
@@ -188,13 +188,13 @@ def test_table_id_is_accepted_as_bytes_or_hex() -> None:
 
 
 @pytest.mark.parametrize("item", [("a",), "ab", "a", ("a", b"b", None, 1), 7])
-def test_malformed_put_many_item_is_rejected(item: Any) -> None:
+def test_malformed_item_in_a_bulk_put_is_rejected(item: Any) -> None:
     (result,) = puts_of("t", [item])
     assert isinstance(result, BadRequest)
     assert "an item must be (key, value)" in str(result)
 
 
-def test_table_ttl_can_be_set_removed_or_left_unchanged() -> None:
+def test_table_ttl_can_be_set_or_removed_or_left_unchanged() -> None:
     for given, sent in ((None, -1), (0, 0), (60, 60), (timedelta(minutes=1), 60)):
         request = make_set_table("t", {"ttl_seconds": given}).query
         assert isinstance(request, TableSet)
@@ -295,17 +295,17 @@ def test_durations_accept_third_party_types() -> None:
         (" -0.5 ", "-0.5"),
     ],
 )
-def test_amount_to_add_is_encoded_as_decimal_text(given: Any, text: str) -> None:
+def test_counter_increment_is_encoded_as_decimal_text(given: Any, text: str) -> None:
     assert number_text(given) == text
 
 
 @pytest.mark.parametrize("given", [True, None, "five", "1e5", float("inf"), float("nan"), [1]])
-def test_non_decimal_amount_to_add_is_rejected(given: Any) -> None:
+def test_counter_increment_that_is_not_a_decimal_number_is_rejected(given: Any) -> None:
     with pytest.raises(BadRequest, match="must be a decimal number"):
         number_text(given)
 
 
-def test_attempts_accepts_third_party_integers_but_not_strings() -> None:
+def test_attempts_argument_accepts_third_party_integers_but_not_strings() -> None:
     get = make_get("t", "k", b"", None, None)
     Update(get, max, PutOptions(), cast(Any, Integer(3)))
     with pytest.raises(BadRequest, match="attempts='3': must be a number, not a string"):

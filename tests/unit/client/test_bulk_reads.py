@@ -22,7 +22,7 @@ def client():
 @pytest.mark.parametrize(
     ("kind", "contents"), [("map", {"book": 2, "pen": None}), ("set", {"vip"}), ("counter", 3)]
 )
-def test_element_tables_are_listed_and_read_in_bulk(client, kind, contents):
+def test_set_and_map_tables_can_be_listed_and_read_in_bulk(client, kind, contents):
     async def read():
         async with kvorum.aconnect() as other:
             table = getattr(other, f"{kind}s")(kind)
@@ -44,7 +44,7 @@ def test_plain_table_reads_a_map_as_a_dict(client):
     assert client.table("map").get("ann").fields == {"book": b"2", "pen": b"null"}
 
 
-def test_async_map_has_update(client):
+def test_async_map_has_an_update_method(client):
     async def update():
         async with kvorum.aconnect() as other:
             await other.maps("map")["ben"].update({"book": 1}, pen=2)
@@ -69,7 +69,7 @@ def test_async_map_has_update(client):
         (lambda client: client.table("lww").get_many([("a", "b", "c")]), r"\(key, sort_key\) pair"),
     ],
 )
-def test_wrong_call_for_the_table_type_suggests_the_right_one(client, use, hint):
+def test_error_suggests_the_right_method_for_the_table_type(client, use, hint):
     with pytest.raises((kvorum.BadRequest, TypeError), match=hint):
         use(client)
 
@@ -84,7 +84,7 @@ def test_bulk_calls_accept_sort_keys(client):
     assert [record.value for record in table.range("history")] == [b"2"]
 
 
-def test_get_many_after_never_returns_an_older_value():
+def test_bulk_read_your_writes_get_never_returns_an_older_value():
     with Cluster() as cluster:
         cluster.client().create_table("notes", r=1, w=1)
         cluster.partition("a", "bc")

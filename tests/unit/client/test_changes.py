@@ -88,7 +88,7 @@ def test_expiry_appears_in_the_feed_without_a_read() -> None:
         assert first.index < changes[1].index < second.index
 
 
-def test_former_lock_holder_cannot_extend_the_next_holders_lock() -> None:
+def test_former_lock_holder_cannot_extend_the_lock_of_the_next_holder() -> None:
     with Cluster() as cluster, kvorum.connect() as client:
         client.create_table("locks", resolution="atomic")
         locks = client.table("locks", values=kvorum.TEXT)
@@ -119,7 +119,7 @@ def test_change_feed_requires_an_atomic_table() -> None:
 
 
 @pytest.mark.parametrize("ahead", [False, True], ids=["below", "beyond"])
-def test_position_from_another_cluster_is_rejected_until_the_consumer_resets(ahead: bool) -> None:
+def test_feed_position_from_another_cluster_is_rejected_until_it_is_reset(ahead: bool) -> None:
     """The position's log indexes are older than this cluster's, or newer because of
     a fast clock.
     """

@@ -56,7 +56,7 @@ def test_value_that_the_codec_cannot_encode_is_rejected(codec: Any, value: Any, 
         codec.encoded(value)
 
 
-def test_undecodable_value_error_carries_key_raw_data_and_context() -> None:
+def test_error_for_an_undecodable_value_carries_the_raw_record() -> None:
     read = read_result(kvorum.JSON, b"[1]", b"book")
     assert read
     assert "book" in repr(read)
@@ -71,7 +71,7 @@ def test_undecodable_value_error_carries_key_raw_data_and_context() -> None:
     )
 
 
-def test_read_results_compare_by_values_and_codec_not_by_node() -> None:
+def test_equality_of_read_results_ignores_which_node_responded() -> None:
     assert read_result(BYTES, b"1") == read_result(BYTES, b"1", node=2)
     assert (
         len({read_result(BYTES, b"1"), read_result(BYTES, b"1", node=2), read_result(BYTES, b"2")})
@@ -89,6 +89,6 @@ def test_read_results_compare_by_values_and_codec_not_by_node() -> None:
         ("quorum", "its arguments are key, value, context, sort_key"),
     ],
 )
-def test_unknown_keyword_argument_suggests_the_right_one(name: str, text: str) -> None:
+def test_error_for_an_unknown_keyword_argument_suggests_the_right_one(name: str, text: str) -> None:
     with pytest.raises(TypeError, match=text):
         raise no_such_argument(kvorum.Table.put, {name: 5})

@@ -47,7 +47,7 @@ def drain(jobs, name="worker", **options):
 # Saved positions.
 
 
-def test_break_in_a_with_block_resumes_after_the_last_change_across_partitions(jobs):
+def test_feed_resumes_after_the_last_change_if_a_with_block_exits_early(jobs):
     jobs.set_many({f"job {number}": number for number in range(40)})
     seen = []
     for _ in range(6):
@@ -56,7 +56,7 @@ def test_break_in_a_with_block_resumes_after_the_last_change_across_partitions(j
     assert sorted(seen) == list(range(40))
 
 
-def test_bare_break_saves_all_but_the_last_change(jobs):
+def test_breaking_out_of_a_feed_loop_saves_all_but_the_last_change(jobs):
     fill(jobs)
     for change in jobs.changes("worker"):
         if change.value == 2:
@@ -72,7 +72,7 @@ def test_change_whose_handler_raises_is_delivered_again(jobs, wrap):
     assert drain(jobs) == [2, 3, 4]
 
 
-def test_commit_saves_the_last_change_at_once(jobs):
+def test_commit_saves_the_feed_position_immediately(jobs):
     fill(jobs)
     feed = jobs.changes("worker")
     next(feed)
@@ -80,7 +80,7 @@ def test_commit_saves_the_last_change_at_once(jobs):
     assert drain(jobs) == [1, 2, 3, 4]
 
 
-def test_closing_the_client_saves_open_feeds(jobs):
+def test_closing_the_client_saves_the_positions_of_open_feeds(jobs):
     fill(jobs)
     with kvorum.connect() as other:
         feed = other.table("jobs").changes("worker")
@@ -88,7 +88,7 @@ def test_closing_the_client_saves_open_feeds(jobs):
     assert drain(jobs) == [3, 4]
 
 
-def test_slow_worker_saves_within_a_batch(cluster, jobs):
+def test_slow_consumer_saves_its_position_in_the_middle_of_a_batch(cluster, jobs):
     fill(jobs)
     feed = jobs.changes("worker")
     for _ in range(4):
@@ -97,7 +97,9 @@ def test_slow_worker_saves_within_a_batch(cluster, jobs):
     assert drain(jobs) == [3, 4]
 
 
-def test_cycle_collector_sends_no_request_and_the_next_feed_saves(cluster, jobs):
+def test_garbage_collected_feed_sends_no_request_and_the_next_feed_saves_its_position(
+    cluster, jobs
+):
     fill(jobs)
     cycle = [jobs.changes("worker")]
     cycle.append(cycle)
@@ -109,7 +111,7 @@ def test_cycle_collector_sends_no_request_and_the_next_feed_saves(cluster, jobs)
     assert drain(jobs) == [2, 3, 4]
 
 
-def test_responses_of_older_nodes_repeat_changes_but_skip_none(jobs, monkeypatch):
+def test_feed_from_older_nodes_may_repeat_changes_but_skips_none(jobs, monkeypatch):
     read = feeds.ChangeFeeds.read
 
     def read_without_details(*arguments):
@@ -147,7 +149,7 @@ def test_application_can_have_its_own_consumers_table(client, jobs, resolution):
     assert list(client.table("consumers").items()) == [(b"jobs/second", before)]
 
 
-def test_position_of_an_earlier_release_is_used_and_updated_where_it_is(client, jobs):
+def test_feed_position_saved_by_an_earlier_release_is_updated_in_place(client, jobs):
     fill(jobs, 2)
     drain(jobs)
     position = client.table("kvorum.consumers")["jobs/worker"]
@@ -184,7 +186,7 @@ def test_feed_survives_an_outage(cluster, jobs, monkeypatch, caplog, fault, node
     assert "cannot save the position of consumer 'jobs/worker'" in failures[0]
 
 
-def test_timeout_during_an_outage_raises_and_the_feed_can_be_resumed(cluster, jobs):
+def test_feed_can_be_resumed_after_it_times_out_during_an_outage(cluster, jobs):
     feed = jobs.changes(timeout_seconds=20)
     cluster.kill("abc", at_once=True)
     began = cluster.now
@@ -197,7 +199,7 @@ def test_timeout_during_an_outage_raises_and_the_feed_can_be_resumed(cluster, jo
     assert [change.value for change in feed] == [1]
 
 
-def test_timeout_does_not_report_unreachable_partitions_as_drained():
+def test_feed_timeout_does_not_treat_unreachable_partitions_as_fully_read():
     with Cluster(5) as cluster, kvorum.connect() as client:
         client.create_table("jobs", resolution="atomic")
         feed = client.table("jobs").changes(timeout_seconds=1)
@@ -206,7 +208,9 @@ def test_timeout_does_not_report_unreachable_partitions_as_drained():
             next(feed)
 
 
-def test_timeout_reads_past_a_backlog_of_other_tables(cluster, client, jobs, monkeypatch):
+def test_feed_with_a_timeout_reads_past_a_backlog_of_other_tables(
+    cluster, client, jobs, monkeypatch
+):
     monkeypatch.setattr(feeds, "READ_BYTES", 1)
     client.create_table("other", resolution="atomic")
     client.table("other").set_many({str(number): b"" for number in range(50)})
@@ -215,7 +219,7 @@ def test_timeout_reads_past_a_backlog_of_other_tables(cluster, client, jobs, mon
     assert [change.value for change in jobs.changes(anew=True, timeout_seconds=0)] == [1]
 
 
-def test_permanent_errors_are_raised_by_the_first_next(client, jobs):
+def test_feed_raises_permanent_errors_on_the_first_iteration(client, jobs):
     missing = client.table("missing").changes()
     with pytest.raises(kvorum.UnknownTable):
         next(missing)
@@ -225,7 +229,7 @@ def test_permanent_errors_are_raised_by_the_first_next(client, jobs):
         next(feed)
 
 
-def test_feed_starts_at_the_call(cluster, jobs):
+def test_feed_starts_when_it_is_created_rather_than_when_it_is_first_read(cluster, jobs):
     jobs["job"] = "before"
     cluster.sleep(1)
     feed = jobs.changes(timeout_seconds=1)
@@ -247,7 +251,7 @@ def test_feed_is_still_a_generator(jobs):
 # Values.
 
 
-def test_undecodable_value_raises_on_access_only(client, jobs):
+def test_undecodable_value_raises_an_error_only_when_it_is_accessed(client, jobs):
     client.table("jobs")["job"] = b"not json"
     jobs["job"] = 1
     bad, good = jobs.changes("worker", timeout_seconds=0.5)
@@ -259,7 +263,7 @@ def test_undecodable_value_raises_on_access_only(client, jobs):
     assert "not json" in repr(bad)
 
 
-def test_delete_differs_from_json_null(jobs):
+def test_feed_distinguishes_a_delete_from_a_json_null_value(jobs):
     jobs["job"] = None
     jobs.delete("job")
     changes = jobs.changes("worker", timeout_seconds=0.5)
@@ -318,7 +322,7 @@ def test_async_feed_starts_before_later_requests_of_its_client(cluster):
     assert run(test) == list(range(20))
 
 
-def test_async_feed_survives_a_cancelled_anext(cluster):
+def test_async_feed_survives_cancellation_of_a_pending_read(cluster):
     async def test(jobs):
         feed = await jobs.changes()
         for _ in range(2):
@@ -330,7 +334,7 @@ def test_async_feed_survives_a_cancelled_anext(cluster):
     assert run(test) == 1
 
 
-def test_async_break_is_saved_for_the_next_feed_and_when_the_client_closes(jobs):
+def test_async_feed_saves_its_position_after_an_early_break(jobs):
     async def test(jobs):
         seen = []
         for last in (1, 3):

@@ -119,7 +119,7 @@ def responses(change: Callable[[Any, Any], Any] | None, **form: Any) -> list[tup
     ],
     ids=["order", "nulls", "unknown", "white space", "short"],
 )
-def test_member_order_nulls_unknown_members_and_whitespace_do_not_affect_response(
+def test_json_formatting_of_a_request_does_not_affect_the_response(
     change: Any, form: dict[str, Any]
 ) -> None:
     expected = responses(None)

@@ -145,7 +145,7 @@ def test_request_that_waited_unread_during_a_freeze_is_not_applied(node: DynamoN
     assert balances(node) == {"payer": "80", "payee": "120"}
 
 
-def test_lock_from_the_future_does_not_block_its_item(node: DynamoNode) -> None:
+def test_lock_with_a_future_timestamp_does_not_block_its_item(node: DynamoNode) -> None:
     node.one.env.wall += 1000 * MINUTE_US
     suspended(node, 5, "TransactWriteItems", PAYMENT)
     node.one.env.wall -= 1000 * MINUTE_US

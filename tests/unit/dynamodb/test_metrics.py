@@ -31,7 +31,7 @@ def scraped(node: DynamoNode, name: str, *labels: str) -> dict[tuple[str, ...], 
     }
 
 
-def test_requests_are_counted_by_operation_outcome_and_error(node: DynamoNode) -> None:
+def test_request_metric_is_labeled_with_operation_and_outcome(node: DynamoNode) -> None:
     client = node.boto3()
     node.api.maintenance.start()
     node.run_in_background(2)  # Background work is not counted.
@@ -68,7 +68,7 @@ def test_request_that_the_http_layer_rejects_is_counted_once(node: DynamoNode) -
     assert sum(scraped(node, "requests_total", "operation", "outcome", "error").values()) == 2
 
 
-def test_indexed_writes_and_transactions_count_no_native_request_as_failed(
+def test_indexed_writes_and_transactions_do_not_inflate_the_failure_metric(
     node: DynamoNode,
 ) -> None:
     client = node.boto3()

@@ -48,7 +48,7 @@ def test_cors_is_allowed_only_for_configured_origin(origin: str, is_allowed: boo
         assert node.call(operation, b"{}", Origin=ORIGIN).headers.get(CORS) == (origin or None)
 
 
-def test_invalid_operation_body_or_host_gets_explanatory_error(
+def test_invalid_request_gets_an_explanatory_error(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     node = DynamoNode()

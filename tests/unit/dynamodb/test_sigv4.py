@@ -74,7 +74,7 @@ def test_signed_requests_are_authorized_by_user_permissions(node: SecureNode) ->
     assert node.signed("bob.1", "ListTables", {}).body == b'{"TableNames":["carts"]}'
 
 
-def test_missing_invalid_or_expired_signature_is_rejected(node: SecureNode) -> None:
+def test_request_without_a_valid_signature_is_rejected(node: SecureNode) -> None:
     large = {"TableName": "carts", "Item": {"id": {"S": "x" * (1 << 21)}}}
     responses = [
         ("MissingAuthenticationToken", node.call("ListTables", b"{}")),

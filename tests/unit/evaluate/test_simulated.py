@@ -15,7 +15,7 @@ from kvorum.evaluate.report import draw_page
 from tests.support.command_line import kvorum
 
 
-def test_robots_create_siblings_only_when_they_share_a_cart() -> None:
+def test_simulated_shoppers_create_siblings_only_when_they_share_a_cart() -> None:
     assert count_versions(1, pause=0.02, seconds=1) == {1: 128, 2: 14}
     assert set(count_versions(1, pause=0.02, seconds=1, carts=3)) == {1}, (
         "each robot has its own cart"
@@ -59,7 +59,7 @@ def test_unwritable_output_file_is_reported_before_experiments_run() -> None:
     assert (code, "No such file" in stderr) == (1, True)
 
 
-def test_interrupted_growth_experiment_keeps_finished_sizes(
+def test_interrupted_growth_experiment_keeps_its_finished_results(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     done = scalability.measure_size(3, seed=1, effort=0.02)

@@ -194,7 +194,7 @@ def test_node_lists_its_local_keys_for_a_peer() -> None:
     assert b"\x01" < response.start < SPACE_HINTS
 
 
-def test_engine_failure_fails_the_entire_local_range() -> None:
+def test_engine_failure_fails_the_whole_local_key_listing() -> None:
     """Otherwise the keys that the member read before the failure would be missing from the page."""
     harness = node_with_keys(2 * ROWS_MAX, OneNode(durable=False).connect())
     harness.env.sent.clear()

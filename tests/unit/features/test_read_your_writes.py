@@ -153,7 +153,7 @@ def test_waiting_get_ends_on_client_disconnect_or_node_shutdown() -> None:
     assert harness.client.in_flight == 0
 
 
-def test_get_waits_for_a_reaped_write_only_while_an_owner_is_unavailable() -> None:
+def test_get_waits_for_a_removed_tombstone_only_while_an_owner_is_unavailable() -> None:
     cluster = Cluster()
     harness = cluster[1]
     harness.put(KEY, w=3, durability=0)
@@ -175,7 +175,7 @@ def test_get_waits_for_a_reaped_write_only_while_an_owner_is_unavailable() -> No
     assert not harness.client.found().known
 
 
-def test_read_your_writes_works_for_set_map_counter_and_lww_tables() -> None:
+def test_read_your_writes_works_for_crdt_and_last_write_wins_tables() -> None:
     cluster = Cluster()
     elements = {
         "set": set_change(BYTES, [b"vip"], []),
@@ -246,7 +246,7 @@ def test_context_from_a_dropped_and_recreated_table_is_rejected() -> None:
     assert refused.code == BAD_CONTEXT
 
 
-def test_get_with_forged_context_ends_after_two_rounds() -> None:
+def test_get_with_a_forged_context_gives_up_after_two_attempts() -> None:
     harness = OneNode().connect()
     seen = DotSet()
     seen.add(b"nobody's one" + b"\0\0\0\5")
@@ -258,7 +258,7 @@ def test_get_with_forged_context_ends_after_two_rounds() -> None:
     assert not harness.client.found().known
 
 
-def test_unreachable_member_is_tried_once_per_round() -> None:
+def test_unreachable_member_is_contacted_once_per_attempt() -> None:
     harness = OneNode().connect(2)
     seen = DotSet()
     seen.add(b"nobody's one" + b"\0\0\0\5")
@@ -291,7 +291,7 @@ def test_remote_regions_are_contacted_last() -> None:
     assert harness.client.found().values == (b"book",)
 
 
-def test_on_demand_remote_members_are_connected_for_the_next_round() -> None:
+def test_get_opens_connections_to_remote_members_for_its_next_attempt() -> None:
     harness = OneNode(topology=some_topology(40, 1, regions=("eu", "us")))
     harness.env.on_demand = on_demand_members(harness.topology, harness.me, 39)
     for member in harness.env.on_demand:
@@ -327,7 +327,7 @@ def test_on_demand_remote_members_are_connected_for_the_next_round() -> None:
 
 
 @pytest.mark.parametrize("is_there", [True, False])
-def test_get_returns_not_found_only_after_all_regions_have_responded(is_there: bool) -> None:
+def test_get_reports_a_missing_key_only_after_all_regions_have_responded(is_there: bool) -> None:
     harness = node_reading_remote_region(*((2, 3, 4) if is_there else (2, 3)))
     for member in (2, 4, 3, 2, 4):
         assert harness.client.take() == []

@@ -79,7 +79,7 @@ def test_put_trace_covers_every_owner_and_disk_sync() -> None:
     assert harness.env.counters.puts_ok == 1
 
 
-def test_put_trace_shows_deferrals_retries_and_rejections() -> None:
+def test_trace_of_a_put_shows_each_delayed_or_rejected_attempt() -> None:
     harness = OneNode().connect()
     put(harness)
     harness.env.now += 1_000
@@ -104,7 +104,7 @@ def test_put_trace_shows_deferrals_retries_and_rejections() -> None:
     ]
 
 
-def test_trace_of_read_first_delete_covers_the_read_and_the_write() -> None:
+def test_trace_of_a_delete_that_reads_first_covers_the_read_and_the_write() -> None:
     harness = OneNode().connect()
     put(harness)
     harness.answers(2, OK)
@@ -158,7 +158,7 @@ def test_trace_of_read_first_delete_covers_the_read_and_the_write() -> None:
     ]
 
 
-def test_get_trace_shows_hedged_and_late_replicas() -> None:
+def test_trace_of_a_get_shows_hedged_requests_and_late_responses() -> None:
     harness = OneNode().connect()
     get(harness)
     (contacted,) = [member for member in (2, 3) if harness.env.links[member]._handlers]
@@ -258,7 +258,7 @@ def test_invalid_trace_query_is_rejected(query: TraceQuery, text: str) -> None:
     assert harness.node.feature(Tracer).open == {}
 
 
-def test_traced_get_counts_a_catching_up_owner_like_an_untraced_get() -> None:
+def test_tracing_does_not_change_how_a_get_counts_an_owner_that_is_catching_up() -> None:
     other = OneNode().connect(2)
     other.put(w=1, durability=0)
     record = record_of(other.store.get(other.key()) or b"")

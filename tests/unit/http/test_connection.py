@@ -51,7 +51,7 @@ def test_host_in_absolute_target_overrides_host_header(client: Client) -> None:
     assert [reply.status for reply in client.take()] == [404, 421]
 
 
-def test_dynamodb_request_on_rest_port_gets_hint_about_dynamodb_flag(client: Client) -> None:
+def test_dynamodb_request_on_the_rest_port_is_told_about_the_dynamodb_flag(client: Client) -> None:
     client.send(request("POST", "/", b"{}", X_Amz_Target="DynamoDB_20120810.ListTables"))
     (reply,) = client.take()
     assert (reply.status, "--dynamodb" in reply.json()["message"]) == (400, True)
@@ -161,7 +161,7 @@ def test_ambiguous_request_closes_connection_to_prevent_smuggling(
     assert Client(client.http).ask("GET", GET).status == 404
 
 
-def test_well_framed_invalid_request_keeps_connection_open(client: Client) -> None:
+def test_invalid_request_with_intact_framing_keeps_the_connection_open(client: Client) -> None:
     refused(client, request("GET", "/nowhere"), "no_route", ends=False)
     refused(client, b"GET / HTTP/1.1\r\n\r\n", "bad_header", ends=False)
     refused(client, request("PUT", PUT + "&x=1", b"value"), "bad_query", ends=False)
@@ -188,7 +188,7 @@ def test_http_1_0_connection_closes_unless_keep_alive_is_requested() -> None:
     assert not client.ended
 
 
-def test_data_after_connection_close_request_is_ignored(client: Client) -> None:
+def test_data_is_ignored_after_a_request_that_asks_to_close_the_connection(client: Client) -> None:
     client.send(request("GET", "/", Connection="close") + request("PUT", PUT, b"x"))
     client.send(b"nonsense")
     (reply,) = client.take()
@@ -218,7 +218,7 @@ def test_protocol_upgrade_offer_is_ignored(size: int) -> None:
     assert not client.ended
 
 
-def test_upgrade_request_still_honors_connection_close_and_body_limit() -> None:
+def test_upgrade_request_still_obeys_the_close_header_and_the_body_limit() -> None:
     offer = {"Connection": "Upgrade, close", "Upgrade": "h2c"}
     client = HttpNode().client().send(request("PUT", PUT, b"x", **offer) + request("GET", GET))
     (reply,) = client.take()
@@ -335,7 +335,7 @@ def test_expect_header_with_oversized_body_or_unknown_value_is_rejected() -> Non
     refused(HttpNode().client(), f"{head}Expect: 200-ok\r\n\r\n".encode(), "expectation_failed")
 
 
-def test_100_continue_is_sent_after_earlier_pipelined_responses(one: OneNode) -> None:
+def test_continue_response_is_sent_after_earlier_pipelined_responses(one: OneNode) -> None:
     client = HttpNode(one).client()
     client.send(request("GET", GET) + request("PUT", PUT, b"v", Expect="100-continue")[:-1])
     assert client.take() == []

@@ -105,7 +105,7 @@ def test_only_localhost_names_and_ip_addresses_count_as_local_hosts(host: bytes)
     assert is_local_host(host) == (host in LOCAL)
 
 
-def test_is_plain_rejects_control_and_non_ascii_characters() -> None:
+def test_plain_text_check_rejects_control_and_non_ascii_characters() -> None:
     assert is_plain(b"text/plain")
     assert not is_plain(b"text\r\nx")
     assert not is_plain(b"text\x00")

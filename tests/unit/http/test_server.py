@@ -47,7 +47,7 @@ def test_subclass_defines_its_own_responses_and_error_format() -> None:
     assert (reply.status, reply.body) == (400, b"bad_header")
 
 
-def test_duplicate_header_is_rejected_only_if_listed_in_single_headers() -> None:
+def test_duplicate_header_is_rejected_only_if_it_must_be_unique() -> None:
     client = echo()
     for name, status in ((b"X-Other", 200), (b"X-Echo", 400)):
         twice = b"GET / HTTP/1.1\r\nHost: localhost\r\n%b: a\r\n%b: b\r\n\r\n" % (name, name)

@@ -62,7 +62,7 @@ def test_client_that_stops_reading_is_disconnected(client: Client) -> None:
     assert client.transport.closed
 
 
-def test_client_that_reads_none_of_large_response_is_disconnected_after_timeout(
+def test_client_that_never_reads_a_large_response_is_disconnected(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     http = client.http
@@ -134,7 +134,7 @@ def test_half_closed_connection_stays_open_while_response_is_unread() -> None:
 
 
 @pytest.mark.parametrize("data", [b"nonsense\r\n\r\n", request("GET", GET, Connection="close")])
-def test_connection_closes_after_too_much_data_follows_final_request(data: bytes) -> None:
+def test_connection_closes_if_too_much_data_follows_the_final_request(data: bytes) -> None:
     client = HttpNode(OneNode(durable=False).connect()).client().send(data)
     client.send(*[b"x" * (DROPPED_BYTES_MAX // 4)] * 4)
     assert not client.transport.closed
@@ -189,7 +189,7 @@ def test_connection_limit_does_not_evict_new_connection() -> None:
 
 
 @pytest.mark.parametrize("other", ["dawdles", "does not read"])
-def test_connection_limit_evicts_connection_awaiting_response_last(other: str) -> None:
+def test_connection_that_awaits_a_response_is_evicted_last_at_the_limit(other: str) -> None:
     one = OneNode(durable=False, config=NodeConfig(clients_max=2)).connect()
     http = HttpNode(one)
     waiting = http.client().send(request("GET", GET))

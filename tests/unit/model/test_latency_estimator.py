@@ -80,6 +80,6 @@ def test_outlier_at_most_doubles_the_timeout() -> None:
     assert not latency.observe(1_000)
 
 
-def test_persistent_slowness_stops_counting_as_outliers() -> None:
+def test_persistently_slow_responses_are_no_longer_treated_as_outliers() -> None:
     latency = estimator_after(*[1_000] * 20)
     assert [latency.observe(300_000) for _ in range(8)][-3:] == [False] * 3

@@ -46,13 +46,13 @@ def test_durability_determines_the_number_of_disk_acks(
     assert needed == [disk_of_1, disk_of_2, disk_of_3]
 
 
-def test_shortage_text_reports_too_few_nodes_or_disks() -> None:
+def test_quorum_error_says_whether_nodes_or_disks_are_lacking() -> None:
     assert shortage_text(0b111, 0b000, w=2, disk_needed=1) == ""
     assert "only 1 eligible" in shortage_text(0b001, 0b000, w=2, disk_needed=1)
     assert "only 0 of the 2 available nodes" in shortage_text(0b011, 0b011, w=2, disk_needed=1)
 
 
-def test_fallback_disk_counts_for_diskless_owners_during_a_sloppy_move() -> None:
+def test_disk_of_a_fallback_node_stands_in_for_diskless_owners_during_a_move() -> None:
     """Otherwise the put would wait for a sync acknowledgment that no node sends."""
     old, new, fallback = 0b0011, 0b0110, 0b1000
     acked = old | fallback  # The new owner 0b0100 has failed, and 0b0010 has no disk.

@@ -37,28 +37,28 @@ def test_valid_settings_are_accepted() -> None:
         ({"id": DEFAULT_TABLE_ID, "dropped": True}, "cannot be dropped"),
     ],
 )
-def test_error_names_the_invalid_setting(changed: dict[str, object], cause: str) -> None:
+def test_error_identifies_the_invalid_setting(changed: dict[str, object], cause: str) -> None:
     assert cause in settings_error(replace(CARTS, **changed), n=3)
 
 
-def test_difference_ignores_table_id_and_version() -> None:
+def test_table_comparison_ignores_table_id_and_version() -> None:
     recreated = replace(CARTS, id=b"another-", version=(200, 2))
     assert difference(CARTS, recreated) == ""
 
 
-def test_difference_describes_each_differing_setting() -> None:
+def test_table_comparison_describes_each_differing_setting() -> None:
     other = replace(CARTS, r=1, resolution=Resolution.LWW, durability=Durability.ALL)
     assert difference(CARTS, other) == (
         "r is 2, not 1, resolution is siblings, not lww, durability is one, not all"
     )
 
 
-def test_merge_does_not_change_a_siblings_table_to_lww() -> None:
+def test_merge_does_not_change_a_table_from_siblings_to_last_write_wins() -> None:
     registry = TableRegistry([CARTS])
     assert not registry.merge(replace(CARTS, resolution=Resolution.LWW, version=(999, 1)))
 
 
-def test_registry_tracks_the_ids_of_live_lww_tables() -> None:
+def test_registry_tracks_the_ids_of_existing_last_write_wins_tables() -> None:
     latest = replace(CARTS, id=b"latest--", resolution=Resolution.LWW)
     registry = TableRegistry([CARTS, latest, replace(latest, w=1, version=(101, 1))])
     assert list(registry.timestamp_ordered_ids) == [latest.id]

@@ -110,7 +110,7 @@ def test_binary_value_is_raw_in_pipe_and_escaped_on_terminal(
     assert capfdbinary.readouterr().out == b"\\x00\\xff\n"
 
 
-def test_shown_truncates_and_escapes_bytes() -> None:
+def test_displayed_bytes_are_truncated_and_escaped() -> None:
     assert shown(b"book") == "book"
     assert shown(b"\x1b[31m") == "\\x1b[31m"
     assert shown(b"x" * 50) == "x" * 40 + "..."
@@ -123,7 +123,7 @@ def test_truncation_does_not_split_characters(character: str) -> None:
         assert text.strip("x.") == character * ((40 - before) // len(character.encode()))
 
 
-def test_times_durations_and_sizes_are_human_readable() -> None:
+def test_times_and_sizes_are_formatted_for_humans() -> None:
     assert instant_text(0) == ""
     assert instant_text(1_700_000_000_123_456) == "2023-11-14 22:13:20.123Z"
     assert instant_text(1 << 63) == str(1 << 63)

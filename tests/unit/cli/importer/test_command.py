@@ -146,7 +146,7 @@ def test_retried_row_does_not_overwrite_a_later_row_with_the_same_key(
     assert client.accepted == [(b"a", b"last"), (b"b", b"v")]
 
 
-def test_import_preserves_absolute_expiry_and_uses_a_ttl_for_older_nodes() -> None:
+def test_import_preserves_expiry_times_even_on_older_nodes() -> None:
     moment = time_ns() // 1000 + 3_600_000_001
     row = Row(7, b"a", b"", [RowValue(b"v", "", moment)])
     client = FailingClient()
@@ -198,7 +198,7 @@ def test_rows_before_a_parse_error_are_written() -> None:
     assert client.accepted == [(b"a", b"v")]
 
 
-def test_resume_point_is_valid_while_the_imported_prefix_is_unchanged(
+def test_import_can_resume_if_the_rows_already_imported_are_unchanged(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))

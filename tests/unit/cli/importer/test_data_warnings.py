@@ -22,7 +22,7 @@ def warnings_for(*rows: tuple[str, str], from_table: bool = True) -> list[str]:
         "\u22125", "\uff11\uff12\uff0e\uff15", "TRUE",
     ],
 )  # fmt: skip
-def test_warns_about_numbers_and_dates_in_spreadsheet_formats(cell: str) -> None:
+def test_import_warns_about_numbers_and_dates_in_spreadsheet_formats(cell: str) -> None:
     assert repr(cell) in warnings_for(("key", cell))[0]
     assert repr(cell) in warnings_for((cell, "value"))[0]
     assert not warnings_for(("key", cell), from_table=False), "no spreadsheet saves JSON"
@@ -39,14 +39,14 @@ def test_ordinary_text_causes_no_warning(cell: str) -> None:
     assert not warnings_for(("key", cell))
 
 
-def test_warns_about_cell_that_excel_may_have_truncated() -> None:
+def test_import_warns_about_a_cell_that_excel_may_have_truncated() -> None:
     [warning] = warnings_for(("page", "x" * 32_767), ("other", "x" * 32_766))
     assert "32,767 characters, which is Excel's limit" in warning
     assert warnings_for(("smiles", "😀" * 16_383 + "x")), "it counts some characters twice"
     assert not warnings_for(("page", "x" * 32_768))
 
 
-def test_warns_about_serial_number_in_a_date_column() -> None:
+def test_import_warns_about_an_excel_serial_number_in_a_date_column() -> None:
     dates = [("a", "2024-01-31"), ("b", "2024-02-29T12:00:00Z"), ("c", "45321"), ("d", "45322")]
     [warning] = warnings_for(*dates)
     assert warning.startswith("4: '45321' may be the date 2024-01-30")
@@ -55,7 +55,7 @@ def test_warns_about_serial_number_in_a_date_column() -> None:
     assert not warnings_for(*dates[2:], ("e", "12"), ("f", "x")), "zip codes, perhaps"
 
 
-def test_warns_about_total_rows_and_formula_errors() -> None:
+def test_import_warns_about_spreadsheet_totals_and_formula_errors() -> None:
     rows = [("a", "1"), ("b", "2"), ("Grand total", "3"), ("Summe:", "3"), ("c", "#DIV/0!")]
     total, error = warnings_for(*rows)
     assert total.startswith("4: the row with key 'Grand total' may be a total")
@@ -64,7 +64,7 @@ def test_warns_about_total_rows_and_formula_errors() -> None:
     assert not warnings_for(("total", "of what"), ("sum/a", "1"))
 
 
-def test_warns_about_stray_spaces_invisible_characters_and_unnormalized_keys() -> None:
+def test_import_warns_about_keys_with_invisible_differences() -> None:
     for row in (("alice ", ""), ("alice", " v")):
         assert f"{row[0]!r} has a leading or trailing space" in warnings_for(row)[0]
     for from_table in (True, False):

@@ -58,7 +58,7 @@ def select_columns(key: str | None = None, value: str | None = None, **others: s
     )
 
 
-def test_json_lines_round_trip_all_fields_of_a_record() -> None:
+def test_json_lines_format_preserves_all_fields_of_a_record() -> None:
     records = [
         record(b"a", b"one", expiry=HOUR + 1),
         record(b"\xff", b"\x00\xff", sort_key=b"below"),
@@ -104,7 +104,7 @@ def test_escaped_formulas_are_unescaped_in_csv_from_older_releases() -> None:
     )
 
 
-def test_csv_round_trips_binary_data_as_base64() -> None:
+def test_csv_format_preserves_binary_data_as_base64() -> None:
     lines = csv_lines(record(b"k", b"\xff", sort_key=b"\xfe"), False)
     assert lines == b"k,/g==,/w==,text/x,,,base64 sort_key value\r\n"
     [row] = read(HEADER + lines)
@@ -113,7 +113,7 @@ def test_csv_round_trips_binary_data_as_base64() -> None:
     assert ["base64" in bad[0].cause, "'utf-8'" in bad[1].cause] == [True, True]
 
 
-def test_csv_keeps_siblings_expiry_and_content_types() -> None:
+def test_csv_format_preserves_siblings_and_their_metadata() -> None:
     records = [record(b"a", b"one", expiry=HOUR + 1), record(b"b", b"1", b"", b"3", sort_key=b"s")]
     data = HEADER + b"".join(csv_lines(exported, True) for exported in records) + b"c,,1,,,,\r\n"
     siblings = [RowValue(value, "text/x", 0) for value in (b"1", b"", b"3")]
@@ -151,7 +151,7 @@ PLAIN = "key,value\nä,1\nb,two words\n"
         .replace(b"b,two words", b"two words,b,,"),
     ],
 )  # fmt: skip
-def test_csv_is_read_in_common_encodings_delimiters_and_line_endings(saved: bytes) -> None:
+def test_csv_is_read_in_all_common_dialects(saved: bytes) -> None:
     assert read_pairs(saved) == {"ä": "1", "b": "two words"}
 
 
@@ -275,9 +275,7 @@ def test_invalid_csv_row_is_reported_with_its_line_number() -> None:
         (b'```json\n{\n  "key": "a"\n}\n```\n', select_columns(), "JSON begins on line 2"),
     ],
 )
-def test_unreadable_file_error_explains_the_cause(
-    data: bytes, columns: Columns, cause: str
-) -> None:
+def test_error_explains_why_a_file_is_unreadable(data: bytes, columns: Columns, cause: str) -> None:
     with pytest.raises(CommandFailed, match=cause):
         read(data, columns)
 
@@ -331,7 +329,7 @@ def test_numbers_option_converts_and_validates_columns() -> None:
         select_columns("sku", "price", numbers="price")
 
 
-def test_value_option_selects_one_column_and_omitted_columns_are_counted() -> None:
+def test_value_option_imports_one_column_and_counts_the_omitted_ones() -> None:
     warnings = DataWarnings()
     table = b",when,SKU ,price,until\n0,1,book,10,1893456000\n1,2,book,11,\n"
     columns = select_columns("sku", "price", sort_key="when", expires_at="until")
@@ -351,7 +349,7 @@ def test_value_option_selects_one_column_and_omitted_columns_are_counted() -> No
     assert warnings.left_out == {"x": 1, "y": 1}
 
 
-def test_foreign_column_named_sibling_is_treated_as_data() -> None:
+def test_column_named_sibling_in_a_third_party_file_is_treated_as_data() -> None:
     table = b"id,name,sibling\n1,Ann,Tom\n"
     assert read_pairs(table, select_columns("id", "name")) == {"1": "Ann"}
     assert read_pairs(table, select_columns("id")) == {"1": '{"name":"Ann","sibling":"Tom"}'}
@@ -392,7 +390,7 @@ DOCUMENTS = ('{"id":1,"price":2.50,"of":[{"x":1},\n{"x":2}]}', '{"id":"b"}', '{"
         '{"PutRequest":{"Item":{"id":{"S":"c"}}}}]}',
     ],
 )
-def test_json_documents_are_read_from_lines_arrays_and_dynamodb_output(text: str) -> None:
+def test_json_documents_are_read_from_every_supported_file_layout(text: str) -> None:
     assert read_pairs(text.encode(), select_columns("id")) == {
         "1": '{"price":2.50,"of":[{"x":1},{"x":2}]}',
         "b": "{}",
@@ -412,7 +410,7 @@ def test_mongodb_extended_json_types_are_unwrapped() -> None:
     }
 
 
-def test_etcd_export_is_decoded_and_consul_export_gets_a_base64_hint() -> None:
+def test_import_decodes_etcd_exports_and_suggests_base64_for_consul_exports() -> None:
     etcd = b'{"header":{"revision":5},"kvs":[{"key":"YQ==","value":"AP8="},{"key":"Yg=="}]}'
     assert [(row.key, row.values[0].data) for row in read(etcd)] == [(b"a", b"\0\xff"), (b"b", b"")]
     consul = b'[{"key":"a","flags":0,"value":"NQ=="}]'

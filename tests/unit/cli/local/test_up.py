@@ -104,7 +104,9 @@ def node_c(tmp_path: Path) -> Iterator[NodeProcess]:
         yield cluster.processes["c"]
 
 
-def test_manually_restarted_node_is_detected_by_its_store_lock(node_c: NodeProcess) -> None:
+def test_manually_restarted_node_is_detected_by_its_data_directory_lock(
+    node_c: NodeProcess,
+) -> None:
     store = node_c.data / "store"
     store.mkdir(parents=True)
     assert not node_c.runs_elsewhere()
@@ -161,7 +163,7 @@ def test_invalid_region_list_is_rejected(regions: str, tmp_path: Path) -> None:
     assert (code, f"--regions {regions!r}: " in output) == (2, True)
 
 
-def test_init_requires_a_region_for_all_nodes_or_for_none(tmp_path: Path) -> None:
+def test_init_command_requires_a_region_for_all_nodes_or_for_none(tmp_path: Path) -> None:
     file = str(tmp_path / "topology.json")
     a, b = "--node=a=10.0.0.1:7401", "--node=b=10.0.0.2:7401"
     code, _, output = kvorum("init", file, f"{a},region=eu", b)

@@ -34,7 +34,7 @@ def test_join_rejects_unusable_address_immediately(join: str, listen: str, expec
         joined_topology("d", join, listen, JoinOptions(), None, None)
 
 
-def test_missing_cluster_error_names_data_owner_and_does_not_suggest_init(
+def test_error_for_an_unreachable_cluster_does_not_suggest_init_over_existing_data(
     tmp_path: Path,
 ) -> None:
     with pytest.raises(
@@ -50,7 +50,7 @@ def test_missing_cluster_error_names_data_owner_and_does_not_suggest_init(
         joined_topology("a", None, None, JoinOptions(), tmp_path, None)
 
 
-def test_node_without_region_joins_default_or_only_region() -> None:
+def test_node_without_a_region_setting_joins_the_default_region_or_the_only_one() -> None:
     def joins(*regions: str, typed: str = "") -> str:
         return _region_to_join(some_topology(4, 2, regions=regions), typed)
 

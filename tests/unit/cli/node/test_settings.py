@@ -45,7 +45,7 @@ def test_environment_overrides_settings_file(tmp_path: Path) -> None:
         (b"", {"KVORUM_CLIENTS_MAX": "-1"}, "CLIENTS_MAX: clients_max must be above 0, not -1"),
     ],
 )
-def test_invalid_setting_error_names_source_and_fix(
+def test_error_for_an_invalid_setting_shows_its_source_and_the_fix(
     tmp_path: Path, content: bytes, variables: dict[str, str], expected: str
 ) -> None:
     file = tmp_path / "node.toml"
@@ -72,7 +72,7 @@ def test_files_with_byte_order_mark_and_crlf_are_accepted(tmp_path: Path, encodi
     assert read_topology(file) == topology
 
 
-def test_error_names_missing_or_invalid_topology_file(tmp_path: Path) -> None:
+def test_error_identifies_a_missing_or_invalid_topology_file(tmp_path: Path) -> None:
     file = tmp_path / "topology.json"
     with pytest.raises(SettingsInvalid, match=r"topology\.json: No such file"):
         read_topology(file)
@@ -81,7 +81,7 @@ def test_error_names_missing_or_invalid_topology_file(tmp_path: Path) -> None:
         read_topology(file)
 
 
-def test_invalid_node_address_is_settings_error() -> None:
+def test_invalid_node_address_is_reported_as_a_settings_error() -> None:
     with pytest.raises(SettingsInvalid, match="KVORUM_NODES: address 'host:none'"):
         connect_to("host:none")
 
@@ -113,7 +113,7 @@ def test_command_warns_if_client_zone_has_no_nodes(
 
 
 @pytest.mark.parametrize("name", ["sqlite3", "SQLITE"])
-def test_unknown_engine_is_blamed_on_the_settings_file(name: str, tmp_path: Path) -> None:
+def test_error_for_an_unknown_engine_points_to_the_settings_file(name: str, tmp_path: Path) -> None:
     file = tmp_path / "node.toml"
     file.write_text(f'engine = "{name}"\n')
     with pytest.raises(SettingsInvalid, match=f"node.toml: engine '{name}' is unknown; .* sqlite"):

@@ -52,7 +52,7 @@ def test_sets_and_maps_behave_like_python_sets_and_dicts(cluster: Cluster) -> No
     assert len(client.maps("carts")["alice", "a sort key"]) == 0
 
 
-def test_reading_a_map_as_a_plain_value_suggests_client_maps(cluster: Cluster) -> None:
+def test_error_for_reading_a_map_as_a_plain_value_suggests_the_map_api(cluster: Cluster) -> None:
     client = cluster.client("a")
     client.maps("carts")["ann"].update({"book": 1, "pen": 1})
     with pytest.raises(kvorum.SiblingsError) as refused:
@@ -209,7 +209,7 @@ def test_invalid_crdt_operation_is_rejected_with_advice(
             use(client)
 
 
-def test_command_line_reads_writes_and_exports_crdt_tables(
+def test_command_line_supports_crdt_tables(
     cluster: Cluster,
     capsys: pytest.CaptureFixture[str],
     tmp_path: Path,

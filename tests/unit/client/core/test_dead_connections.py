@@ -40,7 +40,7 @@ def test_put_on_an_idle_connection_waits_for_a_probe_response(alone: ScriptedIoA
     assert second.outcome()
 
 
-def test_unsent_put_is_safely_sent_to_a_restarted_node(
+def test_put_that_was_never_sent_can_safely_go_to_a_restarted_node(
     alone: ScriptedIoAdapter,
 ) -> None:
     """A laptop wakes up after the cluster was upgraded.
@@ -132,7 +132,7 @@ def test_client_connects_to_the_new_address_of_a_moved_member() -> None:
 
 
 @pytest.mark.parametrize("is_reachable", [True, False])
-def test_request_for_a_member_waits_for_a_seed_address_outside_the_topology(
+def test_request_for_a_member_waits_for_a_seed_node_that_is_not_in_the_topology(
     is_reachable: bool,
 ) -> None:
     """The member has just moved or its port is mapped, and another node completes its handshake

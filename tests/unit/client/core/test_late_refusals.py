@@ -6,7 +6,7 @@ import kvorum
 from kvorum.testing import Cluster
 
 
-def test_atomic_read_without_primary_region_names_that_region_as_the_cause():
+def test_atomic_read_error_blames_the_unreachable_primary_region():
     with Cluster(regions=("eu", "us")) as cluster:
         client = cluster.client("f", timeout_seconds=2)
         client.create_table("seats", resolution="atomic")

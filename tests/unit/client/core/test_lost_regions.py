@@ -58,7 +58,7 @@ def test_client_stops_using_a_region_that_was_declared_lost() -> None:
     ] == [1, 3]
 
 
-def test_handshake_completed_after_the_first_topology_is_not_seen_as_outdated() -> None:
+def test_late_handshake_is_not_mistaken_for_an_outdated_one() -> None:
     """The client sent its Hello before it knew that a region was declared lost."""
     world = ScriptedIoAdapter(3)
     world.topology = without("us")
@@ -76,7 +76,7 @@ def test_handshake_completed_after_the_first_topology_is_not_seen_as_outdated() 
     ] == [1, 3]
 
 
-def test_preferred_region_declared_lost_causes_a_warning_but_no_error() -> None:
+def test_client_only_warns_if_its_preferred_region_was_declared_lost() -> None:
     world = connected()
     routes = world.session.routes
     routes.wanted_region = "us"
@@ -98,7 +98,7 @@ def test_pending_requests_at_surviving_nodes_are_not_interrupted() -> None:
     assert put.done
 
 
-def test_client_keeps_the_first_lineage_it_learned_after_a_split_brain() -> None:
+def test_client_stays_on_the_same_side_after_a_split_brain() -> None:
     world = connected()
     eu, us = without("us"), without("eu")
     assert us.epoch > eu.epoch

@@ -46,7 +46,7 @@ def test_rate_limit_is_not_sent_to_a_node_that_would_ignore_it() -> None:
     assert adapter.questions(1) == []
 
 
-def test_get_with_after_is_sent_only_to_nodes_that_support_it() -> None:
+def test_read_your_writes_get_is_sent_only_to_nodes_that_support_it() -> None:
     adapter = ScriptedIoAdapter()
     adapter.session.start()
     adapter.welcome(1)

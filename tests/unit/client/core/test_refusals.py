@@ -81,7 +81,9 @@ def test_refused_put_does_not_wait_for_a_node_that_was_unreachable(
     assert isinstance(error_of(put), Overloaded)
 
 
-def test_reject_message_is_recorded_as_the_cause_of_a_disconnect(world: ScriptedIoAdapter) -> None:
+def test_rejection_message_from_a_node_is_recorded_as_the_cause_of_the_disconnect(
+    world: ScriptedIoAdapter,
+) -> None:
     (connection,) = [
         candidate for candidate in world.session.routes.connections if candidate.member == 2
     ]
@@ -102,7 +104,9 @@ def test_permanent_refusal_is_not_retried_on_other_nodes(world: ScriptedIoAdapte
 # Nodes that shut down cleanly.
 
 
-def test_put_not_started_by_a_stopping_node_goes_to_another_node(world: ScriptedIoAdapter) -> None:
+def test_put_goes_to_another_node_if_a_stopping_node_did_not_start_it(
+    world: ScriptedIoAdapter,
+) -> None:
     put = world.put()
     member, first = only(world)
     world.reply(member, Reject(STOPPING, "this node is stopping"))
@@ -113,7 +117,7 @@ def test_put_not_started_by_a_stopping_node_goes_to_another_node(world: Scripted
     assert isinstance(error_of(put), BadRequest), "nobody can have written it"
 
 
-def test_create_table_not_started_by_a_stopping_node_goes_to_another_node(
+def test_table_creation_goes_to_another_node_if_a_stopping_node_did_not_start_it(
     world: ScriptedIoAdapter,
 ) -> None:
     """A stopping node responds to every request that it has started, so the others are safe to
@@ -126,7 +130,9 @@ def test_create_table_not_started_by_a_stopping_node_goes_to_another_node(
     assert (other != member, type(question)) == (True, TableCreate)
 
 
-def test_put_in_doubt_stays_in_doubt_when_its_node_stops(world: ScriptedIoAdapter) -> None:
+def test_unknown_outcome_of_a_put_stays_unknown_when_its_node_stops(
+    world: ScriptedIoAdapter,
+) -> None:
     put = world.put()
     member, _ = only(world)
     world.lose(member)
@@ -141,7 +147,7 @@ def test_put_in_doubt_stays_in_doubt_when_its_node_stops(world: ScriptedIoAdapte
 # Nodes that were killed before a request arrived.
 
 
-def test_undelivered_puts_are_resent_and_a_delivered_one_stays_in_doubt(
+def test_only_puts_that_never_reached_the_node_are_resent(
     world: ScriptedIoAdapter,
 ) -> None:
     puts = [world.put() for _ in range(3)]
@@ -160,7 +166,7 @@ def test_undelivered_puts_are_resent_and_a_delivered_one_stays_in_doubt(
     assert resent_counters == [2, 3]
 
 
-def test_put_stays_in_doubt_if_an_abandoned_request_was_sent_after_it(
+def test_put_outcome_stays_unknown_if_an_abandoned_request_was_sent_after_it(
     world: ScriptedIoAdapter,
 ) -> None:
     put, later = world.put(), world.put()

@@ -100,7 +100,7 @@ def test_client_started_during_an_outage_moves_to_its_region_later(address: Addr
     assert only(world)[0] == 1
 
 
-def test_waiting_for_the_region_leaves_time_for_a_short_timeout() -> None:
+def test_wait_for_the_preferred_region_does_not_use_up_a_short_timeout() -> None:
     world = started([listed(1), listed(REMOTE_MEMBER)], first=REMOTE_MEMBER)
     get = make_get("default", "alice", b"", None, None)
     get.timeout = REGION_GRACE_US // 2
@@ -118,7 +118,7 @@ def test_explicit_region_is_used_even_without_a_seed_address_in_it() -> None:
     assert only(world)[0] == REMOTE_MEMBER
 
 
-def test_unknown_region_error_lists_the_existing_regions() -> None:
+def test_error_for_an_unknown_region_lists_the_existing_regions() -> None:
     world = started([listed(1)], first=1, region="asia")
     with pytest.raises(BadRequest, match="no region 'asia': it has eu, us"):
         world.session.routes.region_problem()
@@ -145,7 +145,7 @@ def test_client_stays_in_its_region_while_nodes_respond_with_refusals() -> None:
     assert set(tried_members) == {*LOCAL_MEMBERS}
 
 
-def test_client_fails_over_while_its_region_is_unreachable_and_returns() -> None:
+def test_client_fails_over_to_another_region_and_returns_when_its_own_recovers() -> None:
     world = in_two_regions(given=1)
     for member in LOCAL_MEMBERS:
         if world.is_open(member):

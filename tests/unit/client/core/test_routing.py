@@ -36,7 +36,7 @@ def test_request_goes_to_the_first_owner_of_its_key(world: ScriptedIoAdapter) ->
         assert request.key == key
 
 
-def test_atomic_table_request_goes_to_the_partitions_raft_leader(
+def test_atomic_table_request_goes_to_the_raft_leader_of_its_partition(
     world: ScriptedIoAdapter,
 ) -> None:
     seats = TableSettings("seats", b"seats-id", 1, 1, resolution=Resolution.ATOMIC)
@@ -69,7 +69,7 @@ def in_zone(zone: str) -> ScriptedIoAdapter:
     return world
 
 
-def test_gets_prefer_the_clients_zone_and_puts_go_to_the_first_owner() -> None:
+def test_gets_prefer_the_local_zone_and_puts_go_to_the_first_owner() -> None:
     world = in_zone("west")
     firsts = set()
     for key in "abcdefgh":
@@ -82,7 +82,7 @@ def test_gets_prefer_the_clients_zone_and_puts_go_to_the_first_owner() -> None:
     assert firsts == {1, 2, 3}
 
 
-def test_atomic_table_gets_ignore_the_clients_zone() -> None:
+def test_reads_of_atomic_tables_ignore_the_zone_of_the_client() -> None:
     world = in_zone("west")
     seats = TableSettings("seats", b"seats-id", 1, 1, resolution=Resolution.ATOMIC)
     world.session.tables.learn_from(TableAnswer(0, [seats]))
@@ -110,7 +110,7 @@ def test_zone_routing_follows_topology_changes() -> None:
     assert only(world)[0] == 1
 
 
-def test_unknown_zone_warning_lists_the_existing_zones() -> None:
+def test_warning_about_an_unknown_zone_lists_the_existing_zones() -> None:
     world = in_zone("nroth")
     problem = world.session.routes.zone_problem()
     assert "zone 'nroth': the zones are north, south, west" in problem

@@ -43,7 +43,9 @@ NEW_CARTS = TableSettings("carts", b"newcarts", 2, 2, durability=Durability.ONE)
 # Put ids.
 
 
-def test_put_ids_increase_and_puts_carry_the_lowest_open_id(world: ScriptedIoAdapter) -> None:
+def test_put_ids_increase_and_each_put_reports_the_oldest_pending_id(
+    world: ScriptedIoAdapter,
+) -> None:
     puts = [world.put(f"key-{number}") for number in range(4)]
     sent = sorted(everywhere(world), key=lambda pair: pair[1].counter)
     assert [request.counter for _, request in sent] == [1, 2, 3, 4]
@@ -127,7 +129,7 @@ def test_constantly_stalled_client_still_times_out(world: ScriptedIoAdapter, lat
     assert world.now - started_at < 5 * REQUEST_TIMEOUT_US
 
 
-def test_first_send_time_is_expressed_in_the_coordinators_clock() -> None:
+def test_first_send_time_is_converted_to_the_clock_of_the_coordinator() -> None:
     world = ScriptedIoAdapter()
     world.connect_all()
     for member in (1, 2, 3):
@@ -152,7 +154,7 @@ def test_get_fails_over_when_its_connection_is_lost(world: ScriptedIoAdapter) ->
     assert get.outcome().value == b"x"
 
 
-def test_no_node_reachable_error_lists_addresses_and_causes() -> None:
+def test_error_lists_each_address_and_cause_when_no_node_is_reachable() -> None:
     world = ScriptedIoAdapter()
     world.session.start()
     get = world.get()
@@ -181,7 +183,9 @@ def test_connection_without_a_handshake_response_times_out() -> None:
 # Puts whose outcome is in doubt.
 
 
-def test_put_in_doubt_is_not_resent_to_a_restarted_node(world: ScriptedIoAdapter) -> None:
+def test_put_with_unknown_outcome_is_not_resent_to_a_restarted_node(
+    world: ScriptedIoAdapter,
+) -> None:
     put = world.put()
     member, asked = only(world)
     world.lose(member)
@@ -204,7 +208,7 @@ def test_put_with_unknown_outcome_is_retried_at_the_same_node(world: ScriptedIoA
     assert put.outcome().w == 2
 
 
-def test_possibly_forwarded_put_with_unknown_outcome_is_not_retried() -> None:
+def test_put_with_unknown_outcome_is_not_retried_if_it_may_have_been_forwarded() -> None:
     """A node that is not an owner might forward the retry to a different owner."""
     world = ScriptedIoAdapter()
     world.session.start()
@@ -215,7 +219,7 @@ def test_possibly_forwarded_put_with_unknown_outcome_is_not_retried() -> None:
     assert isinstance(error_of(put), OutcomeUnknown)
 
 
-def test_with_retry_a_put_in_doubt_goes_to_another_node_with_the_same_id(
+def test_retry_option_resends_an_unconfirmed_put_to_another_node_with_the_same_id(
     world: ScriptedIoAdapter,
 ) -> None:
     put = world.put(retry=True)
@@ -231,7 +235,9 @@ def test_with_retry_a_put_in_doubt_goes_to_another_node_with_the_same_id(
     assert put.outcome().coordinator == third
 
 
-def test_close_fails_pending_puts_as_unknown_and_gets_as_refused(world: ScriptedIoAdapter) -> None:
+def test_close_reports_pending_puts_as_unknown_and_pending_gets_as_refused(
+    world: ScriptedIoAdapter,
+) -> None:
     put, get = world.put(), world.get()
     world.session.close()
     assert isinstance(error_of(put), OutcomeUnknown)
@@ -262,7 +268,7 @@ def test_concurrent_requests_share_one_table_lookup(world: ScriptedIoAdapter) ->
     assert [get.outcome().values for get in gets] == [(), ()]
 
 
-def test_drop_table_is_retried_if_a_node_does_not_know_the_table(
+def test_dropping_a_table_is_retried_if_a_node_does_not_know_the_table(
     world: ScriptedIoAdapter,
 ) -> None:
     """This happens if the table was created while the first node was restarting."""
@@ -288,7 +294,7 @@ def test_recreated_table_is_looked_up_again(world: ScriptedIoAdapter) -> None:
     assert isinstance(error_of(first), UnknownTable)
 
 
-def test_create_table_with_unknown_outcome_is_never_retried(world: ScriptedIoAdapter) -> None:
+def test_table_creation_with_unknown_outcome_is_never_retried(world: ScriptedIoAdapter) -> None:
     """Two nodes that cannot reach each other would create two tables with the same name."""
     control_request = world.submitted(make_create_table("carts", {"r": 2, "w": 2}))
     member, question = world.one_question()
@@ -376,7 +382,9 @@ def test_request_for_one_member_is_not_sent_to_another_at_the_same_address() -> 
     assert isinstance(question, StatusQuery)
 
 
-def test_request_above_the_nodes_frame_limit_is_rejected_locally(world: ScriptedIoAdapter) -> None:
+def test_request_larger_than_the_frame_limit_of_the_node_is_rejected_locally(
+    world: ScriptedIoAdapter,
+) -> None:
     put = world.put(value=bytes(2 << 20))
     assert isinstance(error_of(put), TooLarge)
     assert everywhere(world) == []

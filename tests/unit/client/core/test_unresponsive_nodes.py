@@ -118,7 +118,7 @@ def test_responsive_node_gets_more_time_for_control_requests_than_for_gets(
     assert [member for member in others if world.questions(member)]
 
 
-def test_get_retries_rotate_among_responsive_nodes() -> None:
+def test_retries_of_a_get_rotate_among_responsive_nodes() -> None:
     """During a network partition, reachable nodes may need a moment to detect the
     unreachable ones.
     """
@@ -190,7 +190,9 @@ def is_change(question: Control) -> bool:
     return isinstance(question, MemberChange)
 
 
-def test_with_retry_the_first_confirmation_of_a_put_wins(world: ScriptedIoAdapter) -> None:
+def test_retried_put_succeeds_with_the_first_confirmation_that_arrives(
+    world: ScriptedIoAdapter,
+) -> None:
     put = world.put(retry=True)
     first = world.owners_of(b"alice")[0]
     late = world.one_asked(first)

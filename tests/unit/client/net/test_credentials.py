@@ -19,7 +19,7 @@ CA = b"\x30\x82\x01\x02" + bytes(range(256)) + b"\xfb\xff"
 KEY = "r6ldofyq0-_" + 16 * "K"
 
 
-def test_connection_url_round_trips_addresses_ca_and_credentials() -> None:
+def test_connection_url_preserves_all_its_parts_when_parsed() -> None:
     url = format_connection_url("a:1,[::1]:2", CA)
     expected = ConnectionConfig([Address("a", 1), Address("::1", 2)], True, CA)
     assert (
@@ -65,7 +65,7 @@ def test_ca_file_enables_tls_for_plain_addresses(tmp_path: Path) -> None:
         ("b:1,http://name:secret@a:1", "without http://"),
     ],
 )
-def test_invalid_url_error_does_not_reveal_the_secret(
+def test_error_for_an_invalid_url_does_not_reveal_the_secret(
     given: str | list[str], expected: str
 ) -> None:
     with pytest.raises(BadRequest, match=expected) as refused:
@@ -81,7 +81,7 @@ def parse_or_error(given: str, file: Path | None = None) -> ConnectionConfig | s
         return str(refused)
 
 
-def test_truncated_url_error_suggests_an_incomplete_copy() -> None:
+def test_error_for_a_truncated_url_says_that_it_was_copied_incompletely() -> None:
     url = format_connection_url("a:1,b:2", CA, "shop.1", KEY)
     for length in range(url.index(KEY), len(url)):
         read = parse_or_error(url[:length])
@@ -121,7 +121,9 @@ def test_ca_file_is_parsed_despite_changed_whitespace_and_encoding(tmp_path: Pat
         assert read_connection_config("a:1", str(file)).ca == CA + CA[:-1] + b"x"
 
 
-def test_truncated_pem_file_error_suggests_an_incomplete_copy(tmp_path: Path) -> None:
+def test_error_for_a_truncated_pem_file_says_that_it_was_copied_incompletely(
+    tmp_path: Path,
+) -> None:
     file = tmp_path / "cluster.pem"
     complete = new_cluster().encode().decode()
     file.write_text(complete)

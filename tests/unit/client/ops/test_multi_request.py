@@ -74,7 +74,9 @@ class UpdateDriver:
                 self.world.welcome(member)
 
 
-def test_update_resends_a_put_in_doubt_that_a_read_finds(world: ScriptedIoAdapter) -> None:
+def test_update_resends_an_unconfirmed_put_if_a_read_finds_its_value(
+    world: ScriptedIoAdapter,
+) -> None:
     driver = UpdateDriver(world)
     put_id = driver.time_out_first_put()
     driver.advance()
@@ -91,7 +93,7 @@ def test_update_resends_a_put_in_doubt_that_a_read_finds(world: ScriptedIoAdapte
     assert driver.merged == [(b"old",)]
 
 
-def test_update_merges_again_if_a_read_does_not_find_the_put_in_doubt(
+def test_update_merges_again_if_a_read_does_not_find_its_unconfirmed_put(
     world: ScriptedIoAdapter,
 ) -> None:
     driver = UpdateDriver(world)
@@ -210,7 +212,7 @@ def test_pipeline_window_adapts_to_the_size_of_recent_responses(
     assert len(issued) == expected
 
 
-def test_pipeline_serializes_read_first_puts_to_the_same_key() -> None:
+def test_pipeline_runs_read_before_write_puts_to_the_same_key_in_order() -> None:
     """Two concurrent read-then-write requests would not see each other, and would
     create siblings.
     """

@@ -194,7 +194,7 @@ def test_key_condition_translates_to_sort_key_range(text: str, expected: KeyRang
     assert condition.range(NUMBERS) == expected
 
 
-def test_begins_with_key_condition_translates_to_prefix_range() -> None:
+def test_begins_with_condition_is_translated_to_a_key_prefix_range() -> None:
     root = parse_key_condition("p = :1 AND begins_with(s, :x)", placeholders())
     condition = key_condition(root)
     assert condition.range(STRINGS) == KeyRange([ONE], prefix={"S": "x"})

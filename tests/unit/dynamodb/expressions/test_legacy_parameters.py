@@ -46,7 +46,7 @@ def test_legacy_filter_evaluates_comparison_operators(
     assert parsed.attributes == [name]
 
 
-def test_expected_conditions_are_combined_by_conditional_operator() -> None:
+def test_legacy_expected_conditions_are_combined_by_the_conditional_operator() -> None:
     expected: dict[str, Any] = {"n": {"Value": ONE}, "s": {"Exists": False}}
     assert legacy_parameters.expected_condition(expected, "OR").holds(ITEM)
     assert not legacy_parameters.expected_condition(expected, None).holds(ITEM)
@@ -91,7 +91,7 @@ def test_legacy_key_conditions_translate_to_key_range() -> None:
     )
 
 
-def test_attribute_updates_apply_to_top_level_attributes() -> None:
+def test_legacy_attribute_updates_change_top_level_attributes() -> None:
     update = legacy_parameters.attribute_updates(
         {
             "a.b": {"Value": X},
@@ -139,7 +139,7 @@ def test_legacy_parameters_reject_oversized_attribute_name() -> None:
         assert refusal(call, {name: comparison}, None).startswith("Attribute name is too large")
 
 
-def test_attributes_to_get_treats_dotted_name_as_one_attribute() -> None:
+def test_legacy_projection_treats_a_dotted_name_as_one_attribute() -> None:
     assert legacy_parameters.attributes_to_get(["a.b", "absent"]).of(ITEM) == {"a.b": TWO}
     assert refusal(legacy_parameters.attributes_to_get, ["a", "a"]) == (
         f"{INVALID}Duplicate value in attribute name: a"

@@ -113,7 +113,7 @@ def test_batch_delete_of_large_items_stays_within_output_limit(node: DynamoNode)
     assert response.body == b'{"UnprocessedItems":{}}'
 
 
-def test_transact_get_of_large_items_stays_within_output_limit(node: DynamoNode) -> None:
+def test_transactional_read_of_large_items_stays_within_the_output_limit(node: DynamoNode) -> None:
     keys = [{"p": {"S": str(number)}} for number in range(20)]
     for key in keys:
         node.boto3().put_item(TableName="tab", Item=key | {"x": {"S": "x" * 200_000}})

@@ -47,7 +47,7 @@ def write_path(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) 
 
 
 @pytest.mark.usefixtures("write_path")
-def test_writes_return_attributes_selected_by_return_values(client: Any) -> None:
+def test_writes_return_the_attributes_that_the_request_asks_for(client: Any) -> None:
     target = {"TableName": "tab", "Key": key(1, "b")}
     written = client.put_item(TableName="tab", Item=key(1, "b") | {"x": {"S": "old"}})
     assert "Attributes" not in written
@@ -137,7 +137,7 @@ def test_batch_get_returns_unprocessed_keys_above_response_size_limit(
     assert response["UnprocessedKeys"] == {"tab": {"Keys": keys["tab"]["Keys"][2:]}}
 
 
-def test_fully_throttled_batch_raises_throughput_exceeded(node: DynamoNode, client: Any) -> None:
+def test_fully_throttled_batch_fails_with_a_throughput_error(node: DynamoNode, client: Any) -> None:
     client.create_table(**table("slow", "id"))
     (stored,) = [
         storage_table.name
@@ -160,7 +160,7 @@ def test_fully_throttled_batch_raises_throughput_exceeded(node: DynamoNode, clie
     assert client.batch_write_item(RequestItems=unprocessed)["UnprocessedItems"] == {}
 
 
-def test_large_response_built_in_chunks_has_same_body_and_valid_crc32(
+def test_building_a_response_in_chunks_keeps_its_body_and_checksum_correct(
     node: DynamoNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     keys = {"Keys": [key(number) for number in (1, 9, 2)]}
@@ -176,7 +176,7 @@ def test_large_response_built_in_chunks_has_same_body_and_valid_crc32(
     assert chunked.headers["x-amz-crc32"] == str(zlib.crc32(chunked.body))
 
 
-def test_response_names_table_by_arn_if_request_did(client: Any) -> None:
+def test_response_uses_the_table_arn_if_the_request_did(client: Any) -> None:
     arn = client.describe_table(TableName="tab")["Table"]["TableArn"]
     item, total = key(1, "arn"), {"ReturnConsumedCapacity": "TOTAL"}
     written = client.batch_write_item(RequestItems={arn: [{"PutRequest": {"Item": item}}]}, **total)
@@ -300,7 +300,7 @@ EMPTY_SET_UPDATE = {
 }
 
 
-def test_single_item_write_errors_start_with_validation_error_count(client: Any) -> None:
+def test_error_message_of_a_single_item_write_starts_with_the_number_of_errors(client: Any) -> None:
     parameters = {"TableName": "tab", "ReturnValues": "ALL_NEW"}
     update = {"Key": key(1), "UpdateExpression": "SET"}
     for call, arguments, text in (

@@ -81,7 +81,7 @@ def replay_stream(node: DynamoNode) -> list[dict[str, Any]]:
     return list(items.values())
 
 
-def test_transact_write_is_atomic_and_idempotent(client: Any) -> None:
+def test_write_transaction_is_atomic_and_idempotent(client: Any) -> None:
     # No expression uses this placeholder.
     unused = {"TableName": "bank", "ExpressionAttributeNames": {"#n": "n"}}
     put = {"Put": unused | {"Item": account(9) | {"n": {"N": "7"}}}}
@@ -116,7 +116,7 @@ def reordered(document: Any) -> Any:
 
 
 @pytest.mark.parametrize("older", [None, 0, 1], ids=["shuffled", "older first", "older then"])
-def test_client_request_token_matches_regardless_of_member_order(
+def test_idempotency_token_matches_regardless_of_json_key_order(
     older: int | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = DynamoNode()
@@ -247,7 +247,7 @@ def test_transaction_allows_at_most_100_items_with_one_action_each() -> None:
             client.transact_write_items(TransactItems=items)
 
 
-def test_execute_transaction_applies_statements_atomically(client: Any) -> None:
+def test_partiql_transaction_applies_its_statements_atomically(client: Any) -> None:
 
     def execute(*statements: str) -> list[dict[str, Any]]:
         requests = [{"Statement": statement} for statement in statements]

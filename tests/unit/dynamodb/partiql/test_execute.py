@@ -112,12 +112,12 @@ def test_failed_statement_returns_matching_error_code(
     assert caught.value.response["Error"]["Code"] == expected
 
 
-def test_unknown_index_error_omits_the_index_name(client: Any) -> None:
+def test_error_for_an_unknown_index_omits_the_index_name(client: Any) -> None:
     with pytest.raises(ClientError, match=r"does not have the specified index$"):
         client.execute_statement(Statement='SELECT * FROM "songs"."none"')
 
 
-def test_next_token_is_rejected_if_altered_or_from_another_statement(client: Any) -> None:
+def test_pagination_token_is_rejected_if_altered_or_from_another_statement(client: Any) -> None:
     page = client.execute_statement(Statement="SELECT * FROM songs", Limit=1)
     with pytest.raises(ClientError, match="NextToken does not match request"):
         client.execute_statement(Statement="SELECT song FROM songs", NextToken=page["NextToken"])
@@ -143,7 +143,7 @@ def test_batch_returns_one_response_per_statement(client: Any) -> None:
     assert [result["Error"]["Code"] for result in invalid] == ["ValidationError", "ValidationError"]
 
 
-def test_batch_reports_capacity_and_rejects_duplicate_keys_or_mixed_statements(client: Any) -> None:
+def test_batch_reports_its_capacity_and_rejects_invalid_statement_combinations(client: Any) -> None:
     def execute(*statements: str) -> Any:
         requests = [
             {"Statement": f"{statement} WHERE band = 'a' AND song = 0"} for statement in statements

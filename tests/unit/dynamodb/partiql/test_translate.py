@@ -128,7 +128,7 @@ def test_malformed_statement_is_rejected(text: str, expected: str) -> None:
     assert caught.value.message == expected
 
 
-def test_statement_with_too_many_partition_keys_or_in_values_is_rejected() -> None:
+def test_statement_with_too_many_keys_or_list_values_is_rejected() -> None:
     equal = " OR ".join(f"pk = {number}" for number in range(51))
     with pytest.raises(Failure, match="at most 50 partition keys"):
         parse_statement(f"SELECT * FROM T WHERE {equal}").partitions("pk", None)

@@ -56,7 +56,7 @@ def numbers(items: list[dict[str, Any]]) -> list[int]:
     return [int(item["at"]["N"]) for item in items]
 
 
-def test_index_reflects_puts_updates_and_deletes(client: Any) -> None:
+def test_index_reflects_every_kind_of_write(client: Any) -> None:
     for number, due in enumerate((30, -5, 7, 7, 100)):
         client.put_item(TableName="orders", Item=order(number, "new", due))
     # This item is not in the index, because it has no ``due`` attribute.
@@ -171,7 +171,7 @@ def test_local_index_entries_count_toward_item_size_limit(client: Any) -> None:
         )
 
 
-def test_item_fetched_through_local_index_counts_4_kb_toward_page_size(client: Any) -> None:
+def test_item_fetched_through_a_local_index_adds_4_kb_to_the_page_size(client: Any) -> None:
     items = [order(number, "many", number) | {"id": {"S": "carol"}} for number in range(260)]
     for first in range(0, len(items), 20):
         writes = [{"PutRequest": {"Item": item}} for item in items[first : first + 20]]

@@ -18,7 +18,7 @@ from tests.support.fakes.dynamodb import refused
 from tests.support.fakes.streams import StreamedTable, event_names_and_keys
 
 
-def test_after_trim_old_iterator_fails_and_new_iterator_starts_at_oldest_record(
+def test_log_trimming_invalidates_old_iterators_but_not_new_ones(
     table: StreamedTable,
 ) -> None:
     for number in range(3):
@@ -108,7 +108,7 @@ def test_stream_is_complete_when_other_tables_fill_the_log(
         assert list(table.follow([iterator])) == records[position + 1 :]
 
 
-def test_continuous_writes_to_another_table_do_not_stall_get_records(
+def test_continuous_writes_to_another_table_do_not_stall_stream_reads(
     table: StreamedTable, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     table.create("others")

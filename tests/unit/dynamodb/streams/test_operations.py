@@ -47,7 +47,7 @@ def test_stream_records_match_aws_documentation_example(table: StreamedTable) ->
     ("view", "images"),
     [("KEYS_ONLY", ""), ("NEW_IMAGE", "NewImage"), ("OLD_IMAGE", "OldImage")],
 )
-def test_stream_view_type_selects_the_images(view: str, images: str) -> None:
+def test_stream_view_type_selects_which_item_images_are_included(view: str, images: str) -> None:
     table = StreamedTable(view)
     table.put(1, a="x")
     table.put(1, a="y")
@@ -100,7 +100,7 @@ def test_shard_iterator_type_selects_starting_position(table: StreamedTable) -> 
     assert event_names_and_keys(table.follow(latest)) == [("MODIFY", "1")]
 
 
-def test_get_records_honors_limit(table: StreamedTable) -> None:
+def test_stream_read_obeys_the_limit_parameter(table: StreamedTable) -> None:
     for number in range(5):
         table.put(1, a=str(number))
     sizes = []
@@ -245,7 +245,7 @@ def test_listing_streams_does_not_create_catalog_table() -> None:
     assert node.one.node.registry.by_name(CATALOG) is None
 
 
-def test_list_streams_and_describe_stream_paginate(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stream_listings_and_descriptions_are_paginated(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kvorum.dynamodb.streams.shard_order.SHARD_PARTITIONS", 2)
     table = StreamedTable()
     for name in ("also", "then"):
@@ -278,7 +278,9 @@ def test_list_streams_and_describe_stream_paginate(monkeypatch: pytest.MonkeyPat
     )
 
 
-def test_ttl_expiry_produces_remove_record_with_service_identity(table: StreamedTable) -> None:
+def test_ttl_expiry_produces_a_remove_record_attributed_to_the_service(
+    table: StreamedTable,
+) -> None:
     ttl = {"Enabled": True, "AttributeName": "until"}
     table.client.update_time_to_live(TableName="things", TimeToLiveSpecification=ttl)
     until = {"N": str(table.node.one.env.wall // 1_000_000 + 10)}

@@ -182,7 +182,7 @@ def test_stream_of_restored_table_contains_only_writes_after_restore(
         assert event_names_and_keys(table.follow([position])) == [("INSERT", "2")]
 
 
-def test_latest_iterator_does_not_wait_for_backlog_to_be_ordered(
+def test_iterator_of_type_latest_does_not_wait_for_the_backlog_to_be_ordered(
     table: StreamedTable, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for number in range(400):
@@ -209,7 +209,7 @@ def test_latest_iterator_does_not_wait_for_backlog_to_be_ordered(
         )
 
 
-def test_at_timestamp_iterator_skips_much_older_pages(
+def test_timestamp_iterator_skips_much_older_pages(
     table: StreamedTable, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for number in range(40):

@@ -167,7 +167,7 @@ class TestLargeTable:
         assert index_status(node) == "ACTIVE"
         assert ids(node, IndexName="by-g") == [*range(ITEMS)]
 
-    def test_time_to_live_reaches_all_items_and_leaves_them_when_disabled(self) -> None:
+    def test_ttl_setting_is_applied_to_and_removed_from_all_items(self) -> None:
         node = node_with_items(indexed=False)
         client = node.boto3()
         node.api.maintenance.start()
@@ -251,14 +251,16 @@ def test_small_table_has_time_to_live_enabled_at_once() -> None:
     assert ids(node) == [*range(ITEMS)]
 
 
-def test_first_read_after_a_restore_waits_for_the_repair() -> None:
+def test_first_index_read_after_a_restore_waits_for_the_index_repair() -> None:
     node = node_with_items(indexed=True)
     lose_writes(node, entries=[3, 17], items=[])
     restore(node)
     assert ids(node, IndexName="by-g") == [*range(ITEMS)]
 
 
-def test_first_read_after_a_failover_waits_for_the_repair(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_first_index_read_after_a_failover_waits_for_the_index_repair(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     node = node_with_items(indexed=True)
     lose_writes(node, entries=[3, 17], items=[])
     monkeypatch.setattr(
@@ -297,7 +299,7 @@ def test_only_topology_changes_that_can_lose_writes_require_index_repair() -> No
     assert may_have_lost_writes(lineage(), lineage(home_change=moved, removals=("us",)))
 
 
-def test_cleanup_removes_orphans_and_keeps_the_claims_of_running_writes() -> None:
+def test_cleanup_removes_orphaned_index_entries_but_not_those_of_running_writes() -> None:
     node = node_with_items(indexed=True)
     lose_writes(node, entries=[], items=[5, 6])
     # The item's index entry now also has a stale claim.
@@ -320,7 +322,7 @@ def test_cleanup_removes_orphans_and_keeps_the_claims_of_running_writes() -> Non
 
 
 @pytest.mark.parametrize(("steps", "group"), [(5, "a"), (6, "b")], ids=["undecided", "committed"])
-def test_repair_resolves_restored_locks(steps: int, group: str) -> None:
+def test_index_repair_resolves_locks_restored_from_a_backup(steps: int, group: str) -> None:
     node = node_with_items(indexed=True)
     puts = [{"Put": {"TableName": "items", "Item": item(number, "b")}} for number in (1, 2)]
     suspended(node, steps, "TransactWriteItems", {"TransactItems": puts})
@@ -338,7 +340,7 @@ def test_repair_resolves_restored_locks(steps: int, group: str) -> None:
     ] == [group] * 2
 
 
-def test_storage_table_is_not_recreated_empty_during_restore() -> None:
+def test_internal_table_is_not_recreated_empty_during_a_restore() -> None:
     node = node_with_items(indexed=True)
     name = description(node).stored_in
     rename = TableSet(0, name, new_name=f"{name}.restoring-0123456789abcdef")
@@ -350,7 +352,7 @@ def test_storage_table_is_not_recreated_empty_during_restore() -> None:
     assert node.one.node.registry.by_name(name) is None
 
 
-def test_loser_of_create_table_race_gets_table_already_exists_error() -> None:
+def test_second_of_two_concurrent_table_creations_is_told_that_the_table_exists() -> None:
     node = node_with_items(indexed=False)
     responses = node.call_twice("CreateTable", json.dumps(table("raced", "id")).encode())
     (loser,) = [response.json() for response in responses if response.status != 200]

@@ -43,7 +43,7 @@ def test_recreated_table_has_no_items_of_deleted_table(client: Any) -> None:
     assert client.scan(TableName="again")["Count"] == 0
 
 
-def test_list_tables_paginates_in_name_order(client: Any) -> None:
+def test_table_list_is_paginated_in_name_order(client: Any) -> None:
     names = [f"listed.{'x' * length}" for length in (200, 248, 1, 2)]
     for name in names:
         create(client, name)
@@ -53,7 +53,7 @@ def test_list_tables_paginates_in_name_order(client: Any) -> None:
     client.get_waiter("table_exists").wait(TableName=names[0])
 
 
-def test_retried_create_table_creates_one_table(node: DynamoNode) -> None:
+def test_retried_table_creation_creates_only_one_table(node: DynamoNode) -> None:
     definition = {"TableName": "once", "KeySchema": HASH, "AttributeDefinitions": [ID]}
     body = json.dumps(definition | {"BillingMode": "PAY_PER_REQUEST"}).encode()
     replies = node.call_twice("CreateTable", body, Amz_Sdk_Invocation_Id="once")
@@ -111,7 +111,7 @@ def test_resource_policy_and_replica_updates_are_rejected_as_unsupported(client:
     )
 
 
-def test_update_table_response_shows_previous_provisioned_throughput(client: Any) -> None:
+def test_response_to_a_table_update_shows_the_previous_provisioned_throughput(client: Any) -> None:
     def units(reads: int) -> dict[str, dict[str, int]]:
         return {"ProvisionedThroughput": {"ReadCapacityUnits": reads, "WriteCapacityUnits": 1}}
 
@@ -179,7 +179,7 @@ def test_warm_throughput_can_only_increase(client: Any) -> None:
     assert "for table is lower than initial throughput for OnDemand" in text
 
 
-def test_sse_specification_appears_in_table_description(client: Any) -> None:
+def test_encryption_settings_appear_in_the_table_description(client: Any) -> None:
     reported = create(client, "encrypted", SSESpecification={"Enabled": True})["SSEDescription"]
     assert reported["Status"] == "ENABLED"
     region = client.meta.region_name

@@ -8,7 +8,7 @@ from kvorum.testing import Cluster
 STORAGE = ["dynamodb", "dynamodb.carts.0123456789ab", "dynamodb.a.b.0123456789ab.2"]
 
 
-def test_only_atomic_tables_with_storage_names_refuse_native_writes():
+def test_only_internal_dynamodb_tables_refuse_native_writes():
     with Cluster(engine="memory") as cluster:
         client = cluster.client()
         for name in STORAGE:

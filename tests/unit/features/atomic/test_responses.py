@@ -7,7 +7,7 @@ from tests.support.fakes.wired_nodes import Cluster
 
 
 @pytest.mark.parametrize(("owners", "majority"), [(1, 1), (2, 2), (3, 2), (4, 3)])
-def test_put_response_lists_majority_of_acks_and_latency_is_recorded(
+def test_atomic_put_reports_a_majority_of_acks_and_records_its_latency(
     owners: int, majority: int
 ) -> None:
     cluster = Cluster(owners, owners)

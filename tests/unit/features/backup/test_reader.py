@@ -82,7 +82,7 @@ def test_invalid_leaf_list_is_rejected(leaves: list[int]) -> None:
     )
 
 
-def test_unowned_partitions_and_partitions_with_stale_leaves_are_not_offered() -> None:
+def test_node_offers_only_owned_partitions_with_current_merkle_hashes_for_backup() -> None:
     harness = OneNode(count=5)
     foreign = next(number for number in PARTITIONS if 1 not in harness.ring.owners(number))
     owned = [number for number in PARTITIONS if 1 in harness.ring.owners(number)]
@@ -95,7 +95,7 @@ def test_unowned_partitions_and_partitions_with_stale_leaves_are_not_offered() -
     assert text == "this node does not serve partition 0 at the moment"
 
 
-def test_engine_failure_rejects_the_page_request(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_page_request_is_rejected_when_the_engine_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     harness = node_with_records(1)
 
     def fail(*_: object) -> None:

@@ -23,7 +23,7 @@ def table_at(cluster: Cluster, node: str) -> kvorum.Table:
 
 
 @pytest.mark.parametrize("reverse", [False, True])
-def test_range_reads_another_region_when_all_local_owners_are_down(reverse: bool) -> None:
+def test_range_query_reads_another_region_when_all_local_owners_are_down(reverse: bool) -> None:
     with Cluster(nodes=5, regions=("eu", "us")) as cluster:
         owners = fill(cluster)
         cluster.kill("".join(owners))
@@ -41,7 +41,7 @@ def test_listing_reads_another_region_when_all_local_owners_are_down() -> None:
         assert list(table_at(cluster, survivor).keys()) == [b"cart"]
 
 
-def test_first_range_of_a_region_with_empty_stores_is_complete() -> None:
+def test_first_range_query_in_a_region_with_empty_stores_returns_all_records() -> None:
     with Cluster(regions=("eu", "us"), engine="memory") as cluster:
         fill(cluster)
         cluster.kill("def")

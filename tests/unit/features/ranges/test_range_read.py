@@ -187,7 +187,7 @@ def test_range_read_latency_is_reported_for_throttling_background_work() -> None
 
 
 @pytest.mark.parametrize("reverse", [False, True])
-def test_range_read_merges_r_replicas_and_performs_read_repair(reverse: bool) -> None:
+def test_range_read_merges_a_quorum_of_replicas_and_repairs_stale_ones(reverse: bool) -> None:
     cluster = Cluster()
     keys = names(200)
     write_to_one_member(cluster, 2, dict.fromkeys(keys[:150], b"two"))
@@ -224,7 +224,7 @@ def test_non_owner_coordinates_a_range_read_from_the_owners() -> None:
             assert {*rows[b"00000"].replicas} < {*owners}
 
 
-def test_fallback_nodes_serve_ranges_from_hints_when_owners_are_down() -> None:
+def test_fallback_nodes_answer_range_queries_from_hints_when_owners_are_down() -> None:
     cluster = Cluster(5)
     first, *others = cluster[1].owners_of(KEY)
     for owner in others:
@@ -355,7 +355,7 @@ def test_malformed_peer_response_does_not_count_toward_the_quorum(wrong: str) ->
     assert sort_keys(pending.page()) == [b"d", b"m"]
 
 
-def test_chunk_is_retried_with_the_newer_generation_of_a_peer() -> None:
+def test_range_read_is_retried_if_a_peer_has_removed_tombstones_since_it_began() -> None:
     pending = PendingRangeRead()
     generation = make_generation(2, 2)
     payload = pack("<QQ", generation, 0)
@@ -365,7 +365,7 @@ def test_chunk_is_retried_with_the_newer_generation_of_a_peer() -> None:
     assert [entry.generation for entry in retries] == [generation]
 
 
-def test_chunk_in_flight_is_retried_when_its_owners_change() -> None:
+def test_range_read_is_retried_when_its_partition_changes_owners() -> None:
     pending = PendingRangeRead()
     harness = pending.harness
     partition = harness.ring.partition_of_engine_key(harness.key(KEY))
@@ -379,7 +379,9 @@ def test_chunk_in_flight_is_retried_when_its_owners_change() -> None:
 
 
 @pytest.mark.parametrize(("trouble", "code"), [("drop", UNKNOWN_TABLE), ("room", OVERLOADED)])
-def test_queued_page_is_rejected_after_table_drop_or_overload(trouble: str, code: int) -> None:
+def test_queued_range_read_is_rejected_after_a_table_drop_or_on_overload(
+    trouble: str, code: int
+) -> None:
     harness = OneNode(count=1, n=1, config=NodeConfig(requests_in_flight_max=1))
     other = RecordingPort()
     table = harness.create("carts")

@@ -48,7 +48,7 @@ def test_watch_times_out_when_the_key_does_not_change() -> None:
     assert not harness.node.feature(KeyWatches)._open, "no watch remains open"
 
 
-def test_non_owner_ends_a_watch_after_one_second() -> None:
+def test_watch_on_a_node_that_does_not_own_the_key_ends_after_one_second() -> None:
     harness = OneNode(count=5, n=3)
     unowned_key = harness.owned_key(owned=False)
     send_watch(harness, 17, 60_000, key=unowned_key)

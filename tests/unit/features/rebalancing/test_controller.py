@@ -143,7 +143,7 @@ def test_join_response_waits_until_all_members_have_the_new_topology() -> None:
 
 
 @pytest.mark.parametrize("visits", [1, 3])
-def test_large_rebalance_is_split_over_epochs_and_loop_iterations(
+def test_large_rebalance_is_split_into_several_topology_versions(
     monkeypatch: pytest.MonkeyPatch, visits: int
 ) -> None:
     monkeypatch.setattr(next_topology, "CHANGES_PER_EPOCH_MIN", 2)
@@ -187,7 +187,7 @@ def is_stable_except_draining(cluster: Cluster, *members: int) -> bool:
     return all(not entry.others and {*entry.owners} <= {*members} for entry in entries)
 
 
-def test_changes_fail_without_voter_majority_until_operator_recovers() -> None:
+def test_membership_changes_without_a_voter_majority_fail_until_recovery() -> None:
     cluster = Cluster(count=4)
     before = topology_at(cluster).epoch
     for lost in (1, 2):

@@ -72,7 +72,7 @@ def test_repeated_join_is_idempotent() -> None:
     assert join("z").is_applied(apply_checked(join("z"), THREE))
 
 
-def test_member_can_leave_undo_leave_change_address_and_be_declared_lost() -> None:
+def test_each_kind_of_membership_change_is_applied_to_the_topology() -> None:
     leaving = apply_checked(change("d", "leave"), FOUR)
     assert states(leaving)["d"] == "leaving"
     stays = apply_checked(change("d", "stay"), leaving)
@@ -82,13 +82,13 @@ def test_member_can_leave_undo_leave_change_address_and_be_declared_lost() -> No
     assert states(apply_checked(change("d", "lose"), moved))["d"] == "lost"
 
 
-def test_fewer_copies_option_allows_fewer_than_n_members() -> None:
+def test_fewer_copies_option_allows_fewer_members_than_the_replication_factor() -> None:
     leaving = apply_checked(change("c", "leave", fewer_copies=True), THREE)
     assert states(leaving)["c"] == "leaving"
     assert states(apply_checked(change("b", "lose", fewer_copies=True), leaving))["b"] == "lost"
 
 
-def test_declaring_lost_needs_no_fewer_copies_option_if_no_other_member_is_leaving() -> None:
+def test_declaring_a_node_lost_needs_no_override_if_no_other_member_is_leaving() -> None:
     assert states(apply_checked(change("c", "lose"), THREE))["c"] == "lost"
     leaving = apply_checked(change("c", "leave", fewer_copies=True), THREE)
     assert states(apply_checked(change("c", "lose"), leaving))["c"] == "lost"
@@ -147,7 +147,7 @@ def test_recovery_declares_members_lost_and_removes_them_as_voters() -> None:
     assert edit.client.message() == MemberChanged(7, topology.epoch)
 
 
-def test_region_leave_and_its_undo_apply_to_all_members_of_the_region() -> None:
+def test_leaving_a_region_and_undoing_it_both_apply_to_all_its_members() -> None:
     topology = some_topology(6, partitions=1, regions=("", "us"))
 
     def of_region(name: str, action: str) -> RequestedChange:

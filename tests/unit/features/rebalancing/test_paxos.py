@@ -318,7 +318,7 @@ def test_voters_reject_a_topology_that_drops_a_node_that_may_hold_records() -> N
     assert "is no longer assigned to it" in world.refused[0]
 
 
-def test_voter_that_detects_a_fork_reports_it_and_stops_voting() -> None:
+def test_voter_that_detects_conflicting_topologies_reports_it_and_stops_voting() -> None:
     world, other = bootstrapped_cluster(3), bootstrapped_cluster(3, planner=2)
     other.members[2].propose()
     _, _, foreign = other.messages[0]
@@ -367,7 +367,7 @@ def test_departed_member_stops_once_most_voters_have_persisted_its_removal(refus
     assert len(left) == 1
 
 
-def test_promise_with_accepted_ballot_but_no_topology_is_ignored() -> None:
+def test_paxos_promise_without_its_accepted_topology_is_ignored() -> None:
     world = bootstrapped_cluster(3)
     world.members[1].propose()
     deliver(world, Prepare)

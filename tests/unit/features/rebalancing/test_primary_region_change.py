@@ -50,7 +50,7 @@ def primary_region(topology: Topology) -> str:
     return primary_region_of(topology.members, topology.voters)
 
 
-def test_region_becomes_primary_once_its_owners_have_all_logs_in_both_steps() -> None:
+def test_region_becomes_primary_once_its_owners_have_all_raft_logs() -> None:
     copying = promotion_started()
     assert next_step(copying, 1, reports(copying, 2, 4), ()) is None
     step = next_step(copying, 1, reports(copying, *US), ())
@@ -74,7 +74,7 @@ def test_promotion_tolerates_one_dead_owner_but_not_a_dead_majority() -> None:
     ("gone", "suspected", "reverts"),
     [(US, (), True), ((2,), (4,), True), ((), (2, 6), True), ((), (2,), False)],
 )
-def test_joint_phase_is_reverted_if_most_of_the_target_region_is_unavailable(
+def test_promotion_is_reverted_if_most_of_the_target_region_is_unavailable(
     gone: tuple[int, ...], suspected: tuple[int, ...], reverts: bool
 ) -> None:
     copying = promotion_started()
@@ -98,7 +98,7 @@ def test_promotion_can_be_canceled() -> None:
 
 
 @pytest.mark.parametrize("region", ["us", "eu"])
-def test_voters_reject_a_primary_region_without_the_raft_logs(region: str) -> None:
+def test_voters_reject_a_primary_region_that_lacks_the_raft_logs(region: str) -> None:
     copying = promotion_started()
     voters = US if region == "us" else EU
     after = msgspec.structs.replace(successor_of(copying, 1), voters=voters)

@@ -65,7 +65,7 @@ def test_region_removal_is_proposed_to_the_voters_as_a_valid_transition() -> Non
     )
 
 
-def test_repeated_removal_spares_a_member_that_is_still_joining() -> None:
+def test_repeated_region_removal_does_not_remove_a_member_that_is_still_joining() -> None:
     edit = recovery("us")
     named = [replace(member, disk=f"{member.id:02}") for member in TWO.members]
     topology = edit.proposal(successor_of(TWO, 1, named), 1)
@@ -87,7 +87,7 @@ def test_regions_that_declare_each_other_lost_get_incomparable_topologies() -> N
     assert lineage_id(us) == TWO.cluster_id + b"eu/"
 
 
-def test_lineage_distinguishes_region_names_with_a_common_prefix() -> None:
+def test_removal_history_distinguishes_region_names_with_a_common_prefix() -> None:
     assert not extends_removals(("us-east",), ("us",))
     east = some_topology(4, partitions=1, regions=("eu", "us-east"))
     gone = recovery("us-east").proposal(east, 1)
@@ -101,7 +101,7 @@ def test_successive_region_removals_accumulate() -> None:
     assert transition_error(first, second) == ""
 
 
-def test_removal_text_names_the_time_and_the_surviving_region() -> None:
+def test_removal_message_includes_the_time_and_the_surviving_region() -> None:
     after = with_note(TWO, recovery("us").proposal(TWO, 1), WALL)
     assert [note.why for note in after.history] == ["the region us is given up as lost"]
     assert removal_text(after, "us") == "given up as lost by eu at 2023-11-14 22:13 UTC"

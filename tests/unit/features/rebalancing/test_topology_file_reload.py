@@ -80,7 +80,7 @@ def test_edit_with_duplicate_address_is_rejected_and_reported_once() -> None:
     assert harness.env.events == ["topology_refused"]
 
 
-def test_start_with_unedited_file_records_it_so_that_later_edits_are_detected() -> None:
+def test_node_remembers_the_topology_file_at_startup_to_detect_later_edits() -> None:
     harness = OneNode()
     harness.learn(next_epoch(harness.topology))
     harness.store.delete(KEY_FILE)

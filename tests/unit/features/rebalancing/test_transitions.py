@@ -85,7 +85,7 @@ def test_partition_entry_cannot_change_without_a_new_epoch() -> None:
     assert "without a new epoch" in transition_error(SETTLED, proposed)
 
 
-def test_draining_replica_and_lost_member_can_be_removed_from_an_entry() -> None:
+def test_draining_replica_or_lost_member_can_be_removed_from_a_partition() -> None:
     draining = after(CUTOVER, last_owners=(), keepers=(3,))
     assert transition_error(CUTOVER, draining) == ""
     assert transition_error(draining, after(draining, keepers=())) == ""
@@ -137,7 +137,7 @@ def test_cutover_waits_until_all_next_owners_have_synced_with_all_owners(ready: 
 
 
 @pytest.mark.parametrize("late", [1, 2, 3, 4])
-def test_previous_owners_receive_writes_until_both_owner_sets_know_the_cutover(late: int) -> None:
+def test_previous_owners_receive_writes_until_all_owners_know_of_the_cutover(late: int) -> None:
     reports = progress_reports(CUTOVER, "")
     settled = step(CUTOVER, reports)
     assert (settled.owners, settled.last_owners, settled.keepers) == ((1, 2, 4), (), (3,))
@@ -145,7 +145,7 @@ def test_previous_owners_receive_writes_until_both_owner_sets_know_the_cutover(l
     assert step(CUTOVER, reports) == CUTOVER.partitions[0]
 
 
-def test_move_skips_one_dead_owner_but_not_two() -> None:
+def test_partition_move_tolerates_one_dead_owner_but_not_two() -> None:
     reports = progress_reports(TRANSFERRING, "", dead=3)
     # Member 3 is only slow, and has not been declared dead.
     assert step(TRANSFERRING, reports) == TRANSFERRING.partitions[0]
@@ -155,7 +155,7 @@ def test_move_skips_one_dead_owner_but_not_two() -> None:
     assert step(TRANSFERRING, reports, 2, 3) == TRANSFERRING.partitions[0]
 
 
-def test_move_never_skips_the_only_owner() -> None:
+def test_partition_move_always_waits_for_its_only_owner() -> None:
     alone = after(SETTLED, owners=(3,), next_owners=(1, 2, 4), fallbacks=(5,))
     assert step(alone, progress_reports(alone, "", dead=3), 3) == alone.partitions[0]
 
@@ -217,7 +217,7 @@ def test_every_partition_reaches_its_target_through_valid_transitions(
 # Members and voters.
 
 
-def test_leaving_member_is_removed_once_unassigned_and_its_id_is_not_reused() -> None:
+def test_leaving_member_is_removed_once_it_owns_nothing_and_its_id_is_not_reused() -> None:
     members = [
         change(member, state="leaving" if member.id == 5 else "") for member in SETTLED.members
     ]
@@ -267,7 +267,7 @@ def leave(members: list[Member], *ids: int) -> list[Member]:
         (members_with_disks("???"), (), (1, 2, 3)),  # The first topology of a cluster.
     ],
 )
-def test_choose_voters_prefers_existing_voters_and_members_with_disks(
+def test_voter_selection_prefers_existing_voters_and_members_with_disks(
     members: list[Member], present: tuple[int, ...], voters: tuple[int, ...]
 ) -> None:
     assert choose_voters(members, present) == voters

@@ -85,7 +85,7 @@ def write_with_many_actors(cluster: Cluster, harness: OneNode) -> bytes:
     return record
 
 
-def test_aborted_round_keeps_its_candidates_for_the_next_round() -> None:
+def test_aborted_tombstone_removal_keeps_its_candidates_for_the_next_round() -> None:
     cluster = Cluster()
     harness = cluster[1]
     write_with_many_actors(cluster, harness)
@@ -126,7 +126,7 @@ def send_prepare(
 FIRST_GENERATION_OF_MEMBER_2 = make_generation(1, 2)
 
 
-def test_commit_and_drop_need_the_coordinator_and_generation_of_the_prepare() -> None:
+def test_later_phases_of_tombstone_removal_must_match_the_prepare_phase() -> None:
     harness, partition = node_with_tombstone()
     record = record_of(harness.store.get(harness.key()) or b"")
     send_prepare(harness, FIRST_GENERATION_OF_MEMBER_2)
@@ -150,7 +150,7 @@ def test_commit_and_drop_need_the_coordinator_and_generation_of_the_prepare() ->
     assert harness.store.get(harness.key()) is None
 
 
-def test_record_modified_after_prepare_is_not_dropped() -> None:
+def test_record_modified_after_the_prepare_phase_is_not_removed() -> None:
     harness, partition = node_with_tombstone()
     record = record_of(harness.store.get(harness.key()) or b"")
     send_prepare(harness, FIRST_GENERATION_OF_MEMBER_2)
@@ -164,7 +164,7 @@ def test_record_modified_after_prepare_is_not_dropped() -> None:
     assert Value(value).data == b"later"
 
 
-def test_reap_candidates_survive_a_clean_restart() -> None:
+def test_list_of_removable_tombstones_survives_a_clean_restart() -> None:
     """Otherwise a tombstone that one owner failed to drop would stay until the next scrub."""
     harness, partition = node_with_tombstone()
     assert list(harness.node.records.unreaped) == [partition]
@@ -173,7 +173,7 @@ def test_reap_candidates_survive_a_clean_restart() -> None:
     assert harness.node.scrub.trees.stale_count == 0, "no scan is needed"
 
 
-def test_checkpoint_limits_candidates_and_marks_the_rest_for_a_scan() -> None:
+def test_checkpoint_saves_a_limited_number_of_tombstones_and_rescans_for_the_rest() -> None:
     harness = OneNode()
     keys = [number.to_bytes(33, "big") for number in range(CHECKPOINT_CANDIDATES_MAX + 5)]
     for index, key in enumerate(keys):
@@ -190,7 +190,7 @@ def test_checkpoint_limits_candidates_and_marks_the_rest_for_a_scan() -> None:
 # When a node starts no round, and which records it drops.
 
 
-def test_corrupted_tombstone_starts_no_round_until_it_is_repaired() -> None:
+def test_corrupted_tombstone_is_not_removed_until_it_is_repaired() -> None:
     """The record cannot be read. Anti-entropy restores it, and it then becomes a
     candidate again.
     """
@@ -204,7 +204,7 @@ def test_corrupted_tombstone_starts_no_round_until_it_is_repaired() -> None:
     assert harness.node.records.candidate_count == 1
 
 
-def test_tombstone_stays_a_candidate_while_the_engine_is_unavailable(
+def test_tombstone_stays_queued_for_removal_while_the_engine_is_unavailable(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     harness, partition = node_with_tombstone()
@@ -239,7 +239,7 @@ def test_partition_is_scanned_if_the_engine_was_unavailable_at_startup(
     assert harness.node.records.due == {partition: NOW}
 
 
-def test_round_reads_a_limited_number_of_bytes() -> None:
+def test_tombstone_removal_round_reads_a_limited_number_of_bytes() -> None:
     """The tombstones have large live siblings, so none of these records can be reaped."""
     harness = OneNode().connect()
     partition = harness.partition_of()
@@ -255,7 +255,7 @@ def test_round_reads_a_limited_number_of_bytes() -> None:
     assert harness.node.records.candidate_count == 3
 
 
-def test_drop_ignores_missing_keys_and_keys_of_other_partitions() -> None:
+def test_tombstone_removal_ignores_missing_keys_and_keys_of_other_partitions() -> None:
     harness, partition = node_with_tombstone()
     names = [b"%d" % number for number in range(1000)]
     in_partition = [
@@ -282,7 +282,7 @@ def test_drop_ignores_missing_keys_and_keys_of_other_partitions() -> None:
 
 
 @pytest.mark.parametrize("refuses", [False, True])
-def test_participant_that_rejects_or_times_out_aborts_the_round_and_is_reported(
+def test_tombstone_removal_is_aborted_if_a_participant_refuses_or_times_out(
     refuses: bool,
 ) -> None:
     harness, partition = node_with_tombstone()
@@ -296,7 +296,7 @@ def test_participant_that_rejects_or_times_out_aborts_the_round_and_is_reported(
     assert harness.node.feature(TombstoneReaper).reaping.blockers == {3: 1}
 
 
-def test_retiring_an_actor_clears_its_local_dot() -> None:
+def test_retiring_a_writer_id_clears_the_id_of_its_local_write() -> None:
     harness, partition = node_with_tombstone()
     retired, alive = dot(1, 5), dot(2, 1)
     record = record_of_dots([retired, alive], [alive])
@@ -312,7 +312,7 @@ def test_retiring_an_actor_clears_its_local_dot() -> None:
     )
 
 
-def test_rounds_of_a_higher_ranked_owner_postpone_local_rounds() -> None:
+def test_owner_postpones_tombstone_removal_while_a_higher_ranked_owner_runs_it() -> None:
     """Otherwise each owner would raise the generation before the other's drop reached all nodes."""
     first, *_, last = OneNode().ring.owners_of_engine_key(OneNode().key())
     harness = OneNode(last).connect()
@@ -333,7 +333,7 @@ def test_rounds_of_a_higher_ranked_owner_postpone_local_rounds() -> None:
 # What a round may conclude from the participants' reports.
 
 
-def test_no_actor_is_retired_if_the_record_changed_after_it_was_reported() -> None:
+def test_writer_id_is_not_retired_if_the_record_changed_in_the_meantime() -> None:
     """The actor to be retired may still have a live value in the reported version."""
     reported = record_of_dots([dot(1, 1), dot(2, 1)], [dot(2, 1)])
     later = record_of_dots([dot(1, 2), dot(2, 1)], [dot(1, 2)])

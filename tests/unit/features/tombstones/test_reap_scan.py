@@ -52,7 +52,7 @@ def scanned(cluster: Cluster) -> list[int]:
     return [harness.env.counters.records_scanned for harness in cluster.nodes.values()]
 
 
-def test_tombstone_backlog_is_not_scanned_during_an_outage_and_reaped_after_it() -> None:
+def test_tombstone_backlog_is_removed_only_after_an_outage_ends() -> None:
     cluster = Cluster()
     cluster.stop(3)
     fill(cluster, MANY)
@@ -71,7 +71,7 @@ def test_tombstone_backlog_is_not_scanned_during_an_outage_and_reaped_after_it()
     assert reap_backlog(cluster) == [(0, 0)] * 3
 
 
-def test_all_expired_records_are_reaped() -> None:
+def test_all_expired_records_are_removed() -> None:
     cluster = Cluster(config=QUICK)
     fill(cluster, MANY, flags=0, ttl=2 * SECOND)
     assert reap_backlog(cluster) == [(0, 0)] * 3

@@ -11,7 +11,7 @@ from kvorum.model.cluster.member_status import (
 ALIVE = MemberStatus(2, MemberState.ALIVE, 5, b"store 02", 3, b"nonce 02")
 
 
-def test_status_from_earlier_start_with_same_incarnation_is_refuted() -> None:
+def test_member_refutes_a_status_left_over_from_its_previous_start() -> None:
     former = MemberStatus(2, MemberState.ALIVE, 5, b"store 02", 2, b"nonce 01")
     assert make_refutation(ALIVE, former) is not None
     assert make_refutation(ALIVE, ALIVE) is None

@@ -19,7 +19,7 @@ def test_cluster_is_fully_connected_up_to_the_size_limit() -> None:
     assert on_demand_members(topology, 1, 19)
 
 
-def test_nodes_of_a_partition_are_neighbors_and_the_relation_is_symmetric() -> None:
+def test_nodes_that_share_a_partition_are_neighbors_of_each_other() -> None:
     topology = some_topology(count=200, partitions=32)
     graph = neighbors(topology)
     for entry in topology.partitions:

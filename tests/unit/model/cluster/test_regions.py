@@ -88,7 +88,7 @@ def some_epochs() -> list[Topology]:
     return [founding, joined, grown, leaving, lost, forgotten, alone]
 
 
-def test_leaving_member_still_drains_to_another_region_if_its_own_is_recreated() -> None:
+def test_leaving_member_still_hands_over_its_data_if_its_region_is_recreated() -> None:
     leaving = some_epochs()[3]
     (last,) = [member for member in leaving.members if member.id == 4]
     newcomer = msgspec.structs.replace(last, id=6, name="newcomer", port=7999, state="")

@@ -72,14 +72,14 @@ def topology_with_moves() -> Topology:
     )
 
 
-def test_format_2_topology_round_trips_and_its_hash_reflects_its_content() -> None:
+def test_topology_in_format_2_round_trips_and_has_a_content_hash() -> None:
     topology = topology_with_moves()
     assert decode_topology(encode_topology(topology)) == topology
     other = msgspec.structs.replace(topology, next_member=10)
     assert topology_hash(topology) == topology_hash(topology_with_moves()) != topology_hash(other)
 
 
-def test_format_1_view_keeps_members_and_owners() -> None:
+def test_topology_converted_to_format_1_keeps_its_members_and_owners() -> None:
     assert founding_view(founding_view(some_topology())) == founding_view(some_topology())
     view = decode_topology(encode_topology(founding_view(topology_with_moves())))
     assert (view.format, view.epoch, view.previous) == (1, 3, b"")
@@ -216,14 +216,14 @@ def test_file_that_is_not_a_json_object_is_rejected(document: bytes, cause: str)
         (3, 3, 131_072, "131072 partitions"),
     ],
 )
-def test_make_topology_rejects_invalid_parameters(
+def test_topology_builder_rejects_invalid_parameters(
     count: int, n: int, partitions: int, cause: str
 ) -> None:
     with pytest.raises(TopologyInvalid, match=cause):
         make_topology(some_members(count), n, partitions, ENTROPY)
 
 
-def test_default_r_and_w_are_capped_at_n() -> None:
+def test_default_quorums_are_capped_at_the_replication_factor() -> None:
     topology = make_topology(some_members(1), 1, 4, ENTROPY, default_durability=Durability.QUORUM)
     check_topology(topology)
     assert (topology.default_r, topology.default_w) == (1, 1)
@@ -269,7 +269,7 @@ def test_malformed_member_text_is_rejected_with_the_cause(text: str, cause: str)
     assert cause in str(refusal.value)
 
 
-def test_format_2_fields_in_format_1_and_unknown_voters_are_rejected() -> None:
+def test_topology_with_fields_of_a_newer_format_or_unknown_voters_is_rejected() -> None:
     entry = PartitionEntry((1, 2, 3), keepers=(4,))
     early = founding_view(some_topology(4, partitions=1))
     early = msgspec.structs.replace(early, partitions=(entry,))

@@ -53,7 +53,7 @@ def test_removal_of_a_member_completes_the_history_item_of_its_leave() -> None:
     assert (left.why, left.until) == ("c leaves", 6)
 
 
-def test_step_items_written_by_older_versions_are_recognized() -> None:
+def test_rebalancing_history_written_by_older_versions_is_recognized() -> None:
     steps = ("copies move to d from c", "copies go on moving", "the disks of members are noted")
     for why in (*steps, "c is gone"):
         assert is_step(EpochNote(2, 0, "a", why))

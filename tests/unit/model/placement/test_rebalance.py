@@ -57,7 +57,7 @@ def test_evaluation_detects_imbalance_and_zone_violations() -> None:
     assert report.shares[2].peers == 0
 
 
-def test_each_join_from_3_to_31_members_moves_only_the_share_of_the_new_member() -> None:
+def test_each_join_moves_only_the_share_of_the_new_member() -> None:
     members = some_members(31)
     present = first_placement(members[:3], 3, PARTITIONS)
     for before, after in pairwise(range(3, 32)):
@@ -111,14 +111,14 @@ def change_first(owners: tuple[int, ...], fallbacks: tuple[int, ...]) -> Mistake
         (lambda planned: [planned[0]] * PARTITIONS, "would own"),
     ],
 )
-def test_check_plan_catches_invalid_plans(mistake: Mistake, error: str) -> None:
+def test_plan_validation_catches_invalid_plans(mistake: Mistake, error: str) -> None:
     members = some_members(7, ("x", "y", "z"))
     present = first_placement(members, 3, PARTITIONS)
     planned = rebalance(members, 3, present, gone=(5,))
     assert error in check_plan(members, 3, present, mistake(planned), gone=(5,))
 
 
-def test_check_plan_catches_unnecessary_moves() -> None:
+def test_plan_validation_catches_unnecessary_moves() -> None:
     members = some_members(7)
     present = first_placement(members, 3, PARTITIONS)
     assert "replicas would move, but 0 moves" in check_plan(members, 3, present, present[::-1])
@@ -133,7 +133,7 @@ def test_planner_does_not_reuse_a_replica_if_that_overloads_its_zone() -> None:
     assert moves(present, planned) == least_moves(members, 2, present)
 
 
-def test_first_owners_are_spread_when_a_single_node_cluster_grows() -> None:
+def test_preferred_owners_are_spread_out_when_a_single_node_cluster_grows() -> None:
     """The first owner matters because it coordinates most requests."""
     present = first_placement(some_members(1), 3, 64)
     for count in (2, 3, 4, 5):

@@ -27,7 +27,7 @@ def with_checksum(body: bytes) -> bytes:
     return body + crc32(body).to_bytes(4, "little")
 
 
-def test_lww_context_contains_only_a_timestamp() -> None:
+def test_last_write_wins_context_contains_only_a_timestamp() -> None:
     context = context_of_record(KEY, lww_record(value(dot(1, 1), clock=5)), 5)
     check_context(KEY, context)
     assert context_dots(context).runs == {}

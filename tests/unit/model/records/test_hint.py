@@ -25,7 +25,7 @@ def hint(
     return Hint(2, 1, 1_000, owners, encode_stored_record(local_dot, key, record))
 
 
-def test_merge_keeps_strictest_quorum_oldest_creation_time_and_all_owners() -> None:
+def test_merged_hint_keeps_the_strictest_requirements_of_both_hints() -> None:
     first = Hint(3, 1, 500, (2, 7), encode_stored_record(NO_LOCAL_DOT, b"alice", FIRST))
     second = Hint(1, 2, 400, (3,), encode_stored_record(NO_LOCAL_DOT, b"alice", FIRST))
     merged = merge_hints(first, second)

@@ -11,7 +11,7 @@ def test_timestamp_beyond_the_maximum_skew_is_detected() -> None:
     assert clock.is_ahead(5 * SECOND + 1, 4 * SECOND)
 
 
-def test_no_tick_is_covered_before_the_first_lease_is_on_disk() -> None:
+def test_no_timestamp_is_reserved_before_the_first_clock_lease_is_on_disk() -> None:
     clock = HybridClock(floor=1000, max_clock_skew=SECOND)
     assert clock.tick(500) > clock.lease
     assert clock.needs_lease(500) == 500 + clock.lease_span
@@ -19,7 +19,7 @@ def test_no_tick_is_covered_before_the_first_lease_is_on_disk() -> None:
     assert clock.tick(500) <= clock.lease
 
 
-def test_a_lease_covers_ticks_up_to_its_end_and_no_further() -> None:
+def test_clock_lease_reserves_timestamps_only_up_to_its_end() -> None:
     clock = HybridClock(floor=0, max_clock_skew=SECOND, lease_span=10)
     clock.extend_lease(10)
     assert clock.tick(10) <= clock.lease
@@ -46,14 +46,14 @@ def test_repeated_crashes_do_not_push_the_clock_further_ahead() -> None:
         floor = clock.lease
 
 
-def test_extend_lease_never_shortens_the_lease() -> None:
+def test_extending_a_clock_lease_never_shortens_it() -> None:
     clock = HybridClock(floor=0, max_clock_skew=SECOND)
     clock.extend_lease(100)
     clock.extend_lease(50)
     assert clock.lease == 100
 
 
-def test_lease_from_a_wall_clock_far_ahead_is_lowered_unless_it_was_used() -> None:
+def test_unused_lease_from_a_clock_that_was_far_ahead_is_lowered() -> None:
     clock = HybridClock(floor=0, max_clock_skew=SECOND, lease_span=100)
     clock.extend_lease(9_100)
     assert clock.needs_lease(8_900) == 0
@@ -67,7 +67,7 @@ def test_lease_from_a_wall_clock_far_ahead_is_lowered_unless_it_was_used() -> No
     assert clock.needs_lease(1_000) == 0, "the lease has been used"
 
 
-def test_median_of_an_even_count_is_the_value_closest_to_zero() -> None:
+def test_median_of_an_even_count_is_the_middle_value_closest_to_zero() -> None:
     assert median_offset([10, 20]) == 10
     assert median_offset([-20, -10]) == -10
     assert median_offset([-20, 10]) == 0

@@ -30,7 +30,7 @@ def test_concurrent_writes_become_siblings() -> None:
     assert merge(first_record(PEN), first_record(BOOK)) == BOTH
 
 
-def test_lww_record_counts_every_losing_write_as_seen() -> None:
+def test_last_write_wins_record_counts_every_losing_write_as_seen() -> None:
     """The record holds no trace of losing writes, but delivering them would change nothing."""
     record = lww_record(value(dot(2, 1), clock=5))
     assert has_seen_write(record, dot(9, 9), 4)
@@ -40,12 +40,12 @@ def test_lww_record_counts_every_losing_write_as_seen() -> None:
     assert not has_seen_write(record, dot(1, 1), 6)
 
 
-def test_merge_of_lww_record_with_sibling_record_is_commutative() -> None:
+def test_merging_a_last_write_wins_record_with_a_sibling_record_is_commutative() -> None:
     lww = lww_record(value(dot(3, 1), clock=5))
     assert merge(lww, BOTH) == merge(BOTH, lww) == lww
 
 
-def test_expired_lww_value_is_returned_as_deleted() -> None:
+def test_expired_last_write_wins_value_is_returned_as_deleted() -> None:
     record = lww_record(value(dot(1, 1), b"secret", expiry=100))
     check_record(encode_visible(record, 100))
     assert visible_values(encode_visible(record, 100), 0)[0].data == b""

@@ -25,7 +25,7 @@ def value(tombstone: bool = False, expiry: int = 0) -> bytes:
     [(value(tombstone=True), 0), (value(), NEVER), (value(expiry=70_000), 70_000)],
     ids=["deleted", "alive", "expires"],
 )
-def test_sibling_record_is_reapable_once_no_value_is_live_regardless_of_skew(
+def test_record_without_live_siblings_is_removable_regardless_of_clock_skew(
     encoded: bytes, at: int
 ) -> None:
     assert reapable_at(first_record(encoded), SKEW) == at
@@ -41,14 +41,14 @@ def test_sibling_record_is_reapable_once_no_value_is_live_regardless_of_skew(
     ],
     ids=["deleted", "alive", "expires", "expires soon"],
 )
-def test_lww_record_is_reapable_once_all_clocks_have_passed_its_timestamp(
+def test_last_write_wins_tombstone_is_removable_once_all_clocks_have_passed_it(
     encoded: bytes, at: int
 ) -> None:
     """Otherwise a put on a node with a slow clock would get an earlier timestamp, and lose."""
     assert reapable_at(lww_record(encoded), SKEW) == at
 
 
-def test_lww_reaping_allows_for_clock_skew_in_both_directions() -> None:
+def test_last_write_wins_tombstone_removal_allows_for_clock_skew() -> None:
     """A node with a fast clock must allow for a node with a slow clock, twice the
     skew behind it.
     """
@@ -59,12 +59,12 @@ def test_lww_reaping_allows_for_clock_skew_in_both_directions() -> None:
     assert not is_reapable(record, fast - 1 - SKEW, SKEW)
 
 
-def test_lww_record_has_no_actors_to_retire() -> None:
+def test_last_write_wins_record_has_no_writer_ids_to_retire() -> None:
     """An LWW record holds a single write, regardless of which actors wrote the key before."""
     assert retired_actors(lww_record(value()), {}) == []
 
 
-def test_actor_with_a_live_value_is_never_removed() -> None:
+def test_writer_id_with_a_live_value_is_never_removed() -> None:
     """A peer's message must not be able to crash a node."""
     record = record_of_dots([dot(1, 1), dot(2, 1)], [dot(2, 1)])
     remaining = without_actors(record, [dot(1, 1)[:12], dot(2, 1)[:12]])

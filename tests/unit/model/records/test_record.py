@@ -54,7 +54,7 @@ def test_highest_clock_is_the_maximum_timestamp_of_the_values() -> None:
     assert highest_clock(encode(DotSet(), {})) == 0
 
 
-def test_highest_counter_of_an_actor_is_found_beyond_a_gap() -> None:
+def test_highest_counter_of_a_writer_is_found_beyond_a_gap() -> None:
     vector = record_of_dots([dot(1, 1), dot(1, 2), dot(2, 1)], [])
     assert [entry_counter(vector, actor(store)) for store in (1, 2, 3)] == [2, 1, 0]
     gaps = record_of_dots([dot(1, 1), dot(1, 2), dot(2, 4), dot(2, 6)], [])
@@ -96,7 +96,9 @@ def test_unmodified_fixture_pieces_form_a_valid_record() -> None:
         (assemble(LWW, 0, 0, b"", []), "record must have one value"),
     ],
 )
-def test_check_record_rejects_malformed_record_with_a_reason(mangled: bytes, problem: str) -> None:
+def test_record_validation_rejects_a_malformed_record_with_a_reason(
+    mangled: bytes, problem: str
+) -> None:
     with pytest.raises(RecordInvalid, match=problem):
         check_record(mangled)
 
@@ -110,7 +112,7 @@ def test_check_record_rejects_malformed_record_with_a_reason(mangled: bytes, pro
         record_of([make_dot(b"\xff" * 12, 1)], value(make_dot(b"\xff" * 12, 1), b"x" * 70_000)),
     ],
 )
-def test_check_record_accepts_valid_record(record: bytes) -> None:
+def test_record_validation_accepts_a_valid_record(record: bytes) -> None:
     check_record(record)
 
 
@@ -131,7 +133,7 @@ def test_check_record_accepts_valid_record(record: bytes) -> None:
         (VALID[:6] + b"\1\0" + VALID[8:], "do not match its size"),
     ],
 )
-def test_check_layout_rejects_inconsistent_lengths(mangled: bytes, problem: str) -> None:
+def test_layout_validation_rejects_inconsistent_lengths(mangled: bytes, problem: str) -> None:
     with pytest.raises(RecordInvalid, match=problem):
         check_layout(b"key" + mangled, 3)
 

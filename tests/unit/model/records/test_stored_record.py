@@ -31,7 +31,7 @@ def test_stored_record_fields_round_trip() -> None:
     assert STORED[record_offset(STORED) :] == RECORD
 
 
-def test_with_local_dot_changes_only_the_local_dot() -> None:
+def test_replacing_the_local_write_id_changes_no_other_field() -> None:
     sent = with_local_dot(STORED, NO_LOCAL_DOT)
     assert sent == encode_stored_record(NO_LOCAL_DOT, b"alice", RECORD)
     assert with_local_dot(sent, dot(1, 1)) == STORED
@@ -123,23 +123,23 @@ def as_replicated(record: bytes) -> bytes:
 
 
 class TestPlainSuccessor:
-    def test_next_write_by_known_actor_is_stored_unchanged(self):
+    def test_next_write_by_a_known_writer_is_stored_unchanged(self):
         received = as_replicated(by_both(3))
         assert plain_successor(as_replicated(by_both(2)), received) == received
 
-    def test_local_dot_is_preserved(self):
+    def test_fast_path_preserves_the_local_write_id(self):
         local_dot = make_dot(TWO, 1)
         stored = encode_stored_record(local_dot, KEY_BYTES, by_both(2))
         expected = encode_stored_record(local_dot, KEY_BYTES, by_both(3))
         assert plain_successor(stored, as_replicated(by_both(3))) == expected
 
-    def test_newer_write_by_the_local_actor_takes_the_slow_path(self):
+    def test_newer_write_by_the_local_writer_takes_the_slow_path(self):
         stored = encode_stored_record(make_dot(ONE, 2), KEY_BYTES, by_both(2))
         assert plain_successor(stored, as_replicated(by_both(3))) is None
 
     @pytest.mark.parametrize("joins", [FIRST, BETWEEN, LAST], ids=["first", "between", "last"])
     @pytest.mark.parametrize("counter", [1, 2])
-    def test_write_by_one_new_actor_is_stored_unchanged(self, joins: bytes, counter: int):
+    def test_write_by_one_new_writer_is_stored_unchanged(self, joins: bytes, counter: int):
         received = as_replicated(by_one_more(joins, counter))
         assert plain_successor(as_replicated(by_both(2)), received) == received
         local_dot = make_dot(TWO, 1)
@@ -176,7 +176,7 @@ class TestPlainSuccessor:
             "a counter of nought",
         ],
     )  # fmt: skip
-    def test_irregular_write_by_a_new_actor_takes_the_slow_path(
+    def test_irregular_write_by_a_new_writer_takes_the_slow_path(
         self, stored: bytes, received: bytes
     ):
         assert plain_successor(as_replicated(stored), as_replicated(received)) is None
@@ -185,7 +185,7 @@ class TestPlainSuccessor:
         received = encode_stored_record(NO_LOCAL_DOT, b"bobby", by_one_more(LAST, 1))
         assert plain_successor(as_replicated(by_both(2)), received) is None
 
-    def test_other_actor_of_the_local_store_takes_the_slow_path(self):
+    def test_write_under_another_writer_id_of_this_node_takes_the_slow_path(self):
         stored = encode_stored_record(make_dot(ONE, 2), KEY_BYTES, by_both(2))
         other = make_actor(b"node-one", 8)
         assert plain_successor(stored, as_replicated(by_one_more(other, 1))) is None
@@ -213,7 +213,9 @@ class TestPlainSuccessor:
             "a length beyond its end", "nothing",
         ],
     )  # fmt: skip
-    def test_record_that_is_not_a_plain_successor_takes_the_slow_path(self, received: bytes):
+    def test_record_that_does_not_simply_replace_the_stored_one_takes_the_slow_path(
+        self, received: bytes
+    ):
         assert plain_successor(as_replicated(by_both(2)), received) is None
 
     def test_tombstone_on_either_side_takes_the_slow_path(self):
@@ -224,7 +226,7 @@ class TestPlainSuccessor:
         rewritten = update(by_delete, dot_set_of(by_delete), written(ONE, 4))
         assert plain_successor(as_replicated(by_delete), as_replicated(rewritten)) is None
 
-    def test_stored_siblings_and_lww_records_take_the_slow_path(self):
+    def test_records_with_siblings_or_last_write_wins_take_the_slow_path(self):
         siblings = update(by_both(2), None, written(TWO, 2))
         assert plain_successor(as_replicated(siblings), as_replicated(by_both(3))) is None
         winner = as_replicated(lww_record(written(ONE, 2)))
@@ -232,7 +234,7 @@ class TestPlainSuccessor:
 
 
 class TestFastOverwriteWithNewActor:
-    def test_first_write_by_a_store_matches_the_slow_path(self):
+    def test_first_write_by_a_node_gives_the_same_record_as_the_slow_path(self):
         stored, value = by_both(2), written(LAST, 1)
         vector = stored[8:40]
         result = fast_overwrite_with_new_actor(as_replicated(stored), KEY_BYTES, vector, 0, value)
@@ -240,7 +242,7 @@ class TestFastOverwriteWithNewActor:
             value[:16], KEY_BYTES, update(stored, dot_set_of(stored), value)
         )
 
-    def test_actor_that_already_wrote_the_key_takes_the_slow_path(self):
+    def test_writer_that_already_wrote_the_key_takes_the_slow_path(self):
         stored = by_both(2)
         assert (
             fast_overwrite_with_new_actor(

@@ -76,14 +76,14 @@ def test_learner_is_ready_after_log_sync_and_anti_entropy() -> None:
     )
 
 
-def test_learner_stores_compacted_entries_and_marks_them_applied() -> None:
+def test_learner_stores_already_applied_entries_without_applying_them_again() -> None:
     harness, log = node(2, promoting_us())
     entry = encode_entry(make_generation(1, 1), harness.env.wall, NO_PUT_ID)
     append_entries(harness, 70, 5, LOG_START | COMPACTED, [entry, entry])
     assert (log.first_stored_index, log.applied_index) == (71, 72)
 
 
-def test_commit_requires_learner_majority_only_in_joint_phase() -> None:
+def test_commit_needs_a_majority_of_learners_only_during_joint_consensus() -> None:
     for joint in (False, True):
         harness, log = node(1, promoting_us(joint=joint))
         feature = harness.node.feature(AtomicTables)

@@ -60,7 +60,7 @@ def test_put_fails_fast_with_advice_when_primary_region_is_unreachable() -> None
     )
 
 
-def test_create_table_is_refused_when_primary_region_is_unreachable() -> None:
+def test_table_creation_is_refused_when_the_primary_region_is_unreachable() -> None:
     harness = in_us()
     cut_off(harness)
     refusal = harness.answer_to(TableCreate(1, "orders"), ControlRefused)
@@ -92,7 +92,7 @@ def test_change_feed_request_is_relayed_to_one_node_in_primary_region() -> None:
     assert harness.client.message(ChangesAnswer) == ChangesAnswer(7, [4] * 8, [])
 
 
-def test_refusal_of_relayed_change_feed_request_goes_to_relaying_node() -> None:
+def test_refusal_of_a_relayed_feed_request_is_sent_to_the_relaying_node() -> None:
     harness = OneNode(1, topology=TOPOLOGY).connect()
     harness.node.on_control(2, ChangesQuery(-1, SEATS.id, [0], 3000))
     refusals = [message for message in harness.env.sent if isinstance(message[1], ControlRefused)]

@@ -77,7 +77,7 @@ def put(harness: OneNode, value: bytes, flags: int = 0, counter: int = 0) -> byt
     return responses[0]
 
 
-def test_role_changes_from_follower_to_candidate_to_leader_and_back() -> None:
+def test_raft_role_changes_between_follower_and_candidate_and_leader() -> None:
     harness, log = follower()
     groups = harness.node.feature(AtomicTables).groups
     roles = [log.role]
@@ -103,7 +103,7 @@ def test_leader_cannot_truncate_or_discard_its_own_log() -> None:
         log.start_after(0)
 
 
-def test_leader_rejects_append_entries_that_claim_its_own_term() -> None:
+def test_leader_rejects_entries_from_another_leader_of_the_same_term() -> None:
     harness, log = follower()
     groups = harness.node.feature(AtomicTables).groups
     win_election(harness, log)
@@ -223,7 +223,7 @@ def test_malformed_entry_does_not_truncate_log() -> None:
     assert log.last_index == 1
 
 
-def test_replica_with_damaged_last_entry_is_non_voting_until_it_is_resent() -> None:
+def test_replica_cannot_vote_until_its_damaged_last_entry_is_resent() -> None:
     harness, _ = follower()
     receive_entries(harness, IN_SYNC, 2)
     harness.damage(log_key(PARTITION, 2))
@@ -303,7 +303,7 @@ def test_retried_put_has_unknown_outcome_if_its_entry_is_missing() -> None:
     assert (answer[0], decode_failure(answer)[0]) == (UNKNOWN, 0)
 
 
-def test_logged_put_has_unknown_outcome_if_forwarding_is_overloaded(
+def test_logged_put_has_unknown_outcome_if_forwarding_it_fails_from_overload(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     harness = OneNode(count=1, n=1)
@@ -377,7 +377,7 @@ def test_periodic_check_handles_logs_in_batches(monkeypatch: pytest.MonkeyPatch)
     assert max(len(batch) for batch in batches.values()) <= 64
 
 
-def test_compacted_entries_are_retained_up_to_node_wide_limit(
+def test_applied_entries_are_kept_for_change_feeds_up_to_a_per_node_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Consumers can read old changes even if one partition uses nearly all of the space."""
@@ -413,7 +413,7 @@ def receive_new_log(
     )[0]
 
 
-def test_new_log_starts_at_wall_time() -> None:
+def test_first_index_of_a_new_log_is_derived_from_the_wall_clock() -> None:
     harness = OneNode(count=1, n=1)
     harness.node.tables.learn([SEATS])
     begun = harness.env.wall
@@ -455,7 +455,7 @@ def test_new_log_starts_at_index_1_if_follower_runs_early_release() -> None:
     assert log.last_index == 1
 
 
-def test_follower_stays_voting_when_new_log_starts_at_high_index() -> None:
+def test_follower_can_still_vote_when_a_new_log_starts_at_a_high_index() -> None:
     harness, log = follower()
     assert receive_new_log(harness, 2, WALL) == OK
     assert (log.is_voting, log.last_index) == (True, WALL + 1)
@@ -489,7 +489,7 @@ def test_consumer_position_stays_valid_when_uncommitted_log_is_replaced(
     assert (response.position, response.ahead) == ([log.last_index], [])
 
 
-def test_follower_requests_unknown_log_from_its_start() -> None:
+def test_follower_requests_an_unknown_log_from_the_beginning() -> None:
     """The follower has higher indexes from a leader that committed nothing."""
     harness, _ = follower()
     receive_new_log(harness, 2, WALL)
@@ -503,7 +503,7 @@ def test_follower_requests_unknown_log_from_its_start() -> None:
 
 
 @pytest.mark.parametrize("gone", [False, True], ids=["held", "released"])
-def test_record_index_of_restored_lock_keeps_increasing(gone: bool) -> None:
+def test_version_of_a_lock_record_keeps_increasing_after_a_restore(gone: bool) -> None:
     """The backup may come from a cluster with higher indexes, and fencing tokens must grow."""
     harness = OneNode(count=1, n=1)
     harness.node.tables.learn([SEATS])
@@ -584,7 +584,7 @@ def test_replica_with_unreadable_log_neither_campaigns_nor_accepts_entries(
     assert decode_stored(put(harness, b"ben"), b"").index == log.last_index
 
 
-def test_restore_with_high_record_index_is_refused_if_owner_runs_early_release() -> None:
+def test_restoring_a_high_version_is_refused_if_an_owner_runs_an_old_release() -> None:
     harness, log = follower()
     harness.node.tables.learn([SEATS])
     harness.node.peer_features.any_first_index[3] = False
@@ -616,7 +616,7 @@ def test_request_waiting_for_leader_is_forwarded_when_partition_moves() -> None:
     assert len([port for port in ports.values() if port.payloads]) == 1
 
 
-def test_leader_whose_log_was_replaced_during_election_waits_for_follower_acks(monkeypatch):
+def test_leader_waits_for_follower_acks_if_its_log_was_replaced_during_the_election(monkeypatch):
     ring = follower()[0].ring
     led_here = next(number for number in range(ring.partitions) if ring.owners(number)[0] == 1)
     monkeypatch.setitem(globals(), "PARTITION", led_here)
