@@ -49,7 +49,7 @@ class BashShell:
 def test_unwritable_stdout_exits_with_code_7(bash: BashShell, line: str) -> None:
     code, _, stderr = bash(line)
     assert (code, len(stderr.splitlines())) == (7, 1), stderr
-    assert "standard output: No space left on device; " in stderr
+    assert "standard output: No space left on device. " in stderr
     if "--json" in line:
         assert json.loads(stderr)["error"] == "output lost"
 
