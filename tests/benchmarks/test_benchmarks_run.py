@@ -139,7 +139,7 @@ def test_backups_benchmark_removes_expired_backups(tmp_path: Path):
     assert 0 < row["times_data_and_changes"] < 2
 
 
-def test_benchmark_of_concurrent_operations_runs_on_a_small_table(tmp_path: Path):
+def test_small_table_benchmark_measures_each_operation(tmp_path: Path):
     beside.run(beside.Plan(records=50, others=KEYS, rounds=1), Console(quiet=True), tmp_path)
 
     rows = [json.loads(line) for line in (tmp_path / "beside.jsonl").read_text().splitlines()]

@@ -68,13 +68,13 @@ def test_persistent_compile_error_is_raised() -> None:
         compile_in_parallel(refuse, ["a.c"], 2)
 
 
-def test_extra_and_constraints_pin_the_mypy_that_the_command_requires():
+def test_every_dependency_list_pins_the_mypy_version_that_compilation_requires():
     project = tomllib.loads((compiled.ROOT / "pyproject.toml").read_text())["project"]
     assert f"mypy=={MYPY_VERSION}" in project["optional-dependencies"]["compile"]
     assert f"mypy=={MYPY_VERSION}" in backend.compilation_requirements()
 
 
-def test_compiled_modules_import_no_package_that_the_staleness_check_ignores():
+def test_staleness_check_covers_every_package_that_compiled_modules_import():
     graph = grimp.build_graph("kvorum", cache_dir=None)
     imported = set()
     for file in compiled_modules():
@@ -94,7 +94,7 @@ def test_installation_compiles_only_on_request(compile, pure, wanted, monkeypatc
     assert bool(backend.get_requires_for_build_wheel()) == wanted
 
 
-def test_variable_cc_selects_the_compiler(monkeypatch):
+def test_cc_environment_variable_selects_the_compiler(monkeypatch):
     monkeypatch.setenv("CC", "no-such-compiler -O2")
     assert "no C compiler called no-such-compiler." in " ".join(missing_tools())
     monkeypatch.setenv("CC", sys.executable)

@@ -58,7 +58,7 @@ def test_out_of_range_or_inconsistent_settings_are_rejected(
 
 
 @pytest.mark.parametrize("names", [(), ("sort_key_bytes_max",), HINT_BYTES])
-def test_defaults_are_valid_and_sort_keys_and_hints_can_be_disabled(
+def test_default_settings_are_valid_and_optional_features_can_be_disabled(
     names: tuple[str, ...],
 ) -> None:
     check_config(NodeConfig(**dict.fromkeys(names, 0)))

@@ -52,7 +52,7 @@ def test_duration_falls_within_the_bounds_of_its_bucket() -> None:
         assert bucket == 0 or duration >= DURATION_BOUNDS[bucket - 1]
 
 
-def test_bucket_lookup_table_matches_bucket_of_and_overflow_has_a_bucket() -> None:
+def test_bucket_lookup_table_agrees_with_the_computed_buckets() -> None:
     assert all(
         BUCKETS[duration_us >> 6] == bucket_of(duration_us)
         for duration_us in range(0, BUCKETS_END, 61)

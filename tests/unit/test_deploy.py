@@ -53,7 +53,7 @@ def expressions() -> Iterator[str]:
 
 
 @pytest.mark.parametrize("expression", list(expressions()))
-def test_queries_use_existing_metrics_and_labels_according_to_their_type(expression: str) -> None:
+def test_monitoring_queries_use_existing_metrics_and_labels_correctly(expression: str) -> None:
     names = re.findall(r"\b(?:kvorum|process|python)_[a-z_]+|\bup\b", expression)
     assert names
     assert expression.count("(") == expression.count(")")
@@ -70,7 +70,7 @@ def test_queries_use_existing_metrics_and_labels_according_to_their_type(express
             assert labels <= {*metric.labels, "job", "instance"}, expression
 
 
-def test_dashboard_panels_have_unique_ids_and_titles_and_do_not_overlap() -> None:
+def test_dashboard_panels_are_unique_and_do_not_overlap() -> None:
     panels = DASHBOARD["panels"]
     assert len({panel["id"] for panel in panels}) == len(panels)
     assert all(panel["title"] and panel["description"] for panel in panels)
@@ -87,7 +87,7 @@ def test_dashboard_panels_have_unique_ids_and_titles_and_do_not_overlap() -> Non
         occupied |= cells
 
 
-def test_every_alert_has_severity_summary_action_and_runbook() -> None:
+def test_every_alert_has_all_required_annotations() -> None:
     names = [alert["alert"] for alert in alerts()]
     assert len(set(names)) == len(names) > 8
     for alert in alerts():
@@ -117,7 +117,7 @@ def test_promtool_accepts_the_alert_rules() -> None:
 
 @requires("systemd-analyze")
 @pytest.mark.parametrize("name", ["kvorum@a.service", "kvorum-backup.service"])
-def test_systemd_analyze_accepts_the_unit(name: str, tmp_path: Path) -> None:
+def test_systemd_verifier_accepts_the_unit_file(name: str, tmp_path: Path) -> None:
     program = str(Path(sys.executable).parent / "kvorum")
     unit = tmp_path / name
     text = UNIT.with_name(name.replace("@a", "@")).read_text()
@@ -183,7 +183,7 @@ def test_container_runs_one_node_as_a_non_root_user() -> None:
     _check_command(json.loads(by_name["ENTRYPOINT"])[1:])
 
 
-def test_one_compose_service_builds_the_image_for_all() -> None:
+def test_one_compose_service_builds_the_image_for_all_services() -> None:
     services = yaml.safe_load((DEPLOY / "compose" / "compose.yaml").read_text())["services"]
     assert {service["image"] for service in services.values()} == {"kvorum"}
     assert [name for name, service in services.items() if "build" in service] == ["found"]

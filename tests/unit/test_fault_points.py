@@ -33,7 +33,7 @@ def test_each_fault_point_is_used_once_with_a_literal_name() -> None:
     assert sorted(uses()) == [f'"{name}"' for name in sorted(POINTS)]
 
 
-def test_fault_point_names_are_well_formed_sorted_and_described() -> None:
+def test_fault_points_have_valid_sorted_names_and_descriptions() -> None:
     for name, meaning in POINTS.items():
         assert SHAPE.fullmatch(name), name
         assert meaning[0].islower(), meaning
@@ -62,7 +62,7 @@ def node_with(*names: str) -> OneNode:
     return harness
 
 
-def test_hedge_at_once_fault_sends_the_hedged_get_immediately() -> None:
+def test_injected_fault_sends_the_hedged_get_immediately() -> None:
     for names, asked in ((), 1), (("get.hedge_at_once",), 2):
         harness = node_with(*names)
         harness.get(r=2)
@@ -72,7 +72,7 @@ def test_hedge_at_once_fault_sends_the_hedged_get_immediately() -> None:
     assert len(harness.client.take()) == 1, "answered once, whoever answers"
 
 
-def test_repair_drop_fault_skips_read_repair_but_answers_the_get() -> None:
+def test_injected_fault_skips_read_repair_but_the_get_is_answered() -> None:
     for names, repaired in ((), 1), (("repair.drop",), 0):
         harness = node_with(*names)
         harness.put(w=1, durability=NONE)
@@ -86,7 +86,7 @@ def test_repair_drop_fault_skips_read_repair_but_answers_the_get() -> None:
         assert len(harness.asked(asked)) == repaired
 
 
-def test_answer_later_fault_makes_a_replica_defer_a_put_without_storing_it() -> None:
+def test_injected_fault_makes_a_replica_defer_a_put_without_storing_it() -> None:
     harness = node_with("replica.answer_later")
     sender = OneNode(me=2).connect()
     sender.put()
@@ -100,7 +100,7 @@ def test_answer_later_fault_makes_a_replica_defer_a_put_without_storing_it() -> 
     assert harness.node.replica.on_put(entry.key, entry.body, 1, 0) == OK
 
 
-def test_before_replicate_fault_crashes_after_the_local_write() -> None:
+def test_injected_crash_happens_between_the_local_write_and_replication() -> None:
     harness = node_with("put.before_replicate")
     with pytest.raises(Died):
         harness.put()
@@ -108,7 +108,7 @@ def test_before_replicate_fault_crashes_after_the_local_write() -> None:
     assert not any(harness.asked(member) for member in harness.others)
 
 
-def test_sync_fails_fault_marks_the_write_ahead_log_as_failed() -> None:
+def test_injected_sync_failure_marks_the_write_ahead_log_as_failed() -> None:
     log = open_log(HitsAt("log.sync_fails"))
     assert log.write_pending(1)
     ticket = log.begin_sync()
@@ -119,7 +119,7 @@ def test_sync_fails_fault_marks_the_write_ahead_log_as_failed() -> None:
     assert log.durable_position == 0
 
 
-def test_write_refused_fault_keeps_entries_pending_for_the_next_write() -> None:
+def test_injected_write_failure_keeps_entries_pending_for_the_next_write() -> None:
     faults = HitsAt("log.write_refused")
     log = open_log(faults)
     assert not log.write_pending(1)

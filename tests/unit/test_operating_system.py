@@ -74,7 +74,7 @@ def test_macos_cpu_time_is_parsed_from_ps(calls, monkeypatch):
     assert operating_system.busy_seconds(1) == 123.5
 
 
-def test_shared_locks_exclude_only_exclusive_ones(tmp_path):
+def test_shared_locks_conflict_only_with_exclusive_locks(tmp_path):
     path = tmp_path / "file"
     with path.open("wb") as first, path.open("rb") as second, path.open("rb") as third:
         operating_system.lock_file(first.fileno(), shared=True)

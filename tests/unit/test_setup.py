@@ -114,7 +114,7 @@ def test_existing_environment_is_reused_and_an_incomplete_one_is_replaced(machin
     assert machine.calls == ["python -m venv environment", *install_calls, *install_calls]
 
 
-def test_missing_venv_support_error_names_the_package_to_install(machine: Machine) -> None:
+def test_error_names_the_package_to_install_if_venv_support_is_missing(machine: Machine) -> None:
     code, stderr = machine.run_setup("")
     assert code == 1
     assert stderr.endswith("On Debian and Ubuntu, run: apt-get install python3-venv\n")

@@ -105,7 +105,7 @@ def test_monitoring_needs_the_monitor_permission_or_admin_on_all_tables() -> Non
     assert rights_text([]) == "nothing"
 
 
-def test_invalid_acl_register_is_reported() -> None:
+def test_invalid_access_control_entry_is_reported() -> None:
     assert register_error(AclRegister("shop")) == ""
     assert register_error(AclRegister(subject_of(b"table--1"), REQUESTS, last=5)) == ""
     for register in (

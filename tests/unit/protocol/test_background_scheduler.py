@@ -61,7 +61,7 @@ class SchedulerScenario:
                 self.slices.append(self.background.spent - before)
 
 
-def test_work_runs_in_small_steps_and_uses_its_time_share():
+def test_background_work_runs_in_small_steps_and_uses_its_time_share():
     scenario = SchedulerScenario()
     task = FixedWork(10**9)
     scenario.background.wake(task)
@@ -92,7 +92,7 @@ def test_zero_cost_steps_do_not_block_the_event_loop():
     assert 0 < task.steps < 200
 
 
-def test_high_latency_lowers_share_to_a_minimum_at_which_work_continues():
+def test_high_latency_slows_background_work_but_never_stops_it():
     scenario = SchedulerScenario()
     scenario.background.wake(FixedWork(10**12))
     scenario.run(ADJUST_INTERVAL_US, TARGET_LATENCY_US + 1)
@@ -105,14 +105,14 @@ def test_high_latency_lowers_share_to_a_minimum_at_which_work_continues():
     assert scenario.background.p99 == TARGET_LATENCY_US + 1
 
 
-def test_share_drops_proportionally_when_latency_is_far_above_target():
+def test_background_share_drops_proportionally_when_latency_is_far_above_target():
     scenario = SchedulerScenario()
     scenario.background.wake(FixedWork(10**12))
     scenario.run(ADJUST_INTERVAL_US, 4 * TARGET_LATENCY_US)
     assert scenario.background.share == MAX_SHARE // 4
 
 
-def test_share_grows_quickly_at_low_latency_and_slowly_near_the_target():
+def test_background_share_grows_quickly_at_low_latency_and_slowly_near_the_target():
     scenario = SchedulerScenario()
     scenario.background.wake(FixedWork(10**12))
     scenario.run(2 * ADJUST_INTERVAL_US, TARGET_LATENCY_US + 1)
@@ -127,7 +127,7 @@ def test_share_grows_quickly_at_low_latency_and_slowly_near_the_target():
     assert scenario.background.share == MAX_SHARE
 
 
-def test_unused_share_does_not_grow():
+def test_background_share_does_not_grow_while_it_is_unused():
     """The effect of an unused share on client latency is unknown, so raising it is not safe."""
     scenario = SchedulerScenario()
 
@@ -150,7 +150,7 @@ def test_unused_share_does_not_grow():
     assert scenario.background.share == MAX_SHARE // 4
 
 
-def test_indirect_cost_charged_by_a_task_counts_toward_the_share():
+def test_indirect_cost_of_a_task_counts_toward_the_background_share():
     """Otherwise two nodes that each stay within their share could overload the requesting node."""
     scenario = SchedulerScenario()
     caused = 50
@@ -169,7 +169,7 @@ def test_indirect_cost_charged_by_a_task_counts_toward_the_share():
     assert scenario.background.share > MAX_SHARE // 4, "the share is used, so it may grow"
 
 
-def test_share_restarts_at_minimum_after_idle_period_if_clients_are_active():
+def test_background_work_restarts_slowly_after_a_pause_if_clients_are_active():
     scenario = SchedulerScenario()
     scenario.background.wake(FixedWork(10))
     scenario.run(ADJUST_INTERVAL_US)
@@ -181,7 +181,7 @@ def test_share_restarts_at_minimum_after_idle_period_if_clients_are_active():
     assert scenario.background.share == MAX_SHARE
 
 
-def test_share_can_grow_from_a_minimum_of_one_percent():
+def test_background_share_can_grow_from_a_minimum_of_one_percent():
     scenario = SchedulerScenario(NodeConfig(background_share_min_percent=1))
     scenario.background.wake(FixedWork(10**12))
     scenario.run(10 * SECOND, TARGET_LATENCY_US + 1)

@@ -70,7 +70,7 @@ def test_peer_is_disconnected_after_the_dead_peer_timeout() -> None:
     assert "peer_mute" in harness.env.events
 
 
-def test_slow_peer_callback_can_open_a_link_to_an_on_demand_member() -> None:
+def test_handler_for_a_slow_peer_can_open_a_new_on_demand_connection() -> None:
     class Turning(RecordingHandler):
         def on_slow(self, peer: int) -> None:
             assert harness.env.link_to(3) is not None
@@ -84,7 +84,7 @@ def test_slow_peer_callback_can_open_a_link_to_an_on_demand_member() -> None:
     assert 3 in harness.env.links
 
 
-def test_sweep_checks_only_links_with_pending_requests() -> None:
+def test_timeout_check_visits_only_connections_with_pending_requests() -> None:
     harness = OneNode().connect()
     env = harness.env
     env.large_links[3].get(harness.key(), 1, 0, RecordingHandler())
@@ -137,7 +137,7 @@ def test_clock_lease_is_renewed_when_half_of_it_is_used() -> None:
     assert harness.node.clock.lease == lease_of(harness)
 
 
-def test_clock_resumes_from_lease_after_crash_and_from_last_value_after_clean_stop() -> None:
+def test_hybrid_clock_resumes_correctly_after_a_crash_and_after_a_clean_stop() -> None:
     harness = with_lease()
     lease = lease_of(harness)
     harness.env.wall -= 60_000_000
@@ -152,7 +152,7 @@ def test_clock_resumes_from_lease_after_crash_and_from_last_value_after_clean_st
     assert harness.node.clock.last == last
 
 
-def test_lease_from_a_boot_with_a_fast_clock_is_not_used_after_a_crash(
+def test_clock_lease_taken_while_the_clock_was_fast_is_ignored_after_a_crash(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Otherwise the other nodes would refuse to write the keys that this node has written."""
@@ -174,7 +174,7 @@ def test_lease_from_a_boot_with_a_fast_clock_is_not_used_after_a_crash(
     assert harness.node.clock.last < harness.env.wall + 2 * harness.node.clock.lease_span
 
 
-def test_status_distinguishes_unequal_digests_from_no_comparison() -> None:
+def test_status_distinguishes_diverged_replicas_from_uncompared_ones() -> None:
     harness = OneNode().connect()
     anti_entropy = harness.node.anti_entropy
 

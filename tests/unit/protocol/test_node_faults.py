@@ -24,7 +24,7 @@ def with_full_disk() -> OneNode:
     return harness
 
 
-def test_local_write_does_not_count_toward_w_if_its_wal_append_failed() -> None:
+def test_local_write_does_not_count_toward_the_quorum_if_logging_it_failed() -> None:
     harness = with_full_disk()
     harness.accepts(2)
     harness.marks(2)
@@ -34,7 +34,7 @@ def test_local_write_does_not_count_toward_w_if_its_wal_append_failed() -> None:
     assert sorted(ack.member for ack in stored.acks) == [2, 3]
 
 
-def test_write_logged_before_a_wal_failure_still_counts_toward_w() -> None:
+def test_write_logged_before_a_log_failure_still_counts_toward_the_quorum() -> None:
     harness = OneNode().connect()
     harness.put(b"early")
     harness.end_turn()
@@ -65,7 +65,7 @@ def with_lww_table() -> tuple[OneNode, bytes]:
 
 
 @pytest.mark.parametrize("step", [HOUR, -HOUR])
-def test_lww_puts_are_refused_after_a_clock_jump_until_it_is_corrected(step: int) -> None:
+def test_last_write_wins_puts_are_refused_until_a_clock_jump_is_corrected(step: int) -> None:
     harness, table = with_lww_table()
     harness.put(table=table)
     harness.client.stored()
@@ -87,7 +87,7 @@ def test_lww_puts_are_refused_after_a_clock_jump_until_it_is_corrected(step: int
     assert harness.node.clock.last <= harness.env.wall + SECOND
 
 
-def test_lww_key_stays_writable_after_a_fast_clock_is_corrected() -> None:
+def test_last_write_wins_key_stays_writable_after_a_fast_clock_is_corrected() -> None:
     """Otherwise each key would accept one put with the future timestamp and refuse the next."""
     harness = OneNode(count=1, n=1, durable=False)
     table = harness.create("clocked", resolution="lww")

@@ -66,7 +66,7 @@ def wait_for_response(cluster: Cluster, member: int) -> None:
         unknown_frame(7, "no luck", OUT_OF_TIME),
     ],
 )
-def test_failure_after_a_possible_write_is_a_plain_unknown_outcome(frame: bytes) -> None:
+def test_failure_after_a_possible_write_is_reported_as_an_unknown_outcome(frame: bytes) -> None:
     assert allowing_for_write(frame) == unknown_frame(7, "no luck")
 
 
@@ -78,7 +78,7 @@ def test_success_and_conflict_are_reported_unchanged_after_a_possible_write(fram
     assert allowing_for_write(frame) == frame
 
 
-def test_leader_that_loses_the_partition_does_not_refuse_a_write_in_its_log() -> None:
+def test_deposed_leader_does_not_refuse_a_write_that_is_already_in_its_log() -> None:
     cluster = Cluster()
     table = cluster.create("seats", resolution="atomic")
     cluster[1].put(table=table, sloppy=DEFAULT)
@@ -134,7 +134,7 @@ def test_requests_are_counted_while_the_primary_region_is_unreachable() -> None:
     assert outcome_counts(harness) == {("put", "refused"): 1, ("get", "refused"): 1}
 
 
-def test_metrics_count_adds_as_puts_and_do_not_count_conflicts_as_failures() -> None:
+def test_metrics_treat_increments_as_puts_and_conflicts_as_non_failures() -> None:
     cluster = Cluster(1, 1)
     table = cluster.create("stock", resolution="atomic")
     harness = cluster[1]

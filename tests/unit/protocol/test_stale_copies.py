@@ -75,7 +75,7 @@ def key_and_digest(copy: CopyAside) -> tuple[bytes, bytes]:
     return copy.key, record_digest(copy.record)
 
 
-def test_hint_that_is_set_aside_lists_its_intended_owners() -> None:
+def test_quarantined_hint_lists_its_intended_owners() -> None:
     scenario = StaleScenario().set_aside(b"own")
     hint = Hint(2, 1, 7, (2, 3), stored(b"hinted"))
     position = SPACE_HINTS + scenario.harness.key(b"hinted")[1:]
@@ -91,7 +91,7 @@ def test_hint_that_is_set_aside_lists_its_intended_owners() -> None:
     assert scenario.page() == [plain_record]
 
 
-def test_key_that_is_set_aside_twice_keeps_the_values_of_both_records() -> None:
+def test_key_that_is_quarantined_twice_keeps_the_values_of_both_records() -> None:
     scenario = StaleScenario()
     key = scenario.harness.key(b"k")
     hinted = SPACE_HINTS + key[1:]
@@ -145,7 +145,7 @@ def node_with_records(count: int) -> OneNode:
     return harness
 
 
-def test_stale_replicas_are_set_aside_a_few_records_at_a_time() -> None:
+def test_stale_replicas_are_quarantined_a_few_records_at_a_time() -> None:
     """This happens, for example, after a disk is restored from a snapshot."""
     harness = node_with_records(40 * ROWS_MAX)
     everything = [(partition, SIXTH, FIFTH) for partition in range(harness.ring.partitions)]
@@ -197,7 +197,7 @@ def rolled_back(full: bool) -> tuple[OneNode, int]:
     return harness, harness.partition_of()
 
 
-def test_stale_replica_is_not_served_while_full_disk_prevents_setting_it_aside() -> None:
+def test_stale_replica_is_not_served_even_if_a_full_disk_prevents_its_quarantine() -> None:
     """The node cannot store the new generation, but must not treat the replica as verified."""
     harness, partition = rolled_back(full=True)
     harness.node.on_control(2, GenerationStates([(partition, SIXTH, FIFTH)]))

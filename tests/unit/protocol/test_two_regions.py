@@ -47,7 +47,7 @@ def test_new_replicas_wait_for_the_reap_generation_from_the_remote_region() -> N
     assert not harness.node.partitions.not_ready
 
 
-def test_replica_initializes_while_others_still_wait_for_their_generation() -> None:
+def test_replica_initializes_without_waiting_for_other_replicas_to_initialize() -> None:
     topology = some_topology(6, 1, regions=("eu", "us"))
     harness = OneNode(topology=topology, adopts=False)
     partitions = harness.node.partitions
@@ -75,7 +75,7 @@ def test_new_replica_is_catching_up_until_it_syncs_with_a_complete_replica() -> 
     assert not harness.node.partitions.behind[number]
 
 
-def test_new_store_waits_for_a_complete_replica_after_learning_of_a_second_region() -> None:
+def test_new_node_waits_for_a_complete_replica_after_learning_of_a_second_region() -> None:
     """The nodes start with the initial topology, which had only one region."""
     harness = OneNode(adopts=False)
     joined = some_members(4, regions=("", "", "", "us"))[3]
@@ -95,7 +95,7 @@ def test_catch_up_stops_waiting_for_a_region_that_is_declared_lost() -> None:
     assert not harness.node.catch_up.count
 
 
-def test_owners_in_the_remote_region_do_not_count_toward_w() -> None:
+def test_owners_in_the_remote_region_do_not_count_toward_the_write_quorum() -> None:
     harness = connected_node()
     harness.put(w=2)
     remote_targets = [member for member in REMOTE_PEERS if harness.asked(member)]

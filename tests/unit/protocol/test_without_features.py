@@ -23,7 +23,9 @@ def core_only(monkeypatch: pytest.MonkeyPatch) -> OneNode:
     return OneNode(count=1, n=1, durable=False)
 
 
-def test_node_without_features_does_not_advertise_ranges_or_waits(core_only: OneNode) -> None:
+def test_node_without_features_does_not_advertise_range_queries_or_watches(
+    core_only: OneNode,
+) -> None:
     hello = msgspec.structs.replace(OneNode(2).node.handshakes.hello(1, "control"), role="client")
     welcome = core_only.node.handshakes.on_hello(hello)
     assert isinstance(welcome, Welcome)

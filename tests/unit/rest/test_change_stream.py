@@ -49,7 +49,7 @@ def test_change_feed_resumes_from_last_event_id() -> None:
     assert events_of(client.ask("GET", CHANGES, Last_Event_ID=later)) == ([], later)
 
 
-def test_each_response_scans_limited_part_of_log_filled_by_other_tables() -> None:
+def test_each_response_scans_only_part_of_a_log_that_other_tables_have_filled() -> None:
     http, client = node_with_atomic_table()
     client.ask("PUT", "/tables/busy", SEATS, Content_Type="application/json")
     _, last = events_of(client.ask("GET", CHANGES))
@@ -92,7 +92,7 @@ def test_change_feed_rejects_invalid_table_or_last_event_id() -> None:
         assert problem(reply)["code"] == "bad_header"
 
 
-def test_position_from_another_cluster_gets_reset_event_and_all_changes() -> None:
+def test_feed_position_from_another_cluster_restarts_the_feed_with_a_reset_event() -> None:
     """An HTTP error would close a browser's EventSource permanently, without
     exposing the reason.
     """
@@ -110,7 +110,7 @@ def test_position_from_another_cluster_gets_reset_event_and_all_changes() -> Non
         assert events_of(client.ask("GET", CHANGES, Last_Event_ID=last)) == ([], last)
 
 
-def test_event_source_gets_empty_responses_until_missing_table_is_recreated() -> None:
+def test_event_stream_stays_empty_until_its_missing_table_is_recreated() -> None:
     http, client = node_with_atomic_table()
     put(http, client, "12A", b"ann")
     _, last = events_of(client.ask("GET", CHANGES))

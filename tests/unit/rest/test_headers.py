@@ -32,7 +32,7 @@ def test_put_id_round_trips_through_text(client: bytes, counter: int, millisecon
     assert parse_put_id(str(put_id).encode()) == put_id
 
 
-def test_put_id_text_is_milliseconds_and_hex_of_client_and_counter() -> None:
+def test_put_id_text_contains_the_time_and_the_client_and_the_counter() -> None:
     put_id = PutId(b"client 1", 258, 1_767_225_600_000_123)
     assert str(put_id) == "1767225600000-636c69656e7420310201000000000000"
 

@@ -72,7 +72,7 @@ def test_stored_content_type_cannot_inject_response_headers() -> None:
     assert "set-cookie" not in reply.headers
 
 
-def test_put_with_current_context_replaces_value_and_otherwise_creates_sibling(
+def test_put_replaces_the_value_only_if_its_context_is_current(
     client: Client,
 ) -> None:
     put(client, b"book")
@@ -88,7 +88,9 @@ def test_put_with_current_context_replaces_value_and_otherwise_creates_sibling(
     assert client.ask("GET", KEY).status == 300
 
 
-def test_after_header_accepts_only_valid_context_of_same_key(client: Client) -> None:
+def test_read_your_writes_header_accepts_only_a_valid_context_of_the_same_key(
+    client: Client,
+) -> None:
     context = put(client, b"book").headers["x-kvorum-context"]
     reply = client.ask("GET", KEY, X_Kvorum_After=context)
     assert (reply.status, reply.body) == (200, b"book")
@@ -114,7 +116,7 @@ def test_repeated_put_with_replace_creates_no_siblings(client: Client) -> None:
     assert client.ask("GET", KEY).body == b"2"
 
 
-def test_put_reports_sibling_count_and_needs_replace_at_sibling_limit(
+def test_put_at_the_sibling_limit_requires_the_replace_option(
     client: Client,
 ) -> None:
     settings = b'{"max_siblings": 3}'
@@ -248,7 +250,7 @@ def test_delete_with_context_keeps_concurrent_values(client: Client) -> None:
 
 
 @pytest.mark.parametrize(("puts", "status"), [(0, 404), (1, 200), (2, 300)])
-def test_read_that_uses_fallback_node_sets_fallback_read_header(puts: int, status: int) -> None:
+def test_response_header_says_when_a_fallback_node_served_the_read(puts: int, status: int) -> None:
     one = OneNode(count=5, durable=False)
     key = one.owned_key()
     fallback = one.fallbacks_of(key)[0]
@@ -266,7 +268,7 @@ def test_read_that_uses_fallback_node_sets_fallback_read_header(puts: int, statu
         assert "too few of the key's owners were reachable" in problem(reply)["detail"]
 
 
-def test_404_from_catching_up_owner_sets_may_miss_acknowledged_header(
+def test_response_404_warns_of_missed_writes_if_the_owner_is_catching_up(
     one: OneNode,
 ) -> None:
     one.node.catch_up.await_all()
@@ -279,7 +281,7 @@ def test_404_from_catching_up_owner_sets_may_miss_acknowledged_header(
     assert reply.headers["x-kvorum-may-miss-acknowledged"] == "true"
 
 
-def test_if_none_match_returns_304_while_record_is_unchanged(client: Client) -> None:
+def test_conditional_get_returns_304_while_the_record_is_unchanged(client: Client) -> None:
     put(client, b"book")
     etag = client.ask("GET", KEY).headers["etag"]
     for condition in (etag, etag.removeprefix("W/"), "*", f'"x", {etag}'):
@@ -301,7 +303,7 @@ def test_etag_does_not_depend_on_encoding_or_read_quorum(client: Client) -> None
     assert client.ask("GET", f"{KEY}?r=1").headers["etag"] == plain.headers["etag"]
 
 
-def test_304_response_has_same_cache_headers_as_200(client: Client) -> None:
+def test_responses_304_and_200_have_the_same_cache_headers(client: Client) -> None:
     put(client, b"x" * 5000, Content_Type="text/plain")
     full_response = client.ask("GET", KEY)
     unchanged = client.ask("GET", KEY, If_None_Match=full_response.headers["etag"])
@@ -310,7 +312,7 @@ def test_304_response_has_same_cache_headers_as_200(client: Client) -> None:
         assert unchanged.headers[name] == full_response.headers[name]
 
 
-def test_put_ignores_if_modified_since_and_if_range(client: Client) -> None:
+def test_put_ignores_conditional_headers_that_apply_only_to_reads(client: Client) -> None:
     since = "Tue, 14 Nov 2023 22:13:20 GMT"
     put(client, b"book", If_Modified_Since=since, If_Range=since)
     assert client.ask("GET", KEY).body == b"book"
@@ -347,7 +349,7 @@ def test_put_with_same_put_id_is_applied_once(client: Client) -> None:
     assert http.one.env.counters.retries_known == 1
 
 
-def test_each_put_gets_unique_put_id_that_is_settled_afterwards(client: Client) -> None:
+def test_each_put_gets_a_unique_put_id_that_is_released_afterwards(client: Client) -> None:
     http = client.http
     ids = {put(client, b"v").headers["x-kvorum-put-id"] for _ in range(5)}
     assert len(ids) == 5
@@ -385,7 +387,7 @@ def _puts(count: int, put_id: str = "") -> list[bytes]:
     return [text.encode()] * count
 
 
-def test_timeout_ms_parameter_limits_request_duration(one: OneNode) -> None:
+def test_timeout_parameter_limits_the_request_duration(one: OneNode) -> None:
     http = HttpNode(one)
     client = http.client()
     client.send(f"GET {KEY}?timeout_ms=50 HTTP/1.1\r\nHost: localhost\r\n\r\n".encode())
@@ -419,7 +421,7 @@ def test_missing_quorum_returns_503_with_retry_after() -> None:
     assert (reply.status, problem(reply)["code"]) == (503, "quorum_not_met")
 
 
-def test_possible_retry_without_quorum_reports_unknown_outcome() -> None:
+def test_put_that_may_be_a_retry_reports_an_unknown_outcome_without_a_quorum() -> None:
     """An earlier attempt with the same id may have been applied by another node."""
     one = OneNode(durable=False)
     client = HttpNode(one).client()
@@ -487,7 +489,7 @@ def test_invalid_key_request_returns_matching_status_and_error_code(
         assert "GET" in reply.headers["allow"]
 
 
-def test_post_updates_set_counter_or_map_and_get_returns_merged_value() -> None:
+def test_post_updates_a_crdt_and_get_returns_the_merged_value() -> None:
     http = HttpNode()
     add_tables(http.one)
     client = http.client()
@@ -583,7 +585,7 @@ def test_compression_failure_closes_only_its_connection(
 
 
 @pytest.mark.parametrize("body", [b"book", b'{"add": ["book"]}'])
-def test_post_to_table_of_plain_values_is_rejected_with_advice_to_put(
+def test_post_to_a_table_of_plain_values_is_rejected_with_advice_to_use_put(
     client: Client, body: bytes
 ) -> None:
     reply = client.ask("POST", "/tables/default/keys/k", body, Content_Type="application/json")

@@ -76,7 +76,7 @@ def test_long_poll_ends_on_client_eof_or_node_shutdown(client: Client, how: str)
     assert client.ended
 
 
-def test_long_poll_rejects_invalid_wait_tracing_and_unknown_table(client: Client) -> None:
+def test_long_poll_rejects_invalid_requests(client: Client) -> None:
     assert client.ask("GET", f"{KEY}?wait=0").status == 404
     for seconds in ("-1", "301", "1.5"):
         assert problem(client.ask("GET", f"{KEY}?wait={seconds}"))["code"] == "bad_query"

@@ -10,7 +10,7 @@ def some_put_ids() -> PutIds:
     return PutIds(lambda size: next(drawn).to_bytes(size, "big"))
 
 
-def test_put_ids_can_be_settled_out_of_order() -> None:
+def test_put_ids_can_be_released_out_of_order() -> None:
     put_ids = some_put_ids()
     first, second, third = (put_ids.send(None, now) for now in (10, 20, 30))
     assert first.put_id.client == second.put_id.client
@@ -25,7 +25,7 @@ def test_put_ids_can_be_settled_out_of_order() -> None:
     assert put_ids.send(None, 40).lowest_open == counter + 3
 
 
-def test_in_doubt_put_id_stays_open_and_later_puts_use_new_client_id() -> None:
+def test_put_with_unknown_outcome_keeps_its_id_and_later_puts_use_a_new_client_id() -> None:
     put_ids = some_put_ids()
     doubtful, another, other, last = (put_ids.send(None, 10) for _ in range(4))
     doubtful.end(False)

@@ -17,7 +17,7 @@ def send_json(client: Client, method: str, path: str, document: Any = None) -> H
     return client.ask(method, path, json.dumps(document).encode(), Content_Type="application/json")
 
 
-def test_table_can_be_created_listed_updated_and_dropped(client: Client) -> None:
+def test_table_endpoints_manage_the_whole_life_cycle_of_a_table(client: Client) -> None:
     settings = {"resolution": "lww", "durability": "none", "ttl_seconds": 60, "sloppy": False}
     created = send_json(client, "PUT", "/tables/carts", settings)
     assert created.status == 201
@@ -58,7 +58,7 @@ def test_rate_limited_request_returns_429_with_retry_after(client: Client) -> No
 
 
 @pytest.mark.parametrize("name", [".", "..", "%2E%2e"])
-def test_dot_and_dot_dot_are_rejected_as_table_names(client: Client, name: str) -> None:
+def test_relative_path_segments_are_rejected_as_table_names(client: Client, name: str) -> None:
     reply = client.ask("PUT", f"/tables/{name}")
     assert (reply.status, code_of(reply)) == (400, "bad_request")
     assert "special meaning in URL paths" in reply.json()["detail"]
@@ -112,7 +112,7 @@ def test_invalid_table_request_returns_matching_status_and_error_code(
     assert (reply.status, code_of(reply)) == (status, code)
 
 
-def test_json_body_may_have_bom_or_be_utf16_but_must_be_well_formed(client: Client) -> None:
+def test_json_body_may_use_other_unicode_encodings_but_must_be_well_formed(client: Client) -> None:
     settings = '{"max_siblings": 7}'
     for encoding in ("utf-8-sig", "utf-16"):
         reply = client.ask("PUT", "/tables/t", settings.encode(encoding))

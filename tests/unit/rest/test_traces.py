@@ -59,7 +59,7 @@ def test_concurrent_traces_are_limited_and_released_after_disconnect() -> None:
     assert one.node.feature(Tracer).open == {}
 
 
-def test_put_rejected_at_trace_limit_settles_its_put_id() -> None:
+def test_put_rejected_at_the_trace_limit_releases_its_put_id() -> None:
     """If the rejected put's id stayed open, the node could not forget any later put id either."""
     one = OneNode().connect()
     http = HttpNode(one)
@@ -73,7 +73,7 @@ def test_put_rejected_at_trace_limit_settles_its_put_id() -> None:
     assert one.node.requests.put_ids.count == 1
 
 
-def test_traced_request_honors_timeout_ms() -> None:
+def test_traced_request_obeys_its_timeout_parameter() -> None:
     one = OneNode().connect()
     client = HttpNode(one).client()
     client.send(request("GET", KEY + "?timeout_ms=50", X_Kvorum_Trace="1"))

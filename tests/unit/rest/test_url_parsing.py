@@ -44,7 +44,7 @@ from kvorum.wire.client_frames import DEFAULT
         (b"/tables/t/keys/a+b;c=d,e&f", KEY, b"t", b"a+b;c=d,e&f", b"", b""),
     ],
 )
-def test_target_is_parsed_into_route_table_key_and_query(
+def test_request_target_is_parsed_into_its_components(
     target: bytes, route: int, table: bytes, key: bytes, sort_key: bytes, query: bytes
 ) -> None:
     parsed = parse_target(target)
@@ -103,7 +103,7 @@ def test_any_key_round_trips_through_percent_encoded_path(key: bytes, sort_key: 
 
 
 @given(st.binary(max_size=60))
-def test_percent_decoding_either_succeeds_or_raises_http_problem(text: bytes) -> None:
+def test_percent_decoding_either_succeeds_or_raises_an_http_error(text: bytes) -> None:
     try:
         decoded = percent_decoded(text)
     except HttpProblem:

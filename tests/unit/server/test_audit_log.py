@@ -13,7 +13,9 @@ from kvorum.server.environment import REPORTS_PER_SECOND, ServerEnvironment
 from tests.support.members import some_topology
 
 
-def test_audit_log_records_every_change_and_rate_limits_refused_logins(tmp_path: Path) -> None:
+def test_audit_log_records_every_change_but_limits_entries_for_refused_logins(
+    tmp_path: Path,
+) -> None:
     env = ServerEnvironment(Ring(some_topology(1, 1)), NodeConfig(), 1)
     file = tmp_path / "audit.json"
     env.audit = AuditFile(file, "a")

@@ -11,7 +11,7 @@ from kvorum.server.environment import ServerEnvironment
 from tests.support.members import some_topology
 
 
-def test_run_in_thread_delivers_result_or_exception_on_event_loop() -> None:
+def test_outcome_of_a_worker_thread_is_delivered_on_the_event_loop() -> None:
     env = ServerEnvironment(Ring(some_topology()), NodeConfig(), 1)
     callbacks: SimpleQueue[object] = SimpleQueue()
     env.call_turn = callbacks.put

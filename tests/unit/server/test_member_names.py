@@ -54,13 +54,13 @@ def test_json_log_keeps_member_ids_and_adds_names() -> None:
     assert (event["by"], event["by_name"]) == (C.id, C.name)
 
 
-def test_reporter_is_named_if_it_is_this_node_or_the_member_itself() -> None:
+def test_log_shows_the_name_of_the_node_that_reported_a_member_state() -> None:
     env = three_node_environment()
     assert reported_fields(env, member=B.id, by=A.id)["by_name"] == A.name
     assert reported_fields(env, member=B.id, by=0)["by_name"] == B.name
 
 
-def test_member_is_named_once_it_joins_and_after_it_leaves() -> None:
+def test_log_shows_the_name_of_a_member_even_after_it_has_left() -> None:
     env = three_node_environment()
     assert reported_fields(env, member=D.id) == {"member": D.id}
     env.on_topology([B, C, D])

@@ -162,7 +162,7 @@ def test_non_string_keys_become_strings_as_in_json(storage: None, name: str, key
 
 
 @pytest.mark.parametrize("looks_first", [False, True])
-def test_clear_removes_all_fields(site: Site, looks_first: bool) -> None:
+def test_clearing_a_session_removes_all_fields(site: Site, looks_first: bool) -> None:
     key = site.saved(user="ann", theme="dark")
     session = site.session(key)
     if looks_first:
@@ -182,7 +182,7 @@ def test_flush_deletes_the_session(site: Site) -> None:
     assert site.fields(key) == {}
 
 
-def test_cycle_key_moves_the_session_to_a_new_key(site: Site) -> None:
+def test_cycling_the_key_moves_the_session_to_a_new_key(site: Site) -> None:
     key = site.saved(theme="dark")
     session = site.session(key)
     site.do(session, "cycle_key")
@@ -226,7 +226,7 @@ def test_delete_removes_the_given_or_the_current_session(site: Site) -> None:
     assert [site.fields(key) for key in keys] == [{}, {}]
 
 
-def test_clear_expired_keeps_live_sessions(site: Site) -> None:
+def test_clearing_expired_sessions_keeps_live_sessions(site: Site) -> None:
     key = site.saved(user="ann")
     site.do(site.session(), "clear_expired")
     assert site.fields(key) == {"user": "ann"}
@@ -247,7 +247,7 @@ EXPIRIES: dict[str, tuple[Callable[[datetime], Any], int]] = {
 @pytest.mark.parametrize("name", ["db", "cache", "kvorum"])
 @pytest.mark.parametrize(("is_async", "use_tz"), [(False, False), (True, True)])
 @pytest.mark.parametrize("expiry", EXPIRIES)
-def test_session_expires_according_to_set_expiry(
+def test_session_expires_at_the_configured_time(
     storage: None, django_clock: Clock, name: str, is_async: bool, use_tz: bool, expiry: str
 ) -> None:
     engine = KVORUM if name == "kvorum" else f"django.contrib.sessions.backends.{name}"
@@ -267,7 +267,9 @@ def test_session_expires_according_to_set_expiry(
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_random_operations_match_the_database_engine(storage: None, seed: int) -> None:
+def test_random_operations_give_the_same_results_as_the_django_database_backend(
+    storage: None, seed: int
+) -> None:
     """Apply the same random operations to Django's database engine and to kvorum's engine."""
     sites = [Site(f"django.contrib.sessions.backends.{BUILTIN_ENGINES[0]}"), Site(KVORUM)]
     random = Random(seed)
@@ -338,7 +340,7 @@ def test_request_that_finishes_after_a_logout_is_rejected(engine: str) -> None:
         assert Site(engine).fields(key) == {}
 
 
-def test_exists_then_create_idiom_gives_a_visitor_one_session(engine: str) -> None:
+def test_checking_for_a_session_before_creating_it_gives_a_visitor_one_session(engine: str) -> None:
     def begin(session: Any) -> None:
         if not session.exists(session.session_key):
             session.create()
@@ -456,7 +458,7 @@ def test_sessions_saved_by_earlier_releases_remain_usable(
 
 
 @pytest.mark.parametrize("key", ["x" * 100, "x" * 3000, "ü" * 32], ids=["long", "huge", "umlauts"])
-def test_unusual_key_can_be_flushed_and_whatever_is_saved_can_be_loaded(kvorum_site, key):
+def test_session_with_an_unusual_key_can_be_saved_and_loaded_and_flushed(kvorum_site, key):
     from kvorum.sessions.django import SessionStore
 
     SessionStore(key).flush()

@@ -108,7 +108,7 @@ def test_fields_persist_to_the_next_request(app: flask.Flask) -> None:
     assert [repr(browser.fields()[name]) for name in ("flag", "number")] == ["1", "True"]
 
 
-def test_session_transaction_reads_and_changes_the_session(app: flask.Flask) -> None:
+def test_flask_test_client_can_read_and_change_the_session(app: flask.Flask) -> None:
     browser = Browser(app)
     browser.request(write(name="alice"))
     with browser.client.session_transaction() as session:
@@ -124,7 +124,7 @@ def test_non_string_keys_become_strings_as_in_json(app: flask.Flask, key: Any) -
     assert browser.fields() == {{None: "null", True: "true"}.get(key, str(key)): 2}
 
 
-def test_vary_cookie_is_set_only_if_the_session_was_accessed(app: flask.Flask) -> None:
+def test_response_varies_by_cookie_only_if_the_session_was_accessed(app: flask.Flask) -> None:
     browser = Browser(app)
     assert "Cookie" not in browser.request().vary
     assert "Cookie" in browser.request(lambda: flask.session.get("name")).vary
@@ -134,7 +134,7 @@ def test_vary_cookie_is_set_only_if_the_session_was_accessed(app: flask.Flask) -
     assert "Set-Cookie" not in response.headers
 
 
-def test_cookie_is_deleted_with_the_last_field(app: flask.Flask) -> None:
+def test_cookie_is_deleted_when_the_last_session_field_is_removed(app: flask.Flask) -> None:
     for remove in (
         lambda: flask.session.clear(),
         lambda: flask.session.pop("name"),
@@ -172,7 +172,7 @@ def test_permanent_session_expires_after_the_configured_lifetime(
     assert browser.fields() == {}
 
 
-def test_permanent_session_refresh_follows_session_refresh_each_request(
+def test_permanent_session_is_refreshed_according_to_the_flask_setting(
     app: flask.Flask, clock: Clock
 ) -> None:
     browser = Browser(app)

@@ -83,7 +83,7 @@ def test_login_or_logout_invalidates_the_previous_cookie(cluster, first, second)
     assert ("language" in fields) == (second != "clear")
 
 
-def test_token_changes_only_with_the_login_fields(cluster):
+def test_session_token_changes_only_when_the_login_fields_change(cluster):
     browser = make_app(login_fields=["account"]).test_client()
     tokens = []
     for view in ("visit", "user_id", "account", "account", "visit"):

@@ -42,7 +42,7 @@ def disk() -> Directory:
     return Directory()
 
 
-def test_new_store_starts_its_start_count_and_stamps_at_one(disk: Directory) -> None:
+def test_counters_of_a_new_store_start_at_one(disk: Directory) -> None:
     store = disk.open()
     assert store.start_count == 1
     assert not store.clean_start
@@ -53,7 +53,7 @@ def test_new_store_starts_its_start_count_and_stamps_at_one(disk: Directory) -> 
     assert store.refusal == ""
 
 
-def test_a_clean_stop_keeps_store_id_stamps_and_clock(disk: Directory) -> None:
+def test_store_keeps_its_id_and_counters_after_a_clean_stop(disk: Directory) -> None:
     store = disk.open()
     store.put(b"\x01k", b"v")
     stamps = [store.next_stamp() for _ in range(5)]
@@ -68,7 +68,7 @@ def test_a_clean_stop_keeps_store_id_stamps_and_clock(disk: Directory) -> None:
     assert reopened.get(b"\x01k") == b"v"
 
 
-def test_store_remembers_the_nonces_of_its_recent_starts(disk: Directory) -> None:
+def test_store_remembers_the_random_ids_of_its_recent_starts(disk: Directory) -> None:
     nonces = []
     for _ in range(EARLIER_NONCES_MAX + 2):
         store = disk.open()
@@ -78,7 +78,7 @@ def test_store_remembers_the_nonces_of_its_recent_starts(disk: Directory) -> Non
     assert known == [False, *[True] * (EARLIER_NONCES_MAX + 1)]
 
 
-def test_directory_without_nonce_history_remembers_its_last_start(disk: Directory) -> None:
+def test_directory_without_a_start_history_remembers_its_last_start(disk: Directory) -> None:
     store = disk.open()
     assert store.close_clean(1)
     old = disk.open()
@@ -252,7 +252,7 @@ def test_store_opens_with_an_older_identity_file(disk: Directory) -> None:
 
 @pytest.mark.parametrize("damaged", [0, 1])
 @pytest.mark.parametrize("at", [20, 400])
-def test_following_the_advice_for_a_corrupt_wal_keeps_the_readable_entries(
+def test_suggested_fix_for_a_corrupt_log_keeps_the_readable_entries(
     disk: Directory, damaged: int, at: int
 ) -> None:
     """The error advises removing a segment with a corrupted header, and truncating it otherwise."""
@@ -316,7 +316,7 @@ def test_renewed_store_id_survives_a_crash(disk: Directory) -> None:
     assert bytes.fromhex(stored["store"]) == store.store_id
 
 
-def test_store_id_is_renewed_when_stamps_are_exhausted(disk: Directory) -> None:
+def test_store_id_is_renewed_when_its_write_counter_is_exhausted(disk: Directory) -> None:
     store = disk.open()
     old = store.store_id
     store._next_stamp = MAX_STAMP
@@ -329,7 +329,7 @@ def test_store_id_is_renewed_when_stamps_are_exhausted(disk: Directory) -> None:
     assert store.next_stamp() == 2
 
 
-def test_volatile_store_gets_a_new_id_on_every_start() -> None:
+def test_in_memory_store_gets_a_new_id_on_every_start() -> None:
     random = Random(3)
     ids = []
     for _ in range(2):
@@ -345,7 +345,7 @@ def test_volatile_store_gets_a_new_id_on_every_start() -> None:
     assert ids[0] != ids[1]
 
 
-def test_durable_engine_requires_a_directory_and_volatile_engine_rejects_one(
+def test_only_durable_engines_take_a_data_directory(
     disk: Directory,
 ) -> None:
     with pytest.raises(DirectoryRefused, match="needs a data directory"):

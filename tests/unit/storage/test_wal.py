@@ -100,7 +100,7 @@ def test_full_disk_keeps_entries_pending_and_the_log_intact() -> None:
     assert open_log(files)[1] == [(PUT, b"a", b"1"), (PUT, b"b", bytes(1000))]
 
 
-def test_segments_are_removed_only_after_they_are_retired() -> None:
+def test_log_segments_are_removed_only_after_they_are_no_longer_needed() -> None:
     files = Disk()
     log, _ = open_log(files)
     for name in (b"a", b"b", b"c"):
@@ -192,7 +192,7 @@ def test_truncated_synced_segment_is_reported_as_corruption() -> None:
         assert files.read(segment_name(0)) == content[:size], "nothing is changed"
 
 
-def test_torn_unsynced_segment_truncates_the_log_and_drops_later_segments() -> None:
+def test_replay_truncates_the_log_at_a_torn_segment_that_was_never_synced() -> None:
     """A power loss may tear the older segment and keep the newer. Neither was
     reported as durable.
     """

@@ -5,7 +5,7 @@ from kvorum.testing import Cluster
 from tests.support.replica_comparison import mismatched_keys
 
 
-def test_mismatched_keys_detects_unexpected_and_missing_values() -> None:
+def test_replica_comparison_detects_unexpected_and_missing_values() -> None:
     with Cluster(), kvorum.connect() as client:
         table = client.table("default")
         table.put_many([("twice", b"one"), ("twice", b"two"), ("once", b"one")], w=3)

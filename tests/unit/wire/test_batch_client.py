@@ -113,7 +113,7 @@ def test_closed_link_rejects_requests() -> None:
     sender.link.close()
 
 
-def test_slow_overdue_and_unresponsive_timeouts_fire_in_order_and_once() -> None:
+def test_each_stage_of_the_request_timeout_fires_once_and_in_order() -> None:
     sender = OpenLink()
     handler, other = RecordingHandler(), RecordingHandler()
     link = sender.link
@@ -336,9 +336,7 @@ def test_out_of_order_batch_is_rejected(numbers: tuple[int, ...]) -> None:
 
 
 @pytest.mark.parametrize(("status", "durable"), [(UNWRITABLE, True), (OK, False)])
-def test_neither_side_tracks_sync_acks_for_writes_that_never_reach_disk(
-    status: int, durable: bool
-) -> None:
+def test_writes_that_never_reach_disk_do_not_wait_for_sync_acks(status: int, durable: bool) -> None:
     """A member that has no disk, or whose disk has failed, never sends a sync acknowledgment."""
     responder = ScriptedHandler(*[status] * 100)
     responder.durable = durable
@@ -361,7 +359,7 @@ def entry(op: int = OP_GET, key: bytes = KEY, length: int = 0) -> bytes:
     return pack_op_header(op, 0, len(key), length, 0, 0) + key
 
 
-def test_bulk_put_from_an_older_node_is_answered_with_differs(
+def test_bulk_put_from_an_older_node_is_told_that_the_replica_differs(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The older node then treats this owner as unread, and leaves the rows to its client."""

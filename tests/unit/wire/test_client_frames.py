@@ -110,7 +110,7 @@ def test_put_response_lists_each_ack() -> None:
     assert payload[PUT_OK_HEAD_BYTES + 2 * ACK_BYTES :] == b"context"
 
 
-def test_get_response_contains_replicas_context_and_values() -> None:
+def test_get_response_contains_the_values_and_their_metadata() -> None:
     payload = payload_of(get_ok_frame(7, FOUND, 3, b"\1\0\3\0", b"context", 2, b"two values"))
     assert unpack_get_ok(payload, 0) == (framing.GET_OK, FOUND, 2, 7, 3, 2, 7)
     assert payload[GET_OK_HEAD_BYTES:] == b"\1\0\3\0" + b"context" + b"two values"

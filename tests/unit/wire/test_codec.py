@@ -87,7 +87,7 @@ def test_message_of_an_unexpected_kind_is_rejected() -> None:
 
 
 @given(st.sampled_from(CONTROL_MESSAGES), st.data())
-def test_corrupted_message_decodes_or_raises_message_invalid(
+def test_corrupted_message_is_decoded_or_rejected_without_a_crash(
     message: Message, data: st.DataObject
 ) -> None:
     mangled = bytearray(payload_of(encode(message)))

@@ -159,7 +159,7 @@ class DiffScenario:
         return [entry.key for entry in self.harness.asked(2) if entry.op == OP_PUT]
 
 
-def test_diff_sends_requested_records_and_waits_for_their_acks() -> None:
+def test_merkle_diff_sends_the_requested_records_and_waits_for_their_acks() -> None:
     keys = [key_in(LEAF, number) for number in range(3)]
     scenario = DiffScenario().hold(*keys)
     query = scenario.advance_to_keys_query()
@@ -261,7 +261,7 @@ def report_leaf_twice(scenario: DiffScenario, first: int, second: int | None) ->
     scenario.respond_leaves({LEAF: second} if second is not None else {})
 
 
-def test_leaf_that_keeps_changing_is_eventually_compared_key_by_key() -> None:
+def test_merkle_leaf_that_keeps_changing_is_eventually_compared_key_by_key() -> None:
     harness = OneNode().connect()
     busy_leaves: dict[int, int] = {}
     for rounds in range(BUSY_ROUNDS_MAX):
@@ -278,7 +278,7 @@ def test_leaf_that_keeps_changing_is_eventually_compared_key_by_key() -> None:
 # Leaves whose hashes are being recomputed.
 
 
-def test_partition_with_stale_local_leaf_is_not_reported_as_synced() -> None:
+def test_partition_is_not_reported_as_synced_while_a_local_merkle_leaf_is_stale() -> None:
     scenario = DiffScenario([(0, SIZE), (PARTITION, PARTITION + SIZE)])
     scenario.trees.mark_stale(5)
     assert scenario.expect_blocks_query().blocks == [PARTITION >> SHIFT]
@@ -286,7 +286,7 @@ def test_partition_with_stale_local_leaf_is_not_reported_as_synced() -> None:
     assert scenario.diff.synced_partitions([0, 1]) == [1]
 
 
-def test_partition_with_stale_leaf_on_peer_is_not_reported_as_synced() -> None:
+def test_partition_is_not_reported_as_synced_while_a_peer_merkle_leaf_is_stale() -> None:
     scenario = DiffScenario([(0, SIZE), (PARTITION, PARTITION + SIZE)])
     scenario.expect_blocks_query()
     assert scenario.respond_blocks([], unknown=[PARTITION >> SHIFT]).next_query() is None

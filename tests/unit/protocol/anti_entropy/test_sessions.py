@@ -230,7 +230,7 @@ def test_rounds_with_unreachable_peer_back_off() -> None:
     ],
     ids=["in runs", "one by one", "negative count", "negative count from older peer", "too many"],
 )  # fmt: skip
-def test_record_count_reported_by_peer_is_clamped_and_charged_to_background_budget(
+def test_implausible_record_count_from_a_peer_is_capped_before_it_is_charged(
     fills: bool, sent: int, units: int
 ) -> None:
     scenario = SessionScenario().begin()

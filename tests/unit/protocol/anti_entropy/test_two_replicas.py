@@ -150,7 +150,7 @@ def is_in_other_subtree(harness: OneNode, name: bytes) -> bool:
     return partition_of(key) == partition_of(alice) and key[1] != alice[1]
 
 
-def test_record_corrupted_during_diff_is_repaired_before_partition_is_caught_up() -> None:
+def test_partition_is_not_caught_up_until_a_newly_corrupted_record_is_repaired() -> None:
     """Otherwise a get with r=1 would miss an acknowledged write without any warning."""
     pair = Pair()
     harness = advance_until_diff_pauses(pair)
@@ -163,7 +163,7 @@ def test_record_corrupted_during_diff_is_repaired_before_partition_is_caught_up(
     assert sorted(pair.cluster.values(harness.me)) == [b"acked", b"new"]
 
 
-def test_replica_found_stale_during_diff_is_refilled_before_it_is_caught_up() -> None:
+def test_replica_that_turns_out_to_be_stale_is_refilled_before_it_is_caught_up() -> None:
     pair = Pair()
     harness = advance_until_diff_pauses(pair)
     other = pair.cluster[3 - harness.me]

@@ -212,7 +212,7 @@ def test_throttled_user_is_told_when_to_retry() -> None:
     assert len(access.allowed(harness.client, Caller("writer", 1), [get] * 6)) == 6
 
 
-def test_response_bytes_count_toward_rate_limit_and_delay_later_requests() -> None:
+def test_large_responses_use_up_the_rate_limit_and_delay_later_requests() -> None:
     harness, access = secure_node()
     harness.node.tables.learn(
         [], [AclRegister("reader", BYTES, 1, last=1000, level=AccessLevel.READ)]
@@ -289,7 +289,7 @@ def test_every_admin_route_requires_the_expected_right() -> None:
     )
 
 
-def test_keys_of_a_rotated_secret_work_until_the_secret_is_removed() -> None:
+def test_keys_derived_from_an_old_secret_work_until_that_secret_is_removed() -> None:
     harness, access = secure_node()
     callers = [
         access.log_in(name, key_of(SECRET, *parse_key_name(name)), "")

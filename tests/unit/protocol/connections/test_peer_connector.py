@@ -215,7 +215,7 @@ def peers_with_on_demand_member() -> FakePeers:
     return peers
 
 
-def test_message_for_on_demand_member_is_queued_until_handshake_completes() -> None:
+def test_message_is_queued_until_an_on_demand_connection_is_established() -> None:
     peers = peers_with_on_demand_member()
     message = MoveProgressQuery()
     assert not peers.send(2, message), "messages for a neighbor are not queued"
@@ -242,7 +242,7 @@ def test_on_demand_connection_is_closed_after_idle_timeout() -> None:
     assert peers.dialled == [connection], "the connection is not reopened"
 
 
-def test_request_for_on_demand_member_opens_its_data_connection() -> None:
+def test_request_opens_an_on_demand_data_connection_to_its_member() -> None:
     peers = peers_with_on_demand_member()
     link = peers.env.link_to(3)
     assert link is not None

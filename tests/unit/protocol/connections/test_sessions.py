@@ -396,7 +396,7 @@ def test_client_is_rejected_at_connection_limit_and_during_shutdown() -> None:
     ]
 
 
-def test_client_can_pipeline_request_after_hello_and_gets_error_for_malformed_frame() -> None:
+def test_client_can_send_a_request_without_waiting_for_the_handshake_response() -> None:
     acceptor = AcceptingNode()
     connection = acceptor.accept()
     hello = Hello(1, 1, ROLE_CLIENT, TOPOLOGY.cluster_id, 0, 0, None, 0, "a test")
@@ -434,7 +434,7 @@ def test_client_of_another_protocol_is_told_that_this_is_the_native_port(data: b
     assert connection.ended
 
 
-def test_connection_without_hello_becomes_idle_and_is_rejected_on_timeout() -> None:
+def test_connection_that_never_starts_a_handshake_is_rejected_after_a_timeout() -> None:
     acceptor = AcceptingNode()
     connection = acceptor.accept()
     session = connection.session
@@ -461,7 +461,7 @@ def test_connection_is_closed_when_queued_output_exceeds_the_limit(end: str) -> 
 
 
 @pytest.mark.parametrize("confirms", [True, False])
-def test_failed_wal_write_closes_connections_that_would_confirm_it(confirms: bool) -> None:
+def test_failed_log_write_closes_the_connections_that_would_acknowledge_it(confirms: bool) -> None:
     _, opened, accepted = connected_pair(ROLE_CONTROL)
     node = accepted.session.node
     refused = RefusedWrites()

@@ -71,7 +71,7 @@ class EvictionScenario(HintHolder):
         (3, 3, (ON_DISK, ON_DISK, ON_DISK), True),
     ],
 )
-def test_hint_is_evicted_only_if_owners_satisfy_its_w_and_durability(
+def test_hint_is_evicted_only_if_the_owners_satisfy_its_quorum_and_durability(
     w: int, disks: int, states: tuple[int, ...], goes: bool
 ) -> None:
     scenario = EvictionScenario(hints=1, w=w, disks=disks)

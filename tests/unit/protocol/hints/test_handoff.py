@@ -77,7 +77,7 @@ def test_hints_are_offered_again_on_a_new_control_connection(swallowed: bool) ->
     assert len(scenario.sent()) == 1
 
 
-def test_handoff_sends_only_initial_credit_until_owner_grants_more() -> None:
+def test_handoff_sends_only_the_initial_window_until_the_owner_allows_more() -> None:
     scenario = HandoffScenario(hints=20)
     scenario.connect(2)
     scenario.advance(STEP_US)
@@ -139,7 +139,7 @@ def test_hint_rejected_by_owner_does_not_block_other_hints() -> None:
 
 
 @pytest.mark.parametrize("end", ["mark", "loss"])
-def test_sync_ack_or_disconnect_after_completed_delivery_has_no_effect(
+def test_late_ack_or_disconnect_does_not_affect_a_completed_delivery(
     end: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """For an owner without a disk, the first ack completes the delivery of a hint."""
@@ -171,7 +171,7 @@ def test_hints_of_dropped_tables_are_discarded_without_being_sent() -> None:
 # The receiving side.
 
 
-def test_receiver_divides_handoff_credit_among_senders() -> None:
+def test_receiver_divides_its_handoff_capacity_among_the_senders() -> None:
     harness = OneNode(count=5).connect()
     first = harness.node.on_control(2, HandoffOffer(10, 1_000))
     assert first == HandoffCredit(handoff.CREDIT_ENTRIES, handoff.CREDIT_BYTES)
@@ -203,7 +203,7 @@ def test_received_hints_are_charged_to_the_background_budget_of_the_receiver() -
 
 
 @pytest.mark.parametrize("offerers", [(2,), (2, 3, 4, 5)])
-def test_charge_for_implausible_handoff_offer_is_capped_by_elapsed_time(
+def test_implausible_handoff_offer_is_charged_no_more_than_the_elapsed_time(
     offerers: tuple[int, ...],
 ) -> None:
     harness = OneNode(count=5).connect()

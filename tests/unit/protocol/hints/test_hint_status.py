@@ -23,7 +23,7 @@ def cluster_with_hint(key: bytes = b"alice") -> tuple[Cluster, int, int, int]:
     return cluster, coordinator, stopped, fallback
 
 
-def test_status_reports_count_size_and_age_of_hints_per_peer() -> None:
+def test_status_summarizes_the_pending_hints_for_each_peer() -> None:
     cluster, _, stopped, fallback = cluster_with_hint()
     cluster.advance(3_000_000)
     harness = cluster[fallback]
@@ -38,7 +38,7 @@ def test_status_reports_count_size_and_age_of_hints_per_peer() -> None:
     assert response.counters["hints_taken"] == 1
 
 
-def test_explain_shows_fallback_node_owner_and_age_of_a_hint() -> None:
+def test_explain_shows_where_a_hint_is_stored_and_for_which_owner() -> None:
     cluster, coordinator, stopped, fallback = cluster_with_hint()
     cluster.advance(2_000_000)
     cluster[coordinator].question(ExplainQuery(7, DEFAULT_TABLE_ID, b"alice", b""))

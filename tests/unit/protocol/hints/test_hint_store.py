@@ -43,7 +43,7 @@ def test_hint_is_rejected_unless_it_is_for_an_owner_and_node_is_a_fallback() -> 
     assert keeper.hints.count == 0
 
 
-def test_reap_generation_of_a_hint_is_checked_like_that_of_a_record() -> None:
+def test_hint_passes_the_same_tombstone_removal_check_as_a_record() -> None:
     keeper = HintHolder()
     (name,) = keeper.hinted
     key, partition = keeper.key(name), keeper.partition_of(name)
@@ -131,7 +131,7 @@ def test_corrupt_hint_is_discarded_only_when_the_disk_is_writable() -> None:
     assert keeper.hints.holds(keeper.key(keeper.hinted[1]))
 
 
-def test_hint_with_unknown_dot_of_this_node_renews_the_store_id() -> None:
+def test_node_renews_its_identity_if_a_hint_shows_that_it_lost_its_own_write() -> None:
     """Rule 4 of ``version_writer.py`` also applies to hints, which have their own local actor."""
     keeper = HintHolder(hints=0)
     for owner in (3, 4):

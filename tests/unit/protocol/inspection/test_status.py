@@ -10,7 +10,7 @@ from tests.support.members import some_topology
 OUTAGE_ERROR = "the database server is away"
 
 
-def test_writable_flag_and_reason_come_from_a_single_read_of_store_state(
+def test_status_reads_the_writable_flag_and_its_reason_atomically(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Another engine thread may reconnect between two reads, which would then disagree."""
@@ -24,7 +24,7 @@ def test_writable_flag_and_reason_come_from_a_single_read_of_store_state(
         harness.node.tables.check_writable()
 
 
-def test_status_lists_remote_region_whose_on_demand_member_has_no_link() -> None:
+def test_status_lists_a_remote_region_even_without_an_open_connection() -> None:
     harness = OneNode(topology=some_topology(4, 2, regions=("eu", "us")))
     harness.env.on_demand = {4: None}
     del harness.env.links[4], harness.env.large_links[4]

@@ -22,7 +22,7 @@ def test_traffic_on_the_data_link_counts_as_a_probe_ack() -> None:
     assert harness.state(target) == MemberState.ALIVE
 
 
-def test_failed_probe_does_not_suspect_member_that_refuted_during_the_round() -> None:
+def test_failed_probe_is_ignored_if_the_member_refuted_suspicion_in_the_meantime() -> None:
     harness = OneMember()
     target, _ = harness.next_probe()
     other = 2 if target != 2 else 3
@@ -32,7 +32,7 @@ def test_failed_probe_does_not_suspect_member_that_refuted_during_the_round() ->
     assert harness.state(target) == MemberState.ALIVE
 
 
-def test_member_is_suspected_if_neither_it_nor_any_helper_is_connected() -> None:
+def test_member_is_suspected_if_no_direct_or_indirect_probe_can_be_sent() -> None:
     harness = OneMember()
     harness.env.unreachable = dict.fromkeys([2, 3, 4, 5])
     deadline = harness.timers.next_deadline()
@@ -120,7 +120,7 @@ def test_poor_local_health_lengthens_probe_interval_and_timeout() -> None:
     assert harness.detector.health == HEALTH_MAX - 1
 
 
-def test_indirect_probe_sends_nack_on_timeout_and_still_relays_a_late_ack() -> None:
+def test_indirect_probe_reports_a_timeout_and_still_relays_a_late_ack() -> None:
     harness = OneMember()
     harness.hear(2, ProbeRequest(77, 3, news_of(2)))
     probe = next(message for to, message in harness.sent(Probe) if to == 3)

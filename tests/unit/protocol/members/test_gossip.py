@@ -20,7 +20,7 @@ def test_newer_incarnation_is_rebroadcast_even_if_member_was_unknown() -> None:
     assert updates_for(harness, 5) == [initial_belief(3, incarnation=2)]
 
 
-def test_new_node_does_not_rebroadcast_states_from_its_first_push_pull() -> None:
+def test_new_node_does_not_rebroadcast_what_it_learns_in_its_first_state_sync() -> None:
     harness = OneMember()
     dead = initial_belief(4, incarnation=3, state=MemberState.DEAD)
     harness.hear(2, PushPullResponse(5, news_of(2, initial_belief(3, incarnation=6), dead)))
@@ -52,7 +52,7 @@ def test_refutations_are_sent_before_suspicions() -> None:
     assert updates_for(harness, 50)[0] == initial_belief(40, incarnation=2)
 
 
-def test_message_carries_a_limited_number_of_updates_starting_with_the_least_sent() -> None:
+def test_update_is_retransmitted_twice_as_often_as_a_suspicion() -> None:
     harness = OneMember(members=60)
     harness.learn(
         *(initial_belief(member, state=MemberState.SUSPECT, by=2) for member in range(3, 23))
@@ -77,7 +77,7 @@ def test_every_message_to_a_suspected_member_includes_the_suspicion() -> None:
     assert updates_for(harness, 5) == [], "the broadcast to other members has ended"
 
 
-def test_sender_of_outdated_state_receives_newer_state_in_the_response() -> None:
+def test_peer_that_gossips_outdated_state_receives_the_newer_state() -> None:
     harness = OneMember()
     harness.hear(2, PushPullResponse(1, news_of(2, initial_belief(3, incarnation=4))))
     stale = initial_belief(3, incarnation=3, state=MemberState.DEAD)
@@ -87,7 +87,7 @@ def test_sender_of_outdated_state_receives_newer_state_in_the_response() -> None
     assert updates_for(harness, 2) == [], "this happens only once"
 
 
-def test_sender_state_that_names_another_member_is_ignored() -> None:
+def test_state_that_a_sender_reports_as_its_own_is_ignored_if_it_is_for_another_member() -> None:
     harness = OneMember()
     harness.hear(2, Probe(1, 0, news_of(2, own=initial_belief(3, incarnation=9))))
     belief = harness.members.of(3)
@@ -111,7 +111,7 @@ def test_member_states_with_out_of_range_fields_are_ignored() -> None:
 # Push-pull synchronization.
 
 
-def test_push_pull_runs_within_an_interval_that_depends_on_cluster_size() -> None:
+def test_interval_of_the_full_state_sync_depends_on_the_cluster_size() -> None:
     for members, longest in ((5, MINUTE), (1000, 8 * MINUTE)):
         harness = OneMember(members)
         harness.hang(longest * 9 // 8)
@@ -120,7 +120,7 @@ def test_push_pull_runs_within_an_interval_that_depends_on_cluster_size() -> Non
         assert harness.env.counters.push_pulls == 1
 
 
-def test_push_pull_response_includes_tables_and_topology_if_requester_is_outdated() -> None:
+def test_full_state_sync_sends_tables_and_topology_to_an_outdated_requester() -> None:
     harness = OneMember()
     harness.documents.known = [TableSettings("carts", b"table 01", 2, 2)]
     payload = news_of(2)
@@ -132,7 +132,7 @@ def test_push_pull_response_includes_tables_and_topology_if_requester_is_outdate
     assert response.document == b"epoch 3"
 
 
-def test_push_pull_requester_applies_response_and_sends_what_the_peer_lacks() -> None:
+def test_requester_of_a_full_state_sync_sends_back_what_the_peer_lacks() -> None:
     harness = OneMember()
     carts = TableSettings("carts", b"table 01", 2, 2)
     payload = news_of(2)

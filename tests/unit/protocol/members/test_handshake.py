@@ -65,7 +65,7 @@ REJECTED = [
 
 
 @pytest.mark.parametrize(("code", "changes", "text"), REJECTED, ids=range(len(REJECTED)))
-def test_invalid_hello_is_rejected_with_an_explanation(
+def test_invalid_handshake_request_is_rejected_with_an_explanation(
     code: str, changes: dict[str, object], text: str
 ) -> None:
     harness = OneNode()
@@ -76,7 +76,7 @@ def test_invalid_hello_is_rejected_with_an_explanation(
     assert harness.env.events == ["handshake_refused"]
 
 
-def test_handshake_error_names_table_that_the_older_member_does_not_support() -> None:
+def test_handshake_error_identifies_the_table_that_an_older_member_cannot_support() -> None:
     """Otherwise the member would repeatedly fail to decode the table's settings,
     with no hint why.
     """
@@ -104,7 +104,7 @@ def test_client_needs_no_cluster_id_and_cannot_impersonate_a_member() -> None:
     assert harness.env.stopped == []
 
 
-def test_previous_start_of_peer_is_remembered_until_its_new_process_has_seen_it() -> None:
+def test_node_remembers_the_previous_start_of_a_peer_until_the_peer_is_told_of_it() -> None:
     """The outbound handshake may finish first, and the peer may never read this node's Welcome."""
     harness, two = OneNode(), OneNode(2)
     original, copied = start(2, b"original"), start(9, b"the copy")
@@ -117,7 +117,7 @@ def test_previous_start_of_peer_is_remembered_until_its_new_process_has_seen_it(
     assert welcomed(harness, hello_from_member_2(start=copied)).remembered == copied
 
 
-def test_welcome_with_wrong_cluster_member_or_start_is_rejected() -> None:
+def test_handshake_response_with_the_wrong_identity_is_rejected() -> None:
     harness, two = OneNode(), OneNode(2)
     welcome = welcomed(two, harness.node.handshakes.hello(2, "data"))
     for changes, text in (
@@ -129,7 +129,7 @@ def test_welcome_with_wrong_cluster_member_or_start_is_rejected() -> None:
         assert text in welcome_error(harness, 2, bad)
 
 
-def test_cloned_node_refuses_puts_until_it_can_store_a_new_store_id() -> None:
+def test_cloned_node_refuses_puts_until_it_can_save_a_new_identity() -> None:
     harness, two = OneNode(), OneNode(2).restart()
     welcome = welcomed(harness, two.node.handshakes.hello(1, "control"))
     later = msgspec.structs.replace(two.node.handshakes.own_start(), nonce=b"another!")
@@ -148,7 +148,7 @@ def test_cloned_node_refuses_puts_until_it_can_store_a_new_store_id() -> None:
     assert two.store.store_id != store_id
 
 
-def test_node_stops_if_another_member_has_the_same_store_id() -> None:
+def test_node_stops_if_another_member_has_the_same_storage_identity() -> None:
     harness = OneNode()
     welcomed(harness, hello_from_member_2(start=start(4, store_id=harness.store.store_id)))
     (reason,) = harness.env.stopped
@@ -227,7 +227,7 @@ def test_node_stops_if_it_keeps_being_rejected_as_a_duplicate() -> None:
     assert "Stop one of the two" in reason
 
 
-def test_clock_offset_is_taken_from_welcome_unless_round_trip_was_too_slow() -> None:
+def test_clock_offset_is_measured_in_the_handshake_unless_the_round_trip_is_slow() -> None:
     harness, two = OneNode(), OneNode(2)
     handshakes = harness.node.handshakes
     welcome = welcomed(two, handshakes.hello(2, "control"))
@@ -238,7 +238,7 @@ def test_clock_offset_is_taken_from_welcome_unless_round_trip_was_too_slow() -> 
     assert harness.node.clocks.offsets == {2: -9}
 
 
-def test_clock_offset_is_taken_from_hello_only_if_peer_clock_is_ahead() -> None:
+def test_handshake_request_sets_the_clock_offset_only_if_the_peer_clock_is_ahead() -> None:
     harness = OneNode()
     welcomed(harness, hello_from_member_2(wall=harness.env.wall - 9))
     assert harness.node.clocks.offsets == {}
@@ -246,7 +246,7 @@ def test_clock_offset_is_taken_from_hello_only_if_peer_clock_is_ahead() -> None:
     assert harness.node.clocks.offsets == {2: 9}
 
 
-def test_put_id_clock_ignores_wall_clock_jumps() -> None:
+def test_clock_used_for_put_ids_ignores_wall_clock_jumps() -> None:
     harness = OneNode()
     before = harness.node.handshakes.steady
     harness.env.wall -= 3_600_000_000
@@ -261,7 +261,7 @@ def test_unknown_member_with_newer_topology_may_open_only_a_control_connection()
     welcomed(harness, msgspec.structs.replace(data, role="control"))
 
 
-def test_hello_is_rejected_unless_certificate_names_the_same_member() -> None:
+def test_handshake_is_rejected_unless_the_certificate_belongs_to_that_member() -> None:
     harness = OneNode()
     hello = hello_from_member_2()
     assert isinstance(harness.node.handshakes.on_hello(hello, "b"), Welcome)

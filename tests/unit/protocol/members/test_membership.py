@@ -19,7 +19,7 @@ def test_connections_to_a_dead_member_are_reset_once() -> None:
     assert harness.env.dropped == [3], "this happens only once"
 
 
-def test_responsive_member_reported_dead_stays_connected_and_is_notified() -> None:
+def test_responsive_member_stays_connected_when_others_report_it_dead() -> None:
     harness = OneMember()
     link = harness.env.links[3]
     link.open(harness.env.now)
@@ -59,7 +59,7 @@ def test_newer_topology_is_recorded_and_logged() -> None:
     assert harness.ring.epoch == harness.topology.epoch, "the topology is not applied yet"
 
 
-def test_unchanged_foreign_or_malformed_topology_is_ignored() -> None:
+def test_topology_is_ignored_unless_it_is_new_and_valid_for_this_cluster() -> None:
     harness = OneNode()
     same = encode_topology(harness.topology)
     foreign = msgspec.structs.replace(harness.topology, epoch=9, cluster_id=b"another!")

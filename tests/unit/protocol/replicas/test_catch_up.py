@@ -84,7 +84,7 @@ def test_catch_up_state_survives_restart_with_more_than_sixteen_owners() -> None
     assert [m for m in scenario.harness.others if scenario.catch_up.waits_for(m)] == [last]
 
 
-def test_first_store_of_a_founding_member_is_complete_without_catching_up() -> None:
+def test_founding_member_does_not_need_to_catch_up_on_its_first_start() -> None:
     scenario = CatchUpScenario()
     scenario.harness.store.delete(KEY_COMPLETE)
     assert scenario.harness.store.start_count == 1
@@ -126,7 +126,7 @@ def test_checkpoint_decoder_reads_all_formats_and_treats_garbage_as_empty() -> N
 # The flags that mark a replica as complete.
 
 
-def test_complete_flag_is_stored_after_syncing_with_all_owners() -> None:
+def test_replica_is_durably_marked_complete_after_syncing_with_all_owners() -> None:
     scenario = CatchUpScenario()
     scenario.harness.store.delete(KEY_COMPLETE)
     scenario.restart()
@@ -140,7 +140,7 @@ def test_complete_flag_is_stored_after_syncing_with_all_owners() -> None:
     assert scenario.complete == 2, "the flag is stored with the data"
 
 
-def test_cleared_complete_flags_stay_cleared_after_a_crash() -> None:
+def test_replica_marked_incomplete_stays_incomplete_after_a_crash() -> None:
     scenario = CatchUpScenario()
     assert scenario.complete == PARTITIONS
     scenario.catch_up.clear_complete_flags()
@@ -153,7 +153,7 @@ def test_cleared_complete_flags_stay_cleared_after_a_crash() -> None:
 # Waiting for former owners.
 
 
-def test_replica_waiting_for_former_owner_waits_for_all_owners_after_clean_restart() -> None:
+def test_clean_restart_makes_a_replica_that_awaited_a_former_owner_await_all_owners() -> None:
     """The saved mask can name only owners, but a former owner may have writes that all lack."""
     scenario = CatchUpScenario(count=4)
     partition = scenario.partitions.get(scenario.owned[0])

@@ -34,7 +34,7 @@ def adopt_generations(harness: OneNode) -> None:
         harness.node.on_control(member, GenerationStates([]))
 
 
-def test_partition_gained_while_stopped_counts_for_reads_only_after_anti_entropy() -> None:
+def test_partition_gained_during_downtime_serves_reads_only_after_anti_entropy() -> None:
     harness = OneNode(topology=initial_topology((2, 3)))
     key = next(
         key
@@ -87,7 +87,7 @@ def test_leftover_replica_is_reused_if_no_member_reports_it_stale_in_time() -> N
     assert partition.state == ReplicaState.CATCHING_UP
 
 
-def test_reap_generation_is_deleted_together_with_the_replica() -> None:
+def test_tombstone_removal_counter_is_deleted_together_with_the_replica() -> None:
     harness = OneNode(topology=initial_topology((1, 2)))
     harness.node.on_control(2, GenerationState(PARTITION, make_generation(5, 2), 0))
     stored = SPACE_GENERATIONS + PARTITION.to_bytes(2, "big")

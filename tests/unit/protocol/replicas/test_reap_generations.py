@@ -34,7 +34,7 @@ def enter_generation(
     harness.node.on_control(2, GenerationState(harness.partition_of(), generation, dropped))
 
 
-def test_record_from_newer_generation_is_deferred_while_replicas_are_queried() -> None:
+def test_record_from_a_later_reap_generation_waits_until_replicas_are_queried() -> None:
     harness = OneNode()
     assert receive_record(harness, FIFTH) == LATER
     assert (
@@ -46,7 +46,7 @@ def test_record_from_newer_generation_is_deferred_while_replicas_are_queried() -
     assert receive_record(harness, FIFTH) == OK
 
 
-def test_node_ignores_generation_of_a_partition_not_assigned_to_it() -> None:
+def test_node_ignores_the_reap_generation_of_a_partition_that_it_does_not_own() -> None:
     """Otherwise the node would set aside a replica that it never had, at every start."""
     harness = OneNode(count=9)
     generations = harness.node.generations
@@ -66,7 +66,7 @@ def test_node_ignores_generation_of_a_partition_not_assigned_to_it() -> None:
 # New stores.
 
 
-def test_new_store_adopts_generation_from_fallback_node_if_no_owner_responds() -> None:
+def test_new_node_takes_the_reap_generation_from_a_fallback_if_no_owner_responds() -> None:
     harness = OneNode(count=4, adopts=False)
     partition = next(p for p in range(harness.ring.partitions) if harness.ring.is_owner(1, p))
     (fallback,) = harness.ring.fallbacks(partition)
@@ -91,7 +91,7 @@ def test_fallback_node_rejects_record_that_is_not_sent_as_a_hint() -> None:
 # Stores that missed a reap round.
 
 
-def test_hints_of_a_stale_partition_are_set_aside() -> None:
+def test_hints_of_a_stale_partition_are_quarantined() -> None:
     harness = OneNode(count=4)
     name = harness.owned_key(owned=False)
     key = harness.key(name)
@@ -159,7 +159,7 @@ def test_marking_all_partitions_stale_takes_linear_time() -> None:
     assert calls[1] < 2 * calls[0] * 1024 // 64
 
 
-def test_store_that_lost_a_write_must_catch_up_on_all_partitions() -> None:
+def test_node_that_lost_a_write_must_catch_up_on_all_partitions() -> None:
     harness = OneNode()
     catch_up = harness.node.catch_up
     for member in harness.others:

@@ -44,7 +44,7 @@ def candidate_keys(by_partition: dict[int, dict[bytes, None]]) -> list[bytes]:
     return [key for partition in by_partition.values() for key in partition]
 
 
-def test_tombstone_and_record_with_more_actors_than_owners_become_reap_candidates(
+def test_tombstones_and_records_with_excess_writer_ids_are_queued_for_cleanup(
     records: RecordStore,
 ):
     records.write(KEY, None, stored_record(1, 2, 3))
@@ -63,7 +63,7 @@ def test_tombstone_and_record_with_more_actors_than_owners_become_reap_candidate
 
 
 @pytest.mark.parametrize("actors", [(1, 2), (1, 2, 3), (1, 2, 3, 4)])
-def test_overwrite_updates_record_merkle_leaf_and_reap_candidates(
+def test_overwrite_updates_the_merkle_tree_and_the_cleanup_queue(
     records: RecordStore, actors: tuple[int, ...]
 ):
     before, after = stored_record(*actors[:-1]), stored_record(*actors)

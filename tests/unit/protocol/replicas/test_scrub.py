@@ -110,7 +110,7 @@ def test_scrub_reads_every_record_once_per_interval() -> None:
     assert scenario.leaves_are_correct
 
 
-def test_scrub_repairs_counts_and_logs_an_incorrect_leaf() -> None:
+def test_scrub_repairs_and_reports_an_incorrect_merkle_leaf() -> None:
     scenario = ScrubScenario(config=NodeConfig(scrub_interval_s=1))
     leaf = leaf_of(scenario.keys[3])
     scenario.trees.signed[leaf] ^= 1

@@ -104,7 +104,7 @@ def test_table_can_be_scanned_after_an_uncounted_corrupt_record_is_removed() -> 
     assert stats.runs(DEFAULT_TABLE_ID, key[:1], SPACE_HINTS, 10)
 
 
-def test_record_count_drops_on_delete_even_if_record_length_is_unchanged() -> None:
+def test_delete_lowers_the_record_count_even_if_the_record_length_is_unchanged() -> None:
     harness = OneNode(count=1, n=1)
     first, second, third = dot(1, 1), dot(2, 1), dot(3, 1)
     tombstones = {version: value(version, b"", tombstone=True) for version in (first, third)}

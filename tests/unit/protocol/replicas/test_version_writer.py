@@ -39,7 +39,7 @@ def create_version(
     return replica.mint(KEY, partition_key, table, context, tombstone, ttl, NOBODY, b"", value)
 
 
-def test_put_beyond_max_siblings_is_refused_until_siblings_are_merged() -> None:
+def test_put_is_refused_at_the_sibling_limit_until_the_siblings_are_merged() -> None:
     replica = OneReplica([])
     table = TableSettings("carts", TABLE_ID, 2, 2, max_siblings=2)
     contexts = []
@@ -74,7 +74,7 @@ def test_put_is_refused_if_its_key_hash_collides_with_another_key() -> None:
     assert "the same hash" in replica.refusal
 
 
-def test_new_actor_is_started_when_the_dot_counter_is_exhausted() -> None:
+def test_new_writer_id_is_used_when_the_write_counter_is_exhausted() -> None:
     replica = OneReplica([])
     create_version(replica)
     copy = replica.copy
@@ -85,7 +85,7 @@ def test_new_actor_is_started_when_the_dot_counter_is_exhausted() -> None:
     assert replica.version.dot[:12] != last[:12]
 
 
-def test_lww_timestamp_exceeds_both_stored_record_and_context() -> None:
+def test_last_write_wins_timestamp_exceeds_those_of_the_record_and_the_context() -> None:
     replica = OneReplica([], table=LWW)
     wall = replica.environment.wall
     create_version(replica, table=LWW)
@@ -125,7 +125,7 @@ def test_no_timestamp_is_issued_beyond_the_clock_lease() -> None:
     assert "lease" in replica.refusal
 
 
-def test_puts_are_refused_after_a_lost_write_until_store_id_can_be_renewed(
+def test_node_that_lost_a_write_refuses_puts_until_it_can_renew_its_identity(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The context shows a write that this store has lost, and a new store id cannot be saved."""
@@ -297,7 +297,7 @@ def test_repeated_put_keeps_the_longer_ttl() -> None:
         assert read_values(replica, now=wall + 2 * HOUR) == [b"deleted"]
 
 
-def test_puts_that_differ_in_value_content_type_or_having_a_ttl_become_siblings() -> None:
+def test_puts_that_differ_in_value_or_metadata_become_siblings() -> None:
     replica = OneReplica([])
     write(replica, repeatable_put_id(1))
     write(replica, repeatable_put_id(2), data=b"pen")

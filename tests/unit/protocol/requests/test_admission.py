@@ -183,7 +183,7 @@ def test_put_is_refused_when_too_many_unconfirmed_puts_are_remembered() -> None:
     harness.client.stored()
 
 
-def test_put_is_refused_if_new_store_id_cannot_be_written_to_disk() -> None:
+def test_put_is_refused_if_the_new_node_identity_cannot_be_written_to_disk() -> None:
     harness = OneNode().restart().connect()
     harness.disk.free_bytes = 0
     harness.put(w=1, durability=0)

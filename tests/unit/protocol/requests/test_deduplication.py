@@ -21,7 +21,7 @@ def test_put_id_is_remembered_until_the_client_confirms_it():
     assert put_ids.count == 1
 
 
-def test_put_id_table_is_full_at_its_limit():
+def test_table_of_remembered_put_ids_reports_when_it_is_full():
     put_ids = PutIds(RETRY_WINDOW_US, 2)
     put_ids.add(b"client-a", 1, object(), now=0)
     assert not put_ids.full
@@ -60,7 +60,7 @@ def test_duplicate_of_confirmed_put_is_recognized_after_its_entry_is_removed():
     assert put_ids.recall(b"client-a", 41, lowest_open=0) is None
 
 
-def test_sweep_removes_more_put_ids_per_call_when_many_are_stored():
+def test_cleanup_removes_more_put_ids_per_call_when_many_are_stored():
     put_ids = PutIds(RETRY_WINDOW_US, 1 << 20)
     many = 2 * SWEEP_STEPS << SWEEP_SHIFT
     for counter in range(many):

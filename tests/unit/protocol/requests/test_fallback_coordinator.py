@@ -70,7 +70,7 @@ def test_fallback_node_refuses_put_without_writing_if_quorum_is_unreachable() ->
     assert scenario.harness.node.hints.count == 0
 
 
-def test_hint_whose_wal_write_failed_counts_after_sync_and_needs_no_other_fallback() -> None:
+def test_hint_whose_log_write_failed_counts_toward_the_quorum_once_it_is_synced() -> None:
     scenario = FallbackScenario()
     scenario.harness.connect()
     scenario.harness.put(key=scenario.key, w=2, durability=ONE, flags=FORWARDED)
@@ -89,7 +89,7 @@ def test_hint_whose_wal_write_failed_counts_after_sync_and_needs_no_other_fallba
 
 
 @pytest.mark.parametrize("reaped", [True, False], ids=["a reap", "a new generation only"])
-def test_hint_with_old_generation_is_resent_unless_tombstones_were_reaped(
+def test_hint_from_an_old_reap_generation_is_resent_unless_tombstones_were_removed(
     reaped: bool,
 ) -> None:
     scenario = FallbackScenario()
@@ -108,7 +108,7 @@ def test_hint_with_old_generation_is_resent_unless_tombstones_were_reaped(
         scenario.stored()
 
 
-def test_local_hint_counts_toward_r_only_if_too_few_owners_are_available() -> None:
+def test_local_hint_counts_toward_the_read_quorum_only_if_owners_are_lacking() -> None:
     scenario = FallbackScenario()
     scenario.put(w=1)
     scenario.stored()

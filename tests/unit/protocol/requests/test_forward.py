@@ -115,7 +115,7 @@ def test_put_is_refused_after_connections_to_all_owners_fail() -> None:
     assert refusal.code == QUORUM_NOT_MET
 
 
-def test_lost_connection_makes_put_unknown_but_get_is_retried_on_next_owner() -> None:
+def test_after_a_lost_connection_a_get_is_retried_but_a_put_has_unknown_outcome() -> None:
     outsider = Outsider()
     outsider.open_all()
     outsider.harness.put(key=outsider.key)
@@ -139,7 +139,7 @@ def test_lost_connection_makes_put_unknown_but_get_is_retried_on_next_owner() ->
 
 
 @pytest.mark.parametrize("flags", [0, REPEATABLE], ids=["not begun", "repeatable"])
-def test_unstarted_or_repeatable_put_is_retried_on_next_owner_after_disconnect(flags: int) -> None:
+def test_put_is_retried_on_the_next_owner_after_a_disconnect_if_that_is_safe(flags: int) -> None:
     """A retry is safe if the owner has not started the put, or if the put is repeatable."""
     outsider = Outsider()
     outsider.open_all()
@@ -241,7 +241,7 @@ def test_owner_does_not_write_retry_of_a_put_that_it_forwarded_earlier() -> None
     assert [cluster.values(member) for member in cluster.nodes] == [[b"next"]] * 3
 
 
-def test_owner_that_cannot_coordinate_forwards_put_even_to_overdue_owners() -> None:
+def test_owner_that_cannot_coordinate_a_put_forwards_it_even_to_slow_owners() -> None:
     """The local replica is still initializing, and the other owners' responses are overdue."""
     harness = OneNode().connect()
     partition = stop_serving(harness, ReplicaState.INITIALIZING)
@@ -274,7 +274,7 @@ def test_put_is_not_forwarded_to_owner_with_overdue_responses() -> None:
     assert outsider.target == first
 
 
-def test_newly_started_owner_coordinates_once_ready_if_no_other_owner_is_reachable() -> None:
+def test_newly_started_owner_coordinates_a_request_if_no_other_owner_is_reachable() -> None:
     """The node's replicas are verified within a second, which the client can wait for."""
     harness = OneNode()
     partition = stop_serving(harness, ReplicaState.VERIFYING)

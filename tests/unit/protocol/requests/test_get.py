@@ -57,7 +57,7 @@ def test_expired_value_reads_as_deleted_unless_the_clock_is_skewed() -> None:
     assert get_result(harness).values == (b"book",)
 
 
-def test_get_response_for_lww_table_has_the_lww_flag() -> None:
+def test_get_response_marks_a_last_write_wins_table() -> None:
     harness = connected()
     record = lww_record(value(dot(1, 1), b"book", clock=5))
     table = harness.create("clocked", resolution="lww", durability="none")
@@ -69,7 +69,7 @@ def test_get_response_for_lww_table_has_the_lww_flag() -> None:
     assert payload[1] & 2, "the last-write-wins flag is set"
 
 
-def test_deferred_read_of_large_record_is_retried_on_the_large_connection() -> None:
+def test_read_of_a_large_record_is_retried_on_the_connection_for_large_records() -> None:
     harness = connected()
     record = write_record(harness, bytes(harness.config.large_bytes + 1))
     harness.get(r=2)

@@ -45,7 +45,7 @@ class MoveScenario:
         return [entry.op for entry in self.harness.asked(member)]
 
 
-def test_put_includes_next_owners_and_lets_others_substitute_for_an_overdue_one() -> None:
+def test_put_is_sent_to_future_owners_but_does_not_wait_for_an_overdue_one() -> None:
     scenario = MoveScenario()
     harness = scenario.harness
     harness.put(w=2, durability=0)
@@ -129,7 +129,7 @@ def test_retried_put_is_sent_to_the_current_owners() -> None:
     assert {ack.member for ack in stored.acks} >= {1, 4}
 
 
-def test_get_on_fallback_node_queries_the_new_preference_list_after_a_change() -> None:
+def test_fallback_node_queries_the_new_owners_after_a_topology_change() -> None:
     scenario = MoveScenario(me=4)
     harness = scenario.harness
     for owner in (1, 2, 3):

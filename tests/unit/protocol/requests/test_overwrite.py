@@ -130,7 +130,7 @@ def test_touch_changes_only_the_expiry_time() -> None:
         assert read_key(harness, table).siblings[0].expiry == 0, "the table's default applies"
 
 
-def test_touch_skips_missing_value_and_refuses_key_with_siblings() -> None:
+def test_touch_skips_a_missing_value_and_refuses_a_key_with_siblings() -> None:
     harness = OneNode(count=1, n=1, durable=False)
     for prepare in (
         lambda: None,
@@ -174,7 +174,7 @@ def test_put_concurrent_with_touch_leaves_only_the_new_value(resolution: str) ->
     assert result.values == (b"pen",)
 
 
-def test_touch_does_not_undo_lww_write_on_an_isolated_node() -> None:
+def test_touch_on_an_isolated_node_does_not_undo_a_last_write_wins_update() -> None:
     cluster = Cluster()
     table = cluster.create("newest", resolution="lww", durability="none")
     cluster[1].put(table=table, w=3)

@@ -63,7 +63,7 @@ def test_put_outcome_is_unknown_once_failed_local_sync_makes_durability_impossib
     assert "1 of w=2 nodes have the write, 1 of 2 on disk" in unknown(harness)
 
 
-def test_local_write_does_not_count_toward_w_after_a_failed_sync() -> None:
+def test_local_write_does_not_count_toward_the_quorum_after_a_failed_sync() -> None:
     """After a failed sync the kernel may have dropped the pages, so a restart can
     lose the write.
     """
@@ -265,7 +265,7 @@ def test_invalid_put_of_a_whole_record_is_refused(
     assert harness.store.get(harness.key()) is None
 
 
-def test_legacy_bulk_put_returns_all_rows_for_the_client_to_put_individually() -> None:
+def test_legacy_bulk_put_tells_the_client_to_write_each_row_individually() -> None:
     cluster = Cluster()
     harness = cluster[1]
     rows = [(b"alice", b"%d" % number, b"", b"book", 0) for number in range(3)]

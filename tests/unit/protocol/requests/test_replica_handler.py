@@ -57,7 +57,7 @@ def local_record(harness: OneNode) -> bytes:
     return record_of(harness.store.get(harness.key()) or b"")
 
 
-def test_receiving_a_record_from_before_its_reap_makes_it_a_reap_candidate_again() -> None:
+def test_record_is_queued_for_cleanup_again_if_its_old_version_arrives() -> None:
     """The next reap round then reaches the replica that missed the previous round's result."""
     harness = OneNode()
     pruned = encode(seen_of_dots([dot(2, 1)]), {dot(2, 1): value(dot(2, 1))})
@@ -152,7 +152,7 @@ def test_replica_that_is_catching_up_says_so_when_it_has_no_record() -> None:
     assert read(harness) == OK
 
 
-def test_large_record_is_returned_only_on_the_large_connection() -> None:
+def test_large_record_is_returned_only_on_the_connection_for_large_records() -> None:
     harness = OneNode()
     record = encode(
         seen_of_dots([dot(1, 1)]), {dot(1, 1): value(dot(1, 1), b"x" * harness.config.large_bytes)}

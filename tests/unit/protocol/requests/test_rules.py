@@ -412,7 +412,7 @@ def test_get_coordinator_follows_the_quorum_and_read_repair_rules(row: str) -> N
     Scene().play(row)
 
 
-def test_put_to_moving_partition_is_refused_if_next_owners_are_unavailable() -> None:
+def test_put_to_a_moving_partition_is_refused_if_its_future_owners_are_unavailable() -> None:
     scene = Scene()
     scene.play("without d e")
     harness, members = scene.harness, scene.members
@@ -425,7 +425,7 @@ def test_put_to_moving_partition_is_refused_if_next_owners_are_unavailable() -> 
     assert harness.store.get(harness.key(scene.key)) is None
 
 
-def test_large_put_skips_fallback_node_without_a_large_connection() -> None:
+def test_large_put_skips_a_fallback_node_that_has_no_connection_for_large_records() -> None:
     scene = Scene()
     scene.play("without c")
     harness, members = scene.harness, scene.members

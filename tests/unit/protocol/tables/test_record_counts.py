@@ -64,7 +64,7 @@ def test_record_count_is_extrapolated_if_a_member_reports_no_counts() -> None:
     assert response.about
 
 
-def test_request_during_a_running_count_includes_writes_made_before_it() -> None:
+def test_record_count_includes_earlier_writes_even_if_a_count_is_already_running() -> None:
     harness = OneNode(count=2, n=2).connect()
     harness.question(TableList(1))
     harness.put(durability=0, w=1)

@@ -170,7 +170,7 @@ def test_invalid_table_change_is_refused(message: Message, text: str) -> None:
      TableDrop(1, "carts", b"no table"), TableDrop(1, "carts", DEFAULT_TABLE_ID)],
     ids=range(5),
 )  # fmt: skip
-def test_request_for_a_missing_table_fails_with_unknown_table(message: Message) -> None:
+def test_request_for_a_missing_table_fails_with_an_unknown_table_error(message: Message) -> None:
     refusal = refusal_of(single_node(), message)
     assert refusal.code == UNKNOWN_TABLE
     assert "there is no table 'carts'" in refusal.text
@@ -178,7 +178,7 @@ def test_request_for_a_missing_table_fails_with_unknown_table(message: Message) 
     assert ("create it first" in refusal.text) == isinstance(message, TableQuery)
 
 
-def test_max_record_bytes_of_a_table_cannot_exceed_the_limit_of_the_node() -> None:
+def test_record_size_limit_of_a_table_cannot_exceed_that_of_the_node() -> None:
     harness = single_node()
     create_table(harness)
     limit = harness.config.record_bytes_max
@@ -224,7 +224,7 @@ def test_two_tables_with_the_same_name_conflict_until_one_is_dropped() -> None:
     assert table_response(harness, TableQuery(8, "carts")).conflicts == []
 
 
-def test_dropped_table_disappears_immediately_and_its_records_in_the_background() -> None:
+def test_dropped_table_disappears_at_once_and_is_cleaned_up_in_the_background() -> None:
     harness = OneNode().connect()
     table = harness.create("carts", durability="none", w=1)
     for number in range(MANY):

@@ -44,7 +44,7 @@ def actual_sizes(harness: OneNode) -> list[tuple[int, int]]:
     return [(len(sizes), sum(sizes)) for sizes in record_sizes]
 
 
-def test_table_sizes_are_correct_after_random_writes_restarts_and_crashes() -> None:
+def test_table_sizes_stay_correct_under_random_writes_and_crashes() -> None:
     random = Random(1)
     harness = OneNode()
     for clean in (True, False, True):
@@ -73,7 +73,7 @@ def test_checkpoint_without_sizes_causes_recount_but_keeps_merkle_trees() -> Non
     assert tracked_sizes(harness) == actual_sizes(harness)
 
 
-def test_table_sizes_are_estimated_after_dropping_partitions_until_recounted() -> None:
+def test_table_sizes_are_estimates_between_a_partition_drop_and_the_recount() -> None:
     harness = OneNode()
     write(harness, Random(3), 1000)
     before = tracked_sizes(harness)

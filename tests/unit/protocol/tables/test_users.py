@@ -72,7 +72,7 @@ def test_key_can_be_revoked_and_removed_user_is_no_longer_listed() -> None:
     assert listed.users == []
 
 
-def test_user_change_is_refused_at_user_limit_without_rights_or_if_store_fails(
+def test_user_change_is_refused_if_it_is_not_allowed_or_cannot_be_stored(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     harness = OneNode(count=1, n=1)

@@ -121,7 +121,7 @@ def test_node_without_the_base_of_a_diff_requests_the_missing_topology() -> None
         assert harness.node.on_control(2, change) is None, "a diff that is not newer is ignored"
 
 
-def test_newer_epoch_in_gossip_triggers_a_diff_request_or_a_push_pull() -> None:
+def test_node_fetches_the_topology_when_gossip_mentions_a_newer_epoch() -> None:
     _, joined, filled, *_ = some_epochs()
     for supports_diffs, request_type in ((True, TopologyPull), (False, PushPull)):
         harness = node_at(joined, supports_diffs)

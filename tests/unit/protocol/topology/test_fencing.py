@@ -81,7 +81,7 @@ def test_node_of_lost_region_is_fenced_and_keeps_its_data(four: FourNodes) -> No
     assert a.node.next_deadline() < 0, "a fenced node runs no timers"
 
 
-def test_fenced_node_refuses_requests_and_names_the_surviving_region(four: FourNodes) -> None:
+def test_fenced_node_refuses_requests_and_points_to_the_surviving_region(four: FourNodes) -> None:
     a, b = four.a, four.b
     declare_lost(b, "eu")
     try_handshake(a, b)

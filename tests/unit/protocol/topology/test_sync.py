@@ -47,7 +47,7 @@ def cluster() -> Cluster:
     return nodes
 
 
-def test_next_owners_serve_requests_while_all_owners_are_unavailable() -> None:
+def test_future_owners_serve_requests_while_all_current_owners_are_unavailable() -> None:
     cluster = Cluster(count=6)
     cluster[1].put(value=b"book")
     cluster.sync()
@@ -73,7 +73,7 @@ def test_next_owners_serve_requests_while_all_owners_are_unavailable() -> None:
     assert sorted(cluster.values(1)) == [b"book", b"pen"]
 
 
-def test_get_from_incomplete_next_owner_warns_of_possibly_missed_writes() -> None:
+def test_get_from_an_incomplete_future_owner_warns_that_it_may_miss_writes() -> None:
     cluster = Cluster(count=6)
     partition = partition_of(cluster[1])
     initial = with_entry(cluster[1].topology, partition, owners=(1, 2, 3), fallbacks=(4, 5, 6))
@@ -154,7 +154,7 @@ def test_topology_fetch_that_could_not_be_sent_can_be_retried_immediately() -> N
     assert not harness.node.membership.gossip.fetch_topology(2), "a fetch is already in flight"
 
 
-def test_new_topology_is_relayed_only_in_clusters_with_on_demand_members() -> None:
+def test_new_topology_is_relayed_only_if_the_cluster_is_not_fully_connected() -> None:
     for on_demand in ({}, {9: None}):
         harness = OneNode(count=9)
         harness.env.on_demand = on_demand

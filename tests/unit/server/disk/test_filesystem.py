@@ -18,7 +18,7 @@ def folder(tmp_path: Path) -> Iterator[DiskFolder]:
     opened.close()
 
 
-def test_file_supports_append_truncate_and_reopen(folder: DiskFolder) -> None:
+def test_file_can_be_appended_to_and_truncated_and_reopened(folder: DiskFolder) -> None:
     file = folder.create("a")
     file.append(b"hello ")
     file.append(b"world")
@@ -53,7 +53,7 @@ def test_frequently_synced_file_is_preallocated(folder: DiskFolder) -> None:
     file.close()
 
 
-def test_files_can_be_created_exclusively_renamed_and_removed(folder: DiskFolder) -> None:
+def test_files_can_be_created_and_renamed_and_removed(folder: DiskFolder) -> None:
     folder.create("b").close()
     folder.create("a").close()
     with pytest.raises(FileExistsError):

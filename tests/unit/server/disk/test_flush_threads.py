@@ -111,7 +111,9 @@ def begin() -> Iterator[Begin]:
             loop.buffer.log.close()
 
 
-def test_writes_arriving_during_sync_are_group_committed_by_next_sync(begin: Begin) -> None:
+def test_writes_that_arrive_during_a_sync_are_committed_together_by_the_next_sync(
+    begin: Begin,
+) -> None:
     loop = begin(SlowEngine(), freeze_bytes=1 << 20)
     loop.run_iteration()
     loop.run_until(lambda: loop.changes == 1)  # Wait for the sync of the new log segment.

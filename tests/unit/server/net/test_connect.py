@@ -47,7 +47,7 @@ def test_connect_starts_new_attempts_while_earlier_ones_hang(
     assert attempts == [1, 2, 3]
 
 
-def test_connection_refused_stops_further_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_refused_connection_stops_further_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
     """The error is raised even though an earlier attempt is still pending."""
     refusal = OSError(errno.ECONNREFUSED, "Connection refused")
     attempts = fake_attempts(monkeypatch, lambda number: refusal if number == 2 else None)

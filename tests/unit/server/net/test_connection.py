@@ -239,7 +239,7 @@ def test_output_limit_counts_responses_expected_from_other_replicas() -> None:
     assert caller.connection.awaited_bytes == 0
 
 
-def test_unexpected_excess_output_is_replaced_by_overload_errors(caller: Caller) -> None:
+def test_responses_beyond_the_output_limit_are_replaced_by_overload_errors(caller: Caller) -> None:
     response = get_ok_frame(7, 0, 1, b"", b"", 1, VALUE)
     for _ in range(20):
         caller.connection.send(response)
@@ -256,7 +256,7 @@ def test_single_response_may_exceed_output_limit(caller: Caller) -> None:
     assert [len(payload) > 3 * OUTPUT_BYTES_MAX for payload in caller.take()] == [True]
 
 
-def test_malformed_frame_gets_reject_with_reason_before_close() -> None:
+def test_malformed_frame_is_rejected_with_a_reason_before_the_connection_closes() -> None:
     caller = Caller()
     caller.send(frame(b"\x7f"))
     (payload,) = caller.take()
@@ -289,7 +289,7 @@ def test_stopping_node_starts_no_new_requests_and_notifies_client() -> None:
     assert one.env.counters.puts == 1
 
 
-def test_stopping_node_rejects_forwarded_requests_with_not_owner() -> None:
+def test_stopping_node_rejects_forwarded_requests_as_if_it_were_not_an_owner() -> None:
     """Otherwise shutdown could interrupt forwarded requests and leave their outcome unknown."""
     one = OneNode(durable=False).connect()
     other = OneNode(2, topology=one.topology)
@@ -413,7 +413,7 @@ def test_outbound_connection_keeps_reading_while_writing_is_paused() -> None:
     assert not outgoing.paused
 
 
-def test_hello_timeout_excludes_time_queued_for_tls_handshake() -> None:
+def test_handshake_timeout_excludes_time_spent_in_the_tls_queue() -> None:
     one = OneNode(count=1, n=1, durable=False)
     listener = Listener(cast(NodeDriver, FakeTurns(one)), one.config)
     turns = cast(FakeTurns, listener.turns)

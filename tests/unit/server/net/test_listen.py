@@ -54,7 +54,9 @@ def test_second_node_cannot_listen_on_same_port(wanted: Address) -> None:
         assert f"port {wanted.port} of 127.0.0.1" in port_problem("b", *wanted)
 
 
-def test_stop_listening_accepts_connections_left_in_backlog(wanted: Address) -> None:
+def test_node_accepts_the_connections_in_its_backlog_before_it_stops_listening(
+    wanted: Address,
+) -> None:
     with listening(wanted) as [listener], contextlib.ExitStack() as opened:
         listener.setblocking(False)  # Servers use non-blocking sockets.
         callers = [opened.enter_context(socket.create_connection(wanted)) for _ in range(3)]
@@ -70,7 +72,7 @@ def test_stop_listening_accepts_connections_left_in_backlog(wanted: Address) -> 
             socket.create_connection(wanted)
 
 
-def test_port_taken_between_bind_and_listen_raises_in_use(
+def test_port_taken_between_bind_and_listen_is_reported_as_in_use(
     wanted: Address, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with socket.socket() as other:

@@ -138,7 +138,7 @@ def test_connection_url_without_ca_fails_with_hint_about_truncation(tmp_path: Pa
         client.receive(node.take_output())
 
 
-def test_mutual_close_notify_ends_tls_stream_without_error(tmp_path: Path) -> None:
+def test_orderly_tls_shutdown_by_both_sides_causes_no_error(tmp_path: Path) -> None:
     security = security_of(tmp_path, "a", new_cluster())
     client, node = (
         TlsStream(security.outbound_context),

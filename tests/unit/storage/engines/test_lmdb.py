@@ -22,7 +22,7 @@ def rows(first: int, count: int, size: int = 1000) -> list[tuple[bytes, bytes]]:
     return [(b"\x01%06d" % number, bytes(size)) for number in range(first, first + count)]
 
 
-def test_map_grows_as_commits_fill_it(tmp_path: Path) -> None:
+def test_memory_map_grows_as_commits_fill_it(tmp_path: Path) -> None:
     engine = LmdbEngine(str(tmp_path), map_bytes=1 << 18)
     for first in range(0, 4000, 500):
         engine.commit([], [], rows(first, 500))
@@ -36,7 +36,7 @@ def test_map_grows_as_commits_fill_it(tmp_path: Path) -> None:
     engine.close()
 
 
-def test_map_size_limit_raises_engine_full_and_the_engine_stays_usable(tmp_path: Path) -> None:
+def test_engine_stays_usable_after_reaching_its_map_size_limit(tmp_path: Path) -> None:
     engine = LmdbEngine(str(tmp_path), map_bytes=1 << 18, last_map_bytes=1 << 20)
     engine.commit([], [], rows(0, 100))
     for _ in range(2):
@@ -115,7 +115,7 @@ def test_open_fails_if_the_directory_cannot_be_created(tmp_path: Path) -> None:
         LmdbEngine(str(tmp_path / "file" / "engine"))
 
 
-def test_commit_rejected_by_lmdb_raises_engine_failed(tmp_path: Path) -> None:
+def test_commit_rejected_by_lmdb_is_reported_as_an_engine_failure(tmp_path: Path) -> None:
     engine = LmdbEngine(str(tmp_path))
     with pytest.raises(EngineFailed, match="cannot commit"):
         engine.commit([], [], [(b"", b"x")])
@@ -172,7 +172,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 
 @requires("tmpfs-mounts")
 @pytest.mark.parametrize("value_bytes", [1_000, 5_000, 100_000])
-def test_disk_filling_during_a_write_raises_engine_full_without_corruption(
+def test_write_that_fills_the_disk_fails_without_corruption(
     small_disk: Path, value_bytes: int
 ) -> None:
     engine = LmdbEngine(str(small_disk))
@@ -194,7 +194,7 @@ def test_disk_filling_during_a_write_raises_engine_full_without_corruption(
 
 
 @requires("linux")
-def test_exhausted_address_space_raises_engine_full_until_it_is_available(tmp_path: Path) -> None:
+def test_engine_reports_being_full_while_the_address_space_is_exhausted(tmp_path: Path) -> None:
     engine = LmdbEngine(str(tmp_path), map_bytes=1 << 20)
     engine.commit([], [], rows(0, 100))
     used = int(Path("/proc/self/statm").read_text().split()[0]) * resource.getpagesize()
