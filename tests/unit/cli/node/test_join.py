@@ -34,7 +34,7 @@ def test_join_rejects_unusable_address_immediately(join: str, listen: str, expec
         joined_topology("d", join, listen, JoinOptions(), None, None)
 
 
-def test_error_for_an_unreachable_cluster_does_not_suggest_init_over_existing_data(
+def test_error_for_a_missing_topology_does_not_suggest_creating_a_cluster(
     tmp_path: Path,
 ) -> None:
     with pytest.raises(

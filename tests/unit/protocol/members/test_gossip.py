@@ -52,7 +52,7 @@ def test_refutations_are_sent_before_suspicions() -> None:
     assert updates_for(harness, 50)[0] == initial_belief(40, incarnation=2)
 
 
-def test_update_is_retransmitted_twice_as_often_as_a_suspicion() -> None:
+def test_successive_gossip_messages_carry_different_updates() -> None:
     harness = OneMember(members=60)
     harness.learn(
         *(initial_belief(member, state=MemberState.SUSPECT, by=2) for member in range(3, 23))
