@@ -116,10 +116,10 @@ def test_unprintable_key_is_escaped(bash: BashShell) -> None:
     )
     code, stdout, stderr = bash(r"kvorum explain $'\xff'")
     assert (code, stderr) == (0, "")
-    assert stdout.startswith(r"'\xff' of default: ")
+    assert stdout.startswith(r"'\xff' in table default: ")
     code, stdout, stderr = bash("PYTHONIOENCODING=ascii kvorum explain é")
     assert (code, stderr) == (0, "")
-    assert stdout.startswith(r"'\xe9' of default: ")
+    assert stdout.startswith(r"'\xe9' in table default: ")
 
 
 def test_json_output_encodes_non_utf8_file_name_as_base64(bash: BashShell, tmp_path: Path) -> None:
