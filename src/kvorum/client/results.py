@@ -357,7 +357,8 @@ class AnyTable(Generic[V]):
     def _one_value(self, key: Key, found: Found[V]) -> V:
         if not found:
             raise KeyError(key)
-        return cast(V, found.value)  # None can be a real value, such as JSON null.
+        # The cast keeps None, because None can be a stored value, such as JSON null.
+        return cast(V, found.value)
 
     if not TYPE_CHECKING:
         # Without ``__iter__``, Python would iterate by trying the keys 0, 1, 2 and so on.

@@ -56,7 +56,8 @@ class _Context(NamedTuple):
 
     pid: int
     uses_greenlets: bool
-    nesting: int  # The number of interrupted calls in the same thread.
+    # The number of calls in this thread that a signal handler or finalizer has interrupted.
+    nesting: int
 
 
 class Table(TableCalls[V]):
@@ -135,7 +136,8 @@ class Client(StoreCalls):
     def _connect(self, addresses: list[Address], only_given: bool) -> None:
         self._addresses = addresses
         self._is_closed = False
-        # The driver for calls that are not nested.
+        # The driver for ordinary calls. A call that interrupts another call, for example from a
+        # signal handler, uses a separate driver.
         self._driver = self._new_driver()
         self._drivers = {_Context(getpid(), uses_greenlets(), 0): self._driver}
         session = self._driver.session
@@ -149,7 +151,7 @@ class Client(StoreCalls):
             self._run(session.updates.make_request())
             for problem in (session.routes.region_problem(), session.routes.zone_problem()):
                 if problem:
-                    # The stack level attributes the warning to the caller of connect.
+                    # This stack level makes the warning point to the code that called ``connect``.
                     warnings.warn(problem, stacklevel=4)
         except BaseException:
             self.close()
@@ -209,7 +211,7 @@ class Client(StoreCalls):
                     self._drivers.pop(context, None)
 
     def _driver_of(self, put: requests.Put[Any]) -> Driver | None:
-        """Return the driver that gave a put its id, if that driver belongs to this process."""
+        """Return the driver that assigned a put's id, if that driver belongs to this process."""
         for driver in self._drivers.copy().values():
             if driver.session.client_id == put.client_id and driver.pid == getpid():
                 return driver

@@ -76,7 +76,8 @@ REQUESTS_PER_YIELD: Final = 32
 # Replaces ``REQUESTS_PER_YIELD`` at the start of a call, and for as long as the call's responses
 # are large.
 LARGE_REQUESTS_PER_YIELD: Final = 3
-# A conservative estimate of a node's throughput, used to convert elapsed time into bytes.
+# The lower limit on requests between two yields to the event loop. It applies at the start of a
+# call, and for as long as the call's responses are large.
 BYTES_PER_SECOND: Final = 300 << 20
 _REGION: Final = re.compile(rb"Credential=[^ ,]*/[0-9]+/([a-z0-9-]+)/dynamodb/")
 RESOURCE_NOT_FOUND: Final = "ResourceNotFoundException"
@@ -121,7 +122,8 @@ class ApiCall(HttpExchange):
     ) -> None:
         super().__init__(connection)
         self.api = api
-        # The metrics in which the call's outcome is counted, or None if it is not counted.
+        # The counters that record the call's outcome for the metrics, or None if the call is not
+        # counted.
         self.counts: DynamoCounts | None = None
         self._began = 0
         self.body_bytes_max = BODY_BYTES_MAX
@@ -145,8 +147,8 @@ class ApiCall(HttpExchange):
         self._requests_sent = (
             0  # Number of requests sent since the call last yielded to the event loop.
         )
-        # Bytes processed since the call last yielded. Slow work counts as an equivalent number of
-        # bytes.
+        # Bytes processed since the call last yielded to the event loop. Time spent on slow work is
+        # converted to bytes and added.
         self._work_bytes = 0
 
     # Running the operation.
@@ -163,8 +165,8 @@ class ApiCall(HttpExchange):
     def _prepare_and_run(self) -> Steps[bytes]:
         """Authenticate the caller, decompress the body, and run the operation."""
         access, connection = self.api.access, self.connection
-        # While a cluster is being switched to TLS, it also accepts unencrypted requests without
-        # authenticating them.
+        # While a cluster is being switched to TLS, its nodes also accept unencrypted requests, and
+        # do not authenticate those requests.
         if (
             access is not None
             and connection.proven_name() is not None
@@ -215,7 +217,9 @@ class ApiCall(HttpExchange):
         except StopIteration as end:
             self._count("ok")
             self._end()
-            if not self.done:  # An operation with a large response has already written it.
+            # An operation with a large response writes that response itself, and is then already
+            # done.
+            if not self.done:
                 self.finish(build_response(self.api, 200, end.value))
         except Failure as failure:
             self._fail(failure)
@@ -256,7 +260,7 @@ class ApiCall(HttpExchange):
 
     @property
     def age(self) -> int:
-        """Microseconds since the request arrived, including any suspension of the machine."""
+        """Microseconds since the request arrived, including time when the machine was suspended."""
         env = self.connection.turns.env
         return max(env.now - self._arrived, env.wall - self._arrived_wall)
 
@@ -321,7 +325,8 @@ class ApiCall(HttpExchange):
         self._requests_sent += 1
         begun = perf_counter()
         self.connection.turns.node.on_client(self._response_connection, frame[LENGTH_BYTES:])
-        # A small request can touch a large item, so count the elapsed time as well.
+        # A small request can take long if it touches a large item, so the elapsed time also counts
+        # as work.
         self._work_bytes += len(frame) + int((perf_counter() - begun) * BYTES_PER_SECOND)
 
     def pause(self, seconds: float) -> Steps[None]:
@@ -359,7 +364,7 @@ class ApiCall(HttpExchange):
         A ``Failure`` that ``work`` raises is passed on.
         """
         self._responses_pending = 1
-        # Request number 0 is never used for a request to the node.
+        # The result is delivered under request number 0, which no request to the node ever uses.
         self.api.in_thread(work, partial(self._on_response, 0))
         yield
         done: Future[T] = self._responses.pop(0)
@@ -368,8 +373,8 @@ class ApiCall(HttpExchange):
             return done.result()
         if isinstance(error, Failure):
             raise error
-        # Convert the error, so that even an AssertionError does not stop the node. A pure function
-        # cannot have corrupted the node's state.
+        # Wrap the error in a RuntimeError, because an AssertionError would stop the node. Stopping
+        # is unnecessary, since a pure function cannot have corrupted the node's state.
         raise RuntimeError("a computation in a worker thread failed") from error
 
     @override
@@ -397,7 +402,7 @@ class ApiCall(HttpExchange):
             self._leave_queue()
 
     def _leave_queue(self) -> None:
-        """Leave the queue of ``run_exclusively``, if queued, and resume the next call."""
+        """Remove this call from the queue of exclusive calls, and resume the next waiting call."""
         queue = self.api.exclusive_calls
         if self not in queue:
             return
@@ -446,7 +451,7 @@ class ApiCall(HttpExchange):
     def send_all_with_contexts(
         self, requests: Sequence[NodeRequest]
     ) -> Steps[tuple[list[bytes], list[bytes | None]]]:
-        """Like ``send_all``, but return each value's context too, which identifies its version."""
+        """Like ``send_all``, but return each value with the context that identifies its version."""
         payloads = yield from self._send_and_wait(requests)
         values = [value_of(payload) for payload in payloads]
         return [context_of(payload) for payload in payloads], values
@@ -580,8 +585,8 @@ class ApiCall(HttpExchange):
 def internal_connection(api: "ApiServerState") -> HttpConnection:
     """Return a socketless connection that receives the node's responses and never closes."""
     connection = HttpConnection(api)
-    # Disable the output limit. It protects against a client that does not read, and this connection
-    # has no client.
+    # Disable the limit on buffered output. The limit protects against a client that does not read
+    # its responses, and this connection has no client.
     connection.output_bytes_max = sys.maxsize
     return connection
 
@@ -616,8 +621,8 @@ def value_of(payload: bytes) -> bytes | None:
         return None if value.tombstone else value.data
     text = payload[FAILURE_HEAD_BYTES:].partition(b"\0")[0]
     if payload[0] == REFUSED:
-        # These codes mean that the function which the Raft leader ran on the item has rejected the
-        # request.
+        # These codes mean that the request was rejected by the function that the Raft leader ran on
+        # the item.
         if failure_code(payload) in (CONFLICT, BAD_CONTEXT):
             name, message, fields = msgspec.json.decode(text)
             raise Failure(name, message, **fields)

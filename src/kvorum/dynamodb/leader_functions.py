@@ -74,7 +74,8 @@ LONG_WORK: Final = "LongWork"
 # Maximum number of bytes that a function may process on the leader's event loop.
 INLINE_BYTES_MAX: Final = 4 << 20
 COMPARISONS_PER_COPY: Final = (
-    5  # This many comparisons take about as long as copying the value once.
+    # The number of comparisons in an expression that take about as long as copying the item once.
+    5
 )
 _EXPRESSION: Final = re.compile(rb'"(Condition|Update)Expression":"([^"]*)')
 # An argument for ``store_outcome`` that matches no stored value. The leader responds to it with the
@@ -106,7 +107,7 @@ def decode_item(value: bytes) -> Item:
 
 
 def tokens_of(value: bytes) -> Tokens:
-    """Return the tokens that link an item to its index entries. They follow the item's JSON."""
+    """Return the tokens that link an item to its index entries, stored after the item's JSON."""
     tokens = value.partition(ITEM_END)[2]
     return _decode_tokens(tokens) if tokens else {}
 
@@ -140,7 +141,7 @@ def _estimate_passes(argument: bytes) -> int:
 
 
 def outcome_of(name: bytes, argument: bytes, binary: str | None) -> bytes:
-    """Run a leader function outside the leader, on a Base64-encoded value.
+    """Run a function that the Raft leader would normally run, on a Base64-encoded item.
 
     The result is encoded as an argument for ``store_outcome``.
     """
@@ -280,7 +281,9 @@ class _WriteEvaluation:
         ]
         if before and after and all(before[name] == after[name] for name in index.schema.names):
             return max(units)
-        return sum(units)  # Changing the index key costs a delete and a put.
+        # If the item's index key changes, the write is charged for deleting the old index entry and
+        # for putting the new one.
+        return sum(units)
 
 
 @leader_function(REPLACE_ITEM)
@@ -342,7 +345,8 @@ def update_item(value: bytes | None, argument: bytes, indexes: Sequence[IndexKey
 def touch_item(value: bytes | None, argument: bytes, indexes: Sequence[IndexKeys] = ()) -> Changed:
     """Rewrite an item unchanged.
 
-    A backfill uses this to give the item its index entries and expiry.
+    The background pass over existing items (the backfill) uses this function to give an item its
+    index entries and its expiry time.
     """
     return Changed(value, b"{}")
 
@@ -411,9 +415,9 @@ def lock_item(value: bytes | None, argument: bytes) -> Changed:
 
 @leader_function(UNLOCK_ITEM, accepts_locked=True)
 def unlock_item(value: bytes | None, argument: bytes) -> Changed:
-    """Remove a lock, keeping the new item on commit or the old one on abort.
+    """Remove a lock, keeping the new item on commit or the old item on abort.
 
-    The response is that of the write for which the item was locked.
+    Return the response that was computed for the transaction's write when the item was locked.
     """
     decision, is_committed = msgspec.msgpack.decode(argument)
     lock = lock_of(value)

@@ -152,7 +152,7 @@ class NativeCalls:
 def _caller_of(client: ClientChannel) -> Caller | None:
     """Return the user of a native connection, or None if it needs no authentication."""
     if not isinstance(client, InboundConnection) or not isinstance(client.session, InboundSession):
-        # The user is stored in the connection's session. Without a session, access rights cannot be
-        # checked.
+        # Access rights cannot be checked, because the connection has no session, and only the
+        # session records who the user is.
         raise Overloaded("this node cannot run DynamoDB operations at the moment; try again")
     return client.session.caller

@@ -65,7 +65,8 @@ class NativePort(Feature):
 
     @cached_property
     def _calls(self) -> "NativeCalls":
-        # Imported on first use, so that a node without HTTP ports starts without their libraries.
+        # Imported on first use, so that a node without HTTP ports does not load the HTTP libraries
+        # at startup.
         from kvorum.dynamodb.native_calls import NativeCalls
 
         self._has_calls = True
@@ -94,8 +95,9 @@ class NativePort(Feature):
                 f"{name} is a DynamoDB table, which native requests cannot read or write. Use the "
                 "DynamoDB API, or kvorum get, keys, import and export"
             )
-        # Point out a DynamoDB table of this name only if the cluster has no authentication.
-        # Otherwise the caller may not be allowed to know about that table.
+        # The error mentions a DynamoDB table of this name only if the cluster has no
+        # authentication. With authentication, the caller might lack the right to know that the
+        # table exists.
         is_missing = self._turns.accepted.access is None and self._registry.by_name(name) is None
         if is_missing and self._means_dynamodb_table(PREFIX + name):
             raise UnknownTable(
@@ -104,13 +106,13 @@ class NativePort(Feature):
         self._core_handlers[TableQuery].handle(client, query)
 
     def _on_table_create(self, client: ClientChannel, request: TableCreate) -> None:
-        """Create a native table, unless its name is the one by which a DynamoDB table is known."""
+        """Create a native table, unless the requested name already refers to a DynamoDB table."""
         if not is_storage_name(request.name) and self._means_dynamodb_table(request.name):
             raise BadRequest(f"{request.name} is the name of a DynamoDB table; choose another name")
         self._core_handlers[TableCreate].handle(client, request)
 
     def _on_table_set(self, client: ClientChannel, request: TableSet) -> None:
-        """Change a table's settings. If it stores DynamoDB data, only rate limits may change."""
+        """Change a table's settings. A table with DynamoDB data accepts only new rate limits."""
         settings = self._storage_table(request.name)
         if settings is not None:
             changed = [
@@ -130,8 +132,8 @@ class NativePort(Feature):
     def _on_table_drop(self, client: ClientChannel, request: TableDrop) -> None:
         """Drop a native table, unless it stores the data of an existing DynamoDB table."""
         drop = self._core_handlers[TableDrop].handle
-        # Requests from the DynamoDB API need no check, because the API drops a table only after no
-        # DynamoDB table refers to it.
+        # Requests from the DynamoDB API need no check, because the API drops a native table only
+        # when no DynamoDB table uses that native table any more.
         if self._storage_table(request.name) is None or self._calls.is_api(client):
             drop(client, request)
         else:

@@ -37,13 +37,14 @@ class ApiServerState(HttpServer):
         self.stalls = StallDetector(turns)
         # Number of running calls that continue even if their clients disconnect.
         self.uninterruptible_calls = 0
-        # The calls in ``ApiCall.run_exclusively``. The first is running and the others are waiting.
+        # The API calls that must run one at a time (see ``ApiCall.run_exclusively``). The first is
+        # running, and the others are waiting.
         self.exclusive_calls: list[ApiCall] = []
         # The request id counter starts at a random value, so that ids differ between nodes and
         # restarts.
         self.last_request_id = int.from_bytes(turns.env.entropy(REQUEST_ID_BYTES))
         # The CORS header lines that are added to every response, so that web pages from the allowed
-        # origins can read it.
+        # origins can read the response.
         self.cors_headers = b""
         if config.dynamodb_cors_origin:
             self.cors_headers = CORS_HEADERS % config.dynamodb_cors_origin.encode()

@@ -29,7 +29,7 @@ _SCOPE: Final = re.compile(r"(.+)/(([0-9]{8})/[^/]+/dynamodb/aws4_request)")
 
 
 class Signature(NamedTuple):
-    """The access key id of a request, and a function that tests whether a given key signed it."""
+    """A request's access key id, and a function that tests whether a key signed the request."""
 
     login: str
     is_by: Callable[[str], bool]

@@ -1,8 +1,8 @@
-"""Detects that this process was frozen, so that requests which waited for it count as old.
+"""Detects that this process was frozen, so that requests sent during the freeze count as old.
 
 While a process is stopped, the kernel still accepts connections and buffers their requests. The
-clients time out and retry at another node. When the process resumes, those requests look new,
-although the cluster may have applied the retries and already forgotten their ids.
+clients time out and retry at another node. When the process resumes, the buffered requests look
+new, although the cluster may have applied the retries and already forgotten their ids.
 """
 
 from typing import Final
@@ -10,12 +10,13 @@ from typing import Final
 from kvorum.server.node_driver import NodeDriver
 
 TICK_SECONDS: Final = 1.0
-# For this long after a stall, a request may still come from the kernel's buffers.
+# For this long after the process was frozen, a request that looks new may have been waiting in the
+# kernel's buffers.
 DRAIN_TIME_US: Final = 2_000_000
 
 
 class StallDetector:
-    """Notices when the event loop was frozen for longer than nodes remember retried writes."""
+    """Detects a frozen event loop, if the freeze outlasts the nodes' memory of write ids."""
 
     def __init__(self, turns: NodeDriver) -> None:
         self._turns = turns

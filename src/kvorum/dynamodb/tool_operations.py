@@ -150,10 +150,10 @@ def _put_of(table: DynamoTable, item: msgspec.Raw) -> ItemWrite | Failure:
 def _put_unindexable(
     call: ApiCall, record: TableRecord, table: DynamoTable, item: msgspec.Raw
 ) -> Steps[Failure | None]:
-    """Restore an item whose attributes are invalid for an index that was added after it.
+    """Restore an item that is older than one of the table's indexes and invalid for that index.
 
-    PutItem would refuse the item. It is therefore written without indexes first, and then added to
-    the indexes that it fits, as when an index is added to a table.
+    PutItem would refuse the item. The item is therefore written without indexes first, and then
+    added to the indexes for which it is valid, as when an index is added to a table.
     """
     write = yield from call.compute(
         bytes(item), partial(_put_of, DynamoTable(record, table.id, [], 0), item)
@@ -214,7 +214,10 @@ def begin_restore(call: ApiCall) -> Steps[bytes]:
 
 
 def finish_restore(call: ApiCall) -> Steps[bytes]:
-    """FinishRestore: store the description. Any stream starts now, without the loaded items."""
+    """FinishRestore: store the table's description, which makes the table visible.
+
+    If the table has a stream, the stream starts now and does not include the restored items.
+    """
     request = _request_of(call)
     catalog = call.api.catalog
     _, existing = yield from catalog.read(call, request.table_name, AccessLevel.ADMIN)
@@ -236,7 +239,8 @@ def check_unused(call: ApiCall) -> Steps[bytes]:
     """Raise ``Failure`` if the native table in the request stores a DynamoDB table's data."""
     name = call.body.decode()
     parts = parse_storage_name(name)
-    # Start just before the first table whose name can match the storage table's name.
+    # Start listing just before the first DynamoDB table that could own this native table, judging
+    # by its name.
     after = "" if parts is None else parts.table[:-1]
     while records := (yield from call.api.catalog.records(call, after, DESCRIPTIONS_AT_ONCE)):
         for record in records:

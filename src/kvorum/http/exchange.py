@@ -110,7 +110,7 @@ class HttpExchange(ABC):
             self._timer = None
 
     def limit_time(self, timeout_ms: int, on_timeout: Callable[[], None]) -> None:
-        """Call ``on_timeout`` after ``timeout_ms``, unless that is 0.
+        """Call ``on_timeout`` after ``timeout_ms`` milliseconds. A value of 0 sets no timer.
 
         The node's own request timeout applies in either case.
         """
@@ -133,7 +133,8 @@ class HttpExchange(ABC):
             if self.gzip:
                 self._compress(answer)
                 return
-            # Tell caches that the response could have been compressed.
+            # Tell caches that the response depends on Accept-Encoding, because other clients can
+            # get it compressed.
             fields += b"Vary: Accept-Encoding\r\n"
         self._finish(status, fields, body)
 

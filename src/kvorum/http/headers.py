@@ -15,8 +15,9 @@ DEFAULT_TYPES: Final = (
     b"",
 )
 Headers = dict[bytes, bytes]
-# The suffix that proxies append to the ETag of a response that they compress, and fail to remove
-# from conditional requests. Apache does this unless DeflateAlterETag is configured.
+# The suffix that some proxies append to the ETag when they compress a response. Clients send the
+# suffix back in conditional requests, and these proxies do not remove it. Apache behaves this way
+# unless DeflateAlterETag is configured.
 ETAG_ENCODING_SUFFIX: Final = re.compile(rb'-(?:gzip|br|zstd|deflate)(?="$)')
 _AUTHORITY: Final = re.compile(rb"[^/?#]*")
 
@@ -109,7 +110,8 @@ def without_authority(target: bytes) -> tuple[bytes, bytes]:
     if not separator or scheme.lower() not in (b"http", b"https"):
         return b"", target
     authority = _AUTHORITY.match(rest)
-    assert authority is not None  # The pattern also matches the empty string.
+    # The match cannot fail, because the pattern also matches the empty string.
+    assert authority is not None
     host = authority[0]
     path = rest[len(host) :]
     return host, path if path.startswith(b"/") else b"/" + path

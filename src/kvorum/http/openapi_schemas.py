@@ -70,7 +70,7 @@ def table_type(size: Any, *default: Any) -> Any:
             ("unreached", list[str]),
             ("records", size, *default),
             ("record_bytes", size, *default),
-            ("about", bool, True),  # Whether the two sizes are approximate.
+            ("about", bool, True),  # Whether the reported sizes of the table are approximate.
         ],
         namespace={"__doc__": "A table with its settings."},
         module=__name__,

@@ -26,7 +26,7 @@ TARGET_BYTES_MAX: Final = 16_384
 HEADERS_MAX: Final = 64
 LINE_BYTES: Final = 4  # Bytes in a header line in addition to the name and the value.
 HOSTS_KNOWN_MAX: Final = 64
-# The largest body of a rejected request that is read and discarded.
+# The body of a rejected request is read and discarded if it has at most this many bytes.
 DISCARDED_BODY_BYTES_MAX: Final = 65_536
 CLOSING_ERROR_CODES: Final = (
     "http_version",
@@ -36,7 +36,8 @@ CLOSING_ERROR_CODES: Final = (
     "stopping",
 )
 NO_BODY: Final = "this request must not have a body"
-# Chunk framing may take FRAMING_BYTES, plus FRAMING_FACTOR bytes for each byte of the body.
+# The framing of a chunked body is limited to FRAMING_BYTES, plus FRAMING_FACTOR bytes for each byte
+# of the body.
 FRAMING_BYTES: Final = 65_536
 FRAMING_FACTOR: Final = 8
 BODY_BYTES_PER_SECOND_MIN: Final = 16_384  # The minimum average rate at which a body must arrive.
@@ -82,16 +83,17 @@ class RequestReader:
         self._url = b""
         self._headers: Headers = {}
         self._request: HttpExchange | None = None
-        # The head to parse again, without its Upgrade header, if an upgrade request has a body.
+        # If a request has both an Upgrade header and a body, its head is parsed a second time. This
+        # is the head for that second pass, without the Upgrade header.
         self._plain_head = b""
-        # A body that arrives in pieces is collected in a BytesIO, which can return it without
-        # copying.
+        # A body that arrives in pieces is collected in a BytesIO, because a BytesIO can return its
+        # content without copying.
         self.body: bytes | BytesIO = b""
         self.body_bytes = 0
         self.body_bytes_max = 0
 
     def feed(self, data: bytes) -> None:
-        """Parse the bytes of one read. Invalid input gets an error response; only bugs raise."""
+        """Parse newly received bytes. Invalid input causes an error response, not an exception."""
         parser = self._parser
         assert parser is not None
         try:
@@ -152,7 +154,7 @@ class RequestReader:
 
     def _on_malformed(self, text: str) -> None:
         if self.ended:
-            return  # Input after the last request is ignored.
+            return  # Ignore the input, because this connection accepts no more requests.
         connection = self._connection
         env = connection.turns.env
         env.counters.bad_frames += 1
@@ -385,8 +387,8 @@ class RequestReader:
         if self.body_bytes:
             body = self.body
             request.body = body if isinstance(body, bytes) else body.getvalue()
-            # The request takes over the body's share of the server's memory limit, and releases it
-            # when it finishes.
+            # The body's bytes are reserved against the server's memory limit. From now on the
+            # request owns that reservation, and releases it on finishing.
             request.body_bytes = self.body_bytes
             self.body_bytes = 0
             self.body = b""

@@ -26,7 +26,8 @@ from kvorum.server.node_driver import NodeDriver
 from kvorum.server.process import RunningNode
 
 TIMEOUT_CHECK_SECONDS: Final = 1.0
-# A connection counts as idle only after this long, because a request may be in transit.
+# A connection counts as idle only after this long without activity. Before that, the client's next
+# request could still be in transit.
 IDLE_AFTER_US: Final = 1_000_000
 T = TypeVar("T")
 
@@ -44,8 +45,8 @@ class HttpServer(ABC):
         self.turns = turns
         self.config = config
         self.access = turns.accepted.access  # None if no authentication is required.
-        # Whether the port listens on a loopback address. If so, requests with other host names are
-        # rejected, to prevent DNS rebinding.
+        # Whether the port listens on a loopback address. If so, the Host header of each request is
+        # checked, to prevent DNS rebinding attacks.
         self.loopback = loopback
         self.closing = False
         self.connections_max = config.clients_max
@@ -57,7 +58,9 @@ class HttpServer(ABC):
         self._date_line = b""
         self._timeout_timer: asyncio.TimerHandle | None = None
         self._threads: ThreadPoolExecutor | None = None
-        self._accept: Callable[[], object]  # ``accept``, wrapped in TLS if the node uses it.
+        # The factory for new connections: the method ``accept``, wrapped in TLS if the node uses
+        # TLS.
+        self._accept: Callable[[], object]
         self._listening: list[tuple[asyncio.Server, socket.socket]] = []
         # Tasks that accept the connections that were waiting in the listen backlog when the
         # shutdown began.
@@ -88,7 +91,8 @@ class HttpServer(ABC):
         self._listening = []
 
     async def _adopt(self, connection: socket.socket) -> None:
-        # Not checked at run time: kvorum's connections do not inherit from asyncio.Protocol.
+        # The cast is needed because kvorum's connections do not inherit from asyncio.Protocol.
+        # asyncio does not check the type at run time.
         accept = cast(Callable[[], asyncio.Protocol], self._accept)
         with contextlib.suppress(OSError):  # The client may have disconnected.
             await asyncio.get_running_loop().connect_accepted_socket(accept, connection)
@@ -221,8 +225,9 @@ class HttpServer(ABC):
             self.turns.begin()
             then(future)
 
-        # A future holds on to its callbacks, so the callback must not capture the future. The cycle
-        # would keep the result in memory until the next garbage collection, which nodes run rarely.
+        # A future holds on to its callbacks, so the callback must not capture the future. Such a
+        # reference cycle would keep the result in memory until the next garbage collection, and
+        # nodes collect garbage rarely.
         self._threads.submit(work).add_done_callback(
             lambda future: loop.call_soon_threadsafe(on_done, future)
         )

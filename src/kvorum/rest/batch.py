@@ -94,9 +94,9 @@ class Batch(NodeRequest):
         self._start_operations()
 
     def _start_operations(self) -> None:
-        """Start as many operations as the window allows, and finish the batch when all are done.
+        """Start operations up to the concurrency limit, and finish the batch when all are done.
 
-        The node may respond synchronously, so this method can be reentered.
+        The node can respond synchronously, so this method can be reentered.
         """
         while (
             self._next < len(self._operations) and len(self._in_flight) < WINDOW and not self.done
@@ -170,8 +170,8 @@ class Batch(NodeRequest):
         payload = frame[LENGTH_BYTES:]
         if sent is None:
             self._bytes += len(payload)
-            # Widen the window while responses are small. After a large response, allow only two
-            # operations in flight.
+            # Allow more operations in flight while responses are small. After a large response,
+            # allow only two.
             self._window = (
                 min(2 * self._window, WINDOW) if len(payload) < LARGE_RESPONSE_BYTES else 2
             )
@@ -216,8 +216,8 @@ class Batch(NodeRequest):
         super().cancel()
         for _, sent in self._in_flight.values():
             if sent is not None:
-                # The put's id can be forgotten. The client disconnected without learning the id, so
-                # it cannot retry with it.
+                # Nodes can forget the put's deduplication id. The client disconnected without
+                # learning the id, so no retry will use that id.
                 sent.end(True)
         self._in_flight.clear()
 

@@ -43,7 +43,8 @@ RESTART_EVENT: Final = (
     b'the id is from another cluster; the feed restarts with the oldest retained change"}\n\n'
 )
 TRANSIENT_STATUSES: Final = (429, 503)
-# Enough for the log indexes of 65,536 partitions in decimal notation.
+# The maximum length of a position in the change feed. It is enough for the Raft log indexes of
+# 65,536 partitions in decimal notation.
 POSITION_BYTES_MAX: Final = 2 << 20
 
 
@@ -157,8 +158,8 @@ class TableChanges(NodeRequest):
     def _on_refused(self, refusal: ControlRefused) -> None:
         if refusal.code == BAD_REQUEST and self._position[0] >= 0:
             self._has_restarted = True
-            # Retry from the oldest change. If the node rejected the request for a reason other than
-            # its position, it rejects the retry too, and that error is reported.
+            # Retry from the oldest change. If the position was not the reason for the rejection,
+            # the node also rejects the retry, and that second error is reported.
             self._position = [OLDEST]
             self._send_next()
         elif self._last_id and FAILURES[problem_code(refusal.code)].status in TRANSIENT_STATUSES:

@@ -51,8 +51,8 @@ class KeyChange(KeyPut):
         """Convert the JSON body to the native encoding of an update, and send the put."""
         table = self.api.table_named(self._head.table.decode("latin-1"))
         resolution = table.resolution if table else Resolution.SET
-        # For a table of plain values the body is not parsed. The node rejects the update, and its
-        # message is more helpful than a parse error.
+        # Parse the body only if the table holds sets, maps or counters. For any other table, the
+        # node rejects the update with a message that is more helpful than a parse error.
         if resolution >= Resolution.SET:
             self.body = encode_change(self.body, resolution)
         super().begin()

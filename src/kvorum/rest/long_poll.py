@@ -28,8 +28,8 @@ class WaitingGet(KeyGet):
                 "a GET with the parameter wait cannot be traced; remove X-Kvorum-Trace",
             )
         self._mark: int | None = None
-        # True if the current request to the node reads the key. False if it waits for the key's
-        # change token, a number that changes with each write.
+        # True if the current request to the node reads the key. False if that request waits for a
+        # new value of the key's change token, a number that changes with each write.
         self._is_reading = False
         self._until = self.connection.turns.env.now + options.wait * 1_000_000
         # The latest response that showed no change. It is sent if the wait ends without a change.
@@ -41,7 +41,9 @@ class WaitingGet(KeyGet):
             super()._send_next()
             return
         head = self._head
-        wait_ms = 0  # The first request for the change token must not wait.
+        # The first request only fetches the key's current change token (a number that changes with
+        # each write), so it must not wait.
+        wait_ms = 0
         if self._unchanged_response is not None:
             wait_ms = (self._until - self.connection.turns.env.now) // 1000
         self._send(WaitQuery(0, self._table, head.key, head.sort_key, self._mark, wait_ms))

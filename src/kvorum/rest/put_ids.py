@@ -36,14 +36,15 @@ class SentPut:
 
     def __init__(self, ids: "PutIds", put_id: PutId, open_ids: dict[int, None] | None) -> None:
         self._ids = ids
-        # The counters of the puts with the same client id that may still be retried. None if the
-        # HTTP client supplied this put's id.
+        # Each generated put id is a client id plus a counter. These are the counters, under this
+        # put's client id, of the puts that can still be retried. None if the HTTP client supplied
+        # this put's id.
         self._open = open_ids
         self.put_id = put_id
 
     @property
     def lowest_open(self) -> int:
-        """The lowest put counter that may still be retried. Nodes can forget all lower ones."""
+        """The counter of the oldest put that can still be retried. Nodes can forget older puts."""
         return 0 if self._open is None else next(iter(self._open))
 
     def frame(

@@ -81,7 +81,10 @@ T = TypeVar("T")
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Call:
-    """A caller that waits until at most ``enough`` of its requests are unfinished."""
+    """A caller that waits for its requests.
+
+    The wait ends when the number of unfinished requests has dropped to the threshold ``enough``.
+    """
 
     __slots__ = ("enough", "open")
 
@@ -95,7 +98,7 @@ class Call:
             self.wake()
 
     def wake(self) -> None:
-        """Wake the caller. Called when a request finishes and at most ``enough`` remain."""
+        """Wake the caller, because few enough of its requests are still unfinished."""
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -112,13 +115,14 @@ class Request(Generic[T]):
         "connection",
         "deadline",
         "done",
-        "doubt_reason", "late_refusal",
+        "doubt_reason",
         "elsewhere_until",
         "error",
         "frame_bytes",
         "hedge_delay_us",
         "in_doubt",
         "is_write",
+        "late_refusal",
         "number",
         "on_done",
         "partition_key",
@@ -151,8 +155,9 @@ class Request(Generic[T]):
         self.table_retried = False
         self.target = 0  # The only member that can serve the request, or 0 for any member.
         self.timeout = 0  # 0 selects the session's timeout.
-        # The minimum time before the request is also sent to another node. A node from which
-        # nothing has arrived since the request was sent gets only an eighth of this time.
+        # The minimum time before the request is also sent to a second node. If the first node has
+        # sent nothing at all since the request went out, the client waits only an eighth of this
+        # time.
         self.hedge_delay_us = 0
         self.sequence = 0
         self.submitted_at = 0
@@ -160,7 +165,8 @@ class Request(Generic[T]):
         self.attempt_deadline = 0
         self.check_at = 0  # The time by which the session must next check this request's timeouts.
         self.resume_at = 0  # The earliest time at which the request may be resent.
-        # Until when a refused request waits for other nodes to connect, or 0 if it is not waiting.
+        # The time until which a refused request waits for connections to other nodes, or 0 if the
+        # request is not waiting.
         self.elsewhere_until = 0
         self.sent_at = -1
         self.connection: NodeConnection | None = None  # The connection of the current attempt.
@@ -174,7 +180,8 @@ class Request(Generic[T]):
         # The last refusal, which is reported if no other node serves the request.
         self.refusal: KvorumError | None = None
         self.refused_at = 0  # When the last refusal arrived.
-        # Whether a node may have executed the request without the client knowing.
+        # Whether a node may have executed the request without the client having learned the
+        # outcome.
         self.in_doubt = False
         self.doubt_reason = ""  # The message of the last response that reported an unknown outcome.
         # The reason in the last refusal that arrived after the request had moved to another node.
@@ -222,9 +229,9 @@ class Request(Generic[T]):
         return self.in_doubt and not self.repeatable
 
     def is_only_with(self, connection: NodeConnection) -> bool:
-        """Return whether this is a read that no node other than ``connection`` may still answer.
+        """Return whether this is a read that only ``connection`` can still answer.
 
-        If so, a late refusal on ``connection`` still counts.
+        If so, a refusal that arrives late on ``connection`` still applies to the read.
         """
         others = [self.connection, *[other for other in self.timed_out if other.ready]]
         return not self.is_write and all(other in (None, connection) for other in others)
@@ -322,13 +329,16 @@ class Put(Request[Stored[V]]):
         self.options = options
         self.codec: Codec[Any] = BYTES  # Decodes the current value in a conflict response.
         self.given: V | None = None  # The value before encoding, for ``Stored.value``.
-        self.brief = False  # If true, the response is not decoded, and the result is ``WRITTEN``.
+        # If true, the response is not decoded, and the put returns the shared placeholder result
+        # ``WRITTEN``.
+        self.brief = False
         # If true, nodes keep remembering the put's id after the put is done, so that it can be
         # resent without being applied twice.
         self.held = False
         self.client_id = b""
         self.counter = 0
-        # The time of the first attempt on the client's clock, or -1 if no node can have the put.
+        # The time of the first attempt on the client's clock, or -1 if no node can have received
+        # the put.
         self.first_sent_at = -1
         # The time of the first attempt, converted to the clock of the node to which the put was
         # last sent.
@@ -355,8 +365,8 @@ class Put(Request[Stored[V]]):
 
     @override
     def may_resend(self, now: int, window: int) -> bool:
-        # Resending is safe only if the node owns the key. Any other node forwards the put, possibly
-        # to a different owner that would apply it again.
+        # Resending is safe only if the node owns the key. Any other node forwards the put, and
+        # might choose a different owner this time, which would apply the put a second time.
         return self.to_owner and self.is_in_retry_window(now, window)
 
     @override
@@ -600,7 +610,8 @@ def decode_found(payload: bytes, codec: Codec[Any] = BYTES, key: bytes = b"") ->
 
 
 def _once_per_put(versions: list[Value]) -> list[Value]:
-    # A put that was retried on another node can be stored twice, but it is one write.
+    # A put that was retried on another node may have been stored as two versions. Report only one
+    # of them, because both come from the same write.
     first: dict[tuple[bytes, bool, bytes, bytes], Value] = {}
     for version in versions:
         first.setdefault(version.write, version)

@@ -22,8 +22,8 @@ class BaseRuntime(ABC):
     def __init__(self) -> None:
         # Readers of named change feeds, whose positions are saved when the client is closed.
         self._readers: dict[Any, None] = {}
-        # The tasks that are starting change feeds. Later requests wait for them. Always empty in
-        # the blocking client.
+        # The tasks that are starting change feeds. New requests wait until these tasks have
+        # finished. Always empty in the blocking client.
         self._starting_feeds: dict[Any, None] = {}
 
     @abstractmethod
@@ -48,7 +48,7 @@ class Runtime(BaseRuntime):
         time.sleep(duration / 1_000_000)
 
     def _idle(self, duration: int) -> None:
-        """Pause a background wait. In tests, unlike ``_sleep``, this does not skip virtual time."""
+        """Sleep during background work. Unlike ``_sleep``, this does not advance simulated time."""
         self._sleep(duration)
 
     def _wait_for_feeds(self) -> None:
@@ -67,7 +67,7 @@ class AsyncRuntime(BaseRuntime):
         await asyncio.sleep(duration / 1_000_000)
 
     async def _idle(self, duration: int) -> None:
-        """Pause a background wait. In tests, unlike ``_sleep``, this does not skip virtual time."""
+        """Sleep during background work. Unlike ``_sleep``, this does not advance simulated time."""
         await self._sleep(duration)
 
     async def _wait_for_feeds(self) -> None:

@@ -38,7 +38,7 @@ class Condition:
         return list(dict.fromkeys(str(path[0]) for path in operands if isinstance(path, tuple)))
 
     def holds(self, item: Item) -> bool:
-        """Return whether an item meets the condition. Pass an empty item for a missing one."""
+        """Return whether an item meets the condition. Pass ``{}`` if the item does not exist."""
         return _holds(self.root, item)
 
 
@@ -53,9 +53,10 @@ def parse_condition(
 
 
 def bound_condition(tree: Operand, places: Placeholders) -> tuple[Call, list[Call]]:
-    """Resolve a condition's placeholders, validate it, and return its root and all its calls.
+    """Resolve a condition's placeholders, and validate the condition.
 
-    Raises ``ExpressionInvalid``.
+    Return the root of the expression tree, and all operators and functions in the tree. Raises
+    ``ExpressionInvalid``.
     """
     calls: list[Call] = []
     root = places.operand(tree, calls)

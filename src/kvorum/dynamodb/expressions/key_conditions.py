@@ -125,7 +125,7 @@ class KeyCondition:
         return KeyRange(partition, low=value, low_included=operator == ">=", equal=equal)
 
     def _check_ranges(self, schema: KeySchema) -> None:
-        """Reject a condition on a sort key attribute unless all attributes before it use "="."""
+        """Reject a condition on a sort key attribute unless all earlier attributes use "="."""
         names = [attribute.name for attribute in schema.ranges]
         last = max(
             [position for position, name in enumerate(names) if name in self.tests], default=0
@@ -180,7 +180,7 @@ def key_condition(root: Call) -> KeyCondition:
 
 
 def _test(call: Call) -> tuple[str, KeyTest]:
-    """Return the name of the attribute that a comparison tests, and the test."""
+    """Return the name of the attribute in a comparison, and the condition on that attribute."""
     if call.name not in _MIRRORED and call.name not in ("BETWEEN", "begins_with"):
         raise invalid(f"Invalid operator used in KeyConditionExpression: {call.name}")
     paths = [operand for operand in call.operands if isinstance(operand, tuple)]

@@ -104,7 +104,7 @@ class _Reader:
         self.faults: dict[str, str] = {}
 
     def accept(self, expected: str) -> bool:
-        """Consume the next token if it is ``expected``, and return whether it was."""
+        """Consume the next token if it equals ``expected``. Return whether a token was consumed."""
         if self.tokens[self.at] != expected:
             return False
         self.at += 1
@@ -267,7 +267,7 @@ class _OperandReader(_Reader, ABC):
         return operand
 
     def misused(self, function: str) -> None:
-        """Record the error that a function is used as the wrong kind: value or condition."""
+        """Record an error: a function is used as a value but is a condition, or vice versa."""
         text = "The function is not allowed to be used this way in an expression; function: "
         self.faults.setdefault("misused", text + function)
 
@@ -379,7 +379,10 @@ class _ProjectionReader(_Reader):
 
 
 def _with_cache(read: Callable[[str], Syntax]) -> Callable[[str], Syntax]:
-    """Wrap a parser with a size check and a cache. Applications repeat a few short expressions."""
+    """Add a size check and a cache to a parser.
+
+    Caching helps because applications send the same few short expressions again and again.
+    """
     cached_read = lru_cache(CACHED_EXPRESSIONS)(read)
 
     def remembering(text: str) -> Syntax:

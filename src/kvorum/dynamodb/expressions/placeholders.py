@@ -27,7 +27,7 @@ _PATH_FUNCTIONS: Final = (
 
 
 class Placeholders:
-    """The placeholders of one request. Tracks which of them its expressions have used."""
+    """The placeholders of one request, with a record of which ones have been used."""
 
     __slots__ = ("names", "nested", "unused_names", "unused_values", "values")
 
@@ -164,7 +164,8 @@ def check_parameters(
         missing = f": {' and '.join(with_values)} {'are' if len(with_values) > 1 else 'is'} null"
         raise malformed(
             "ExpressionAttributeValues can only be specified when using expressions"
-            # DynamoDB names the missing expressions only in errors for read operations.
+            # DynamoDB's error message lists the missing expressions for read operations, but not
+            # for writes.
             f"{missing if 'ProjectionExpression' in expressions else ''}"
         )
 

@@ -58,7 +58,7 @@ class Update:
     def __init__(self, changes: list[UpdateAction], mismatch: str = WRONG_OPERAND) -> None:
         self.changes = changes
         # The updated item consists of at most this many parts: the old item, and one value for each
-        # action. This is used to bound its size.
+        # action. The count gives an upper bound on the size of the updated item.
         self.parts = 1 + len(changes)
         self.mismatch = mismatch
         self.touched = Projection(change.path for change in changes)
@@ -211,7 +211,7 @@ def _write(item: Value, path: Path, value: Value) -> None:
 
 
 def _remove(item: Value, paths: list[Path]) -> None:
-    """Remove the values at these paths. Each list is compacted only once, as it may be long."""
+    """Remove the values at these paths. Each list is rebuilt only once, since lists can be long."""
     lists: dict[Path, list[Value | None]] = {}
     for path in paths:
         parts, last = _container(item, path), path[-1]

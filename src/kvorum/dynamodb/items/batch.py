@@ -75,7 +75,8 @@ def batch_get_item(call: ApiCall) -> Steps[bytes]:
     size = 0
     for start in range(0, len(gets), READ_CHUNK_KEYS):
         chunk = gets[start : start + READ_CHUNK_KEYS]
-        # If the response is already full, these keys are returned as unprocessed.
+        # Start with a failure for each key. If the response is already full, the keys are not read,
+        # and the failures cause them to be returned as unprocessed.
         answers: list[Any] = [Failure("", "")] * len(chunk)
         if size < RESPONSE_BYTES_MAX:
             answers = yield from call.try_send_all([get.question for get in chunk])
@@ -159,7 +160,7 @@ def _checked_gets(body: bytes) -> tuple[BatchGetItem, dict[str, ReadProjection]]
 def _gets_of(
     call: ApiCall, name: str, table_request: KeysAndAttributes, checked: ReadProjection
 ) -> Steps[list[_Get]]:
-    """Return the reads that the batch requests from one table."""
+    """Build one read for each key that a BatchGetItem request lists for the table ``name``."""
     projection, nested = checked
     table = yield from call.api.catalog.find(call, name, AccessLevel.READ)
     places = [table.schema.key_of(key) for key in table_request.keys]

@@ -47,8 +47,8 @@ OPTIONS: Final = (
     "condition_expression", "expected", "conditional_operator", "return_values",
     "return_consumed_capacity", "return_item_collection_metrics",
 )  # fmt: skip
-# The projection of a read (None for all attributes), and the top-level attributes that it uses as
-# maps or lists.
+# The projection of a read (None for all attributes), and the top-level attributes that the
+# projection treats as maps or lists, such as "a" in "a.b".
 ReadProjection: TypeAlias = tuple[Projection | None, Collection[str]]
 _options_of: Final = attrgetter(*OPTIONS)
 PLACEHOLDERS: Final = ("ExpressionAttributeNames", "ExpressionAttributeValues")

@@ -93,11 +93,12 @@ class _PageBuilder:
         self.table = table
         self.index = index
         self.filter = condition
-        # The key condition, if it must be checked for each item because the scanned range may
-        # contain items that do not meet it.
+        # The key condition to check on each item. It is set only if the scanned range can contain
+        # items that do not match.
         self.keys: KeyCondition | None = None
         self.projection = projection
-        # 0 means that only the page size limits the number of items.
+        # The maximum number of items in the page. If it is 0, the page is limited only by its size
+        # in bytes.
         self.limit = request.limit or 0
         # The items to return. They are already encoded, so that a large response is quick to build.
         self.items: list[msgspec.Raw] = []
@@ -186,7 +187,7 @@ def _fetches(
     condition: Condition | None,
     projection: Projection | None,
 ) -> bool:
-    """Return whether a request needs attributes that its local index does not project."""
+    """Return whether a request needs attributes that the local index does not include."""
     if index is None or index.attributes is None or index.is_global:
         return False
     names = [name for part in (condition, projection) if part for name in part.attributes]
@@ -243,7 +244,7 @@ def _check_projected(
     filter_condition: Condition | None,
     projection: Projection | None,
 ) -> None:
-    """Reject a request for attributes that its global index does not project."""
+    """Reject a request that asks a global index for attributes that the index does not include."""
     if index is None or not index.is_global or index.attributes is None:
         return
     if request.select == "ALL_ATTRIBUTES":

@@ -122,8 +122,8 @@ def transact_write_items(call: ApiCall) -> Steps[bytes]:
         )  # Use the old format of the commit record, because some nodes run an earlier release.
     if (yield from _conclude(call, pending, table, decision, proposal)):
         for entry in pending:
-            # A write has no response here if a retry of the same call committed the transaction
-            # first.
+            # A write has no response if a retry of the same API call committed the transaction
+            # before this attempt did.
             if isinstance(entry.answer, bytes):
                 totals.add(entry.write.table.name, entry.answer)
         return encode(totals.response_members("Write", CAPACITY_FACTOR))
@@ -148,11 +148,11 @@ def _conclude(
     commit_failure = state if isinstance(state, Failure) else None
     if not isinstance(state, bytes):
         # It is unknown whether the commit was recorded. Propose an abort to find out: the first
-        # recorded decision is final, and the response contains it.
+        # recorded decision is final, and the response reports that decision.
         (state,) = yield from call.send_all([call.change_request(table, place, DECIDE, ABORTED)])
     committed = is_committed(state)
-    # If the call is older than the lifetime of a client token, a retry on another node may have
-    # committed the transaction, and its commit record may have expired since.
+    # A retry on another node may have committed the transaction. If this call is older than the
+    # lifetime of a client token, the record of that commit may already have expired.
     may_have_expired = not committed and call.age >= TOKEN_LIFETIME_US
     if committed or may_have_expired:
         # Keep the index entries that this attempt has reserved (claimed). All attempts of a call
@@ -241,7 +241,8 @@ def _check(item: TransactWriteItem, size: int) -> Checked:
         raise invalid("TransactItems can only contain one of Check, Put, Update or Delete")
     write = present[0]
     if item.update is None and write.condition_expression is None:
-        # Without an expression, unused placeholders are allowed here, but they must be valid.
+        # If the write has no expression, a transaction accepts unused placeholders, but still
+        # validates them.
         placeholders_of(write.expression_attribute_names, write.expression_attribute_values)
         write = msgspec.structs.replace(
             write, expression_attribute_names=None, expression_attribute_values=None
@@ -279,9 +280,9 @@ def _writes(
 def _unlock(
     call: ApiCall, pending: list[PendingWrite], table: bytes, decision: bytes, committed: bool
 ) -> Steps[None]:
-    """Commit or roll back the write to each item, and remove its lock.
+    """Commit or roll back the write to each item, and remove the item's lock.
 
-    If an item is unreachable now, the next request that finds its lock does this instead.
+    If an item is unreachable now, its lock is resolved by the next request that finds the lock.
     """
     argument = msgspec.msgpack.encode([decision, committed])
     requests = [
@@ -302,14 +303,14 @@ def _unlock(
 
 
 def _reason(failure: Failure) -> Failure:
-    """Return an error as a reason for canceling the transaction, or raise it if it is not one."""
+    """Return the failure if it is a reason to cancel the transaction. Raise any other failure."""
     if "cannot contain an empty" in failure.message:
         raise failure  # This error rejects the whole request instead of canceling the transaction.
     return failure
 
 
 def _cancelled(failures: list[Failure | None]) -> Failure:
-    """Return a TransactionCanceledException from each item's failure, or None if it had none."""
+    """Return a TransactionCanceledException, given each item's failure (None if it had none)."""
     reasons: list[dict[str, Any]] = []
     for failure in failures:
         if failure is None:
@@ -332,7 +333,7 @@ def cancelled(reasons: list[dict[str, Any]]) -> Failure:
 def _repeated_answer(
     call: ApiCall, request: TransactWriteItems, writes: list[ItemWrite]
 ) -> Steps[bytes]:
-    """Return the response to a retry of a committed transaction, which is charged as a read."""
+    """Return the response to a retry of a committed transaction. The retry is charged as a read."""
     capacity_mode = request.return_consumed_capacity
     if capacity_mode in (None, "NONE"):
         return b"{}"

@@ -51,7 +51,8 @@ TRANSACT_MEMBERS: Final = {
 }
 # The error codes for which a batch response includes the table name.
 CODES_WITH_TABLE_NAME: Final = ("ConditionalCheckFailed", "DuplicateItem")
-# Statements with more characters are parsed in a thread, because they would block the event loop.
+# Statements longer than this are parsed in a thread, because parsing them would block the event
+# loop.
 INLINE_STATEMENT_CHARS_MAX: Final = 2000
 WRONG_TOKEN: Final = "Invalid NextToken"
 NO_CONDITION: Final = "EXISTS can only be used in transactions"
@@ -156,7 +157,8 @@ def _item_request(
 class _PagePosition(msgspec.Struct, array_like=True):
     """The position at which a page starts. It is encoded in NextToken."""
 
-    # A digest of the statement, because a token is valid only for the statement that produced it.
+    # A digest of the statement, because a pagination token is valid only for the statement that
+    # produced the token.
     statement: bytes
     partition: int = 0
     start: Item | None = None
@@ -311,7 +313,7 @@ def _partition_value(condition: Test) -> Any:
 
 
 def batch_execute_statement(call: ApiCall) -> Steps[bytes]:
-    """Handle BatchExecuteStatement. Each statement reads or writes one item, and may fail alone."""
+    """Handle BatchExecuteStatement, whose single-item statements succeed or fail separately."""
     request = yield from call.compute(call.body, lambda: decode(BatchExecuteStatement, call.body))
     statements: list[Statement | Failure] = []
     for entry in request.statements:

@@ -85,7 +85,9 @@ class _StatementParser:
         self.calls: list[Call] = []
 
     def accept(self, word: str) -> bool:
-        """Consume the next token if it is this keyword or symbol, and return whether it was."""
+        """Consume the next token if it is this keyword or symbol. Return True if it
+        was consumed.
+        """
         if self.marks[self.at] != word:
             return False
         self.at += 1

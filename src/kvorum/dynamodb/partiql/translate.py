@@ -44,7 +44,7 @@ class Statement(NamedTuple):
         return row
 
     def attributes(self, names: Iterable[str]) -> list[str]:
-        """Return the names of the attributes to read. For ``SELECT *``, these are ``names``."""
+        """Return the names of the attributes to read. For ``SELECT *``, return ``names``."""
         columns = [str(path[0]) for path in self.columns] or names
         return list(dict.fromkeys([*columns, *(self.where.attributes if self.where else ())]))
 
@@ -137,7 +137,7 @@ def _column(path: Path) -> str:
 
 
 def _values_of(name: str, test: Call) -> list[Value]:
-    """Return the values to which a condition restricts an attribute, or [] if it does not."""
+    """Return the values that a condition allows for an attribute, or [] if it lists none."""
     values: list[Value] = []
     for alternative in joined_by("OR", test):
         if alternative.name not in ("=", "IN") or alternative.operands[0] != (name,):

@@ -19,8 +19,8 @@ Item: TypeAlias = dict[str, Value]
 DEPTH_MAX: Final = 32
 ITEM_BYTES_MAX: Final = 400 * 1024
 NAME_BYTES_MAX: Final = 65535
-# The maximum number of quote characters in JSON that is processed on the event loop. It limits the
-# number of values, because each value has at least two quotes.
+# JSON with more quote characters than this is too large to process on the event loop. Counting
+# quotes is a cheap way to bound the number of values, because each value has at least two quotes.
 QUOTES_MAX: Final = 10_000
 TYPES: Final = ("S", "N", "B", "SS", "NS", "BS", "M", "L", "NULL", "BOOL")
 _NOT_BASE64: Final = re.compile(r"[^A-Za-z0-9+/=]|=[^=]")

@@ -11,8 +11,7 @@ from typing import Final
 from kvorum.dynamodb.errors import invalid
 
 DIGITS_MAX: Final = 38
-# The highest allowed decimal exponent of a number's first significant digit. ``LOWEST`` is the
-# lowest.
+# The highest allowed decimal exponent of a number's first significant digit.
 HIGHEST: Final = 125
 LOWEST: Final = -130
 _FORM: Final = re.compile(r"([+-]?)([0-9]*)(?:\.([0-9]*))?(?:[eE]([+-]?)0*([0-9]+))?")
@@ -32,8 +31,8 @@ def normal(text: str) -> str:
     if not digits:
         if "e" not in text.lower():
             return "0"
-        # Zero has no significant digit. If it is written with an exponent, as in 0e200, the range
-        # check uses the position of the zero itself.
+        # Zero has no significant digit whose exponent could be checked. For a zero that is written
+        # with an exponent, such as 0e200, check the exponent of the digit 0.
         first += 1
     if first > HIGHEST:
         raise invalid(

@@ -38,12 +38,13 @@ if not TYPE_CHECKING:
 
 NAME_PATTERN = "^[a-zA-Z0-9_.-]+$"
 Name: TypeAlias = Annotated[str, Meta(min_length=3, max_length=255, pattern=NAME_PATTERN)]
-AttributeName: TypeAlias = str  # ``attribute_values.py`` checks its length.
+# The length of an attribute name is checked in ``attribute_values.py``.
+AttributeName: TypeAlias = str
 KeyName: TypeAlias = Annotated[str, Meta(min_length=1, max_length=255)]
 Names: TypeAlias = Annotated[list[AttributeName], Meta(min_length=1)]
 Positive: TypeAlias = Annotated[int, Meta(ge=1)]
-# Metadata key that marks constraints for which DynamoDB uses its newer error format, which omits
-# the value.
+# The metadata key that marks a constraint as using DynamoDB's newer error format. That format does
+# not quote the invalid value.
 NEWER = "newer"
 Tokens: TypeAlias = dict[str, AttributeName]
 
@@ -336,7 +337,8 @@ class DynamoTableSpec(Shape, kw_only=True):
     """The settings that CreateTable and UpdateTable have in common."""
 
     table_name: str | None = (
-        # Validated in ``dynamodb/tables/operations.py``, because its error messages are different.
+        # This field is validated in ``dynamodb/tables/operations.py``, because DynamoDB's error
+        # messages for it do not have the usual format.
         None
     )
     attribute_definitions: list[AttributeDefinition] | None = None

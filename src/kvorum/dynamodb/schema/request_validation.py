@@ -40,8 +40,8 @@ from kvorum.dynamodb.schema.request_types import (
 T = TypeVar("T", bound=Shape)
 COMPLAINTS_MAX: Final = 10
 SHOWN_MAX: Final = 2000  # The maximum number of characters of a value that an error message quotes.
-# The maximum number of list elements that are quoted. Most elements have over ten characters, so
-# this many fill ``SHOWN_MAX``.
+# The maximum number of list elements that an error message quotes. Most elements have over ten
+# characters, so more elements would not fit into the length limit ``SHOWN_MAX``.
 ELEMENTS_SHOWN_MAX: Final = 200
 # Prefix of an ARN, which a request may use instead of a table name.
 ARN: Final = "arn:aws:dynamodb:"
@@ -88,7 +88,7 @@ def decode(kind: type[T], body: bytes) -> T:
 def _reported_violations(
     kind: type[Shape], document: dict[str, Any], complaints: list[str]
 ) -> list[str]:
-    """Return the violations that DynamoDB would report, which is not always all of them."""
+    """Select the violations that DynamoDB would report. DynamoDB omits some in certain cases."""
     if kind is BatchWriteItem:
         return [complaint for complaint in complaints if ENUM in complaint] or complaints
     if kind not in (PutItem, UpdateItem):
@@ -143,7 +143,8 @@ class _Validator:
                 kind = get_args(kind)[0]
         if kind is AttributeValue:
             return typed(content)
-        if content is None:  # Only list elements can be null here.
+        # A null value can only be a list element, because null members of objects are ignored.
+        if content is None:
             return self._miss(path)
         if get_origin(kind) is Literal:
             text = expect(content, str, "String")

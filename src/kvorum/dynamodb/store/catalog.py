@@ -89,8 +89,8 @@ class StreamRecord(msgspec.Struct, omit_defaults=True):
     # The id of the cluster whose Raft logs ``starts`` and ``ends`` refer to, in hex. Earlier
     # releases left it empty.
     cluster: str = ""
-    # Only for a stream that an earlier release created: for each partition, the first log index
-    # whose record has a sequence number in the current format.
+    # For each partition, the first Raft log index whose stream record has a sequence number in the
+    # current format. Set only for a stream that an earlier release created.
     ordered: list[int] = []
 
     def belongs_to(self, cluster: str, ends: list[int]) -> bool:
@@ -129,7 +129,8 @@ class TableRecord(msgspec.Struct, omit_defaults=True):
     decreases: int = 0  # Number of throughput decreases on the day of the last decrease.
     on_demand: dict[str, int] = {}  # The OnDemandThroughput limits, if any are set.
     warm: dict[str, int] = {}  # The requested WarmThroughput, in units per second.
-    # The ARN or id of the KMS key from the SSESpecification. It is only reported back to clients.
+    # The ARN or id of the KMS key from the SSESpecification. The value has no effect, except that
+    # it is reported back to clients.
     key_arn: str = ""
     is_protected: bool = False
     table_class: str = ""
@@ -146,12 +147,15 @@ class TableRecord(msgspec.Struct, omit_defaults=True):
     streams: list[StreamRecord] = []
     # When the billing mode became PAY_PER_REQUEST, in seconds since 1970.
     on_demand_from: float = 0.0
-    # The requested point-in-time recovery period. It is only reported back to clients.
+    # The requested point-in-time recovery period. The value has no effect, except that it is
+    # reported back to clients.
     recovery_days: int = 0
-    # Identifies the last restore or failover that the indexes and backfill positions take into
-    # account. Earlier releases did not store this.
+    # Identifies the most recent restore or failover that this description has been adjusted for. A
+    # later restore or failover means that the indexes may be incomplete. None if an earlier release
+    # wrote the description.
     lineage: Lineage | None = None
-    # Whether the pending backfill was caused by a restore or a failover.
+    # Whether the pending pass that indexes existing items (the backfill) was caused by a restore or
+    # a failover.
     is_repairing: bool = False
     # When to remove the orphaned index entries that a restore or failover may have left, in seconds
     # since 1970. 0 if no such cleanup is pending.
@@ -159,8 +163,8 @@ class TableRecord(msgspec.Struct, omit_defaults=True):
     # The number of the index from which orphaned entries are being removed, or 0 while the cleanup
     # is still checking the table's items.
     cleanup_index: int = 0
-    # The position, in hex, that the cleanup has reached in the index ``cleanup_index`` or in the
-    # table's items.
+    # How far the removal of orphaned index entries has got: a position, in hex, in the table's
+    # items or in the index with the number ``cleanup_index``.
     cleanup_position: str = ""
 
     @property
@@ -240,7 +244,8 @@ class DynamoTable:
         self.indexes = indexes
         self.expiry = record.expiry
         self.streams = record.streams
-        # Without indexes and time to live, a write takes a single step.
+        # True if the table has neither indexes nor a time to live, so that a write takes a single
+        # step.
         self.is_plain = not indexes and not record.expiry
         self.read_at = read_at  # When the table's description was read.
 
@@ -295,7 +300,7 @@ class Catalog:
     def __init__(self, turns: NodeDriver) -> None:
         self._node = turns.node
         self._open: dict[str, DynamoTable] = {}
-        # The topology epoch in which the cached tables were read.
+        # The version number (epoch) of the cluster topology when the cached tables were read.
         self._epoch = self._node.ring.topology.epoch
 
     def find(
@@ -314,8 +319,8 @@ class Catalog:
         name = table_named(name)
         call.check(level, name)
         epoch = self._node.ring.topology.epoch
-        # Clear the cache when the topology changes, because a failover may have left indexes
-        # incomplete.
+        # Clear the cache when the cluster topology changes. The change may be a failover, after
+        # which indexes that are cached as complete can lack entries.
         if epoch != self._epoch:
             self._epoch = epoch
             self._open.clear()
@@ -341,7 +346,8 @@ class Catalog:
         read_at = self._node.env.now
         table_id = yield from self._ensure_storage_table(call, record.stored_in)
         indexes = []
-        # Computing the size takes time, and only responses about local indexes need it.
+        # Computing the table's size takes time, so skip it unless the table has a local index. Only
+        # responses about local indexes report the size.
         gigabytes = self.size_of(record.stored_in)[1] // GIGABYTE + 1 if record.indexes else 0
         for index in record.indexes:
             index_id = yield from self._ensure_storage_table(call, record.entries_in(index))
@@ -356,8 +362,9 @@ class Catalog:
     def _ensure_storage_table(self, call: ApiCall, name: str) -> Steps[bytes]:
         settings = self._node.registry.by_name(name)
         if settings is None:
-            # Do not create the table while a restore is about to give one of its temporary tables
-            # this name. The new, empty table would hide the restored items.
+            # A restore fills a temporary table and then renames it. Do not create a table under the
+            # final name in the meantime, because the new, empty table would hide the restored
+            # items.
             working_name = f"{name[:90]}.restoring-"
             if any(table.name.startswith(working_name) for table in self._node.registry.tables()):
                 raise Failure(
@@ -421,8 +428,8 @@ class Catalog:
         if before is None:
             is_suspect = may_have_lost_writes_since(record.created, now, settings)
         elif before == now or now.precedes(before):
-            # Either nothing has changed, or the description was written under a newer topology than
-            # this node knows.
+            # The indexes need no rebuild. Either no restore or failover has happened, or the
+            # description was written by a node with a newer cluster topology than this node has.
             return record
         else:
             is_suspect = may_have_lost_writes(before, now)
@@ -498,7 +505,9 @@ class Catalog:
         self._open.pop(name, None)
         table_id = yield from self._ensure_storage_table(call, CATALOG)
         if record is not None and record.lineage is None:
-            # Only the description of a new table has no ``lineage`` at this point.
+            # The table is new, because the description of an existing table gets its ``lineage``
+            # when it is read. Record the current value, so that a later restore or failover can be
+            # detected.
             record = msgspec.structs.replace(record, lineage=self.lineage)
         encoded = None if record is None else msgspec.json.encode(record)
         argument = msgspec.msgpack.encode([expected, encoded])

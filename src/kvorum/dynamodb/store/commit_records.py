@@ -35,9 +35,9 @@ def read_decisions(call: ApiCall, lock_times: dict[bytes, int]) -> Steps[dict[by
         if value is not None
     }
     wall = call.connection.turns.env.wall
-    # A lock with a timestamp in the future also counts as timed out. It was made with a wrong
-    # clock, perhaps in the cluster that a backup came from, and waiting for it could block the item
-    # for years. Aborting is always safe.
+    # A lock with a timestamp in the future also counts as timed out. Such a lock was made with a
+    # wrong clock, perhaps in the cluster that a backup came from, and could otherwise block the
+    # item for years. Aborting its transaction is always safe.
     timed_out = [
         transaction
         for transaction, at in lock_times.items()
@@ -56,7 +56,7 @@ def read_decisions(call: ApiCall, lock_times: dict[bytes, int]) -> Steps[dict[by
 
 
 def resolve_locks(call: ApiCall, values: Sequence[bytes | None]) -> Steps[list[bytes | None]]:
-    """Replace each locked value by its new item if its transaction committed, else the old."""
+    """Replace each locked value by the new item if committed, and otherwise by the old item."""
     locks = {position: lock for position, value in enumerate(values) if (lock := lock_of(value))}
     items = list(values)
     if locks:
@@ -76,7 +76,7 @@ def is_committed(state: bytes | None) -> bool:
 
 
 def unlock(call: ApiCall, table: bytes, key: StorageKey, decision: bytes, at: int) -> Steps[bool]:
-    """Remove a lock that blocks a write. Return False if its transaction is still running."""
+    """Remove a lock that blocks a write. Return False if the lock's transaction is running."""
     states = yield from read_decisions(call, {decision: at})
     if decision not in states:
         return False

@@ -43,11 +43,11 @@ FIVE_YEARS_SECONDS: Final = 5 * 366 * 86_400
 SECONDS_DIGITS: Final = 12
 # An item that is written with an expiry time in the past stays readable for this long.
 EXPIRY_GRACE_SECONDS: Final = 5
-# An item's claims (reservations of index entries) expire this long after the item, so that a small
-# extension of its lifetime needs no new claims.
+# An item's reservations of index entries (claims) expire this long after the item does. The margin
+# allows a write to extend the item's lifetime a little without reserving the entries again.
 CLAIM_GRACE_US: Final = 86_400_000_000
-# An unused claim (reservation of an index entry) counts as abandoned after this time, because the
-# write that made it can no longer reach the item's leader.
+# A reservation of an index entry (a claim) that no item uses counts as abandoned after this time.
+# By then, the write that made the reservation can no longer reach the item's Raft leader.
 CLAIM_ABANDONED_AFTER_US: Final = 300_000_000
 
 StorageKey = tuple[bytes, bytes]  # The partition key and sort key of a stored item or index entry.
@@ -64,7 +64,9 @@ class IndexKeys(msgspec.Struct, array_like=True):
     is_global: bool = True
     # The projected attributes, or None if all attributes are projected.
     attributes: list[str] | None = None
-    gigabytes: int = 1  # An upper bound on the size of any item collection in the table.
+    # An upper bound, in gigabytes, on the total size of the items that share one partition key (an
+    # item collection).
+    gigabytes: int = 1
 
     def project(self, item: Item | None) -> Item | None:
         """Return the item's projected attributes, or None if it is not in this index."""
@@ -83,13 +85,14 @@ class IndexedWrite(msgspec.Struct, array_like=True):
     digest: bytes  # The digest of the item's key.
     indexes: list[IndexKeys]
     token: str
-    claimed: list[tuple[int, bytes, bytes]]  # The index entries that this write has claimed.
+    # The index entries that this write has reserved (claimed).
+    claimed: list[tuple[int, bytes, bytes]]
     expiry: str = ""  # The name of the time-to-live attribute, or "" if there is none.
     at: int = 0  # When the write was requested, in seconds since 1970.
 
 
 class EntriesMissing(Failure):
-    """Tells the writer that the new item needs index entries that it has not claimed yet."""
+    """Tells the writer that it must reserve more index entries before the item is written."""
 
     def __init__(self, places: list[tuple[int, bytes, bytes]], expiry: int) -> None:
         encoded = [[number, *[part.hex() for part in place]] for number, *place in places]
@@ -162,14 +165,14 @@ def token_of(put_id: bytes, expiry: int) -> str:
 
 
 def token_expiry(token: str) -> int:
-    """Return when the index claims with this token expire (Unix microseconds), or 0 for never."""
+    """Return when a token's index reservations expire, in Unix microseconds, or 0 for never."""
     return int(token.partition(".")[2] or 0)
 
 
 def token_covers(token: str, expiry: int) -> bool:
-    """Return whether the index claims with this token suit an item that expires at ``expiry``.
+    """Return whether a token's index reservations suit an item that expires at ``expiry``.
 
-    The claims must outlast the item. They must expire if the item expires, and only then.
+    The reservations must outlast the item. They must expire if the item expires, and only then.
     """
     end = token_expiry(token)
     return expiry < end if expiry else not end
@@ -266,19 +269,19 @@ class IndexEntry(msgspec.Struct):
 
 
 def expiry_of_entry(entry: IndexEntry) -> int:
-    """Return when an entry's last claim expires, in microseconds since 1970, or 0 for never."""
+    """Return when an index entry's last reservation expires (Unix microseconds), or 0 for never."""
     ends = [token_expiry(token) for token in entry.claims]
     return max(ends) if all(ends) else 0
 
 
 def claim(entry: IndexEntry | None, key: Item, token: str, at: int) -> IndexEntry:
-    """Return the entry with an added claim."""
+    """Return the index entry with an added reservation (claim) for the write with ``token``."""
     claims = {} if entry is None else entry.claims
     return IndexEntry(key, claims | {token: at})
 
 
 def release(entry: IndexEntry | None, tokens: list[str]) -> IndexEntry | None:
-    """Return the entry without the given claims, or None if no claim remains."""
+    """Return the index entry without these reservations (claims), or None if none remain."""
     if entry is None:
         return None
     claims = {token: at for token, at in entry.claims.items() if token not in tokens}

@@ -16,24 +16,26 @@ from kvorum.model.cluster.regions import primary_region_of
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.tables import TableSettings
 
-# The first DynamoDB table's creation time can precede that of the catalog table by this much,
-# because the catalog table is created on demand.
+# The first DynamoDB table can be up to this many seconds older than the catalog table, which stores
+# the table descriptions. The reason is that the catalog table is created only when it is first
+# needed.
 CATALOG_CREATION_SECONDS: Final = 10
 
 
 class Lineage(msgspec.Struct, frozen=True):
     """Identifies a period in which atomic tables have lost no acknowledged write."""
 
-    # The id of the catalog table, in hex. A restore creates all tables with new ids.
+    # The id, in hex, of the table that stores the table descriptions. The id changes with each
+    # restore, because a restore creates all tables anew.
     catalog: str
     # The number of regions that have been declared lost.
     removals: int
     # Identifies the current primary region. The value changes with every change of the primary,
     # even if an earlier primary region gets the role back.
     primary: str
-    # How often ``kvorum topology recover`` has run. It is used after a majority of the voters is
-    # lost, for example when the primary region comes back with empty disks and is refilled from
-    # another region.
+    # How many times ``kvorum topology recover`` has been run. Operators run that command after
+    # losing a majority of the nodes that vote on the topology, for example when the primary region
+    # comes back with empty disks and is refilled from another region.
     recoveries: int = 0
 
     def precedes(self, other: "Lineage") -> bool:
@@ -43,7 +45,10 @@ class Lineage(msgspec.Struct, frozen=True):
 
 
 def lineage_of(topology: Topology, catalog: TableSettings) -> Lineage:
-    """Return the cluster's current ``Lineage``. ``catalog`` stores the table descriptions."""
+    """Return a value that changes with each restore or failover of the cluster.
+
+    ``catalog`` is the table that stores the table descriptions.
+    """
     region = primary_region_of(topology.members, topology.voters)
     moved_in = 0 if topology.home_change is None else topology.home_change.epoch
     primary = f"{region}/{moved_in}/{topology.removals.count(region)}"
@@ -64,10 +69,11 @@ def may_have_lost_writes(before: Lineage, now: Lineage) -> bool:
 
 
 def may_have_lost_writes_since(created: float, now: Lineage, catalog: TableSettings) -> bool:
-    """Return whether a table may have lost writes, if an earlier release stored no lineage.
+    """Return whether a restore or failover may have affected a table from an earlier release.
 
-    ``created`` is the table's creation time in seconds since 1970. A table that is older than the
-    catalog table must have been restored, because a restore creates a new catalog table.
+    Earlier releases stored no ``Lineage`` to compare with. ``created`` is the table's creation time
+    in seconds since 1970. A table that is older than the catalog table must have been restored,
+    because a restore creates a new catalog table.
     """
     is_restored = catalog.version[0] / 1_000_000 > created + CATALOG_CREATION_SECONDS
     return is_restored or now.removals > 0 or now.recoveries > 0

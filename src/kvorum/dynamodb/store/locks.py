@@ -13,7 +13,8 @@ from typing import Any, Final
 import msgspec
 
 LOCKED: Final = "ItemLocked"  # The name of an internal failure that is never sent to clients.
-# Separates a stored item, whose JSON contains no zero byte, from its lock.
+# In a stored value, separates the item from the transaction lock that follows it. The item's JSON
+# never contains a zero byte.
 LOCK_SEPARATOR: Final = b"\0"
 COMMITTED: Final = b"committed"
 ABORTED: Final = b"aborted"
@@ -25,7 +26,8 @@ class Lock(msgspec.Struct, array_like=True):
     decision: bytes  # The transaction's id, which identifies its commit record.
     at: int  # When the lock was requested, in microseconds since 1970.
     new: bytes | None
-    # The response to the write that computed ``new``. It is returned when the lock is removed.
+    # The response to the write that computed ``new``. This response is returned when the lock is
+    # removed.
     answer: bytes = b""
     new_expiry: int = 0
     old_expiry: int = 0

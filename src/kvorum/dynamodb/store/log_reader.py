@@ -69,8 +69,9 @@ class LogEntryReader:
         for (_, first_index, _), positions in zip(spans, owners, strict=True):
             results = [next(answers) for _ in positions]
             reads = [decode_scan_result(result) for result in results if isinstance(result, bytes)]
-            # Ignore replicas whose logs have not reached the requested index yet. Continuing from
-            # the end of such a log would deliver changes twice.
+            # Ignore replicas whose Raft logs have not reached the requested index yet. If the
+            # reader continued from the end of such a log, it would move backward and deliver
+            # changes twice.
             reads = [read for read in reads if end_of(read) > first_index]
             read = min(reads, key=start_of, default=None)
             if read is None or start_of(read) > first_index:

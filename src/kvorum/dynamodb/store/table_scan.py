@@ -51,8 +51,8 @@ def walk_ring(
     waiting for the earlier partitions.
     """
     if low.ljust(len(high), b"\0") >= high:
-        # The range is empty, which happens if the previous page stopped exactly at its end. ``low``
-        # is padded for the comparison, because it may be shorter than ``high``.
+        # The range is empty, which happens if the previous page stopped exactly at the end of the
+        # range. ``low`` is padded for the comparison, because it can be shorter than ``high``.
         return
     ring = call.connection.turns.node.ring
     partition = ring.partition_of_engine_key(low)

@@ -36,10 +36,11 @@ from kvorum.dynamodb.store.locks import LOCKED, LockRequest
 
 # Maximum number of attempts at a write whose item other requests keep locking or changing.
 ROUNDS_MAX: Final = 12
-# Maximum number of attempts at a write that is computed in a thread. It must be repeated whenever
-# another node changes the item during the computation.
+# Maximum number of attempts at a write that is computed in a thread. The computation must be
+# repeated whenever another node changes the item before the result is stored.
 LONG_ROUNDS_MAX: Final = 40
-# Initial wait for a running transaction. Each further attempt waits longer.
+# How long a write first waits for a transaction that has locked its item. Each further attempt
+# waits longer.
 PAUSE_SECONDS: Final = 0.005
 
 
@@ -54,7 +55,7 @@ class ItemWrite(NamedTuple):
 
 
 class PendingWrite:
-    """A write in progress. If ``lock`` is set, it only locks the item for a transaction."""
+    """A write in progress. If ``lock`` is set, the write only locks the item for a transaction."""
 
     __slots__ = ("answer", "claimed", "last_sent", "lock", "put_id", "token", "write")
 
@@ -83,8 +84,9 @@ class PendingWrite:
             indexes = [index.keys for index in table.indexes]
             at = call.connection.turns.env.wall // 1_000_000
             if function == TOUCH_ITEM:
-                # Cancel the grace period that keeps an already expired item readable. This is a
-                # background rewrite, so no client expects to read it back.
+                # An item that is written with a past expiry time normally stays readable for a
+                # short grace period. Cancel that period, because this is a background rewrite and
+                # no client expects to read the item back.
                 at -= EXPIRY_GRACE_SECONDS
             indexed_write = IndexedWrite(
                 function,
@@ -107,7 +109,8 @@ class PendingWrite:
 
     def age(self, call: ApiCall) -> int:
         """Return the write's age, so that the leader can reject a retry too old to deduplicate."""
-        # Rewriting an item unchanged (a touch) is idempotent, so its age does not matter.
+        # Rewriting an item unchanged (a touch) is safe to repeat, so the leader need not reject it
+        # for being too old.
         return 0 if self.write.function == TOUCH_ITEM else call.age
 
 
@@ -167,7 +170,8 @@ def run_writes(call: ApiCall, writes: list[PendingWrite]) -> Steps[None]:
         if not to_retry:
             return
         for claimed in (yield from call.try_send_all(claims)):
-            # An index that was just deleted needs no entries.
+            # Ignore a "not found" error. It means that the index was just deleted and needs no
+            # entries.
             if isinstance(claimed, Failure) and claimed.name != RESOURCE_NOT_FOUND:
                 raise claimed
         if is_locked:

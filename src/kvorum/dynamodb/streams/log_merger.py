@@ -57,7 +57,8 @@ class PartitionLogCursor:
 
     def __init__(self, stream: StreamRecord, partition: int, passed: int = 0) -> None:
         self.partition = partition
-        # The log index at which the stream starts. That entry may have been trimmed.
+        # The Raft log index at which the stream starts. The entry at that index may already have
+        # been removed from the log.
         self.first = stream.starts[partition]
         self.end = stream.ends[partition] if stream.ends else LOG_INDEX_MAX
         self.next_index = self.first + passed  # The index of the next entry to fetch.
@@ -80,7 +81,8 @@ class PartitionLogCursor:
         self.bound = self.end
         # Whether the log may have entries that have not been fetched yet.
         self.has_more = self.next_index < self.end
-        self.is_blocked = False  # Whether reading is blocked by a transaction's lock.
+        # Whether reading has stopped at an item that a running transaction has locked.
+        self.is_blocked = False
 
     @property
     def passed(self) -> int:
@@ -137,7 +139,7 @@ class PartitionLogCursor:
             self.next_index = row
 
     def rewind_to_lock(self, locked: LockedItem) -> None:
-        """Rewind to the entry that locked an item, so that a later round reads it again."""
+        """Rewind to the log entry that locked an item, so that this entry is read again later."""
         while self.entries and self.entries[-1].number >= locked.row:
             self.entries.pop()
         self.next_index, self.min_time = locked.row, locked.time
@@ -167,8 +169,9 @@ class LogMerger:
         at_once: int,
     ) -> None:
         self.logs = logs
-        # Whether to skip trimmed entries instead of failing. This is set for a consumer that starts
-        # at the oldest entries, because those are continuously being trimmed.
+        # Whether to skip entries that were removed from the log (trimmed), instead of failing. This
+        # is set for a consumer that starts at the oldest entries, because the oldest entries are
+        # removed continuously.
         self.may_have_gaps = may_have_gaps
         self.has_gap = False
         self._is_exact = False
@@ -232,7 +235,8 @@ class LogMerger:
                 for log in self.logs:
                     log.drop_after(page[-1].time)
             if self._env.now >= until:
-                # Time is up, so fetch only from the logs that have not been read at all.
+                # The request has run out of time, so fetch only from the logs that have not been
+                # read at all.
                 before = 0, -1
             to_fetch = [log for log in self._unread() if log.reached < before][
                 : self.entry_reader.at_once
@@ -335,7 +339,7 @@ class LogMerger:
             )
             for log, middle, read in zip(to_fetch, middles, reads, strict=True):
                 start, end = start_of(read), end_of(read)
-                if start > middle:  # All earlier entries have been trimmed.
+                if start > middle:  # The log no longer has any entries before ``start``.
                     log.next_index = middle = start
                 earliest = since + (log.partition < partition)
                 older = bisect_left(read.rows, earliest, key=_time_of)
@@ -354,7 +358,7 @@ def _time_of(row: tuple[bytes, bytes]) -> int:
 def _page(
     rows: Iterable[StreamLogEntry], limit: int, upto: MergeKey | None = None
 ) -> list[StreamLogEntry]:
-    """Return the first entries that fit into one response and do not sort after ``upto``."""
+    """Return the first entries up to the sort key ``upto``, as many as fit into one response."""
     page: list[StreamLogEntry] = []
     size = 0
     for row in rows:

@@ -110,7 +110,10 @@ def _not_found(why: str) -> Failure:
 
 
 def _find(call: ApiCall, name: str, label: str) -> Steps[tuple[DynamoTable, StreamRecord]]:
-    """Return a stream and its table, which may be deleted. Raises ``Failure`` if not found."""
+    """Return a stream and its table, even if the table has been deleted.
+
+    Raises ``Failure`` if the stream does not exist.
+    """
     try:
         table = yield from call.api.catalog.find(call, name, AccessLevel.READ, stream=label)
         for stream in readable_streams(table.streams, call.connection.turns.env.wall):
@@ -170,7 +173,8 @@ def describe_stream(call: ApiCall) -> Steps[bytes]:
             shards[names.index(request.exclusive_start_shard_id) + 1 :] if is_known else shards[:0]
         )
     if request.shard_filter is not None:
-        shards = shards[:0]  # No shard has children.
+        # The request asks for the children of a shard, and kvorum's shards never have children.
+        shards = shards[:0]
     page = shards[: request.limit or LISTED_MAX]
     description: dict[str, Any] = {
         "StreamArn": f"{arn_of(call, name)}/stream/{label}",
@@ -273,7 +277,8 @@ def _iterator_of(call: ApiCall, reader: ShardReader, name: str, label: str, shar
     """Encode a reader's position as a shard iterator, which starts with the stream's ARN."""
     turns = call.connection.turns
     begin = name, label, shard, turns.env.wall // 1_000_000, reader.passed
-    # Use the old format, because nodes of an earlier release must be able to decode it.
+    # Use the old iterator format, because nodes that run an earlier release must be able to decode
+    # the iterator.
     if not reader.has_order:
         return urlsafe_b64encode(_pack(begin)).decode()
     position = reader.page, reader.is_fresh, reader.at_once, turns.node.ring.cluster_id

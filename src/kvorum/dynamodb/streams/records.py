@@ -38,9 +38,9 @@ EVENT_ID_BYTES: Final = 16
 PAGE_DIGITS: Final = 16  # The width of the page field (see ``shard_order.py``).
 RUN_DIGITS: Final = 5
 INDEX_DIGITS: Final = 19
-# The lowest value of a sequence number's run field. Earlier releases stored a partition number in
-# that field, and a timestamp in the page field. This value is higher than any partition number, so
-# that the two formats can be told apart.
+# The lowest value of the middle field of a sequence number. Earlier releases stored a partition
+# number in that field. This value is higher than any partition number, so that old and new sequence
+# numbers can be told apart.
 FIRST_RUN: Final = 70_000
 
 
@@ -56,7 +56,7 @@ class LockedItem(NamedTuple):
 class StreamLogEntry(NamedTuple):
     """A Raft log entry that was fetched for a stream."""
 
-    # The entry's timestamp, adjusted so that it is not before that of the previous entry.
+    # The entry's timestamp, raised if necessary so that timestamps never decrease within a log.
     time: int
     key: bytes  # The key under which the storage engine stores the entry.
     content: bytes
@@ -108,7 +108,7 @@ def locked_in(entries: Iterable[StreamLogEntry], schema: KeySchema) -> list[Lock
 
 
 def may_yield_record(entry: bytes) -> bool:
-    """Return whether an entry may yield a record. Rejected writes and locks never do."""
+    """Return whether a log entry can produce a stream record. Locks and rejected writes cannot."""
     return any(lock_of(value_in(stored)) is None for _, stored in changes_of(entry))
 
 

@@ -45,13 +45,19 @@ Run = tuple[int, int, int]
 class Page(msgspec.Struct, array_like=True):
     """The stored order of a batch of changes."""
 
-    # The first field of this page's sequence numbers is this value plus the page's Raft log index.
+    # An offset for sequence numbers. The first field of each sequence number in this batch of
+    # changes is ``base`` plus the Raft log index at which the batch was stored.
     base: int
-    first: int  # The log index of the shard's first page, or 0 if this is the first page.
-    before: int  # The log index of the previous page, or 0 if there is none.
+    # The Raft log index of the shard's first page (stored batch of changes), or 0 if this is the
+    # first page.
+    first: int
+    # The Raft log index of the previous page (stored batch of changes), or 0 if there is none.
+    before: int
     time: int  # The timestamp of the page's last change, in microseconds since 1970.
     runs: list[Run]
-    since: int = 0  # Number of pages since the last checkpoint.
+    # Number of pages (stored batches of changes) since the last checkpoint, which is a page that
+    # records the position in every Raft log.
+    since: int = 0
     # Set only in checkpoint pages. For each Raft log, the number of entries in this page and all
     # earlier pages.
     passed: list[int] = []
@@ -116,8 +122,9 @@ class ShardOrder:
             before.since + 1 >= CHECKPOINT_EVERY or time - before.time > CHECKPOINT_GAP_US
         )
         page = Page(
-            # Start the sequence numbers a day in the future. They must exceed those of earlier
-            # releases, which begin with a timestamp from a node whose clock may be ahead.
+            # Base the sequence numbers on a time one day in the future. They must exceed the
+            # sequence numbers of earlier releases, which begin with a timestamp from a node whose
+            # clock may have been fast.
             before.base or self._call.connection.turns.env.wall + DAY_US,
             before.first or last.log_index,
             last.log_index,
@@ -136,11 +143,11 @@ class ShardOrder:
                 raise
             return None
         log_index = context_clock(context)
-        # After a leader change, the response may not include the log index.
+        # After a change of the Raft leader, the log index can be missing from the response.
         return StoredPage(log_index, page, stored) if log_index else None
 
     def expire(self, ended: float) -> Steps[None]:
-        """Give the stored order an expiry time, so that it is removed once the stream is gone."""
+        """Make the stored order of changes expire once the ended stream is no longer readable."""
         until = encode(int(ended + 2 * STREAM_RETENTION_SECONDS) * 1_000_000)
         yield from self._call.send_all(
             [self._call.change_request(self._table, self._storage_key, SET_EXPIRY, until)]
@@ -226,7 +233,8 @@ def partitions_of(stream: StreamRecord, shard: int) -> range:
 def order_of(call: ApiCall, table: bytes, stream: StreamRecord, shard: int) -> Steps[ShardOrder]:
     """Return the order of one shard of a stream. ``table`` is the id of the storage table."""
     catalog_id = yield from call.api.catalog.catalog_table_id(call)
-    # The cluster id is part of the name, so that a restored cluster starts a new order.
+    # The cluster id is part of the name, so that a cluster that was restored from a backup does not
+    # reuse the original cluster's order of changes.
     cluster = call.connection.turns.node.ring.cluster_id
     name = f"{cluster.hex()} {table.hex()} {stream.label} {shard}"
     return ShardOrder(call, catalog_id, name, partitions_of(stream, shard))

@@ -34,10 +34,11 @@ from kvorum.features.atomic.raft.entry import term_and_time
 
 RECORDS_MAX: Final = 1000  # Maximum number of records in one response.
 SEARCH_TIME_US: Final = 1_000_000  # How long one request searches for the next record.
-PAUSE_SECONDS: Final = 0.01  # How long to wait before checking again on a running transaction.
+# How long to wait before checking again whether a transaction has finished.
+PAUSE_SECONDS: Final = 0.01
 CLOCK_SKEW_MAX_US: Final = 60_000_000  # A generous bound on the clock skew between nodes.
 PASSES_PER_ENTRY: Final = (
-    4  # Number of passes over an entry's content that it takes to build a record.
+    4  # Building a stream record takes this many passes over the content of its log entry.
 )
 
 NumberedEntry = tuple[str, StreamLogEntry]  # A log entry with its sequence number.
@@ -81,8 +82,8 @@ class ShardReader:
         # The Raft log index of the last page (stored batch of changes) that was delivered, or 0 if
         # there is none.
         self.page = page
-        # Whether the consumer has received nothing yet. If so, trimmed entries are skipped without
-        # an error.
+        # Whether the consumer has received nothing yet. If so, entries that have been removed from
+        # the log are skipped without an error.
         self.is_fresh = is_fresh
         self._call = call
         self._env = call.connection.turns.env
@@ -163,7 +164,10 @@ class ShardReader:
 
     @property
     def _has_legacy_entries(self) -> bool:
-        """Whether unconsumed changes remain whose order an earlier release did not store."""
+        """Whether the consumer still has changes to read from before the order was stored.
+
+        Earlier releases did not store the order of a stream's changes.
+        """
         return any(map(lt, self.passed, self._legacy_counts))
 
     def _consume_legacy_entries(self, limit: int, until: int) -> Steps[list[NumberedEntry]]:
@@ -309,8 +313,8 @@ class ShardReader:
         """Return, for each Raft log, the number of entries in ``target`` and all earlier pages."""
         positions = yield from self._order.positions_after(target, last)
         if positions is None:
-            # The earlier pages were trimmed, because the stream had no consumer for a day. Estimate
-            # the positions from timestamps.
+            # The earlier pages (stored batches of changes) have been removed from the log, because
+            # the stream had no consumer for a day. Estimate the log positions from timestamps.
             yield from self._logs.go_to(target.page.time)
             positions = self.passed
             for log, first, count in target.page.runs:
@@ -325,7 +329,9 @@ class ShardReader:
     # Seeking to a start position.
 
     def go_to_latest(self) -> Steps[None]:
-        """Skip all existing changes, first storing the order of those that no consumer has read."""
+        """Skip all existing changes, after storing the order of any that no
+        consumer has read yet.
+        """
         until = self._env.now + SEARCH_TIME_US
         while self.has_order:
             last = yield from self._order.last()
@@ -335,7 +341,7 @@ class ShardReader:
             if not entries:
                 break
             yield from self._consume_as_new_page(last, entries)
-        # Time ran out, so jump to the ends of the logs.
+        # The search has run out of time, so jump to the ends of the logs.
         if any(log.has_more and not log.is_blocked for log in self._logs.logs):
             ends = yield from log_ends(self._call, self._order.partitions)
             for log, end in zip(self._logs.logs, ends, strict=True):
@@ -346,15 +352,15 @@ class ShardReader:
         """Move to the first changes at or after ``time``."""
         yield from self._logs.go_to(time)
         yield from self.join_order()
-        # Skip most of the pages that contain only earlier changes.
+        # Skip most of the pages (stored batches of changes) that end before ``time``.
         if self.has_order and not self.page:
             last = yield from self._order.last()
             self.page = yield from self._order.last_before(time - CLOCK_SKEW_MAX_US, last)
 
     def go_to_number(self, number: str, is_after: bool) -> Steps[None]:
-        """Move to the record with a sequence number, or just after it.
+        """Move to the record with a sequence number, or just after that record.
 
-        Raises ``ValueError`` if invalid.
+        Raises ``ValueError`` if the sequence number is invalid.
         """
         page, run, log_index = parse_sequence_number(number)
         if log_index >= LOG_INDEX_MAX:

@@ -49,15 +49,18 @@ from kvorum.model.users import AccessLevel
 # How long a backfill (the pass that indexes existing items) works before it saves its position.
 STEP_DURATION_US: Final = 2_000_000
 INDEX_WAIT_US: Final = 20_000_000  # How long a read waits for an incomplete index.
-# A request for a table's status runs the backfill itself if the table has at most this many items.
+# If a table has at most this many items, a request for the table's status indexes the existing
+# items itself, without waiting for the background work.
 SMALL_TABLE_ITEMS: Final = 1_000
 # A read of an incomplete index fails without waiting if the table has at least this many items.
 LARGE_TABLE_ITEMS: Final = 100_000
-# How often to check whether another call has finished its backfill step on the same table.
+# How often to check whether another API call has finished indexing a batch of the same table's
+# items.
 WAIT_SECONDS: Final = 0.05
 # Delay before retrying writes that were throttled or blocked by a transaction.
 RETRY_SECONDS: Final = 0.5
-# A step fails after this many consecutive attempts in which no write succeeds.
+# A backfill step (indexing a batch of existing items) fails after this many consecutive attempts in
+# which no write succeeds.
 RETRIES_MAX: Final = 3
 
 
@@ -95,9 +98,9 @@ def _is_readable(record: TableRecord, name: str) -> bool:
 
 
 def fill_if_small(call: ApiCall, record: TableRecord) -> Steps[TableRecord]:
-    """Schedule the table's backfill, and run it now if the table is small.
+    """Schedule the indexing of existing items (the backfill). Run it now if the table is small.
 
-    Return the description that the caller should report.
+    Return the table description that the caller should report.
     """
     if not record.needs_backfill:
         return record
@@ -180,14 +183,14 @@ def _with_progress_of(advanced: TableRecord, stored: TableRecord) -> TableRecord
 
 
 def _is_settled(call: ApiCall, record: TableRecord) -> bool:
-    """Return whether the table changed so long ago that no node still caches its old state."""
+    """Return whether every node's cached description includes the table's latest change."""
     turns = call.connection.turns
     changes = [index.created for index in record.indexes if index.filled_to is not None]
     if record.expiry_filled_to is not None:
         changes.append(record.expiry_set)
     delay = DESCRIPTION_CACHE_US + turns.node.config.request_timeout_ms * 1000
-    # Do not wait for a change whose timestamp is far in the future, because it was made with a
-    # wrong clock.
+    # If the timestamp of the table's last change is far in the future, it comes from a wrong clock.
+    # Do not wait for that time to pass.
     earliest, latest = turns.env.wall - delay, turns.env.wall + CLAIM_ABANDONED_AFTER_US
     return not any(earliest < at * 1_000_000 < latest for at in changes)
 
@@ -291,7 +294,8 @@ def _examine(
     findings = _Findings()
     for value in values:
         lock = lock_of(value)
-        # Examine both versions of a locked item, because either may become the final one.
+        # A transaction's lock holds both the old and the new item. Examine both, because the
+        # transaction can still commit or abort.
         versions = [value] if lock is None else [unlocked(value, False), lock.new]
         write = storage_key = None
         for version in filter(None, versions):

@@ -19,7 +19,8 @@ from kvorum.features.atomic.leader_scan import decode_scan_result
 from kvorum.protocol.requests.range_chunks import end_of_key
 
 DELETED_TABLES_KEY: Final = (
-    b"deleted"  # The partition key of these descriptions in the catalog table.
+    # The partition key under which the catalog table stores the descriptions of deleted tables.
+    b"deleted"
 )
 
 
@@ -51,8 +52,8 @@ def delete(call: ApiCall, stored: bytes | None, record: TableRecord) -> Steps[No
     yield from catalog.replace(call, record.name, stored, None)
     yield from catalog.drop(call, record)
     if streams and not streams[-1].ended:
-        # Save the stream's end position again, because other clients may have written to the table
-        # until it was dropped.
+        # Save the stream again to update its end position, because other clients may have written
+        # to the table between the first save and the deletion.
         yield from _retain_stream(call, record, table_id, streams[-1])
 
 
@@ -114,6 +115,6 @@ def list_deleted_tables(call: ApiCall, name: str | None) -> Steps[list[TableReco
 
 
 def _is_from_this_cluster(call: ApiCall, record: TableRecord) -> bool:
-    """Return whether a deleted table's stream is in this cluster's logs, and not from a backup."""
+    """Return whether a deleted table's stream was recorded here, and not restored from a backup."""
     ring, (stream,) = call.connection.turns.node.ring, record.streams
     return stream.cluster in ("", ring.cluster_id.hex()) and len(stream.starts) == ring.partitions

@@ -31,8 +31,8 @@ from kvorum.dynamodb.store.index_maintenance import (
 from kvorum.dynamodb.store.locks import lock_of
 from kvorum.wire.messages.listing import KeysAnswer, KeysQuery
 
-# Number of entries that are compared at once. It is small because each may point to an item of 400
-# KB.
+# Number of index entries that are compared with their items at once. The number is small, because
+# each item can be as large as 400 KB.
 PAGE_ENTRIES: Final = REQUESTS_PER_YIELD
 
 
@@ -125,7 +125,7 @@ def _unused_tokens(
     value: bytes | None,
     wall: int,
 ) -> list[str]:
-    """Return the reservations of an index entry that its item does not use, as tokens."""
+    """Return the tokens of an index entry's reservations that the indexed item does not use."""
     if lock_of(value) is not None:
         # A transaction has locked the item, so it is not known yet which version the index must
         # reflect.
@@ -135,8 +135,9 @@ def _unused_tokens(
     if value is not None and index_entry_key(index.schema, decode_item(value), digest) == entry_key:
         used = tokens_of(value).get(index.number)
         if used not in entry.claims:
-            # The item needs this entry, but its own reservation is missing. Releasing the other
-            # reservations would remove the item from the index.
+            # The item needs this index entry, but the item's own reservation of the entry is
+            # missing. Releasing the other reservations would delete the entry, and so remove the
+            # item from the index.
             return []
     return [
         token

@@ -16,7 +16,8 @@ from kvorum.dynamodb.tables import backfill
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.model.users import AccessLevel
 
-# How often background work is started, unless the previous work is still running.
+# The interval at which background work is started. Nothing is started while earlier work is still
+# running.
 TICK_SECONDS: Final = 1.0
 POLL_INTERVAL_US: Final = 5_000_000  # Interval between reads of all table descriptions.
 PAGE_TABLES: Final = 100
@@ -34,8 +35,8 @@ class Maintenance:
         self._progress: dict[str, object] = {}
         # The last failure that was logged for each table, so that it is not logged repeatedly.
         self._failures: dict[str, str] = {}
-        # The ``Lineage`` when the table descriptions were last read. A change means that a restore
-        # or failover may have happened.
+        # The cluster's ``Lineage`` when the table descriptions were last read. If the current value
+        # differs, a restore or failover may have happened since then.
         self._lineage: Lineage | None = None
         self._poll_at = 0
         self._is_in_round = False
@@ -76,9 +77,9 @@ class Maintenance:
         return b""
 
     def _logging_failures(self, call: ApiCall, name: str, steps: Steps[None]) -> Steps[None]:
-        """Run one table's work and log any failure.
+        """Run one table's background work, and log any failure.
 
-        Other tables continue, and a later poll retries.
+        A failure does not affect other tables, and the failed work is retried after a later poll.
         """
         try:
             yield from steps
@@ -86,7 +87,9 @@ class Maintenance:
             raise  # Re-raise the error, because a broken invariant must stop the node.
         except Exception as error:
             if isinstance(error, Failure) and error.name == RESOURCE_NOT_FOUND:
-                return  # The table or an index was deleted; a later poll finds any other work.
+                # The table or one of its indexes was deleted. Any work that remains is found when
+                # the table descriptions are next read.
+                return
             if self._failures.get(name) == str(error):
                 return
             self._failures[name] = str(error)
@@ -120,11 +123,11 @@ class Maintenance:
         """Run the next step of a table, and keep the table scheduled if another step follows."""
         catalog = self._api.catalog
         self._backfills.unschedule(name)
-        # Record the table as having pending work, so that polling continues and retries if this
-        # step fails.
+        # Record that the table has pending work. If this step fails, the node then keeps polling,
+        # and retries the step.
         self._progress.setdefault(name, None)
-        # This update changes no setting. It stores the description as adjusted for any restore or
-        # failover.
+        # This update changes no setting. Its purpose is to store the description with the indexes
+        # marked as incomplete, if a restore or failover has happened.
         record = yield from catalog.update(
             call, name, AccessLevel.READ, lambda stored: stored, is_repeatable=True
         )

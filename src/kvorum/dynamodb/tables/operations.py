@@ -312,7 +312,7 @@ def _already_exists(name: str) -> Failure:
 
 
 def describe_table(call: ApiCall) -> Steps[bytes]:
-    """DescribeTable: describe a table, after running any pending index backfill if it is small."""
+    """DescribeTable: describe a table. For a small table, first finish building its indexes."""
     record = yield from _requested_table(call)
     if any(index.filled_to is not None for index in record.indexes):
         record = yield from fill_if_small(call, record)
@@ -435,7 +435,7 @@ def list_tables(call: ApiCall) -> Steps[bytes]:
 def change(
     call: ApiCall, name: str, changed: Callable[[TableRecord], TableRecord]
 ) -> Steps[TableRecord]:
-    """Update a table's description, which needs admin rights, and return it. Raises ``Failure``."""
+    """Update and return a table's description. Requires admin rights. Raises ``Failure``."""
     return (yield from call.api.catalog.update(call, name, AccessLevel.ADMIN, changed))
 
 

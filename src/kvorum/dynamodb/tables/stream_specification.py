@@ -19,7 +19,7 @@ STREAM_RETENTION_SECONDS: Final = 86_400  # How long a stream stays readable aft
 
 
 def check_specification(specification: StreamSpecification | None) -> None:
-    """Raise ``Failure`` if an enabled stream lacks a view type, or a disabled one has one."""
+    """Raise ``Failure`` unless a view type is given if and only if the stream is enabled."""
     if specification is None or specification.stream_enabled == (
         specification.stream_view_type is not None
     ):

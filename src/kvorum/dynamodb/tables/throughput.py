@@ -37,7 +37,7 @@ def with_provisioned_throughput(
 ) -> Record:
     """Return a table or index with new provisioned throughput.
 
-    Raises ``Failure`` if it is unchanged.
+    Raises ``Failure`` if the requested throughput equals the current throughput.
     """
     read, write = requested.read_capacity_units, requested.write_capacity_units
     if (read, write) == (record.read_units, record.write_units):
@@ -80,9 +80,10 @@ def described_units(record: TableRecord | IndexRecord, now: float) -> dict[str, 
 def updated_warm_throughput(
     record: Record, requested: WarmThroughput | None, is_new: bool = False
 ) -> dict[str, int]:
-    """Return a table's or index's new warm throughput. Raises ``Failure`` if it would decrease.
+    """Return the new warm throughput of a table or index.
 
-    ``is_new`` is true for a table that is being created.
+    Raises ``Failure`` if the request would decrease the warm throughput. ``is_new`` is true for a
+    table that is being created.
     """
     if requested is None:
         return record.warm
