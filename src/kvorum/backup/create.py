@@ -61,8 +61,8 @@ def make_backup(
             # Nothing has changed since the previous backup, so the new data file is not needed.
             file.path.unlink()
         topology = client.topology
-        # Read the tables last, so that the backup includes tables that were created while it ran,
-        # and omits those that were dropped.
+        # Read the list of tables last, so that it includes the tables that were created during the
+        # backup and omits those that were dropped.
         tables = client.tables()
         users = read_users(client, [status.member for status in statuses])
         lacking = {region_name(region) for copy in copies for region in copy.lacking}
@@ -134,8 +134,8 @@ def _new_data_file(target: BackupRepository) -> Iterator[Path]:
     """Yield the path of the new backup's data file.
 
     If the file was inherited from an interrupted backup and the disk fills up, the file is deleted.
-    Much of it may be outdated, and it would otherwise occupy the space that every later attempt
-    needs.
+    Much of its data may be outdated, and keeping the file would take up the space that the next
+    attempt needs.
     """
     data = target.begin()
     is_inherited = data.exists()

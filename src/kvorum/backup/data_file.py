@@ -82,7 +82,7 @@ class _Frame(NamedTuple):
 
 
 class DataFile:
-    """One data file. Its contents never change once its backup has finished."""
+    """A file with the records of a backup. It never changes once the backup has finished."""
 
     def __init__(self, path: Path, number: int, writes: bool = False) -> None:
         self.path = path
@@ -101,7 +101,7 @@ class DataFile:
         self._rows: list[bytes] = []  # Encoded rows of the next frame.
         self._row_bytes = 0
 
-    # Writing.
+    # Methods for writing.
 
     def add(self, rows: Iterable[tuple[bytes, bytes]]) -> list[LeafSnapshot]:
         """Append stored records, which must be sorted by engine key.
@@ -126,7 +126,10 @@ class DataFile:
         return completed
 
     def finish(self) -> list[LeafSnapshot]:
-        """Complete the current leaf snapshot and return it. The list is empty if there is none."""
+        """Finish writing the current Merkle tree leaf, and return its snapshot in a list.
+
+        The list is empty if no leaf was being written.
+        """
         if self._leaf == NO_LEAF:
             return []
         self._write(LAST)
@@ -138,7 +141,10 @@ class DataFile:
         return [snapshot]
 
     def abandon_leaf(self) -> None:
-        """Abandon the current leaf snapshot. Readers ignore it, because it has no final frame."""
+        """Stop writing the current Merkle tree leaf, without completing its snapshot.
+
+        Readers ignore the incomplete snapshot, because it has no final frame.
+        """
         self._leaf, self._count, self._hash = NO_LEAF, 0, 0
         self._rows.clear()
         self._row_bytes = 0
@@ -189,7 +195,7 @@ class DataFile:
         self._stream.truncate(self.size)
         return snapshots
 
-    # Reading.
+    # Methods for reading.
 
     def rows(self, snapshot: LeafSnapshot) -> Iterator[BackupRow]:
         """Yield the records of a leaf snapshot. Raises ``BackupDamaged``."""
@@ -230,8 +236,9 @@ class DataFile:
             )
             end = offset + HEAD_BYTES + length
             if end > size:
-                # Search for an intact frame from just after the previous header. That header's
-                # length field may be corrupt, in which case the current offset is wrong.
+                # Search for an intact frame, starting just after the previous header. The current
+                # offset cannot be trusted, because it was computed from that header's length field,
+                # which may be corrupt.
                 offset = previous_offset = self._next_intact_frame(previous_offset + 1, size)
                 leaf = NO_LEAF
                 continue

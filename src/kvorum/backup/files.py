@@ -68,7 +68,7 @@ def make_subfolder(path: Path) -> None:
 
 
 def _give_to_folder_owner(descriptor: int, folder: Path) -> None:
-    """If root has just created this file, change its owner to the owner of its folder.
+    """If root has just created this file, give the file to the user who owns the folder.
 
     Otherwise one backup made with sudo would leave files that the backup service cannot read.
     """

@@ -48,12 +48,12 @@ class IndexDelta(msgspec.Struct, array_like=True):
     Each delta is a compressed and checksummed file in the subfolder ``older``.
     """
 
-    # The name of the next backup, from whose index this delta is computed. Empty if this file is a
-    # full index that lists every leaf.
+    # The name of the next backup. This file stores only the differences from that backup's index.
+    # The name is empty if this file is a full index.
     next: str
     files: list[str]  # Names of the data files, indexed by the file numbers in ``changed``.
     changed: bytes  # Index entries for the leaves that are absent or different in the next backup.
-    gone: list[int]  # Leaves that exist only in the next backup.
+    gone: list[int]  # The Merkle tree leaves that the next backup has and this backup does not.
 
     def locations(self) -> LeafLocations:
         return _locations(self.changed, self.files)
@@ -97,8 +97,9 @@ def read_locations(path: Path, manifest: Manifest) -> LeafLocations:
         except FileNotFoundError:
             if read_manifest(path).format == FORMAT:
                 raise BackupDamaged(f"{index}: missing") from None
-            # The index file is gone because it was replaced by a delta after the manifest was read.
-            # The code below reads the deltas.
+            # The index file no longer exists. After the manifest was read, a cleanup replaced the
+            # file with a delta (its differences from the next backup's index), so read the deltas
+            # instead.
         else:
             if xxh3_128_hexdigest(entries) != manifest.index:
                 raise BackupDamaged(f"{index}: damaged")

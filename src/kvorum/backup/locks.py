@@ -65,8 +65,8 @@ class LockFile:
 
     def _refresh(self) -> None:
         while not self._released.wait(REFRESH_SECONDS):
-            # Ignore errors here. If the network share is unavailable, the backup's own writes fail
-            # and report it.
+            # Ignore a failure to refresh the lock file. If the network share is unavailable, the
+            # backup's own writes also fail, and they report the problem.
             with suppress(OSError):
                 self._path.touch()
 

@@ -47,8 +47,11 @@ class Manifest(msgspec.Struct):
     # The total size of the backup's data, including the data that it shares with earlier backups.
     bytes: int
     copied_bytes: int  # The size of the data that this backup added to the folder.
-    # The next three fields describe data that may be missing or not from a single point in time.
-    hints: int  # Hinted writes that were waiting for unavailable owners when the backup started.
+    # The next three fields describe data that the backup may lack, or that it did not capture at a
+    # single point in time.
+    # The number of hints (writes that are stored for an unavailable owner) that had not been
+    # delivered when the backup started.
+    hints: int
     # The number of partitions that may lack an acknowledged write, because too many of their owners
     # were unavailable.
     partitions_short: int
@@ -58,8 +61,8 @@ class Manifest(msgspec.Struct):
     # Names of the data files, indexed by the file numbers in the index. Empty in format 2.
     files: list[str]
     index: str  # Checksum of the index file. Empty in format 2.
-    # Checksum of only the fields above, so that earlier releases, which know no other fields, can
-    # verify it.
+    # A checksum that covers the fields above and no others. Earlier releases know only those
+    # fields, so they can still verify it.
     checksum: str = ""
     # The regions that could not be read. Their partitions also count in ``partitions_short``.
     missing_regions: list[str] = []

@@ -32,8 +32,10 @@ class OrphanedDataFiles:
         # The paths of the files, oldest first. ``LeafSnapshot.file`` is an index into this list.
         self.paths: list[Path] = []
         self._known: set[Path] = set()
-        self._open: dict[int, DataFile] = {}  # The least recently used file comes first.
-        # Keyed by leaf and hash. If several files contain a snapshot, the newest file is used.
+        # The open files by number, with the least recently used file first.
+        self._open: dict[int, DataFile] = {}
+        # The location of each snapshot, keyed by its Merkle tree leaf and its hash. If several
+        # files contain the same snapshot, the newest file is used.
         self.contents: dict[tuple[int, int], LeafSnapshot] = {}
 
     def find(self, snapshot: LeafSnapshot) -> tuple[DataFile, LeafSnapshot] | None:
@@ -53,7 +55,10 @@ class OrphanedDataFiles:
                 del self.contents[snapshot_id]
 
     def file(self, number: int) -> DataFile:
-        """Return the open data file with this number. A later call may close it to open another."""
+        """Return the data file with this number, opening it if necessary.
+
+        Only a few files stay open, so a later call may close the returned file.
+        """
         file = self._open.pop(number, None)
         if file is None:
             if len(self._open) >= OPEN_MAX:

@@ -44,7 +44,8 @@ MAJORITY_TIMEOUT_SECONDS: Final = 60.0  # How long to wait for a majority of the
 PAUSE_SECONDS: Final = 0.2
 # After this many attempts, the backup continues without an unresponsive remote region.
 REMOTE_ATTEMPTS: Final = 3
-SKIP_UNRESPONSIVE_SECONDS: Final = 30.0  # How long a node that did not respond is skipped.
+# After a node fails to respond, the backup sends it no requests for this long.
+SKIP_UNRESPONSIVE_SECONDS: Final = 30.0
 
 # The packed hashes of all leaves, keyed by partition and then by owner.
 Hashes = dict[int, dict[int, bytes]]
@@ -76,10 +77,12 @@ class PartitionCopier:
         progress: Progress,
         min_w: int,
     ) -> None:
-        """Create a copier. ``read`` returns the records of a leaf snapshot in ``known``.
+        """Create a copier.
 
-        With ``allow_incomplete``, a single owner is enough if no majority responds. ``min_w`` is
-        the smallest write quorum of any table.
+        ``known`` has the snapshots of Merkle tree leaves that are already backed up, and the
+        function ``read`` returns the records of such a snapshot. With ``allow_incomplete``, a
+        single owner is enough if no majority responds. ``min_w`` is the smallest write quorum of
+        any table.
         """
         self._min_w = min_w
         # The client's own region, as the topology names it.
@@ -160,10 +163,10 @@ class PartitionCopier:
         }
 
     def _incomplete_regions(self, partition: int, current: set[int]) -> list[str]:
-        """Return the regions for which the backup may miss an acknowledged write.
+        """Return the regions in which the backup may have missed an acknowledged write.
 
-        ``current`` are the owners that responded and have up-to-date data. A write can be missed if
-        only the other owners have it.
+        ``current`` has the owners that responded and have up-to-date data. The backup misses a
+        write if none of these owners has stored it.
         """
         return [
             region
@@ -349,8 +352,9 @@ class PartitionCopier:
                 leaf_hash: self._known.get((leaf, leaf_hash)) for leaf_hash in hashes if leaf_hash
             }
             if None in wanted.values():
-                # The leaf changes faster than it can be copied. Use the latest snapshot from each
-                # owner, because together they contain all writes from before the backup.
+                # This Merkle tree leaf changes faster than it can be copied. Use the latest
+                # snapshot from each owner, because together these snapshots contain all writes that
+                # were made before the backup started.
                 latest_by_member = latest.get(leaf, {})
                 if not latest_by_member:
                     raise CommandFailed(

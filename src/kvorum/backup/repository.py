@@ -55,7 +55,8 @@ def now_in_utc() -> datetime:
 
 
 PROBLEMS_MAX = 10
-# Maximum number of data files that a backup keeps open. They are read sequentially.
+# The maximum number of data files that a backup keeps open. A few are enough, because the files are
+# read one after another.
 OPEN_MAX: Final = 8
 
 
@@ -114,9 +115,9 @@ class Backup:
     def reusable_snapshots(self) -> list[LeafSnapshot]:
         """Return the leaf snapshots of this backup that a new backup can reuse.
 
-        A snapshot is reusable if its data file is readable and not truncated. If the snapshot is
-        now in a file that a removed backup left behind, the name of that file is appended to
-        ``files``.
+        A leaf snapshot (the saved records of one Merkle tree leaf) is reusable if its data file is
+        readable and not truncated. If the snapshot is now in a file that a removed backup left
+        behind, the name of that file is appended to ``files``.
         """
         paths = [self.path.with_name(name) for name in self.files]
         sizes = [path.stat().st_size if os.access(path, os.R_OK) else -1 for path in paths]
@@ -152,10 +153,10 @@ class Backup:
 
 
 def find_backup(source: Path, at: datetime | str | None = None) -> Path:
-    """Return the manifest of a backup in a folder; ``source`` may also be a manifest.
+    """Return the path of a backup's manifest. ``source`` is a backup folder or a manifest.
 
-    ``at`` is the name of a backup, or a time that selects the newest backup that had ended by
-    then. Without it the newest backup is returned.
+    ``at`` selects a backup by name or by time. A time selects the newest backup that had ended by
+    then. Without ``at``, the newest backup is selected.
     """
     if source.is_file() and source.suffix == ".json" and source.name != MARKER:
         if at is not None and at != source.stem:
@@ -263,7 +264,8 @@ class BackupRepository:
     def _check_cluster(self, cluster: str) -> None:
         """Reject a folder that belongs to another cluster.
 
-        If the folder does not name its cluster yet, write the marker file that does.
+        If the folder belongs to no cluster yet, record this cluster's id in the folder's marker
+        file.
         """
         self._marker.seek(0)
         if marker_bytes := self._marker.read():
@@ -332,7 +334,8 @@ class BackupRepository:
     def write(self, path: Path, data: bytes) -> None:
         """Write a file atomically and durably."""
         part = path.with_name(f"{path.name}.part")
-        # An interrupted run may have left this file, possibly owned by another user.
+        # An interrupted backup may have left this temporary file behind. Remove the file rather
+        # than overwrite it, because it may belong to another user.
         part.unlink(missing_ok=True)
         with open_private(part, "xb") as stream:
             stream.write(data)

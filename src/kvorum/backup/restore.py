@@ -38,7 +38,9 @@ from kvorum.wire.messages.backup import HashesAnswer, HashesQuery
 
 BATCH_ROWS: Final = 2_000
 BATCH_BYTES: Final = 8 << 20
-PART_BYTES: Final = 1 << 20  # A record larger than this is written one sibling at a time.
+# A record of more than this many bytes is split, and each of its siblings is restored by a separate
+# write.
+PART_BYTES: Final = 1 << 20
 PROGRESS_TIMEOUT_SECONDS: Final = 60.0  # The restore fails after this long without progress.
 PAUSE_SECONDS: Final = 0.2
 
@@ -65,8 +67,9 @@ class Restore:
         # Users are restored only with the whole backup, not with a single table.
         self.users = RestoredUsers([], [])
         self._damaged: list[str] = []
-        # If no node has a disk, a table that requires writes to reach the disk would reject every
-        # write, so its settings must be adjusted.
+        # Find out whether any node stores its data on disk. If none does, the restore must relax
+        # the tables' durability settings, because a table that requires writes to reach a disk
+        # would reject every write.
         statuses = answers_in(client.statuses()).values()
         self._is_volatile = bool(statuses) and all(status.volatile for status in statuses)
 
@@ -116,7 +119,8 @@ class Restore:
         for temporary_name, name in names.items():
             self._rename(temporary_name, name)
         try:
-            # Users come last, so that no application can log in before its data is there.
+            # Restore the users last, so that no application can log in before its data has been
+            # restored.
             self.users = restore_users(client, self._backup)
             client.drop_table(marker)
         except NotAllowed as error:
@@ -156,7 +160,7 @@ class Restore:
     def _restored(self, tables: list[str]) -> Restored:
         return Restored(tables, self._written, self._damaged)
 
-    # Tables.
+    # Methods that restore tables and their settings.
 
     def _temporary_name(self, name: str) -> str:
         """Return the name that a table has while it is being restored.
@@ -230,7 +234,7 @@ class Restore:
                 "again"
             )
 
-    # Records.
+    # Methods that restore records.
 
     def _write(self, targets: dict[str, str]) -> None:
         """Write the records of the tables in ``targets``, which maps table ids to destinations."""
@@ -305,8 +309,9 @@ def _put(table: str, row: BackupRow, record: bytes) -> Put[Any]:
 def split_record(record: bytes) -> Iterable[bytes]:
     """Split a large record into one record per sibling; return a small record unchanged.
 
-    The causal context of each part is that of the original without the dots of the other siblings,
-    so merging the parts yields the original record.
+    Each part keeps the causal history of the original record, except for the writes that created
+    the other siblings. No part therefore overwrites another, and merging the parts yields the
+    original record.
     """
     if len(record) <= PART_BYTES:
         return [record]

@@ -41,7 +41,7 @@ from kvorum.operating_system import IS_POSIX
 
 ORPHANED_FILES_MAX: Final = 32
 # A data file left by a removed backup is compacted when the remaining backups need less than this
-# fraction of it.
+# fraction of the file's data.
 MIN_LIVE_FRACTION: Final = 0.75
 
 
@@ -77,10 +77,10 @@ def remove_older(repository: BackupRepository, keep: timedelta) -> int:
 
 
 def _expired(backups: list[_ListedBackup], now: datetime, keep: timedelta) -> list[Path]:
-    """Return the oldest backups, up to the first one that must be kept.
+    """Return the oldest backups, stopping before the first backup that must be kept.
 
-    Names give the order in which backups were made, regardless of the clock. A backup that is dated
-    in the future was made with a wrong clock, and counts as being as old as its successor.
+    The names of the backups give the order in which they were made, even if the clock was wrong. A
+    backup that is dated in the future is treated as having the same age as the next backup.
     """
     ages: list[timedelta] = []
     age = timedelta()
@@ -197,7 +197,7 @@ def _needed(
 def _compact(
     repository: BackupRepository, orphans: OrphanedDataFiles, needed: list[list[LeafSnapshot]]
 ) -> None:
-    """Free the space in the data files of removed backups that are mostly no longer needed.
+    """Compact the data files of removed backups, if enough of their data is no longer needed.
 
     The parts that other backups still need are copied to a new file, and the old files are then
     deleted.
@@ -221,9 +221,9 @@ def _compact(
 
 
 def _write_orphan_indexes(repository: BackupRepository, orphans: OrphanedDataFiles) -> None:
-    """Write an index for each data file of a removed backup that has none yet.
+    """Write the missing indexes for the data files that removed backups left behind.
 
-    Without an index, readers have to scan the file.
+    Without an index, readers have to scan the whole data file.
     """
     for number, file in enumerate(orphans.paths):
         path = file.with_suffix(INDEX_SUFFIX)

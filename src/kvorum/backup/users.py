@@ -115,11 +115,12 @@ def _saved_since(backup: Backup) -> list[tuple[Path, SavedUsers]]:
 
 
 def _with_later_revocations(history: list[SavedUsers]) -> UserRegistry:
-    """Return the users to restore, leaving out keys that were revoked after the backup.
+    """Return the users to restore, leaving out access keys that were revoked after the backup.
 
-    ``history`` has the users of the restored backup, followed by those of all later backups. A user
-    whose key was rotated later gets the later key. A user who was removed later, or added only
-    later, is restored as removed, so that adding that name again issues a new key.
+    ``history`` has the users of the restored backup, followed by those of all later backups. If a
+    user's key was rotated after the backup, the user gets the newer key. A user who was removed or
+    first added after the backup is restored as a removed user. Adding that name again then issues a
+    new key, rather than one that was used before.
     """
     registry = UserRegistry()
     for register in history[0].registers if history else ():

@@ -23,8 +23,9 @@ T = TypeVar("T")
 # struct's fields, compiled code can use native arithmetic on the unpacked values.
 Unpack = Callable[[bytes, int], T]
 
-# In compiled code, comparing with a constant above this bound needs a function call. Testing
-# against this bound first keeps the common case fast.
+# In code that is compiled with mypyc, comparing an integer with a constant above this bound needs a
+# function call. Callers therefore compare with this bound first, which is fast and is enough for
+# most values.
 SMALL: Final = 1 << 61
 _bit_counts: Final = bytes(number.bit_count() for number in range(256))
 

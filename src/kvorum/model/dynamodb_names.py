@@ -52,7 +52,7 @@ def public_names(names: Iterable[str]) -> list[str]:
 
 
 def native_write_refusal(name: str) -> str:
-    """Return the error for a write that bypasses the DynamoDB API to one of its tables."""
+    """Return the error for a write to a DynamoDB table that does not use the DynamoDB API."""
     parts = parse_storage_name(name)
     if parts is None:
         return (

@@ -39,7 +39,8 @@ assert SPACE_RECORDS[0] == _RECORD_SPACE
 POSITION_OFFSET: Final = 1
 TABLE_ID_OFFSET: Final = POSITION_OFFSET + POSITION_BYTES
 SECOND_HASH_OFFSET: Final = TABLE_ID_OFFSET + TABLE_ID_BYTES
-# This is also the length of the fixed-size part of an engine key.
+# The offset of the sort key in an engine key, which is also the length of the key's fixed-size
+# part.
 SORT_KEY_OFFSET: Final = SECOND_HASH_OFFSET + SECOND_HASH_BYTES
 
 SLOTS_BITS: Final = 14
@@ -70,7 +71,10 @@ def locate(hash_key: bytes, table_id: bytes, partition_key: bytes) -> bytes:
 
 
 def begin_hash(hash_key: bytes, table_id: bytes) -> blake2b:
-    """Return a hash object that yields the result of ``locate`` once it is fed a partition key."""
+    """Return a hash object that is prepared for the keys of one table.
+
+    After a partition key is added to the object, its digest equals the result of ``locate``.
+    """
     return blake2b(digest_size=LOCATION_BYTES, key=hash_key, person=table_id)
 
 

@@ -26,8 +26,8 @@ SPACE_LOG: Final = b"\x05"
 # Keys of the storage layer. The first holds the id of the data directory (8 bytes), and the node's
 # start count (u64) when the engine was last opened.
 KEY_ENGINE: Final = b"\0\0engine"
-# A start count and a write-ahead log position (u64 each). All writes up to that position have been
-# flushed to the engine.
+# The value is the node's start count and a write-ahead log position (u64 each). All writes up to
+# that position have been flushed to the engine.
 KEY_FLUSHED: Final = b"\0\0moved"
 
 # Keys of the protocol. ``KEY_*`` are single keys, and ``SPACE_*`` are prefixes that are followed by
@@ -36,14 +36,15 @@ KEY_FLUSHED: Final = b"\0\0moved"
 KEY_ASIDE: Final = b"\x00aside"
 # The end time of the last backup, and the interval between backups (seconds, u64 each).
 KEY_BACKUP: Final = b"\x00backup"
-# If an incomplete backup followed the last complete one: its end time, and the regions that it
-# lacks (msgpack).
+# This key is set if an incomplete backup was made after the last complete one. The value is the
+# incomplete backup's end time and the regions that it lacks (msgpack).
 KEY_BACKUP_INCOMPLETE: Final = b"\x00backup-incomplete"
-# A bitmap of the partitions for which this store has had all data at some time.
+# A bitmap of the partitions of which this store has, at some time, held a complete copy.
 KEY_COMPLETE: Final = b"\x00complete"
-# The topology epoch to which the stored partition state refers (u64). The default is 1.
+# The topology version (epoch) to which the stored partition state refers (u64). The default is 1.
 KEY_EPOCH: Final = b"\x00epoch"
-# The id, host, port and zone of each member in the topology file of the last start (msgpack).
+# The id, host, port and zone of each member, as listed in the topology file with which the node was
+# last started (msgpack).
 KEY_FILE: Final = b"\x00file"
 # The topology that declared this node's region lost. The node refuses requests while this key
 # exists.
@@ -66,7 +67,8 @@ SPACE_RAFT_STATE: Final = b"\x00seat"
 # For each member: a msgpack list that ends with the three values that identify its last known start
 # (store id, start count and nonce).
 SPACE_STARTS: Final = b"\x00start"
-# For each dropped table id: the byte 01, once all records of the table have been removed.
+# For each dropped table id: the byte 01, which is written when all records of the table have been
+# removed.
 SPACE_SWEPT: Final = b"\x00swept"
 SPACE_TABLES: Final = b"\x00table"  # For each table id: its ``TableSettings`` (msgpack).
 # Users, access rights and rate limits, each as an ``AclRegister`` (msgpack, see ``users.py``). The

@@ -105,8 +105,9 @@ def put_verdict(
 ) -> int:
     """Return ``ENOUGH``, ``NOT_YET`` or ``NEVER`` for the quorum of a put.
 
-    ``pending`` is the mask of nodes that have been or can still be sent the write, and have not
-    failed. ``diskless`` is the mask of nodes that will never confirm that the write is on disk.
+    ``pending`` is the bit mask of the nodes that have not failed, and to which the write has been
+    sent or can still be sent. ``diskless`` is the bit mask of the nodes that will never confirm
+    that the write is on disk.
     """
     if count_bits(acked) >= w and count_bits(acked & on_disk) >= disk_needed:
         return ENOUGH
@@ -168,10 +169,10 @@ def _count_acks(members: int, having: int, missed: int) -> int:
 
 
 def shortage_text(available: int, diskless: int, w: int, disk_needed: int) -> str:
-    """Return the error for a put that has too few available nodes, or an empty string.
+    """Return an error if too few nodes are available for a put, and otherwise an empty string.
 
-    ``available`` is the mask of nodes that can count toward the quorum and are believed to be
-    alive.
+    ``available`` is the bit mask of the nodes that can count toward the quorum and are believed to
+    be alive.
     """
     if available.bit_count() < w:
         return (

@@ -16,15 +16,17 @@ from typing import Annotated, Final, TypedDict
 
 import msgspec
 
-# Limits are stored like access rights to a table. This takes the place of the table name for a
-# limit on the number of requests.
+# A rate limit is stored like a user's access right to a table. For a limit on the number of
+# requests, this string is stored in place of the table name.
 REQUESTS: Final = "@requests"
-# This takes the place of the table name for a limit on the bytes of requests and responses.
+# For a limit on the bytes of requests and responses, this string is stored in place of the table
+# name.
 BYTES: Final = "@bytes"
 LIMITS: Final = (REQUESTS, BYTES)
 # Maps the public name of each limit to the name under which it is stored.
 LIMIT_NAMES: Final = {"requests": REQUESTS, "bytes": BYTES}
-RATE_MAX: Final = 1 << 53  # Larger integers cannot be represented exactly by all JSON parsers.
+# The highest allowed rate limit. Some JSON parsers cannot represent larger integers exactly.
+RATE_MAX: Final = 1 << 53
 SECOND: Final = 1_000_000
 Rate = Annotated[int, msgspec.Meta(ge=0, le=RATE_MAX)]
 TABLE_SUBJECT: Final = re.compile(r"@[0-9a-f]{16}")

@@ -298,12 +298,13 @@ class TableRegistry:
         self._live: dict[bytes, TableSettings] = {}
         # Looks up a table by id, and returns None if it is unknown or dropped.
         self.live: Callable[[bytes], TableSettings | None] = self._live.get
-        # The per-request settings of all existing tables, by id. Atomic tables are left out,
-        # because their requests take a separate code path.
+        # For each existing table, by id, the settings that every request needs. Atomic tables are
+        # left out, because their requests take a separate code path.
         self.plain: dict[bytes, RequestSettings] = {}
         # The ids of the live tables that order writes by timestamp.
         self.timestamp_ordered_ids: dict[bytes, None] = {}
-        # The ids of dropped tables. This is checked for every record that is sent.
+        # The ids of dropped tables. They are kept separately for fast lookups, because the table of
+        # every outgoing record is checked against them.
         self.dropped_ids: dict[bytes, None] = {}
         # The ids of the live tables with each name, in ascending order. Several ids mean a name
         # conflict.
@@ -313,7 +314,9 @@ class TableRegistry:
             self.merge(settings)
 
     def merge(self, settings: TableSettings) -> bool:
-        """Merge settings; return whether they were newer than the known ones."""
+        """Merge a table's settings into the registry; return whether they replaced
+        the known ones.
+        """
         if settings.id == DEFAULT_TABLE_ID and (settings.dropped or settings.name != DEFAULT_TABLE):
             # Ignore an update that drops or renames the table ``default``. Only a faulty node would
             # send one.

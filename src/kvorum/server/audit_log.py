@@ -10,14 +10,14 @@ import structlog
 
 from kvorum.errors import SettingsInvalid
 
-# Every occurrence of this event is written to the audit log. All other events are rate-limited, as
-# in the ordinary log.
+# The event for a requested change. Every occurrence of this event is written to the audit log,
+# whereas all other events are rate-limited.
 CHANGE: Final = "change_asked"
 AUDITED: Final = (CHANGE, "login_refused", "not_allowed", "handshake_refused")
 
 
 class AuditFile:
-    """Appends to the audit file. It is reopened for each line, so it can be rotated at any time."""
+    """Appends to the audit file, reopening it for each line so that it can be rotated any time."""
 
     def __init__(self, path: Path, node: str) -> None:
         """Raises ``SettingsInvalid`` if the file cannot be written."""

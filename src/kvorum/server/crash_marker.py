@@ -26,9 +26,10 @@ class CrashMarker:
         self._descriptor = NO_FILE
 
     def check_after_crash(self, kind: type[Engine], folder: str) -> None:
-        """Check the engine's files if the previous run crashed.
+        """Check the engine's files if the node crashed the last time that it ran.
 
-        Raises ``EngineFailed`` if they are corrupt. In that case the next start checks them again.
+        Raises ``EngineFailed`` if the files are corrupt. In that case, the next start checks them
+        again.
         """
         with suppress(FileNotFoundError):
             if os.path.getsize(self._path):

@@ -69,7 +69,8 @@ class ServerEnvironment(Environment):
         self.events: deque[Event] = deque(maxlen=EVENTS_KEPT)
         self._event_count = 0
         self.audit: AuditFile | None = None
-        # For each event name, the second in which it last occurred and its count in that second.
+        # For each event name: the second in which the event last occurred, and how often it
+        # occurred in that second.
         self._reported: dict[str, tuple[int, int]] = {}
         # Runs a callback in an event loop iteration. Set by ``NodeDriver``.
         self.call_turn: Callable[[Callable[[], None]], None]

@@ -125,9 +125,10 @@ class LogFile:
                     self.path = path
 
     def reopen(self) -> bool:
-        """Reopen the log's path, creating the file if needed. Returns False if it was not rotated.
+        """Reopen the log file after a rotation, creating the file if needed.
 
-        Raises ``OSError`` if the file cannot be opened. The old file then remains in use.
+        Returns False if the file was not rotated. Raises ``OSError`` if the new file cannot be
+        opened, in which case the old file remains in use.
         """
         if not self.path:
             return False

@@ -89,7 +89,8 @@ class NodeDriver:
             self._flush()
         self.under_way = False
         if self.deferred:
-            # Sending the output has deferred more work, so start another iteration to run it.
+            # Sending the output caused more work to be deferred. Start another event loop iteration
+            # to run that work.
             self.begin()
         self.committer.wake()
         self._schedule_timer()
@@ -108,7 +109,9 @@ class NodeDriver:
             connection.flush()
 
     def _on_refused_write(self) -> None:
-        """Report a failed write-ahead log write, and keep its entries from being acknowledged."""
+        """Report a failed write to the write-ahead log, and do not acknowledge the
+        unlogged data.
+        """
         env = self.env
         refusal = self.node.store.refusal
         if refusal != self._last_refusal:

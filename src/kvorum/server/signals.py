@@ -29,7 +29,10 @@ HANGUP_SECONDS: Final = 0.1
 
 
 class StoppedEarly(BaseException):
-    """SIGTERM arrived during startup. ``except Exception`` must not catch this."""
+    """Raised when SIGTERM arrives during startup.
+
+    This is a ``BaseException``, so that ``except Exception`` does not catch it.
+    """
 
 
 class Terminal:

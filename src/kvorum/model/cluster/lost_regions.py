@@ -54,12 +54,15 @@ def is_newer(topology: Topology, other: Topology) -> bool:
 
 
 def lineage_id(topology: Topology) -> bytes:
-    """Return the cluster id followed by the lost regions, which peers compare in the handshake."""
+    """Return the cluster id followed by the names of the regions that were declared lost.
+
+    Peers compare this value in the handshake, to check that they agree on which regions are lost.
+    """
     return topology.cluster_id + b"".join([b"%s/" % name.encode() for name in topology.removals])
 
 
 def lineage_text(lineage: bytes) -> str:
-    """Return the names of the lost regions that a ``lineage_id`` lists, for use in a message."""
+    """Format the lost regions in a value returned by ``lineage_id``, for use in a message."""
     return regions_text(lineage[CLUSTER_ID_BYTES:].decode(errors="replace").split("/")[:-1])
 
 
@@ -74,8 +77,8 @@ def is_fenced_by(topology: Topology, before: Topology, member: int) -> bool:
     """Return whether ``member`` must stop serving because its region was declared lost.
 
     ``before`` is the topology that the member has, and ``topology`` is the newer one. The result is
-    also true if ``topology`` declares another region lost and does not know the member. This
-    happens if only the lost region knew that the member had joined.
+    also true if ``topology`` declares another region lost and does not list the member. This
+    happens if the member joined recently and the lost region was the only one that knew about it.
     """
     own_member = next((candidate for candidate in before.members if candidate.id == member), None)
     if own_member is None:
@@ -89,7 +92,8 @@ def is_fenced_by(topology: Topology, before: Topology, member: int) -> bool:
 def was_never_member(topology: Topology, before: Topology, member: int) -> bool:
     """Return whether a member of ``before`` has never been a member of ``topology``.
 
-    Names are compared too, because the same id may have been assigned to another node.
+    Both the id and the name are compared, because ``topology`` may have given the same id to
+    another node.
     """
     name = next((candidate.name for candidate in before.members if candidate.id == member), "")
     current_name = next(

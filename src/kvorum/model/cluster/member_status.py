@@ -16,10 +16,11 @@ from typing import Final
 
 import msgspec
 
-# The incarnation number is a counter that a member increments to refute a suspicion. It has this
-# value each time the member starts.
+# The incarnation number that a member has each time it starts. The member increments this number to
+# prove that it is alive when another node suspects that it has failed.
 FIRST_INCARNATION: Final = 1
-# A higher incarnation number is invalid, because no member can refute that many suspicions.
+# The highest valid incarnation number. A member increments the number only when it is suspected of
+# having failed, so it can never get this high.
 INCARNATION_MAX: Final = 1 << 48
 
 
@@ -30,7 +31,8 @@ class MemberState(IntEnum):
     # The member responded to neither direct nor indirect probes, but still has time to prove that
     # it is alive.
     SUSPECT = 1
-    DEAD = 2  # The member did not refute a suspicion in time.
+    # The member was suspected of having failed, and did not prove in time that it is alive.
+    DEAD = 2
     LEFT = 3  # The member announced that it is shutting down.
 
 
@@ -42,8 +44,8 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     member: int
     state: MemberState = MemberState.ALIVE
-    # The counter that the member increments to refute a suspicion. It is 0 until the member's first
-    # status is received.
+    # A counter that the member increments to prove that it is alive when it is suspected of having
+    # failed. The value is 0 until the member's first status is received.
     incarnation: int = 0
     # The random id of the member's store. Together with the start count and the nonce, it
     # distinguishes this start of the member from all others.
@@ -58,8 +60,8 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True, gc=False):
 def rank(status: MemberStatus) -> tuple[int, int, int, bytes, bytes]:
     """Return the sort key for the statuses of one member. The highest status wins.
 
-    Two starts of a member can initially have the same incarnation, so the fields that identify the
-    start break ties.
+    Statuses from before and after a restart can have the same incarnation number. Such ties are
+    broken by the fields that identify each start of the member.
     """
     return (status.incarnation, status.state, *_start_identity(status))
 
@@ -119,7 +121,7 @@ class MemberStatusTable:
         return list(self._statuses.values())
 
     def since(self, member: int) -> int:
-        """Return the time at which this node saw the member's state change last."""
+        """Return the time at which this node last saw the member's state change."""
         return self._changed_at.get(member, self._created_at)
 
     def on_topology(self, members: Iterable[int], now: int) -> None:

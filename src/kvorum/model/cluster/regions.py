@@ -55,9 +55,9 @@ def primary_region_of(members: Sequence[Member], voters: Sequence[int]) -> str:
 def working_region(topology: Topology, member: int) -> str:
     """Return the region whose partition assignments apply to a member.
 
-    Normally this is the member's own region. If that region is being removed, it is the region to
-    which the member hands over its data, even if a new region of the same name has been added
-    since.
+    Normally this is the member's own region. If the member's region is being removed, the result is
+    the region that takes over the member's data. This holds even if a new region has since been
+    added under the name of the removed one.
     """
     regions = topology.regions
     if len(regions) == 1:
@@ -142,10 +142,11 @@ def apply_region_changes(
     primary_region: str,
     epoch: int,
 ) -> Entries:
-    """Return the assignments of all regions after regions were added or removed.
+    """Return the partition assignments of all regions after regions were added or removed.
 
     The first member of a new region owns all partitions in that region. The members of a removed
-    region become draining nodes in the primary region, until the owners there have all their data.
+    region are listed in the primary region as former replicas that must hand over their data, until
+    the owners in the primary region have all of it.
     """
     regions, new_regions = regions_of(before), regions_of(after)
     if regions == new_regions:
@@ -165,9 +166,9 @@ def apply_region_changes(
     for index, region in enumerate(regions):
         if region not in new_regions:
             removed_entries = entries[index * size : (index + 1) * size]
-            # Give every assignment the new epoch, even if its nodes are unchanged. This aborts any
-            # tombstone removal that is in progress, which must not complete without the members of
-            # the removed region.
+            # Stamp every partition assignment with the new epoch (topology version), even if its
+            # nodes are unchanged. The change of epoch aborts any tombstone removal in progress.
+            # Such a removal must not complete without the members of the removed region.
             region_entries = tuple(
                 [
                     msgspec.structs.replace(

@@ -115,9 +115,9 @@ class Ring:
         self._owners = [entry.owners for entry in entries]
         self._write_replicas: dict[
             int, tuple[int, ...]
-        ] = {}  # Only moving partitions have an entry.
-        # For each partition, the former replicas that are still handing over their data. Partitions
-        # without any have no entry.
+        ] = {}  # This mapping has entries only for the partitions that are moving to other nodes.
+        # For each partition, the former replicas that are still handing over their data. A
+        # partition that has no such replicas is left out.
         self._keepers: dict[int, tuple[int, ...]] = {}
         self._fallbacks = [entry.fallbacks or () for entry in entries]
         for partition, entry in enumerate(entries):
@@ -176,7 +176,7 @@ class Ring:
         return partition not in self._write_replicas and partition not in self._keepers
 
     def partition_epoch(self, partition: int) -> int:
-        """Return the topology epoch in which the partition's assignment last changed."""
+        """Return the topology version (epoch) in which the partition's nodes last changed."""
         return self._epochs[partition]
 
     def is_owner(self, member: int, partition: int) -> bool:
@@ -191,9 +191,9 @@ class Ring:
         return self._fallbacks[partition]
 
     def keepers(self, partition: int) -> tuple[int, ...]:
-        """Return the draining nodes of a partition.
+        """Return the former replicas of a partition that are still handing over their data.
 
-        These are former replicas that may still have records which an owner lacks.
+        These nodes may still have records that an owner lacks.
         """
         return self._keepers.get(partition, ())
 
@@ -243,18 +243,18 @@ class Ring:
         )
 
     def last_epoch(self, partition: int) -> int:
-        """Return the latest epoch in which the partition's assignment changed in any region."""
+        """Return the last topology version in which the partition's nodes changed in any region."""
         epoch = self._epochs[partition]
         for entries in self.remote_entries:
             epoch = max(epoch, entries[partition].epoch)
         return epoch
 
     def epoch_for(self, member: int, partition: int) -> int:
-        """Return the epoch to send with a record of ``partition`` to ``member``.
+        """Return the topology version (epoch) to send with a record of ``partition`` to ``member``.
 
-        A receiver expects at least the epoch in which its own assignment last changed. A remote
-        member has a different assignment than this region, so it is sent the epoch of the whole
-        topology.
+        The receiver expects at least the epoch in which the partition's nodes last changed in the
+        receiver's own region. That epoch differs between regions, so a member of another region is
+        sent the epoch of the whole topology.
         """
         if not self.remote_entries or member in self.holders(partition):
             return self._epochs[partition]

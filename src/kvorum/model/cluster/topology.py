@@ -67,7 +67,7 @@ class TopologyInvalid(SettingsInvalid):
 
 
 class Member(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A node's entry in the topology. Its id is never reused, and its name is used for display."""
+    """A node's entry in the topology. Member ids are never reused, and names are for display."""
 
     id: int
     name: str
@@ -94,7 +94,7 @@ class PartitionEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     owners: tuple[int, ...]  # The nodes that serve reads and coordinate requests.
     # The nodes that the partition is moving to, while its data is being transferred to them.
     next_owners: tuple[int, ...] = ()
-    epoch: int = 1  # The topology epoch in which this assignment last changed.
+    epoch: int = 1  # The topology version (epoch) in which this assignment last changed.
     # The previous owners, which keep receiving writes until the switch to the new owners is
     # complete.
     last_owners: tuple[int, ...] = ()
@@ -103,8 +103,9 @@ class PartitionEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     fallbacks: tuple[int, ...] | None = None
     # The draining nodes: former replicas that may still have records which an owner lacks.
     keepers: tuple[int, ...] = ()
-    # The id of an owner that was dead during a move, so that the move went ahead without its data.
-    # That node may have the only copy of an acknowledged write. 0 if no owner was skipped.
+    # The id of an owner that was dead while the partition moved, or 0 if there is none. The move
+    # went ahead without that node's data, so the node may have the only copy of an acknowledged
+    # write.
     passed: int = 0
 
     @property
@@ -114,17 +115,17 @@ class PartitionEntry(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class EpochNote(msgspec.Struct, frozen=True, omit_defaults=True):
-    """An entry of the topology history: when, by whom and why an epoch was created.
+    """An entry of the topology history: when, by whom and why the topology was changed.
 
     See ``topology_history.py``.
     """
 
     epoch: int
     at: int  # The proposer's wall clock time, in microseconds.
-    by: str  # The name of the member that proposed the epoch.
+    by: str  # The name of the member that proposed the change.
     why: str
-    # A change can take several epochs to carry out. This is the last of them, or 0 if no further
-    # epoch was needed.
+    # Carrying out a change can take several topology versions (epochs). This field has the last of
+    # those epochs, or 0 if the change took only one.
     last_epoch: int = 0
     until: int = 0  # The time at which ``last_epoch`` was proposed.
 
@@ -135,7 +136,7 @@ class HomeChange(msgspec.Struct, frozen=True, omit_defaults=True):
     See ``features/rebalancing/primary_region_change.py``.
     """
 
-    epoch: int  # The topology epoch of this step.
+    epoch: int  # The topology version (epoch) in which this step was taken.
     # The future primary region, or None if the change has finished or was canceled.
     next: str | None = None
     # Whether the Raft groups of atomic tables are in joint consensus, in which they need a majority
@@ -153,7 +154,7 @@ class Topology(msgspec.Struct, frozen=True):
     # The secret key with which partition keys are hashed (see ``model/key_hashing.py``).
     hash_key: bytes
     epoch: int
-    planner: int  # The id of the member that proposed this epoch.
+    planner: int  # The id of the member that proposed this version of the topology.
     n: int
     members: tuple[Member, ...]
     partitions: tuple[PartitionEntry, ...]  # The assignments of all partitions, region by region.
@@ -161,8 +162,10 @@ class Topology(msgspec.Struct, frozen=True):
     default_w: int
     default_durability: Durability
     format: int = FOUNDING_FORMAT
-    previous: bytes = b""  # The ``topology_hash`` of the previous epoch. Empty in the first epoch.
-    # The members that vote on the next epoch. If empty, ``choose_voters`` selects them.
+    # The ``topology_hash`` of the previous version of the topology. Empty in the first version.
+    previous: bytes = b""
+    # The members that vote on the next topology change. If this is empty, ``choose_voters`` selects
+    # them.
     voters: tuple[int, ...] = ()
     # The id for the next new member. 0 means the id after the highest current one.
     next_member: int = 0
@@ -201,17 +204,18 @@ def regions_of(members: Sequence[Member]) -> tuple[str, ...]:
 class Word(msgspec.Struct, array_like=True, gc=False):
     """A member's progress report during rebalancing.
 
-    It only reports state that is on disk, so a report remains true for the epoch that it names. The
-    member that plans the moves therefore has no state that would be lost in a crash, and any other
-    member can take over from the topology alone.
+    A report describes only state that is on disk, so it remains true for the topology version
+    (epoch) that it names. The member that plans the moves therefore has no state that would be lost
+    in a crash, and any other member needs only the topology to take over the planning.
     """
 
-    epoch: int  # The epoch of the topology that the member has applied.
+    epoch: int  # The version (epoch) of the topology that the member has applied.
     # The partitions for which the member has completed anti-entropy with all owners under the
     # current assignment. For a future owner, this means that it has all the data. For a former
     # replica, it means that it has handed over all of its data.
     ready: list[int] = []
-    # The partitions that are ready except for one unresponsive owner, as (partition, owner).
+    # The partitions for which the member has completed anti-entropy with all owners except one that
+    # does not respond, as (partition, unresponsive owner) pairs.
     nearly: list[tuple[int, int]] = []
     disk: str = ""  # The id of the member's data directory, as in ``Member.disk``.
 
@@ -240,8 +244,8 @@ class _Document(msgspec.Struct, forbid_unknown_fields=True):
 
 # A cache of the most recently encoded topologies, each with its JSON document.
 _ENCODED: Final[deque[tuple[Topology, bytes]]] = deque(maxlen=4)
-# A cache of the JSON for chunks of partition assignments, most of which stay the same from one
-# epoch to the next. It is keyed by the index of each chunk's first assignment.
+# A cache of the JSON for chunks of partition assignments, keyed by the index of each chunk's first
+# assignment. Most chunks stay the same from one topology version to the next.
 _ENCODED_CHUNKS: Final[dict[int, tuple[tuple[PartitionEntry, ...], bytes]]] = {}
 _CHUNK_ENTRIES: Final = 128
 
@@ -344,7 +348,8 @@ def _encode(topology: Topology) -> bytes:
     if topology.history:
         lines.append(_encode_list("history", topology.history))
     lines.append(_encode_list("members", topology.members))
-    # In a large cluster the assignments take a megabyte, so the chunks are joined only once.
+    # In a large cluster, the JSON of the partition assignments is about a megabyte. Collect the
+    # parts and join them once, to avoid copying that much data repeatedly.
     parts = [("{\n" + ",\n".join(lines) + ',\n  "partitions": [\n    ').encode()]
     for first in range(0, len(topology.partitions), _CHUNK_ENTRIES):
         parts += (_encode_chunk(topology, first), b",\n    ")
@@ -357,14 +362,15 @@ def _encode_chunk(topology: Topology, first: int) -> bytes:
     entries = topology.partitions[first : first + _CHUNK_ENTRIES]
     cached = _ENCODED_CHUNKS.get(first)
     if cached is None or cached[0] != entries:
-        # This replacement is safe, because assignments contain no strings that could match.
+        # Put each partition assignment on its own line. A plain text replacement is safe, because
+        # assignments contain no strings in which the pattern could occur.
         lines = msgspec.json.encode(entries)[1:-1].replace(b"},{", b"},\n    {")
         cached = _ENCODED_CHUNKS[first] = (entries, lines)
     return cached[1]
 
 
 def topology_hash(topology: Topology) -> bytes:
-    """Return a hash that distinguishes this topology from any other with the same epoch."""
+    """Return a hash that distinguishes this topology from others with the same version number."""
     from xxhash import xxh3_128_digest  # Imported here because clients do not need xxhash.
 
     return xxh3_128_digest(encode_topology(topology))

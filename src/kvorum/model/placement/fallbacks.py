@@ -19,7 +19,8 @@ from kvorum.model.placement.target_shares import hash_pair
 
 # Replica counts in this module are fixed-point numbers, in which this value stands for 1.
 FIXED_POINT_ONE: Final = 1 << 10
-# How far a member may exceed its fair load when another member fails, in thousandths.
+# The margin by which a member may exceed its fair load when another member fails, in thousandths of
+# that load.
 _SLACK_PERMILLE: Final = 20
 _SAMPLE_SIZE: Final = (
     12  # The number of members that are sampled as candidates when a fallback node is chosen.
@@ -151,11 +152,11 @@ class FallbackPlanner:
             self._takeover_counts[pair] = self._takeover_counts.get(pair, 0) + change
 
     def _overload_cost(self, owners: Sequence[int], member: int) -> int:
-        """Return how much it overloads ``member`` to become the first fallback of these owners.
+        """Return how overloaded ``member`` would be as the first fallback node of these owners.
 
-        The caller must not have counted the partition for ``member`` yet. Each switch to a member
-        with a lower cost reduces the sum of squared overloads over all possible node failures,
-        which guarantees that ``choose`` terminates.
+        The partition must not be counted in the member's load yet. Each switch to a member with a
+        lower cost reduces the sum of squared overloads over all possible node failures. That sum
+        cannot fall forever, so ``choose`` terminates.
         """
         excess = 0
         load, fair = self._load[member], self._fair[member]

@@ -30,7 +30,8 @@ if TYPE_CHECKING:
 LISTED_FALLBACKS: Final = 3  # The number of fallback nodes of each partition.
 # A member or zone counts as large if it owns more than 1/_LARGE_DIVISOR of the partitions.
 _LARGE_DIVISOR: Final = 4
-# How many members are sampled by share before the search continues in index order.
+# How many members are tried at random, weighted by their shares, before the search falls back to
+# trying all members in index order.
 _SAMPLE_ATTEMPTS: Final = 8
 
 
@@ -134,7 +135,8 @@ def first_placement(
         for owner in placed.owners:
             replica_counts[owner] += 1
     firsts = dict.fromkeys(replica_counts, 0)
-    # A second pass revises the early choices, which were made before the later ones were known.
+    # Make two passes over the partitions. The second pass revises the choices for the early
+    # partitions, which the first pass made without knowing the choices for the later ones.
     for is_second_pass in (False, True):
         for number, placed in enumerate(placements):
             owners = placed.owners
@@ -214,8 +216,8 @@ class _OwnerPlanner:
         self.targets = fair_shares(members, n, len(owners), replica_counts)
         self.rule = ZoneRule(members, n)
         self.owners = owners
-        # The partitions of each member. This is computed only if replicas have to be moved
-        # indirectly, through other members.
+        # The partitions that each member owns. These sets are filled in only if replicas have to be
+        # moved indirectly, through other members.
         self._owned: list[dict[int, None]] = [{} for _ in members]
         self._wanted = min(n, len(members))  # The number of owners of each partition.
         # For each partition, the members that still have its data. Empty if unknown.
@@ -304,9 +306,9 @@ class _OwnerPlanner:
     def _pick_urgent_receiver(self, others: list[int], remaining: int) -> int:
         """Return a member that must become an owner of this partition, or -1 if there is none.
 
-        A member must join the owners ``others`` if it or its zone could otherwise no longer reach
-        its fair share. Only large zones and members are checked, because small ones rarely get into
-        this situation.
+        A member must join the owners ``others`` if the member or its zone could not reach its fair
+        share without this partition. Only zones and members with large shares are checked, because
+        those with small shares rarely get into this situation.
         """
         closed = self.rule.closed(others)
         for zone in self._large_zones:
@@ -366,10 +368,10 @@ class _OwnerPlanner:
     def _pick_receiver(
         self, partition: int, others: list[int], salt: int, source_zone: int = -1
     ) -> int:
-        """Return a member that lacks replicas and may join the owners ``others``, or -1.
+        """Return a member that lacks replicas and is allowed to join the owners ``others``, or -1.
 
-        A replica leaves ``source_zone`` only if that zone has too many, and moves only to a zone
-        that has too few.
+        A replica moves from ``source_zone`` to another zone only if ``source_zone`` has too many
+        replicas and the other zone has too few.
         """
         zone_of, lacking, zone_lacking = self.rule.zone_of, self.lacking, self._zone_lacking
         must_stay_in_zone = source_zone >= 0 and zone_lacking[source_zone] >= 0

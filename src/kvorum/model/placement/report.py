@@ -28,7 +28,7 @@ class MemberShare(msgspec.Struct, frozen=True):
     replicas: int
     fair: float  # The number of replicas that the member should have, given weights and zones.
     firsts: int  # The number of partitions of which the member is the first owner.
-    peers: int  # The number of other members with which it shares a partition.
+    peers: int  # The number of other members with which this member shares a partition.
 
 
 class PlacementReport(msgspec.Struct, frozen=True):
@@ -40,7 +40,8 @@ class PlacementReport(msgspec.Struct, frozen=True):
     # The worst load balancing efficiency (fair load divided by highest load) when one member is
     # unavailable.
     after_loss: float
-    # The member whose loss causes ``after_loss``, or 0 if no loss affects the balance.
+    # The member whose failure would unbalance the load most (see ``after_loss``), or 0 if no
+    # failure affects the balance.
     worst_lost: int
     zone_violations: int  # The number of partitions whose owners span fewer zones than they could.
     replica_sets: int  # The number of distinct sets of owners.

@@ -71,7 +71,8 @@ class ZoneRule:
                 self.zone_of[member] = zone
         self._low = [share.low for share in shares]
         self._high = [share.high for share in shares]
-        # With more than ``n`` zones, no zone ever has two owners of a partition.
+        # Whether there are at most ``n`` zones. If there are more, no zone ever has two owners of
+        # the same partition.
         self._has_few_zones = len(shares) <= n
 
     def crowded(self, owners: Sequence[int]) -> list[int]:
@@ -185,9 +186,9 @@ def _round_to(
 ) -> list[int]:
     """Round fixed-point shares to integer replica counts that add up to ``total``.
 
-    Members that already hold the extra replica are rounded up first, then those with the largest
-    fraction. The exact shares exceed ``total`` by less than one replica, so rounding all of them
-    down never gives too many.
+    To avoid moving data, members that already hold the rounded-up number of replicas are rounded up
+    first. Members with the largest fractions come next. The exact shares exceed ``total`` by less
+    than one replica, so rounding all of them down never gives too many.
     """
     rounded = [share // UNIT for share in exact_shares]
     missing = total - sum(rounded)

@@ -64,9 +64,9 @@ def key_digest(engine_key: bytes) -> bytes:
 
 
 def context_of_record(engine_key: bytes, data: bytes, clock: int, offset: int = 0) -> bytes:
-    """Return the context for a get, which covers all dots of the record at ``offset``."""
-    # Copy the two count fields as they are, because they have the same offset in the headers of
-    # records and contexts.
+    """Return the causal context for a get: all writes that the record at ``offset`` has seen."""
+    # Copy the record's two count fields (version vector entries and ranges) without decoding them.
+    # They are at the same offset in the header of a record and in the header of a context.
     counts = read_i64_le(data, offset) & 0xFFFF_FFFF_0000
     start = offset + RECORD_HEAD_BYTES
     end = start + ENTRY_BYTES * (counts >> 16 & 0xFFFF) + RUN_BYTES * (counts >> 32)
@@ -84,7 +84,7 @@ def context_of_record(engine_key: bytes, data: bytes, clock: int, offset: int = 
 
 
 def context_of_dots(engine_key: bytes, seen: DotSet, clock: int) -> bytes:
-    """Return the context for a set of dots."""
+    """Return the causal context that covers a set of dots (ids of writes)."""
     entry_count, run_count, encoded = seen.encode()
     digest = key_digest(engine_key)
     body = _pack_head(FORMAT, 0, entry_count, run_count, 0, digest, clock) + encoded
@@ -94,8 +94,9 @@ def context_of_dots(engine_key: bytes, seen: DotSet, clock: int) -> bytes:
 def context_of_dot(engine_key: bytes, dot: bytes, clock: int) -> bytes:
     """Return a context that covers exactly one write."""
     counter = dot[ACTOR_BYTES:DOT_BYTES]
-    # A version vector entry also covers all lower counters, so it can stand for a single write only
-    # if that is the actor's first. Any other write is encoded as a range of length one.
+    # A version vector entry covers its counter and all lower counters. An entry can therefore
+    # represent a single write only if this is the writer's first write of the key. Any other write
+    # is encoded as a range of length one.
     is_first = counter == FIRST_COUNTER
     head = _pack_head(FORMAT, 0, is_first, not is_first, 0, key_digest(engine_key), clock)
     body = head + dot + (b"" if is_first else counter)
@@ -142,7 +143,7 @@ def context_clock(context: bytes) -> int:
 
 
 def context_dots(context: bytes) -> DotSet:
-    """Return the set of dots in the context."""
+    """Return the dots (ids of writes) that the context covers."""
     _, _, entry_count, run_count, _, _, _ = _unpack_head(context, 0)
     return DotSet.decode(context, HEAD_BYTES, entry_count, run_count)
 

@@ -44,8 +44,8 @@ SLOT_BYTES: Final = DOT_BYTES + SUM_BYTES
 UNPACKED_VALUES_MAX: Final = 16
 CONTENT_TYPE: Final = b"application/json"  # The content type with which readers receive the sum.
 
-# Maps each actor (a store that has incremented the counter) to its slot: the dot of its last
-# increment, and the sum of its increments.
+# Maps each actor (a store that has incremented the counter) to a pair: the dot (write id) of the
+# actor's last increment, and the sum of all its increments.
 Slots = dict[bytes, tuple[bytes, int]]
 
 _pack_sum: Final = Struct("<q").pack
@@ -62,9 +62,9 @@ def amount_of(change: bytes) -> int:
 
 
 def increment_counter(record: bytes, amount: int, dot: bytes, clock: int) -> bytes:
-    """Return ``record`` after an increment by the store whose next dot is ``dot``.
+    """Return ``record`` after adding ``amount``. ``dot`` is the id of this write.
 
-    Raises ``ValueError`` if the sum in the slot would overflow.
+    Raises ``ValueError`` if the partial sum of the writing store would overflow.
     """
     actor = dot[:ACTOR_BYTES]
     values = split_values(record) if record else []
@@ -90,9 +90,9 @@ def increment_counter(record: bytes, amount: int, dot: bytes, clock: int) -> byt
 
 
 def clear_counter(record: bytes, read: bytes, dot: bytes, clock: int) -> bytes:
-    """Return ``record`` after a delete.
+    """Return the counter's record after a delete.
 
-    ``read`` is the record that the delete first read from the replicas.
+    ``read`` is the record that was read from the replicas before the delete.
     """
     seen: Slots = {}
     replaced = DotSet()
@@ -120,8 +120,8 @@ def total_of(record: bytes) -> int:
         if deleted_slot is None:
             total += count
         elif deleted_slot[0] < dot:
-            # This store has incremented the counter since the delete, so count only the difference.
-            # A partial sum that the delete had already seen adds nothing.
+            # This store has incremented the counter since the delete. Subtract the partial sum that
+            # the delete saw, so that only the later increments count.
             total += count - deleted_slot[1]
     return total
 

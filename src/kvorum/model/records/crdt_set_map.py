@@ -158,8 +158,8 @@ def apply_element_change(
         and not record_flags(record, 0)
         and not any([name in record for name in elements])  # noqa: C419 (for mypyc)
     ):
-        # Fast path for a plain add: none of the names occurs in the record's bytes, so no value is
-        # replaced.
+        # Fast path for a plain add. None of the new elements occurs anywhere in the encoded record,
+        # so no existing value has to be replaced.
         return extended_by(record, *seen.encode(), new), last
     values = [
         value
@@ -176,7 +176,7 @@ def apply_element_change(
 
 
 def _visible_values(record: bytes, wall: int) -> list[bytes]:
-    """Return the encoded values that readers see, which are none if the record has expired."""
+    """Return the encoded values that readers see, or an empty list if the record has expired."""
     if not record or (record_flags(record, 0) & EXPIRES and not holds_value(record, 0, wall)):
         return []
     values = split_values(record)

@@ -27,8 +27,8 @@ from typing import Final
 # The lease is an upper bound on timestamps that is saved on disk. It extends this far beyond the
 # wall clock, which is much longer than a disk sync takes.
 LEASE_SPAN_US: Final = 10_000_000
-# If the hybrid clock is far ahead of the wall clock, its lease (the saved upper bound on
-# timestamps) is extended by only the lease span divided by this number.
+# If the hybrid clock is far ahead of the wall clock, the lease (the saved upper bound on
+# timestamps) is extended in small steps. Each step is the normal lease span divided by this number.
 STEPS: Final = 100
 
 
@@ -47,8 +47,8 @@ class HybridClock:
         is the upper bound (lease) that was saved on disk.
         """
         self.last = floor
-        # The upper bound on timestamps. No timestamp may be issued until a higher bound has been
-        # saved on disk.
+        # The upper bound on timestamps. It starts at ``floor``, so the clock cannot issue a
+        # timestamp until a higher bound has been saved on disk.
         self.lease = floor
         self.lease_span = lease_span
         self.max_clock_skew = max_clock_skew
@@ -87,12 +87,16 @@ class HybridClock:
         return max(wall + span, self.last + step)
 
     def lower_lease(self, lease: int) -> None:
-        """Lower the upper bound on timestamps to ``lease``, before it is saved to disk."""
+        """Lower the upper bound on timestamps to ``lease``. Call this before saving
+        the new bound.
+        """
         if lease < self.lease:
             self.lease = lease
 
     def extend_lease(self, lease: int) -> None:
-        """Allow timestamps up to ``lease``, after this new bound has been synced to disk."""
+        """Allow timestamps up to ``lease``. Call this after the new bound has been
+        synced to disk.
+        """
         if lease > self.lease:
             self.lease = lease
 

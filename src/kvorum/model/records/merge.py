@@ -35,7 +35,7 @@ DATA_DROPPED_FLAGS: Final = EXPIRES | HAS_TOMBSTONE
 
 
 def dot_set_of(record: bytes) -> DotSet:
-    """Return the set of dots that a record has seen."""
+    """Return the set of dots (ids of writes) that a record has seen."""
     _, _, entry_count, run_count, _ = head_of(record)
     return DotSet.decode(record, HEAD_BYTES, entry_count, run_count)
 
@@ -71,8 +71,9 @@ def merge(left: bytes, right: bytes) -> bytes:
             values[dot] = value
     for dot, value in right_values.items():
         if dot in left_values:
-            # If the right value is a tombstone, keep the left one. It is the same write, and may
-            # still have the data that the right record dropped on expiry.
+            # Both records have this write. If the value in ``right`` is a tombstone, keep the value
+            # in ``left``, which may still have the data that ``right`` dropped when the value
+            # expired.
             if not is_tombstone(value):
                 values[dot] = value
         elif not left_seen.covers(dot):
@@ -84,10 +85,10 @@ def merge(left: bytes, right: bytes) -> bytes:
 def update(record: bytes | None, context: DotSet | None, value: bytes) -> bytes:
     """Return ``record`` after a put of ``value`` with the causal context ``context``.
 
-    ``value`` is encoded, and has a new dot. The context may be older than the record. In that case,
-    values that the writer has not seen remain as siblings. The context may also be newer. The
-    record then learns of dots whose values it never had, and ignores those values if they arrive
-    later.
+    ``value`` is encoded, and has a new dot (write id). If the context is older than the record, the
+    values that the writer has not seen remain as siblings. If the context is newer, it covers
+    writes that the record has never received. The record then counts those writes as replaced, and
+    ignores them if they arrive later.
     """
     seen = DotSet() if record is None else dot_set_of(record)
     values = {} if record is None else values_by_dot(record)
@@ -109,9 +110,10 @@ def update_lww(record: bytes | None, value: bytes) -> bytes:
 
 
 def has_seen_write(record: bytes, dot: bytes, clock: int) -> bool:
-    """Return whether a record has seen the write with this dot and timestamp.
+    """Return whether a record has seen the write with this dot (write id) and timestamp.
 
-    A last-write-wins record has seen every write that does not win against its value.
+    A last-write-wins record counts as having seen every write that would not replace its current
+    value.
     """
     if record_flags(record, 0) & LWW:
         return order_of(record) >= (clock, dot)
@@ -132,11 +134,13 @@ def context_after_put(record: bytes, dot: bytes) -> DotSet:
 def visible_values(record: bytes, now: int) -> list[Value]:
     """Return the values of ``record`` as a reader sees them at ``now``, in microseconds.
 
-    An expired value is returned as a tombstone. Equal values that have the same put id, or that
-    both have repeatable put ids, come from one write that was sent twice. They are returned once,
-    with the later expiry, and the context covers both. Different values with the same put id are
-    separate writes whose senders reused the id. Each of them is returned, because it would
-    otherwise be overwritten without having been seen.
+    An expired value is returned as a tombstone. Two equal values come from one write that was sent
+    twice if they have the same put id (the id that a client gives a put), or if both came from HTTP
+    requests that a proxy can repeat. Such values are returned once, with the later expiry, and the
+    causal context covers both.
+
+    Different values with the same put id are separate writes whose senders reused the id. All of
+    them are returned, because a hidden value would be overwritten without having been seen.
     """
     values = [Value(encoded) for encoded in split_values(record)]
     # Deduplication hashes every byte of the values, so skip it for a single value.
@@ -177,8 +181,9 @@ def as_tombstone(encoded: bytes) -> bytes:
 def without_data(record: bytes) -> bytes:
     """Drop the data of all values that have an expiry. The caller ensures that they have expired.
 
-    The values become tombstones with the same dots, timestamps and expiry. The record therefore
-    compares with other records as before, and ``merge`` prefers a value that still has its data.
+    The values become tombstones, but keep their dots (write ids), timestamps and expiry times.
+    Version comparisons with other records therefore give the same results as before. If another
+    replica still has the data of such a value, ``merge`` keeps that data.
     """
     _, flags, entry_count, run_count, _ = head_of(record)
     seen = record[HEAD_BYTES : values_offset(record)]

@@ -47,8 +47,8 @@ def is_reapable(record: bytes, expired_by: int, max_clock_skew: int) -> bool:
 def retired_actors(record: bytes, local_actors: dict[bytes, None]) -> list[bytes]:
     """Return the actors (writer ids) that can be removed from a record's version vector.
 
-    An actor can be removed if it has no value in the record, and no owner will write under it
-    again. ``local_actors`` are the actors that the owners currently use for this key.
+    An actor can be removed if the record has no value written by that actor, and no owner will use
+    the actor again. ``local_actors`` are the actors that the owners currently use for this key.
     """
     if record_flags(record, 0) & LWW:
         return []
@@ -61,7 +61,7 @@ def retired_actors(record: bytes, local_actors: dict[bytes, None]) -> list[bytes
 
 
 def without_actors(record: bytes, actors: list[bytes]) -> bytes:
-    """Remove these actors from the record's version vector, unless they still have a value."""
+    """Remove these writer ids from the version vector, except those with a value in the record."""
     seen = dot_set_of(record)
     values = values_by_dot(record)
     actors_with_values = {dot[:ACTOR_BYTES] for dot in values}

@@ -54,11 +54,12 @@ VALUE_HEAD_BYTES: Final = 56
 # (u64).
 PUT_ID_BYTES: Final = 16
 NO_PUT_ID: Final = bytes(PUT_ID_BYTES)
-NO_RECORD: Final = b"\1\0\0\0\0\0\0\0"  # An encoded record with no dots and no values.
-# A put whose counter is at least this value is *repeatable*: an HTTP proxy may send it again, and
-# the repetition gets a different put id (see ``merge.py``).
+# An encoded record that has no values and has seen no writes.
+NO_RECORD: Final = b"\1\0\0\0\0\0\0\0"
+# A put id contains a counter. A counter of at least this value marks the put as *repeatable*: an
+# HTTP proxy can send the put again, and the repetition gets a different put id (see ``merge.py``).
 REPEATABLE: Final = 0x5055 << 48
-# The put id ends with these bytes if an HTTP proxy may repeat the put.
+# The last two bytes of the id of a repeatable put (one that an HTTP proxy can send again).
 REPEATABLE_END: Final = b"\x55\x50"
 DIGEST_BYTES: Final = 16
 CONTENT_TYPE_BYTES_MAX: Final = 255
@@ -126,7 +127,7 @@ def values_offset(record: bytes) -> int:
 
 
 def is_repeatable(put_id: bytes) -> bool:
-    """Return whether the put may arrive again under another put id (see ``merge.py``)."""
+    """Return whether an HTTP proxy can repeat this put, giving it a new id (see ``merge.py``)."""
     return put_id.endswith(REPEATABLE_END)
 
 
@@ -155,7 +156,7 @@ def write_value_after_dot(
     content_type: bytes,
     value: bytes,
 ) -> None:
-    """Append all fields of a value except its dot, which the caller has already written."""
+    """Append all fields of a value except its dot (write id), which the caller has appended."""
     length: i64 = len(value)
     type_length: i64 = len(content_type)
     write_i64_le(writer, clock)
@@ -292,14 +293,14 @@ def check_layout(data: bytes, offset: int) -> None:
 def supersedes(newer: bytes, older: bytes) -> bool:
     """Return whether ``newer`` can replace ``older`` without losing a write.
 
-    This is the case if ``newer`` has all dots of ``older`` or, for last-write-wins records, if it
-    wins or is equal.
+    This is the case if ``newer`` has seen every write that ``older`` has seen. For last-write-wins
+    records, it is the case if the value of ``newer`` is the same write or a later one.
     """
     return supersedes_at(newer, 0, older, 0)
 
 
 def supersedes_at(newer: bytes, newer_offset: int, older: bytes, older_offset: int) -> bool:
-    """Like ``supersedes``, for records that extend from the given offsets to the end."""
+    """Like ``supersedes``, but each record starts at an offset within a longer byte string."""
     _, flags, newer_entries, newer_runs, _ = _unpack_head(newer, newer_offset)
     _, older_flags, older_entries, older_runs, _ = _unpack_head(older, older_offset)
     if (flags | older_flags) & LWW:
@@ -307,7 +308,8 @@ def supersedes_at(newer: bytes, newer_offset: int, older: bytes, older_offset: i
     position = newer_offset + HEAD_BYTES
     older_position = older_offset + HEAD_BYTES
     if newer_entries == older_entries and not newer_runs and not older_runs:
-        # Fast path: both records usually have the same actors, so only the counters are compared.
+        # Fast path: the two version vectors usually list the same actors (writer ids), so only the
+        # counters have to be compared.
         end = position + ENTRY_BYTES * newer_entries
         while position < end:
             entry = newer[position : position + ENTRY_BYTES]
@@ -315,7 +317,8 @@ def supersedes_at(newer: bytes, newer_offset: int, older: bytes, older_offset: i
             if entry != older_entry and (
                 entry < older_entry or entry[:ACTOR_BYTES] != older_entry[:ACTOR_BYTES]
             ):
-                # If two vectors of equal length have different actors, neither contains the other.
+                # The two version vectors have the same length but different actors (writer ids), so
+                # neither can contain the other.
                 return False
             position += ENTRY_BYTES
             older_position += ENTRY_BYTES
@@ -344,7 +347,10 @@ def order_of(record: bytes) -> tuple[int, bytes]:
 
 
 def first_record(value: bytes) -> bytes:
-    """Return the first record of a key, given one encoded value whose dot has the counter 1."""
+    """Return the initial record of a key, given the encoded value of its first write.
+
+    The value's dot (write id) must have the counter 1.
+    """
     return b"".join((_pack_head(FORMAT, _flags_of(value), 1, 0, 1), value[:DOT_BYTES], value))
 
 
@@ -470,8 +476,8 @@ class Value:
 
     @override
     def __reduce__(self) -> tuple[type["Value"], tuple[bytes]]:
-        # Responses are pickled together with their values, and compiled classes cannot be pickled
-        # by default.
+        # Values must support pickling, because users pickle responses that contain them. Compiled
+        # classes do not support it by default.
         encoded = pack_value(
             self.dot,
             self.clock,
@@ -485,11 +491,11 @@ class Value:
 
     @property
     def write(self) -> tuple[bytes, bool, bytes, bytes]:
-        """The identity of the write, which is equal for two values from a put that was sent twice.
+        """A key that identifies the write. Two values have the same key if one put was sent twice.
 
-        The put id alone is not enough, because a client could reuse it for another write. A
-        repeatable put gets a new id each time, so it is identified only by its content and by
-        whether it expires.
+        The put id alone is not enough, because a client could reuse that id for another write. A
+        put that an HTTP proxy can repeat gets a new id each time, so such a put is identified only
+        by its content and by whether it expires.
         """
         write_id = self.put_id if self.put_id != NO_PUT_ID else self.dot
         if is_repeatable(write_id):
@@ -513,7 +519,10 @@ def alive_values(record: bytes, wall: int) -> list[Value]:
 
 
 def count_siblings(record: bytes, dot: bytes, wall: int) -> int:
-    """Return the number of live siblings of the value with ``dot``, which may be a tombstone."""
+    """Count the live siblings of the value whose write id is ``dot``.
+
+    That value itself can be a tombstone.
+    """
     (own,) = [value for value in split_values(record) if value.startswith(dot)]
     write = Value(own).write
     return sum([value.write != write for value in alive_values(record, wall)])

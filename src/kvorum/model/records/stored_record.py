@@ -53,15 +53,16 @@ from kvorum.model.records.version_vector import (
     make_dot,
 )
 
-# A local read returns this for a record that exists or may exist, but cannot be read. It returns
-# None for a record that is absent. Both are falsy, so use ``is_damaged`` to tell them apart.
+# A local read returns this value if a record cannot be read, whereas it returns None if the record
+# is known to be absent. Both results are falsy, so use ``is_damaged`` to tell them apart.
 DAMAGED: Final = b""
 
 FORMAT: Final = 1
 HEAD_BYTES: Final = 20
 LOCAL_DOT_OFFSET: Final = 4
 NO_LOCAL_DOT: Final = NO_ACTOR + b"\0\0\0\0"
-# The bytes in a record's header which say that the record has no dots beyond its version vector.
+# The value of the header's range count if the version vector alone describes all writes that the
+# record has seen.
 NO_RUN: Final = b"\0\0"
 ONE_VALUE: Final = b"\1\0"
 NO_RUN_ONE_VALUE: Final = NO_RUN + ONE_VALUE
@@ -78,7 +79,8 @@ STORE_ID_BYTES: Final = 8
 # The maximum size of a version vector in the fast path. Longer vectors take the general path, which
 # enforces the size limits.
 EXTENDED_BYTES_MAX: Final = 4_096
-# Add the length of the partition key to get the offset of the version vector.
+# The offset of the version vector in a stored record, not counting the partition key. Callers must
+# add the length of the partition key.
 VECTOR_OFFSET: Final = HEAD_BYTES + RECORD_HEAD_BYTES
 
 _unpack_key_length_and_dot: Final[Unpack[tuple[int, bytes]]] = Struct("<H16s").unpack_from
@@ -102,7 +104,7 @@ def encode_stored_record(local_dot: bytes, partition_key: bytes, record: bytes) 
 
 
 def local_dot_of(stored: bytes) -> bytes:
-    """Return the dot of this store's last write of the key, or ``NO_LOCAL_DOT``."""
+    """Return the dot (write id) of this store's last write of the key, or ``NO_LOCAL_DOT``."""
     return stored[4:HEAD_BYTES]
 
 
@@ -194,11 +196,16 @@ def fast_overwrite(
     content_type: bytes,
     value: bytes,
 ) -> bytes | None:
-    """Apply a simple read-modify-write to the stored record, or return None if it is complex.
+    """Apply a simple read-modify-write to the stored record, or return None if it is not simple.
 
-    This is the coordinator's fast path for nearly every put. It applies if the context has the same
-    dots as the record, these form a version vector without gaps, and this store has written the key
-    before. The new value gets the next dot of the local actor, and replaces all other values.
+    This is the coordinator's fast path for nearly every put. It applies if all of the following
+    hold:
+
+    - The put's context covers exactly the writes that the record has seen.
+    - Those writes form a version vector without gaps.
+    - This store has written the key before.
+
+    The new value gets this store's next dot (write id), and replaces all other values.
     """
     key_length: i64 = stored[2] | stored[3] << 8
     offset: i64 = HEAD_BYTES + key_length
@@ -212,8 +219,8 @@ def fast_overwrite(
     )
     if (
         key_length != len(partition_key)
-        # The mask spans two header fields. This checks the length of the version vector, and also
-        # that there are no dots beyond the vector.
+        # The mask covers two header fields, so one comparison checks two things: the version vector
+        # has the expected length, and the record lists no further writes outside the vector.
         or read_i64_le(stored, offset) >> ENTRIES_SHIFT & 0xFFFFFFFF != entry_count
         or size != ENTRY_BYTES * entry_count
         or local_last & COUNTER_MAX == COUNTER_MAX
@@ -306,7 +313,8 @@ def plain_successor(stored: bytes, received: bytes) -> bytes | None:
     if (
         size < end + VALUE_HEAD_BYTES
         or read_i64_le(received, 0) != read_i64_le(stored, 0) & 0xFFFFFFFF
-        # The header field for the sender's own last dot must be all zeros in a received record.
+        # Bytes 8 to 15 are part of the header field that identifies a store's own last write. A
+        # sender clears that field, so they must be zero.
         or read_i64_le(received, 8)
         or read_i64_le(received, 12)
         or head != PLAIN_HEAD | entry_count << ENTRIES_SHIFT

@@ -29,7 +29,8 @@ from kvorum.model.binary import Unpack
 ACTOR_BYTES: Final = 12
 DOT_BYTES: Final = 16
 ENTRY_BYTES: Final = 16  # A version vector entry: actor and counter.
-# The size of a run, which is a range of one actor's dots: actor, first counter and last counter.
+# The size of a run, which is a range of consecutive writes by one writer. A run consists of the
+# writer's id (actor), the first counter and the last counter.
 RUN_BYTES: Final = 20
 COUNTER_MAX: Final = 0xFFFFFFFF
 NO_ACTOR: Final = b"\0" * ACTOR_BYTES
@@ -56,7 +57,7 @@ def make_dot(actor: bytes, counter: int) -> bytes:
 
 
 def next_dot(dot: bytes) -> bytes:
-    """Return the same actor's dot with the next counter."""
+    """Return the dot (write id) that follows ``dot``: the same writer with the next counter."""
     writer = BytesWriter()
     write_i64_be(writer, read_i64_be(dot, 0))
     write_i64_be(writer, read_i64_be(dot, 8) + 1)
@@ -73,7 +74,8 @@ def find_entry(encoded: bytes, offset: int, entry_count: int, actor: bytes) -> i
     """Return the offset of an actor's entry in the encoded vector at ``offset``, or -1."""
     position = encoded.find(actor, offset, offset + ENTRY_BYTES * entry_count)
     while position >= 0 and (position - offset) % ENTRY_BYTES:
-        # The match is a coincidence, because it is not aligned with an entry. Keep searching.
+        # The actor's bytes were found at an offset where no vector entry starts, so the match is a
+        # coincidence. Keep searching.
         position = encoded.find(actor, position + 1, offset + ENTRY_BYTES * entry_count)
     return position
 
@@ -174,7 +176,9 @@ class DotSet:
         return seen
 
     def encode(self) -> tuple[int, int, bytes]:
-        """Return the counts of vector entries and of further ranges, and the encoded set."""
+        """Return the number of version vector entries, the number of ranges, and
+        the encoded set.
+        """
         entries: list[bytes] = []
         runs: list[bytes] = []
         for actor in sorted(self.runs):

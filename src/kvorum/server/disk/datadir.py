@@ -64,7 +64,7 @@ class OpenedData:
     def detect_loss(self) -> bool:
         """Stop the store from accepting writes if its directory was moved, removed or replaced.
 
-        Returns True only from the call that detects the loss.
+        Returns True the first time that the loss is detected, and False otherwise.
 
         The open files of a removed directory still accept writes and syncs, but their data
         disappears when the process exits. The files of a moved directory survive, but the next
@@ -112,9 +112,9 @@ def check_unlocked(data: Path) -> None:
 def holder_of(data: Path) -> int:
     """Return the id of the process that uses a data directory, or 0 if there is none.
 
-    After a crash the lock file still contains a process id, which may have been reused, so the
-    process counts only if it has the file open. Testing the lock itself could lock out a node that
-    is just starting.
+    After a crash, the lock file still contains a process id, and an unrelated process may now have
+    that id. The process therefore counts only if it has the lock file open. This function does not
+    try to take the lock, because doing so could lock out a node that is just starting.
     """
     file = data / STORE_FOLDER / LOCK_FILE
     try:
@@ -189,8 +189,9 @@ def _save_topology(data: Path, topology: Topology) -> None:
             if TOPOLOGY_FILE not in folder.names() or folder.read(TOPOLOGY_FILE) != document:
                 folder.replace(TOPOLOGY_FILE, document)
     except OSError as error:
-        # The node may have write access only to the subfolders. It can still run, but the next
-        # start will need the original topology file again.
+        # Tolerate a permission error, because the node may have write access only to the subfolders
+        # of the data directory. The node can still run, but its next start will need the original
+        # topology file again.
         if error.errno not in (errno.EACCES, errno.EPERM, errno.EROFS):
             raise
 
@@ -227,7 +228,7 @@ def _choose_engine(data: Path, folder: DiskFolder, wanted: str) -> str:
 
 
 def _open_engine(data: Path, name: str, folder: DiskFolder, url: str) -> Engine:
-    """Open the engine. Missing files are created only if the write-ahead log can rebuild them."""
+    """Open the engine, creating missing files only if the write-ahead log has all their data."""
     file = find_engine(name).capabilities.file
     engine_path = engine_folder(data, name)
     if not file or ((engine_path / file).exists() and (engine_path / file).stat().st_size):
@@ -266,6 +267,6 @@ def _open(
 
 
 def cannot_use(data: Path, error: Exception) -> KvorumError:
-    """Return the error to raise: ``NotNow`` if it is transient, otherwise ``SettingsInvalid``."""
+    """Return ``NotNow`` if ``error`` is transient, and otherwise ``SettingsInvalid``."""
     text = f"the data directory {data} cannot be used: {error}"
     return NotNow(text) if is_transient_at_start(error) else SettingsInvalid(text)

@@ -36,7 +36,7 @@ HOT_KEYS: Final = 500
 PAGE_ROWS: Final = 1_000
 CONFIG: Final = NodeConfig()  # The default settings of a node.
 LOAD_ROWS: Final = 4_000  # Number of records written between two flushes into the engine.
-DROPPED: Final = 16  # The benchmark for dropping a key range removes one in this many records.
+DROPPED: Final = 16  # The benchmark for dropping a key range removes 1/DROPPED of the records.
 LAST_WRITES: Final = 10_000  # Number of records written before the simulated crash.
 
 EngineResults = dict[str, float]

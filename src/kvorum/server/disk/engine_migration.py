@@ -42,7 +42,7 @@ from kvorum.storage.identity import (
 
 ROWS_MAX: Final = 1000  # Maximum number of rows per commit.
 BYTES_MAX: Final = 1 << 20
-END: Final = b"\xff" * 8  # Sorts after all keys.
+END: Final = b"\xff" * 8  # A key that sorts after all stored keys.
 
 
 class MigrationResult(NamedTuple):
@@ -136,8 +136,9 @@ def _switch(files: FileSystem, identity: Identity, target: str) -> None:
     marker = read_clean_stop(files, identity)
     identity = with_engine(identity, target)
     write_identity(files, identity)
-    # The clean-stop marker contains the inode number of the identity file, which has just been
-    # replaced. Write it again, so that it stays valid.
+    # The clean-stop marker (the file that records a clean shutdown) contains the inode number of
+    # the identity file. The identity file has just been replaced, so rewrite the marker with the
+    # new number.
     if marker is not None:
         write_clean_stop(files, identity, marker.position, marker.next_stamp, marker.last_clock)
 

@@ -39,7 +39,8 @@ def file_number(status: os.stat_result) -> int:
     """Return a number that distinguishes a file from any copy of it.
 
     The inode number alone is not enough, because inode numbers are reused quickly, and overwriting
-    a file in place keeps its inode. Neither case preserves the ctime, so the two are combined.
+    a file in place keeps its inode. In both cases the file's ctime changes, so the result combines
+    the inode number with the ctime.
     """
     return (status.st_ino << 40 ^ status.st_ctime_ns) & INODE_MASK
 
@@ -132,7 +133,8 @@ class DiskFolder(FileSystem):
     def in_place(self) -> bool:
         """Whether the folder is still at its path, rather than moved, removed or replaced.
 
-        This is the case if the lock file at that path is the one that this process has open.
+        The folder is in place if the lock file at that path is the same file that this process has
+        open.
         """
         try:
             status = os.stat(os.path.join(self.path, LOCK_FILE))

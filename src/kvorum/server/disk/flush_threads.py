@@ -30,8 +30,8 @@ from kvorum.storage.write_buffer import Memtable, WriteBuffer
 FIRST_PAUSE_SECONDS: Final = 0.1
 LAST_PAUSE_SECONDS: Final = 5.0
 TRIM_PAUSE_SECONDS: Final = 1.0
-# A memtable that contains deletes is flushed after at most this long, so that their disk space is
-# freed.
+# A memtable that contains deletes is flushed after at most this long, so that the disk space of the
+# deleted records is freed.
 REMOVAL_SECONDS: Final = 2.0
 DISPOSE_KEYS: Final = 256
 # Compiled code does not release the GIL by itself. The flush thread therefore sleeps for this long,
@@ -73,7 +73,8 @@ class FlushThreads:
         ]
         for thread in self._threads:
             thread.start()
-        # Let the engine release unused disk space, in case the node stopped before it could do so.
+        # Let the engine release unused disk space at startup, in case the node was stopped before
+        # the engine had released it.
         self._flushes.put(self._trim)
 
     def wake(self) -> None:
@@ -139,7 +140,8 @@ class FlushThreads:
     def _flush_on_loop(self, commit: MemtableFlush, frozen: Memtable) -> None:
         """Flush a memtable on the event loop, one chunk per iteration.
 
-        This is used for engines whose commits cost less than waking a thread.
+        This method is used if the engine's commits are so cheap that handing them to a thread would
+        take longer.
         """
         if self._stopping.is_set():
             self._flushing = False
@@ -178,8 +180,8 @@ class FlushThreads:
                         self._report(partial(self._set_transient_error, ""))
                 except EngineFailed as failed:
                     # The error is transient if it is an `EngineFull`, or if the engine has marked
-                    # itself unavailable by setting `away`. A third-party engine may do only the
-                    # latter.
+                    # itself unavailable by setting `away`. Both conditions are checked, because a
+                    # third-party engine may set `away` without raising `EngineFull`.
                     if not (isinstance(failed, EngineFull) or self._buffer.engine.away):
                         raise
                     self._report(partial(self._set_transient_error, str(failed)))
@@ -227,7 +229,7 @@ def _work(jobs: "SimpleQueue[Job | None]") -> None:
 
 
 def _dispose(frozen: Memtable) -> None:
-    """Free a flushed memtable a few keys at a time, so that it does not stall the event loop."""
+    """Free a flushed memtable a few keys at a time, to avoid stalling the event loop."""
     entries = frozen.entries
     while entries:
         for _ in range(min(DISPOSE_KEYS, len(entries))):

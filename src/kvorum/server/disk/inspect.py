@@ -61,7 +61,8 @@ class DataDirSummary(NamedTuple):
 
     identity: Identity
     clean_stop: bool
-    # Epoch of the last topology that the node stored, or 0 if it has only the topology file.
+    # The version (epoch) of the last topology that the node stored, or 0 if the node has only its
+    # initial topology file.
     epoch: int
     log_bytes: int
     first_position: int  # The position of the oldest entry in the write-ahead log.
@@ -144,7 +145,7 @@ def _summarize(files: FileSystem, engine: Engine) -> DataDirSummary:
         log_bytes += len(content)
         segment = read_segment(name, content, identity.data_id)
         if segment is None:
-            break  # The segment was created but never written.
+            break  # This write-ahead log segment was created, but nothing was ever written to it.
         apply_segment(segment, content, buffer.apply_replayed)
         first = first or segment.first
         last = segment.end

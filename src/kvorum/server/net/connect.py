@@ -9,7 +9,9 @@ from typing import Final
 from kvorum.client.net.addresses import Address
 from kvorum.client.net.resolver import Endpoint, Unreachable, parse_numeric, resolve, text_of
 
-LATE_SECONDS: Final = 0.05  # An event loop that wakes up later than this is considered overloaded.
+# The event loop is considered overloaded if it wakes up more than this long after a timeout was
+# due.
+LATE_SECONDS: Final = 0.05
 
 
 async def connect(address: Address, next_seconds: float) -> socket.socket:
@@ -51,10 +53,10 @@ async def connect(address: Address, next_seconds: float) -> socket.socket:
 async def _first_ended(
     attempts: Iterable[asyncio.Task[socket.socket]], seconds: float
 ) -> set[asyncio.Task[socket.socket]]:
-    """Wait until an attempt finishes, and return the finished attempts, or none on timeout.
+    """Wait until a connection attempt finishes, and return the finished attempts.
 
-    If the event loop woke up late, it may not have polled the sockets yet, so the wait is repeated
-    once.
+    The result is empty after a timeout. If the event loop woke up late, it may not have polled the
+    sockets yet, so the wait is repeated once.
     """
     loop = asyncio.get_running_loop()
     for _ in range(2):

@@ -32,7 +32,8 @@ if TYPE_CHECKING:
 
 # How long a closing connection waits for the peer to read the remaining output.
 CLOSE_SECONDS: Final = 5.0
-HELLO_SECONDS: Final = 5  # How long an inbound connection may take to send its first frame.
+# The time within which the peer of an inbound connection must send its first frame.
+HELLO_SECONDS: Final = 5
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -164,19 +165,22 @@ class Connection(SessionConnection):
         transport = self.transport
         if transport is None or transport.is_closing():
             return
-        # Remember whether the connection was already paused. If the write below pauses it,
-        # ``pause_writing`` sets ``_unread``, and the new output must not be added again.
+        # Remember whether the connection was paused before this write. If the write itself pauses
+        # the connection, ``pause_writing`` already counts the new output in ``_unread``, so that
+        # output must not be counted a second time.
         was_paused = self.paused
         if was_paused:
             self._unread -= self.unsent
         try:
             transport.write(data)
         except RuntimeError:
-            # A connection attempt was canceled just as it succeeded, and uvloop has closed the
-            # transport without reporting it. The connector is notified shortly afterward.
+            # This happens if a connection attempt was canceled just as it succeeded: uvloop then
+            # closes the transport without calling ``connection_lost``. The component that opened
+            # the connection is notified shortly afterward.
             self.abort()
-        # Add the new output to the size at the last check. Otherwise the buffer could grow although
-        # the peer is reading, and the peer would appear stalled.
+        # ``_unread`` is the size of the unsent output at the last check, and a peer counts as
+        # reading only if the buffer has shrunk below that size. Add the new output to it, because a
+        # peer that is reading would otherwise appear stalled.
         if was_paused:
             self._unread += self.unsent
 
@@ -249,8 +253,8 @@ class Connection(SessionConnection):
 
     @override
     def proven_name(self) -> str | None:
-        # Only TLS transports (``server/tls/transport.py``) know which node the peer is. Other
-        # transports return None.
+        # Only TLS transports (``server/tls/transport.py``) can identify the node at the other end.
+        # Other transports return None.
         return None if self.transport is None else self.transport.get_extra_info("node")
 
     @override

@@ -20,7 +20,8 @@ RESERVED_FILES: Final = 64
 MEMBER_FILES: Final = 10
 # File descriptors reserved for each member to which this node connects only when needed.
 ON_DEMAND_MEMBER_FILES: Final = 2
-# A node refuses to start if it can accept fewer client connections than this.
+# A node refuses to start if its limit on open files leaves room for fewer client connections than
+# this.
 CONNECTIONS_MIN: Final = 16
 HOW_TO_RAISE: Final = (
     "raise the hard limit (LimitNOFILE= of a systemd unit, --ulimit nofile= of a container, "
@@ -42,10 +43,11 @@ class OpenFiles:
     """The budget of file descriptors for client connections."""
 
     def __init__(self, limit: int, members: int, on_call: int = 0) -> None:
-        """Divide ``limit`` descriptors, given the number of other ``members``.
+        """Divide ``limit`` file descriptors between this node's own needs and its clients.
 
-        ``on_call`` is the number of those members that are connected only on demand. Raises
-        ``SettingsInvalid`` if too few descriptors remain for clients.
+        ``members`` is the number of other members, and ``on_call`` is how many of them are
+        connected only on demand. Raises ``SettingsInvalid`` if too few descriptors remain for
+        clients.
         """
         self.limit = limit
         free = (

@@ -91,11 +91,12 @@ def _is_ours(host: str) -> bool:
 async def serve(
     accept: Callable[[], object], sockets: Iterable[socket.socket], files: OpenFiles
 ) -> list[asyncio.Server]:
-    """Accept connections on listening sockets, evicting others if file descriptors run short."""
+    """Accept connections, closing existing ones if file descriptors run short."""
 
     def accept_one() -> asyncio.BaseProtocol:
         files.make_room()
-        # Not checked at run time: kvorum's connections do not inherit from asyncio.Protocol.
+        # The cast is only for the type checker, because kvorum's connections do not inherit from
+        # asyncio.Protocol.
         return cast(asyncio.BaseProtocol, accept())
 
     loop = asyncio.get_running_loop()
@@ -105,8 +106,8 @@ async def serve(
 def stop_listening(server: asyncio.Server, listening: socket.socket) -> list[socket.socket]:
     """Close a server, and return the connections that were still waiting in its backlog.
 
-    Otherwise the kernel would reset them, and a client that had sent a request would not know its
-    outcome.
+    Otherwise the kernel would reset those connections, and a client that had already sent a request
+    would not know whether the request was executed.
     """
     waiting: list[socket.socket] = []
     with contextlib.suppress(OSError):  # The backlog is empty, or a client has disconnected.
@@ -132,9 +133,9 @@ def _resolve(wanted: Address) -> list[tuple[int, tuple[object, ...]]]:
 
 
 def _listen(family: int, address: tuple[object, ...]) -> socket.socket:
-    """Bind an address, and start listening at once.
+    """Bind a socket to an address, and start listening at once.
 
-    Linux lets other sockets bind the same address until one of them listens.
+    Listening reserves the address. Until then, Linux lets other sockets bind the same address.
     """
     listening = socket.socket(family, socket.SOCK_STREAM)
     try:

@@ -74,7 +74,11 @@ class OutboundConnection(FrameConnection):
 
     @override
     def pause_writing(self) -> None:
-        """Keep reading, because the peer may not read our requests until we read its responses."""
+        """Keep reading even though the output buffer is full.
+
+        Pausing could deadlock, because the peer can stop reading our requests until we read its
+        responses.
+        """
         self.paused = True
 
     @override

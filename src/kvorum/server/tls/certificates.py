@@ -41,9 +41,9 @@ from kvorum.errors import SettingsInvalid
 if TYPE_CHECKING:
     from kvorum.server.process import SecureOptions
 
-# The CA is valid for so long that even a node with a wrong clock accepts it. A node's own
-# certificate is renewed daily, but must stay valid for as long as the node may run without access
-# to ``cluster.pem``.
+# The CA's validity period is so long that even a node with a wrong clock accepts the CA. A node's
+# own certificate is renewed daily, but must stay valid for as long as the node might run without
+# access to ``cluster.pem``.
 _CA_NOT_BEFORE: Final = datetime.datetime(2020, 1, 1, tzinfo=datetime.UTC)
 _CA_NOT_AFTER: Final = datetime.datetime(2120, 1, 1, tzinfo=datetime.UTC)
 CLOCK_SKEW_MARGIN: Final = datetime.timedelta(days=2)
@@ -51,12 +51,13 @@ CLOCK_SKEW_MARGIN: Final = datetime.timedelta(days=2)
 LOCAL_HOSTS: Final = ("localhost", "127.0.0.1", "::1")
 CERTIFICATE_LIFETIME: Final = datetime.timedelta(
     days=397
-)  # The longest validity that browsers accept.
-COMMON_NAME_MAX: Final = 64  # In characters (RFC 5280, ub-common-name).
+)  # Browsers reject certificates that are valid for longer than this.
+# The maximum length of a certificate's common name, in characters (RFC 5280, ub-common-name).
+COMMON_NAME_MAX: Final = 64
 
 
 class ClusterFile(NamedTuple):
-    """The contents of ``cluster.pem``. During a CA rotation it also contains the old CA."""
+    """The contents of ``cluster.pem``. During a CA rotation, the file also has the old CA."""
 
     ca: x509.Certificate
     ca_key: ec.EllipticCurvePrivateKey
@@ -88,7 +89,7 @@ class ClusterFile(NamedTuple):
 class IssuedCertificate(NamedTuple):
     """A certificate and its private key, both in PEM format."""
 
-    certificate: bytes  # Includes any intermediate certificates.
+    certificate: bytes  # The certificate, together with any intermediate certificates.
     key: bytes
 
 

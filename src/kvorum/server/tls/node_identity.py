@@ -48,16 +48,17 @@ class Security:
         self.plain_too = plain_too  # Whether unencrypted connections are also accepted.
         self.plain_count = 0  # Number of unencrypted connections that are currently open.
         self.handshakes = HandshakeQueue()
-        # Open the audit log now, so that the node does not start if it cannot be written.
+        # Open the audit log now, so that startup fails if the log cannot be written.
         self._audit = None if options.audit is None else AuditFile(options.audit, member)
         self.turns: NodeDriver  # The node's driver. Set by ``start``.
         self.access: Access  # The access control for clients. Set by ``start``.
-        # How many times changed files have been reloaded since the node started.
+        # How many times the node has reloaded its certificate files because they changed.
         self.new_files = 0
         self._users_keys: tuple[bytes, ...] = ()
         # The CA certificates that clients are told to trust in newly issued connection URLs.
         self._ca = b""
-        # Context for the native port, which requests a certificate to authenticate members.
+        # The TLS context for the native protocol's port. It requests a client certificate, by which
+        # other members authenticate.
         self.native_context: ssl.SSLContext
         self.http_context: ssl.SSLContext  # Context for the HTTP ports.
         self.outbound_context: ssl.SSLContext  # Context for outbound connections to members.
@@ -175,7 +176,8 @@ def _allow_tls_1_2(context: ssl.SSLContext) -> None:
     """Allow TLS 1.2 with strong ciphers, for proxies such as nginx before 1.23.4."""
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.set_ciphers("ECDHE+AESGCM:ECDHE+CHACHA20")
-    # Renegotiation costs the server more than the client, so it enables denial of service.
+    # Disable TLS renegotiation. It costs the server more than the client, so a client could use it
+    # for a denial-of-service attack.
     context.options |= ssl.OP_NO_RENEGOTIATION
 
 
@@ -189,10 +191,11 @@ def _context(
     context.verify_mode = verify
     context.load_verify_locations(cadata=ca)
     if protocol == ssl.PROTOCOL_TLS_SERVER:
-        # Issuing session tickets costs more time than resumption would save.
+        # Disable TLS session tickets, because issuing them takes more time than resuming sessions
+        # would save.
         context.num_tickets = 0
     # The ssl module loads private keys only from files. Encrypt the key with a one-time password,
-    # so that it is never on a disk in plain text.
+    # so that the key is never written to disk in plain text.
     password = os.urandom(32).hex().encode()
     with private_file(issued.certificate + certificates.encrypt_key(issued.key, password)) as path:
         context.load_cert_chain(path, password=password)

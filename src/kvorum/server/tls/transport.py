@@ -28,8 +28,8 @@ if TYPE_CHECKING:
 
 Accept = Callable[[], object]  # Creates the asyncio protocol for an accepted connection.
 SNIFFED_BYTES: Final = 3
-# The first bytes of a TLS handshake. They cannot be confused with kvorum's own handshake, where
-# they would be a frame length that exceeds the limit.
+# The possible first bytes of a TLS handshake. An unencrypted kvorum connection never starts with
+# these bytes, because they would encode a frame length that exceeds the limit.
 TLS_PREFIXES: Final = (b"\x16\x03\x01", b"\x16\x03\x02", b"\x16\x03\x03", b"\x16\x03\x04")
 # Time budget for handshakes per event loop iteration. A handshake takes about a millisecond. When
 # thousands of clients reconnect at once, the node must still respond to other members, or they
@@ -71,7 +71,8 @@ class TlsTransport(asyncio.Transport):
     # Callbacks of the event loop.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        # Not checked at run time: uvloop's transports do not inherit from asyncio.Transport.
+        # The cast is only for the type checker, because uvloop's transports do not inherit from
+        # asyncio.Transport.
         self._transport = cast(asyncio.Transport, transport)
 
     def _receive(self, data: bytes) -> None:
@@ -185,15 +186,16 @@ class InboundTls(TlsTransport):
         self._is_tls = False
         # When the connection entered the handshake queue, or 0 if it is not queued.
         self._waits_since = 0.0
-        # When this node last resumed the handshake after keeping it queued for a long time. The
-        # handshake timeout is extended from this time.
+        # The time at which this node last resumed the handshake after a long wait in the handshake
+        # queue. The handshake timeout is extended from this time, because the wait was not the
+        # peer's fault.
         self._kept_until = 0.0
 
     @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        # Notify the wrapped connection now, so that it is counted and its timeout covers the
-        # handshake.
+        # Notify the wrapped connection before the TLS handshake, so that the connection counts
+        # toward the connection limit and its timeout also covers the handshake.
         self._inner.connection_made(self)
 
     def data_received(self, data: bytes) -> None:
@@ -234,7 +236,8 @@ class InboundTls(TlsTransport):
     @override
     def write(self, data: bytes | bytearray | memoryview) -> None:
         stream = self._stream
-        # Test for an established TLS stream first, because every response takes this path.
+        # Check for an established TLS stream first, because this is the common case: every response
+        # is sent this way.
         if stream.is_open:
             self._transport.write(stream.encrypt(data))
         elif self._is_plain:
@@ -312,7 +315,7 @@ class OutboundTls(TlsTransport):
         member: str,
         on_plain: Callable[[], None],
     ) -> None:
-        """``on_plain`` is called if the handshake fails, and TLS is not required."""
+        """``on_plain`` is called if the handshake fails while TLS is optional."""
         super().__init__(inner, security, TlsStream(security.outbound_context))
         self._connection = inner
         self._member = member
@@ -321,9 +324,9 @@ class OutboundTls(TlsTransport):
     @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        # The wrapped connection gets its transport now, so that it can abort. It is told that it is
-        # connected only after the TLS handshake, because it times its first request to compare
-        # clocks, and the handshake would distort that time.
+        # Give the wrapped connection its transport now, so that it can be aborted. Do not report it
+        # as connected until the TLS handshake is done. The connection measures the round trip of
+        # its first request to compare clocks, and the handshake would distort that measurement.
         self._connection.transport = self
         self._transport.write(self._stream.start())
 
@@ -358,7 +361,7 @@ class OutboundTls(TlsTransport):
 
     @override
     def _report(self, reason: str) -> None:
-        """Log the TLS failure through the connection's connector."""
+        """Log the TLS failure through the ``Connector`` that opened this connection."""
         self._connection.connector.log_failure(reason, at_once=True)
 
 

@@ -32,14 +32,14 @@ class ExpiryChecker:
         self._max_behind_us = max(self._max_behind_us, -skew)
 
     def _latest_clock(self) -> int:
-        """Return the latest time that any clock may show now."""
+        """Return the highest time that any node's wall clock could currently show."""
         return EPOCH + self._world.schedule.now + self._max_ahead_us
 
     def check_new_value(self, process: "Process", mint: WrittenVersion) -> None:
         """Check that a new value expires after its table's time to live, if the table has one.
 
-        The coordinator normally uses its own clock. If that clock is skewed, it uses the clocks of
-        its peers, unless only one peer disagrees.
+        The coordinator normally computes the expiry from its own clock. If its clock is skewed, the
+        coordinator uses its peers' clocks instead, unless only one peer disagrees with its clock.
         """
         value = Value(mint.encoded)
         ttl = mint.write.table.ttl_seconds * SECOND
@@ -79,7 +79,9 @@ class ExpiryChecker:
 
     @property
     def _clocks_are_allowed(self) -> bool:
-        """Whether all clocks are within the allowed skew. A skewed node expires no values."""
+        """Whether all clocks are within the allowed skew. A node beyond it does not
+        expire values.
+        """
         return "clock_far_off" not in self._world.faults
 
     def check_discarded_data(
