@@ -78,7 +78,7 @@ def test_only_requested_leaves_are_read() -> None:
 @pytest.mark.parametrize("leaves", [[], [5, 4], [LEAVES], [-1]])
 def test_invalid_leaf_list_is_rejected(leaves: list[int]) -> None:
     assert rejection_text(node_with_records(1), CopyQuery(5, leaves), BAD_REQUEST).startswith(
-        "the list of leaves"
+        "the backup client sent an invalid request (the list of key ranges"
     )
 
 
