@@ -170,12 +170,13 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
     },
     "Replication and repair": {
         "hint_bytes_max": (
-            "Maximum total size of the hints that this node stores for unavailable nodes."
+            "Maximum total size of the hints (writes held for later delivery) that this node "
+            "stores for unavailable nodes."
         ),
         "hint_bytes_per_peer_max": (
             "Maximum size of the hints (writes held for later delivery) that this node accepts "
-            "for one unavailable node. Hints that rebalancing redirects to that node can exceed "
-            "this limit."
+            "for one unavailable node. The limit can be exceeded when rebalancing reassigns "
+            "existing hints to the unavailable node."
         ),
         "background_latency_limit_ms": (
             "Target for the 99th percentile of request latency. The node slows down background "
@@ -190,16 +191,16 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
             "(anti-entropy), as long as no differences are found."
         ),
         "scrub_interval_s": "Period in which the node reads and verifies every stored record once.",
-        "reap_interval_ms": "Interval between checks for tombstones that can be removed.",
+        "reap_interval_ms": "Interval between checks for tombstones (delete markers) that can be removed.",
         "flush_bytes": (
-            "Amount of buffered writes that triggers a flush to the storage engine. Values "
-            "above half of overlay_bytes_max are treated as that half."
+            "Amount of buffered writes that triggers a flush to the storage engine. The "
+            "effective value is at most half of overlay_bytes_max."
         ),
     },
     "Communication between nodes": {
         "max_clock_skew_ms": (
-            "Maximum difference between this node's clock and the other nodes' clocks. Beyond "
-            "it, the node refuses writes that depend on the time."
+            "Maximum difference between this node's clock and the other nodes' clocks. If the "
+            "difference is larger, the node refuses writes that depend on the time."
         ),
         "peer_queue_bytes_max": "Maximum size of the data that is queued for one other node.",
         "batch_bytes_max": "Maximum size of a batch of requests to another node.",
@@ -216,9 +217,9 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         ),
         "indirect_probes": "Number of other nodes that are asked to probe an unresponsive node.",
         "suspicion_factor": (
-            "How long a node that is suspected to be down has to respond before it is declared "
-            "down, if other nodes suspect it too. The time is this factor times "
-            "probe_interval_ms, and grows with the logarithm of the cluster size."
+            "Sets the timeout after which a node is declared down when several nodes suspect "
+            "that it is down. The timeout is this factor times probe_interval_ms, and grows "
+            "with the logarithm of the cluster size."
         ),
         "suspicion_max_factor": (
             "If only one node suspects that another node is down, the timeout set by "
@@ -227,7 +228,7 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         "push_pull_interval_ms": (
             "Interval between full exchanges of membership state with one other node."
         ),
-        "gossip_bytes_max": "Maximum size of the gossip in one message between nodes.",
+        "gossip_bytes_max": "Maximum size of the gossip (membership updates) in one message between nodes.",
         "mesh_members_max": (
             "Largest cluster in which all nodes stay connected to each other. In a larger "
             "cluster, a node stays connected to the nodes with which it shares data, and to "

@@ -25,7 +25,7 @@ MEANINGS: Final[dict[str, str]] = {
     ),
     "range_pages": "pages of range reads that succeeded",
     "range_pages_refused": "pages of range reads that were refused",
-    "forwarded": "requests that were forwarded to an owner",
+    "forwarded": "requests that were forwarded to a node that owns the key",
     "forwarded_again": (
         "forwarded requests that were sent to a second owner because the first was slow"
     ),
@@ -40,7 +40,8 @@ MEANINGS: Final[dict[str, str]] = {
     "siblings_seen": "gets that returned siblings",
     "siblings_made": "puts that created a sibling",
     "lww_dropped": (
-        "last-write-wins writes that were discarded because a later write was already stored"
+        "writes to last-write-wins tables that were discarded because a later write was already "
+        "stored"
     ),
     "read_repairs": "records sent to stale replicas by read repair",
     "own_repairs": "records of this node that read repair updated",
@@ -49,7 +50,7 @@ MEANINGS: Final[dict[str, str]] = {
         "times that a peer did not respond within the timeout derived from its usual response time"
     ),
     "resent_puts": "puts that were resent to an owner after a lost connection",
-    "hints_sent": "hinted writes sent to fallback nodes",
+    "hints_sent": "hinted writes sent to fallback nodes, which hold them for an unreachable replica",
     "hint_refusals_met": (
         "hinted writes that a fallback node refused because its hint storage was full"
     ),
@@ -57,19 +58,28 @@ MEANINGS: Final[dict[str, str]] = {
         "puts that this node coordinated as a fallback node because no owner responded"
     ),
     "fallback_reads": "reads sent to fallback nodes",
-    "hints_taken": "hints that this node stored",
+    "hints_taken": "hints (writes held for an unreachable node) that this node stored",
     "hints_refused": "hints that this node refused because its hint storage was full",
-    "hints_offered": "attempts to deliver a hint to its owner, including retries",
-    "hints_put_off": "hint deliveries that the owner temporarily refused",
-    "hints_damaged": "hints that were lost to disk corruption",
+    "hints_offered": (
+        "attempts to deliver a hint (a write held for an unreachable node) to that node, "
+        "including retries"
+    ),
+    "hints_put_off": (
+        "deliveries of hints (writes held for an unreachable node) that the receiving node "
+        "temporarily refused"
+    ),
+    "hints_damaged": "hints (writes held for an unreachable node) that were lost to disk corruption",
     "hints_shed": (
         "hints that were dropped to make room for new ones; enough replicas already had "
         "these writes"
     ),
-    "hints_handed": "hints that were delivered and are on their owner's disk",
-    "replica_puts": "records received from coordinators",
+    "hints_handed": (
+        "hints (writes held for an unreachable node) that were delivered to that node and "
+        "are on its disk"
+    ),
+    "replica_puts": "records that this node received as a replica from the nodes that coordinate writes",
     "replica_merges": "records from coordinators that were merged with another version",
-    "replica_gets": "reads served to coordinators",
+    "replica_gets": "reads that this node served as a replica to the nodes that coordinate gets",
     "replica_refusals": "requests from coordinators that this node refused",
     "quarantined": "corrupt records found",
     "incarnations_ended": (
@@ -98,7 +108,7 @@ MEANINGS: Final[dict[str, str]] = {
     "exchange_narrowed": (
         "comparisons of Merkle trees to find the records that differ on another owner"
     ),
-    "exchange_leaves": "leaves of Merkle trees that were compared record by record",
+    "exchange_leaves": "key ranges (Merkle tree leaves) that anti-entropy compared record by record",
     "exchange_sent": "records that anti-entropy sent to owners that lacked them",
     "exchange_bytes": "bytes of the records that anti-entropy sent",
     "exchange_received": "records received in anti-entropy comparisons that this node started",
@@ -108,8 +118,8 @@ MEANINGS: Final[dict[str, str]] = {
         "errors corrected in Merkle trees and key statistics; report a bug if this is not 0"
     ),
     "stale_generations": (
-        "records from other nodes that were refused because they were sent before a removal of "
-        "tombstones, and could have brought deleted data back"
+        "records from other nodes that were refused because they could have brought deleted "
+        "data back: tombstones (delete markers) were removed after the records had been sent"
     ),
     "reap_rounds": "rounds of tombstone removal that this node started",
     "reap_rounds_void": "rounds of tombstone removal that ended without removing anything",
@@ -121,14 +131,14 @@ MEANINGS: Final[dict[str, str]] = {
     "topologies_followed": "new topologies applied since the node started",
     "partitions_left": "partitions that were handed over to other nodes",
     "partitions_set_aside": (
-        "partitions whose data this node stopped serving and set aside because it was too "
-        "stale; see `kvorum aside list`"
+        "partitions whose data this node stopped serving and set aside because the data was too "
+        "out of date; see `kvorum aside list`"
     ),
     "records_set_aside": (
         "records and hints that this node stopped serving and set aside because they were too stale"
     ),
-    "log_claims": "elections that this node started in Raft groups",
-    "log_leads": "elections that this node won in Raft groups",
+    "log_claims": "leader elections that this node started in Raft groups",
+    "log_leads": "leader elections that this node won in Raft groups",
     "probes": "probes sent by the failure detector",
     "probes_failed": "probes that got no response, either directly or through other nodes",
     "indirect_probes": "requests to other nodes to probe an unresponsive member",

@@ -39,8 +39,8 @@ def require_posix(action: str) -> None:
     """Raise ``SettingsInvalid`` on Windows. ``action`` names the command or class that was used."""
     if not IS_POSIX:
         raise SettingsInvalid(
-            f"{action} needs Linux or macOS. On Windows, run it in WSL or in a container. "
-            "The clients and commands such as kvorum get work on Windows, and can connect to "
+            f"{action} needs Linux or macOS. On Windows, run it in WSL or in a container. The "
+            "clients and commands such as `kvorum get` work on Windows, and can connect to "
             "nodes that run there."
         )
 

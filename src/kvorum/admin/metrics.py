@@ -84,7 +84,7 @@ GAUGES: Final = (
     Gauge(
         "deletes_noted",
         "deletes_noted",
-        "tombstones and expired records that are queued for removal",
+        "tombstones (delete markers) and expired records that are queued for removal",
     ),
     Gauge(
         "partitions_coming",
@@ -99,13 +99,14 @@ GAUGES: Final = (
     Gauge(
         "partitions_kept",
         "partitions_kept",
-        "partitions that this node no longer owns but keeps until the new owners have all data",
+        "partitions that this node no longer owns but still stores, until their new owners have "
+        "received all of the data",
     ),
     Gauge(
         "partitions_unlisted",
         "partitions_unlisted",
-        "partitions that have more tombstones (delete markers) than fit in the queue for their "
-        "removal",
+        "partitions that have more tombstones (delete markers) than the node's removal queue "
+        "can hold",
     ),
     Gauge(
         "partitions_not_ready",
@@ -115,7 +116,8 @@ GAUGES: Final = (
     Gauge(
         "partitions_behind",
         "partitions_behind",
-        "partitions in which this node is catching up and does not count toward read quorums",
+        "partitions in which this node is still receiving writes that it missed, and so does "
+        "not count toward read quorums",
     ),
     Gauge(
         "partitions_led",
@@ -131,14 +133,14 @@ GAUGES: Final = (
     Gauge(
         "leaves_stale",
         "leaves_stale",
-        "leaves of the node's Merkle trees whose hashes must be recomputed for "
-        "anti-entropy, out of 65,536 leaves",
+        "key ranges (Merkle tree leaves, 65,536 in all) whose hashes the node must recompute "
+        "before it can compare them with other replicas",
     ),
     Gauge(
         "records_aside",
         "records_aside",
-        "records that this node keeps but does not serve, because its replica of them was too "
-        "stale; see `kvorum aside list`",
+        "records that this node keeps but does not serve, because they are too out of date to "
+        "be served safely; see `kvorum aside list`",
     ),
     Gauge(
         "clock_offset",
@@ -154,8 +156,8 @@ GAUGES: Final = (
     Gauge(
         "backup_due",
         "backup_due_seconds",
-        "Unix time at which the next backup is overdue. This is twice the interval of `kvorum "
-        "backup --every` after the last complete backup, or 8 days after it without that option",
+        "Unix time at which the next backup is overdue. This is 8 days after the last complete "
+        "backup, or two backup intervals after it if `kvorum backup --every` is used",
     ),
     Gauge(
         "backup_incomplete_ended",
@@ -354,8 +356,8 @@ COMPUTED: Final = (
         "histogram",
         ("operation", "table"),
         "duration of successful requests, measured at the node that received them from the "
-        "client. If that node coordinates a write that first reads the key, the time of the "
-        "read is not included",
+        "client. Some writes read the key first; that read is not included if the same node "
+        "coordinates the write",
         _durations,
     ),
     MetricDefinition(
@@ -415,7 +417,7 @@ COMPUTED: Final = (
         "gauge",
         (),
         "99th percentile of the latency of client requests; the node slows down background work "
-        "when it rises. Absent if there are too few requests",
+        "when this latency rises. Absent if there are too few requests",
         _unlabeled(_background_latency),
     ),
     MetricDefinition(
@@ -472,7 +474,7 @@ COMPUTED: Final = (
         "reaping_blocked_partitions",
         "gauge",
         ("peer",),
-        "partitions whose tombstones cannot be removed until the peer responds",
+        "partitions whose tombstones (delete markers) cannot be removed until the peer responds",
         _blocked,
     ),
     MetricDefinition(
@@ -502,8 +504,8 @@ COMPUTED: Final = (
         "region_kept_bytes",
         "gauge",
         ("region",),
-        "approximate size of the tombstones that this node keeps until the other region has "
-        "received them",
+        "approximate size of the tombstones (delete markers) that this node keeps until the "
+        "other region has received them",
         _tombstones_kept,
     ),
     MetricDefinition(

@@ -214,7 +214,10 @@ class DataFile:
         while offset < end:
             frame = self._frame(offset)
             if frame is None or frame.leaf != snapshot.leaf:
-                raise BackupDamaged(f"{self.path}: the expected records are not at byte {offset}")
+                raise BackupDamaged(
+                    f"{self.path}: the backup is damaged: the expected records are not at "
+                    f"byte {offset}"
+                )
             offset += HEAD_BYTES + len(frame.body)
             yield frame
 

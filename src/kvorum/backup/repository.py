@@ -172,7 +172,7 @@ def find_backup(source: Path, at: datetime | str | None = None) -> Path:
     if isinstance(at, str):
         if (named := source / f"{at}.json") not in manifests:
             raise SettingsInvalid(
-                f"{source}: there is no backup named {at}. kvorum backup list shows the names"
+                f"{source}: there is no backup named {at}. `kvorum backup list` shows the names"
             )
         return named
     ends = []

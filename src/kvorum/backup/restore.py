@@ -230,8 +230,8 @@ class Restore:
         if response.tables[0].name != new_name:
             raise CommandFailed(
                 f"all records were restored into table {name!r}, but the node that handled the "
-                "request is too old to rename it: upgrade all nodes, and run the same command "
-                "again"
+                "request runs a version of kvorum that cannot rename tables. Upgrade all nodes, "
+                "and run the same command again"
             )
 
     # Methods that restore records.

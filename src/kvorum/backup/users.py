@@ -143,9 +143,9 @@ def _warnings(saved: SavedUsers | None, names: list[str], secret_id: str) -> lis
     if saved is None:
         return [
             "this backup contains no users, because an earlier release made it. If the old "
-            "cluster had users, add them again. Keys are derived from cluster.pem, so with the "
-            "old file each user would get their first key back, even if it was revoked. To "
-            f"prevent that, run this first: {ROTATE}"
+            "cluster had users, add them again. Access keys are derived from cluster.pem. If "
+            "you still use the old cluster.pem, adding a user again makes that user's first "
+            f"access key valid, even if it was revoked. To prevent that, run this first: {ROTATE}"
         ]
     warnings = []
     if names and not secret_id:
@@ -155,18 +155,18 @@ def _warnings(saved: SavedUsers | None, names: list[str], secret_id: str) -> lis
         )
     elif names and saved.secret_id not in ("", secret_id):
         warnings.append(
-            "this cluster has a different cluster.pem, so the users' old keys do not work. "
-            "Issue new ones with kvorum user key NAME --new"
+            "this cluster has a different cluster.pem, so the users' old access keys do not "
+            "work. Issue new ones with `kvorum user key NAME --new`"
         )
     elif names:
         warnings.append(
-            "if you revoked a key after the newest backup in this folder, revoke it again. "
-            "kvorum user list shows the valid keys"
+            "if you revoked a user's access key after the newest backup in this folder was "
+            "made, revoke it again. `kvorum user list` shows the valid keys"
         )
     if not saved.has_removed:
         warnings.append(
             "this backup does not list removed users, because the nodes ran an earlier release. "
-            "If you add a removed user again with the same cluster.pem, that user's old key can "
-            f"become valid again. To prevent that, first run: {ROTATE}"
+            "If you add a removed user again with the same cluster.pem, that user's old access "
+            f"key can become valid again. To prevent that, first run: {ROTATE}"
         )
     return warnings

@@ -328,7 +328,10 @@ class AsyncChangeFeed(AsyncLifecycle, AsyncGenerator[Change[V], None]):
     @override
     async def __anext__(self) -> Change[V]:
         if self._is_running:
-            raise RuntimeError("this feed is already waiting for a change; it allows one reader")
+            raise RuntimeError(
+                "this feed is already waiting for a change; only one task can read from a "
+                "feed at a time"
+            )
         self._is_running = True
         try:
             await self._started()

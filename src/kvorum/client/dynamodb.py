@@ -106,7 +106,7 @@ class ItemTable(msgspec.Struct, rename="pascal", frozen=True):
         if not sort_key and len(self.keys) == 2:
             raise BadRequest(
                 f"{PREFIX}{self.name} has the sort key {self.keys[1][0]}: give its value with "
-                "--sort-key, or list all items of the key with kvorum range"
+                "--sort-key, or list all items of the key with `kvorum range`"
             )
         given = (partition_key, sort_key)
         return {name: self.key_value(at, given[at]) for at, (name, _) in enumerate(self.keys)}

@@ -320,7 +320,10 @@ class ChangeFeed(Lifecycle, Generator[Change[V], None, None]):
     @override
     def __next__(self) -> Change[V]:
         if self._is_running:
-            raise RuntimeError("this feed is already waiting for a change; it allows one reader")
+            raise RuntimeError(
+                "this feed is already waiting for a change; only one task can read from a "
+                "feed at a time"
+            )
         self._is_running = True
         try:
             self._started()

@@ -33,7 +33,7 @@ def compile_installation(package: Path, progress: Progress, jobs: int | None = N
     for directory in (package, record.parent):
         if not os.access(directory, os.W_OK):
             raise CommandFailed(
-                f"{directory} is not writable. Run kvorum compile as the user who installed "
+                f"{directory} is not writable. Run `kvorum compile` as the user who installed "
                 "kvorum, or install it with KVORUM_COMPILE=1."
             )
     try:
@@ -56,8 +56,8 @@ def find_record(package: Path) -> Path:
     raise CommandFailed(
         f"kvorum runs from {package}, which is an editable installation or was not installed by "
         "pip or uv. Only a regular installation can be compiled. Make one in another virtual "
-        f"environment with pip install {shlex.quote(f'{source}[compile]')}, and run "
-        "kvorum compile there."
+        f"environment with pip install {shlex.quote(f'{source}[compile]')}, and run `kvorum "
+        "compile` there."
     )
 
 
@@ -102,7 +102,7 @@ def _require_same_source(built: Path, package: Path) -> None:
         if not file.exists() or checksum(str(file)) != expected:
             raise CommandFailed(
                 f"{file} changed during the compilation, probably because kvorum was upgraded. "
-                "Run kvorum compile again."
+                "Run `kvorum compile` again."
             )
 
 

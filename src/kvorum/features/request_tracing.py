@@ -365,9 +365,15 @@ def _required_rights(shared: SharedState, query: TraceQuery) -> list[RequiredRig
 def _check(query: TraceQuery) -> None:
     """Raise ``BadRequest`` if the query does not describe a valid request."""
     if len(query.table_id) != TABLE_ID_BYTES:
-        raise BadRequest(f"a table id must have {TABLE_ID_BYTES} bytes")
+        raise BadRequest(
+            f"the client sent an invalid trace request (a table id must have {TABLE_ID_BYTES} "
+            "bytes); use the same kvorum version as the nodes"
+        )
     if query.put and len(query.client) != CLIENT_ID_BYTES:
-        raise BadRequest(f"a traced put needs a client id of {CLIENT_ID_BYTES} bytes")
+        raise BadRequest(
+            "the client sent an invalid trace request (a traced put needs a client id of "
+            f"{CLIENT_ID_BYTES} bytes); use the same kvorum version as the nodes"
+        )
     if not 0 <= query.quorum <= 255:
         raise BadRequest("the quorum must be between 0 and 255")
     if len(query.partition_key) > 0xFFFF or len(query.sort_key) > 0xFFFF:

@@ -34,8 +34,8 @@ def admit(
     if not encrypted:
         raise HttpProblem(
             "not_allowed",
-            "a key was sent without TLS, so others may have read it: use https, and replace "
-            "the key",
+            "an access key was sent without TLS, so others may have read it: use https, and "
+            "replace the key",
         )
     scheme, _, encoded = header.strip().partition(b" ")
     try:

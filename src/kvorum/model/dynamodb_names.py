@@ -56,8 +56,8 @@ def native_write_refusal(name: str) -> str:
     parts = parse_storage_name(name)
     if parts is None:
         return (
-            f"table {name!r} has the descriptions of the DynamoDB tables, and a native write would "
-            "corrupt them; nothing was written. Use the DynamoDB API"
+            f"table {name!r} stores the definitions of the DynamoDB tables, and a native write "
+            "would corrupt them; nothing was written. Use the DynamoDB API"
         )
     return (
         f"table {name!r} stores the DynamoDB table {parts.table}, and a native write would corrupt "

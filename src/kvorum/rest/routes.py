@@ -204,7 +204,9 @@ def _described(
 
 _READ_HEADERS: Final[Document] = {
     "X-Kvorum-Context": {
-        "description": "Send this context with the next write to replace the values read.",
+        "description": (
+            "Send this context with the next write to replace the values that this read returned."
+        ),
         "schema": schema_of(Context),
     },
     "X-Kvorum-Replicas": {"description": "The nodes that were read.", "schema": {"type": "string"}},

@@ -546,7 +546,10 @@ class Link:
         Raises ``FrameInvalid`` if the frame does not match the oldest batch in flight.
         """
         if len(payload) < HEAD_BYTES or not self.in_flight:
-            raise FrameInvalid("received a batch response that is truncated or was not requested")
+            raise FrameInvalid(
+                "received a batch response that is truncated or was not requested; check "
+                "that all nodes run compatible kvorum versions"
+            )
         _, flags, count, number = unpack_head(payload, 0)
         batch = self.in_flight.popleft()
         handlers = batch.handlers
@@ -555,7 +558,8 @@ class Link:
             self.in_flight.appendleft(batch)
             raise FrameInvalid(
                 f"received a response to batch {number} ({count} operations), but expected batch "
-                f"{batch.number} ({len(handlers)} operations)"
+                f"{batch.number} ({len(handlers)} operations); the other node is faulty or runs "
+                "an incompatible kvorum version"
             )
         self._capacity += batch.size
         self.alive = True
@@ -595,7 +599,7 @@ class Link:
                 end += u32(payload, position)
             if end > size:
                 self._put_back(batch, acked, index - 1)
-                raise FrameInvalid("a batch response is truncated")
+                raise FrameInvalid("another node sent invalid data: a batch response is truncated")
             position += PAYLOAD_HEADER_BYTES
             if status in (RECORD, RANGE_CHUNK):
                 handler.on_record(peer, generation, payload[position:end])
@@ -609,7 +613,9 @@ class Link:
             position = end
         batch.handlers = acked
         if position != size:
-            raise FrameInvalid("a batch response has trailing bytes")
+            raise FrameInvalid(
+                "another node sent invalid data: a batch response has trailing bytes"
+            )
 
     def _put_back(self, batch: Batch, acked: list[ReplyHandler], first: int) -> None:
         """Put a batch back in flight after a malformed response.
@@ -627,7 +633,10 @@ class Link:
     def on_sync_ack(self, payload: bytes) -> None:
         """Handle the peer's confirmation that all batches up to some number are on its disk."""
         if len(payload) != HEAD_BYTES:
-            raise FrameInvalid("a peer's confirmation that writes are on disk has the wrong length")
+            raise FrameInvalid(
+                "another node sent invalid data: its confirmation that writes are on disk "
+                "has the wrong length"
+            )
         number = int(unpack_head(payload, 0)[3])
         unmarked = self.awaiting_sync_ack
         peer = self.peer

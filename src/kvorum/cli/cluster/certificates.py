@@ -20,7 +20,7 @@ CLUSTER_FILE: Final = "cluster.pem"
 # are used to backdate the certificate in case of clock skew.
 NODE_DAYS: Final = 823
 NODE_DAYS_MAX: Final = 30_000  # Roughly the lifetime of the CA certificate.
-ClusterFile = Annotated[str, "FILE", "The cluster file, created by kvorum secure init."]
+ClusterFile = Annotated[str, "FILE", "The cluster file, created by `kvorum secure init`."]
 ADVICE: Final = (
     "anyone who has this file has full control of the cluster. Copy it to every node, and "
     "keep a backup in a safe place."
@@ -132,12 +132,15 @@ def rotate(
     keys: Annotated[
         bool,
         "--keys",
-        "Also replace the keys of all users, for example because the file was stolen.",
+        "Also replace the access keys of all users, for example because the file was stolen.",
     ] = False,
     finish: Annotated[
         bool,
         "--finish",
-        ("Remove the old CA and keys. Do this after all nodes and clients have the new ones."),
+        (
+            "Remove the old CA and the old access keys. Do this after all nodes and clients "
+            "have the new ones."
+        ),
     ] = False,
 ) -> None:
     """Replace the CA in the cluster file, without downtime.

@@ -112,7 +112,7 @@ def leave(
         if undo:
             out.line(f"{target} stays in the cluster")
         elif no_wait:
-            out.line(f"{target} is leaving; kvorum status shows the progress")
+            out.line(f"{target} is leaving; `kvorum status` shows the progress")
         else:
             out.line(f"{target} has left the cluster and handed over all of its data")
 
@@ -145,7 +145,7 @@ def refuse_region_leave(topology: Topology, region: str, undo: bool) -> None:
         raise BadRequest(f"{region} is not leaving")
     if not undo and is_leaving:
         raise BadRequest(
-            f"{region} is already leaving. kvorum status shows the progress, and kvorum leave "
+            f"{region} is already leaving. `kvorum status` shows the progress, and kvorum leave "
             f"--region {region} --undo cancels the removal"
         )
     if not undo and len(topology.regions) == 1:
@@ -164,7 +164,7 @@ def refuse_leave(topology: Topology, name: str, undo: bool, fewer_copies: bool) 
         raise BadRequest(f"{name} is not leaving")
     if not undo and states[name] == "leaving":
         raise BadRequest(
-            f"{name} is already leaving. kvorum status shows the progress, and kvorum leave "
+            f"{name} is already leaving. `kvorum status` shows the progress, and kvorum leave "
             f"{name} --undo cancels the removal"
         )
     disks = {member.name: member.disk for member in topology.staying}
@@ -281,7 +281,7 @@ def _refuse_running_node(client: Client, name: str) -> None:
     except KvorumError:
         return
     raise BadRequest(
-        f"{name} is still running. Use kvorum leave {name}, which removes it without losing data"
+        f"{name} is still running. Use `kvorum leave {name}`, which removes it without losing data"
     )
 
 

@@ -66,8 +66,9 @@ class RegionSurvey:
         for region in self.members:
             if self.is_fenced(region):
                 raise BadRequest(
-                    f"region {region} was declared lost, and its nodes are fenced. Use --nodes to "
-                    "connect to a surviving region; kvorum status shows its addresses"
+                    f"region {region} was declared lost, and its nodes are fenced (they refuse "
+                    "all requests). Use --nodes to connect to a surviving region; `kvorum "
+                    "status` shows its addresses"
                 )
         for region in regions:
             if region not in self.members:
@@ -184,8 +185,8 @@ def _check_can_be_primary(survey: RegionSurvey, name: str) -> None:
         )
     if not survey.reachable(name):
         raise BadRequest(
-            f"region {name} is unreachable, so it cannot become the primary region. "
-            "kvorum region list shows which regions are up"
+            f"region {name} is unreachable, so it cannot become the primary region. `kvorum "
+            "region list` shows which regions are up"
         )
 
 
@@ -229,7 +230,7 @@ def _check_failover(survey: RegionSurvey, name: str, lost: list[str]) -> None:
     if name == survey.primary:
         raise BadRequest(
             f"{name} is already the primary region. Name the surviving region that should take "
-            "over; kvorum region list shows all regions"
+            "over; `kvorum region list` shows all regions"
         )
     if name in lost:
         raise SettingsInvalid(f"{name} cannot both become the primary region and be --also-lost")
@@ -269,8 +270,8 @@ def _finish_failover(client: Client, name: str, lost: list[str]) -> int | None:
         return move_primary_region(client, name)
     except KvorumError as error:
         error.add_note(
-            f"The cluster already continues without {' and '.join(lost)}. To finish the failover, "
-            f"run kvorum region promote {name}."
+            f"The cluster already continues without {' and '.join(lost)}. To finish the "
+            f"failover, run `kvorum region promote {name}`."
         )
         raise
 

@@ -37,4 +37,4 @@ def set_node(
     with connect_to(nodes, timeout_seconds=CHANGE_TIMEOUT_SECONDS) as client:
         epoch = client.change_member(name, "set", zone=zone, weight=weight)
     out.json({"node": name, "epoch": epoch})
-    out.line(f"ok: changed node {name}. If replicas must move, kvorum status shows the progress.")
+    out.line(f"ok: changed node {name}. If replicas must move, `kvorum status` shows the progress.")

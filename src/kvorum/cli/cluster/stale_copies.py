@@ -41,7 +41,12 @@ from kvorum.wire.messages.stale_copies import ASIDE_PAGE_MAX
 
 DEFAULT_LIST_LIMIT = 100  # The default of --limit. A longer table is not useful on a terminal.
 
-Node = Annotated[str, "--node NAME", "Use only the stale copies on this node.", {"check": utf8}]
+Node = Annotated[
+    str,
+    "--node NAME",
+    "Use only the stale copies of records that are set aside on this node.",
+    {"check": utf8},
+]
 
 
 class StaleCopyOnNode(NamedTuple):
@@ -81,8 +86,8 @@ def list_aside(
         out.line("no stale copies are set aside")
     if len(entries) > limit:
         out.note(
-            f"there are more than {limit} copies; raise --limit, or use kvorum aside export "
-            "to get all"
+            f"there are more than {limit} copies; raise --limit, or use `kvorum aside export` to "
+            "get all"
         )
 
 
@@ -267,8 +272,8 @@ def _restore_values(client: Client, table: TableDescription, copies: list[StaleC
     if table.resolution == "lww" and current.values:
         raise CommandFailed(
             f"{shown(copy.key)!r} has a value, and in table {table.name} the last write wins, so "
-            "a restore would overwrite it. Inspect the stale values with kvorum aside export, "
-            "and write the one that you want with kvorum put"
+            "a restore would overwrite it. Inspect the stale values with `kvorum aside export`, "
+            "and write the one that you want with `kvorum put`"
         )
     present = {(version.value, version.content_type): None for version in current.siblings}
     now = time.time_ns() // 1_000

@@ -21,7 +21,7 @@ from kvorum.model.users import MONITOR
 UserName = Annotated[str, "NAME", "The name of the user."]
 NO_TLS = (
     "users exist only in a cluster with TLS. Set KVORUM_SECURE to the cluster file, or see "
-    "kvorum secure init to enable TLS"
+    "`kvorum secure init` to enable TLS"
 )
 
 
@@ -86,12 +86,17 @@ def set_rights(
 def key(
     name: UserName,
     new: Annotated[
-        bool, "--new", "Add a new key. The old key remains valid until you revoke it with --end."
+        bool,
+        "--new",
+        (
+            "Add a new access key for the user. The old key remains valid until you revoke "
+            "it with --end."
+        ),
     ] = False,
     end: Annotated[
         int | None,
         "--end NUMBER",
-        "Revoke the key with this number, and all older keys.",
+        "Revoke the user's access key with this number, and all older keys.",
         {"min": 1},
     ] = None,
     nodes: Nodes = DEFAULT_NODES,
@@ -165,8 +170,8 @@ def _change(
     out.line(_outcome(name, changed, ", ".join(known)))
     if missing:
         out.note(
-            f"Not yet applied on {', '.join(missing)} (unreachable). The previous keys and "
-            "permissions remain in effect there until the change arrives."
+            f"Not yet applied on {', '.join(missing)} (unreachable). The previous access keys "
+            "and permissions remain in effect there until the change arrives."
         )
     if login:
         out.line(login)

@@ -179,7 +179,7 @@ def _back_up(
                 notify_nodes(client, manifest, None if every is None else every.delta)
             except KvorumError as error:
                 out.note(
-                    "the backup succeeded, but kvorum status may not show it, because "
+                    "the backup succeeded, but `kvorum status` may not show it, because "
                     f"notifying the nodes failed: {error}"
                 )
     except KeyboardInterrupt:
@@ -204,9 +204,9 @@ def _back_up(
     _warn_if_incomplete(path, manifest)
     if manifest.hints:
         out.note(
-            f"{manifest.hints:,} writes were stored as hints for unreachable nodes. A write that "
-            "exists only as a hint is missing from this backup. It will be in the first backup "
-            "after all nodes are back"
+            f"{manifest.hints:,} writes were stored as hints (temporary copies on other nodes) "
+            "for unreachable nodes. A write that exists only as a hint is missing from this "
+            "backup. It will be in the first backup after all nodes are back"
         )
     if manifest.partitions_moving:
         out.note(
@@ -353,7 +353,7 @@ def restore(
     only_users: Annotated[
         bool,
         "--only-users",
-        "Restore only the users, with their permissions, rate limits and revoked keys.",
+        "Restore only the users, with their permissions, rate limits and revoked access keys.",
     ] = False,
 ) -> None:
     """Restore a backup into an empty cluster, or one of its tables into any cluster.
@@ -433,8 +433,8 @@ def _restore_only_users(source: Path, at: BackupChoice | None, nodes: str) -> No
     ):
         if client.topology.cluster_id.hex() == opened.manifest.cluster:
             raise SettingsInvalid(
-                "--only-users: the backup was made from this cluster, whose users are newer than "
-                "the backup's. Change them with kvorum user"
+                "--only-users: the backup was made from this cluster, so the cluster already "
+                "has newer user data than the backup. Change users with `kvorum user`"
             )
         _warn_if_incomplete(opened.path, opened.manifest)
         users = restore_users(client, opened)

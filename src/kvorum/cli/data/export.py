@@ -251,8 +251,8 @@ def cell_bytes(name: str, cell: str, encoding: str) -> bytes:
     words = encoding.split()
     if words and not _ENCODING_WORDS.issuperset(words):
         raise ValueError(
-            f"the encoding column contains {encoding!r}, which is not an encoding that kvorum "
-            "export writes"
+            f"the encoding column contains {encoding!r}, which is not an encoding that `kvorum "
+            "export` writes"
         )
     if QUOTED in words:
         cell = without_quote(cell)

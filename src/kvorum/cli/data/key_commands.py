@@ -53,7 +53,12 @@ Context = Annotated[
     "--json printed for that read.",
 ]
 Blind = Annotated[
-    bool, "--blind", "Write without reading the key first. An existing value is kept as a sibling."
+    bool,
+    "--blind",
+    (
+        "Write without reading the key first. An existing value is kept as a sibling (a "
+        "concurrent version) next to the new value."
+    ),
 ]
 ContentType = Annotated[
     str,
@@ -82,7 +87,11 @@ def get(
     record: RecordName,
     r: R = None,
     sloppy: Sloppy = None,
-    one: Annotated[bool, "--one", "Fail with exit code 5 if there are siblings."] = False,
+    one: Annotated[
+        bool,
+        "--one",
+        "Fail with exit code 5 if the key has siblings (several concurrently written values).",
+    ] = False,
     raw: Annotated[bool, "--raw", "Print only the bytes of the value, without a newline."] = False,
     wait: Annotated[
         float | None, "--wait SECONDS", "If the key has no value, wait up to this long for one."
@@ -409,7 +418,7 @@ def change_elements(
         if len(amounts) != 1:
             raise BadParameter(
                 "a counter is changed by adding exactly one number. To reset it to 0, use "
-                "kvorum delete KEY"
+                "`kvorum delete KEY`"
             )
         stored = client.counters(table)[keys].add(amounts[0])
     else:  # The node rejects the request if this is not a table of sets.

@@ -134,7 +134,11 @@ def watch(
             "name, so that a later run resumes there."
         ),
     ] = "",
-    anew: Annotated[bool, "--anew", "Start with the oldest stored change."] = False,
+    anew: Annotated[
+        bool,
+        "--anew",
+        "Start with the oldest stored change, ignoring the consumer's saved position.",
+    ] = False,
     timeout: Annotated[
         float | None, "--timeout SECONDS", "Exit when no change has arrived for this long."
     ] = None,

@@ -130,7 +130,9 @@ def drop(
     try:
         id_bytes = None if table_id is None else table_id_bytes(table_id)
     except BadRequest:
-        text = f"--id {table_id!r}: must be 16 hexadecimal digits, as printed by kvorum table show"
+        text = (
+            f"--id {table_id!r}: must be 16 hexadecimal digits, as printed by `kvorum table show`"
+        )
         raise SettingsInvalid(text) from None
     question = f"Drop the table {name} and permanently delete all of its records?"
     require_consent(question, yes, "nothing was dropped")

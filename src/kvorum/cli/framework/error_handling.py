@@ -62,11 +62,11 @@ _LABELS_BY_EXIT_CODE: Final = {
 
 _NO_CLUSTER_ADVICE: Final = (
     "Specify the address of your cluster with --nodes or KVORUM_NODES, or start a cluster on "
-    "this machine with kvorum up"
+    "this machine with `kvorum up`"
 )
 _REACHED_ADVICE: Final = (
     "The cluster responded earlier in this command, so nodes or regions that the request needs "
-    "may be unreachable; kvorum status shows which"
+    "may be unreachable; `kvorum status` shows which"
 )
 
 
@@ -93,7 +93,7 @@ def report(error: KvorumError, as_json: bool) -> int:
     if isinstance(error, SiblingsError):
         text = (
             f"the key has {len(error.values)} values that were written concurrently. Show them "
-            "with kvorum get, and replace them with kvorum put KEY MERGED_VALUE"
+            "with `kvorum get`, and replace them with kvorum put KEY MERGED_VALUE"
         )
     if isinstance(error, OutcomeUnknown):
         text += "; the operation may or may not have been applied, so check before you repeat it"

@@ -265,8 +265,8 @@ def _print_warnings(name: str, warnings: DataWarnings, has_refused_rows: bool) -
             else "These rows were imported unchanged"
         )
         out.note(
-            f"{written}. If the data is wrong, correct the file and import it again. Use kvorum "
-            "delete to remove any key that should not exist"
+            f"{written}. If the data is wrong, correct the file and import it again. Use `kvorum "
+            "delete` to remove any key that should not exist"
         )
     for field, rows in warnings.left_out.items():
         what = f"{field!r} was" if field else "the unnamed column was"

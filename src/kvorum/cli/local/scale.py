@@ -74,7 +74,7 @@ def check_running(data: Path) -> None:
     """Raise ``CommandFailed`` unless a cluster is running in this folder."""
     if not is_running(data):
         raise CommandFailed(
-            f"no cluster is running in {data}. Start it with kvorum up and run this command in "
+            f"no cluster is running in {data}. Start it with `kvorum up` and run this command in "
             "another terminal, or select another folder with --data"
         )
 
@@ -162,7 +162,8 @@ def _request_nodes(data: Path, regions: list[str]) -> ScaleRequest:
                 return response
         if not is_running(data):
             raise CommandFailed(
-                f"the kvorum up process for {data} exited before the new nodes had joined"
+                f"the `kvorum up` command that was running the cluster in {data} exited before "
+                "the new nodes had joined. Start the cluster again, and then repeat this command"
             )
         time.sleep(POLL_INTERVAL_SECONDS)
 

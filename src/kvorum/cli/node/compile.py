@@ -51,7 +51,7 @@ def compile(jobs: Jobs = None) -> None:
             error.add_note("kvorum still works as pure Python.")
             raise
         except KeyboardInterrupt:
-            out.note("Interrupted. kvorum still works; run kvorum compile to start again.")
+            out.note("Interrupted. kvorum still works; run `kvorum compile` to start again.")
             raise
         out.line("kvorum is now compiled. Restart running nodes to use the compiled build.")
     else:

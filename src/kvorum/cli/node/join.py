@@ -229,8 +229,8 @@ def _join_as_new_member(
         where = f", in the new region {region}"
         if similar := _similar_region(region, known):
             lines = [
-                f"{region} is a new region; did you mean {similar}? If so, stop this node and run "
-                f"kvorum leave {name}"
+                f"{region} is a new region; did you mean {similar}? If so, stop this node and "
+                f"run `kvorum leave {name}`"
             ]
     text = (
         f"joined cluster {topology.cluster_id.hex()} as {name}{where}; this node will receive "

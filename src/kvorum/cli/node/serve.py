@@ -53,7 +53,7 @@ DataDirectory = Annotated[
 FoundingTopology = Annotated[
     Path | None,
     "--topology FILE",
-    "The initial topology file of the cluster, created by kvorum init.",
+    "The initial topology file of the cluster, created by `kvorum init`.",
 ]
 JoinAddresses = Annotated[
     str | None,
@@ -97,7 +97,7 @@ InsecureNetwork = Annotated[
 ClusterFile = Annotated[
     Path | None,
     "--secure FILE",
-    "Use TLS on all ports, with this cluster file from kvorum secure init.",
+    "Use TLS on all ports, with this cluster file from `kvorum secure init`.",
 ]
 NodeCertificate = Annotated[
     Path | None,
@@ -119,7 +119,7 @@ LogJson = Annotated[
 CutFile = Annotated[
     Path | None,
     "--cut-file FILE",
-    "Simulate the network partitions between regions that kvorum up --cut writes to this file.",
+    "Simulate the network partitions between regions that `kvorum up --cut` writes to this file.",
     {"hidden": True},
 ]
 Founding = Annotated[
@@ -228,7 +228,8 @@ def _secure_options(
         if certificate is not None or key is not None:
             raise SettingsInvalid(
                 "--certificate and --key need --secure FILE, which contains the CA and the "
-                "master key for users. Create the file with kvorum secure init --ca FILE"
+                "secret from which users' access keys are derived. Create the file with kvorum "
+                "secure init --ca FILE"
             )
         if audit is not None:
             raise SettingsInvalid(

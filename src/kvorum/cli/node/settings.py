@@ -27,7 +27,7 @@ from kvorum.text_encoding import as_utf8, bare
 SettingsFile = Annotated[
     Path | None,
     "--config FILE",
-    "A TOML file with node settings. kvorum settings lists all settings.",
+    "A TOML file with node settings. `kvorum settings` lists all settings.",
 ]
 VARIABLE_PREFIX: Final = "KVORUM_"
 # The port to use if an option specifies only a host.
@@ -128,7 +128,7 @@ def _read_toml(file: Path) -> dict[str, Any]:
 def _converted(where: str, key: str, setting: object, *, strict: bool) -> Any:
     if key not in _FIELDS:
         raise SettingsInvalid(
-            f"{where}: there is no such setting; kvorum settings lists all settings"
+            f"{where}: there is no such setting; `kvorum settings` lists all settings"
         )
     try:
         return msgspec.convert(setting, _FIELDS[key], strict=strict)

@@ -46,8 +46,8 @@ RequirePoints = Annotated[
     bool | None,
     "--require-points/--no-require-points",
     "Check coverage: fail if one of the simulator's fault injection points is never reached, or "
-    "if an expected event counter stays at zero. By default, injection points are checked from "
-    "1,000 seeds on, and counters from 10,000.",
+    "if an expected event counter stays at zero. By default, injection points are checked in "
+    "runs of at least 1,000 seeds, and counters in runs of at least 10,000 seeds.",
 ]
 Regions = Annotated[
     bool,

@@ -268,7 +268,11 @@ class ConnectionPool(ABC):
                 f"{connection.target})",
             )
         elif not 0 <= reply.steady < NEVER:
-            self._drop(connection, f"the node reported the invalid clock value {reply.steady}")
+            self._drop(
+                connection,
+                f"the node reported the invalid clock value {reply.steady}; check that it "
+                "runs a compatible kvorum version",
+            )
         elif self._cluster_id not in (b"", reply.cluster_id[:CLUSTER_ID_BYTES]):
             self._drop(connection, _other_cluster(connection, reply.cluster_id))
         elif problem := self.routes.problem_with(reply.cluster_id):

@@ -261,7 +261,10 @@ class Routes:
         if not self.zone or self.zone in zones:
             return ""
         known_zones = f"the zones are {', '.join(zones)}" if zones else "no node has a zone"
-        return f"no node is in the client's zone {self.zone!r}: {known_zones}. Gets use any zone"
+        return (
+            f"no node is in the client's zone {self.zone!r}: {known_zones}. Reads will go to "
+            "nodes in any zone"
+        )
 
     # Mapping members to connections.
 

@@ -384,7 +384,7 @@ class ClientSession(PendingRequests):
         if kind == REJECT:
             reply = decode_reply(payload)
             if not isinstance(reply, Reject):
-                raise MessageInvalid("a Reject frame contains a Welcome")
+                raise MessageInvalid("the message both rejects and accepts the connection")
             if reply.code == STOPPING:
                 self._waiting.update(
                     (write.sequence, write) for write in connection.detach_unstarted_writes()

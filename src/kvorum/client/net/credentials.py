@@ -110,7 +110,7 @@ def read_users_key(file: str) -> bytes:
     users_keys = blocks_in(_read_pem(file), USERS_KEY)
     if not users_keys:
         raise SettingsInvalid(
-            f"{file} has no secret for users' keys: use the cluster.pem of your cluster"
+            f"{file} has no secret for users' access keys: use the cluster.pem of your cluster"
         )
     return users_keys[0]
 
@@ -141,7 +141,7 @@ def _read_pem(file: str) -> str:
     if not blocks_in(text):
         raise SettingsInvalid(
             f"{file} has no certificate: use the cluster.pem of your cluster, or the ca.pem that "
-            "kvorum secure ca prints"
+            "`kvorum secure ca` prints"
         )
     return text
 
@@ -174,7 +174,7 @@ def _normalize_block(block: re.Match[str]) -> str:
     if label != USERS_KEY:
         data = _first_der(data)
     elif len(data) != USERS_KEY_BYTES:
-        raise ValueError("the secret for users' keys is truncated")
+        raise ValueError("the secret for users' access keys is truncated")
     return pem_of(data, label)
 
 
@@ -189,7 +189,7 @@ def _first_der(data: bytes) -> bytes:
         size = 2 + more + (int.from_bytes(data[2 : 2 + more], "big") if more else data[1])
         if len(data) >= size:
             return data[:size]
-    raise ValueError("the DER value is truncated")
+    raise ValueError("a certificate or key (a DER value) is truncated")
 
 
 def blocks_in(text: str, label: str = "CERTIFICATE") -> list[bytes]:

@@ -146,7 +146,10 @@ class Update(Generic[V]):
             )
         if isinstance(request, Get):
             request.outcome()
-            raise AssertionError("a get that succeeds is followed by a put")
+            raise AssertionError(
+                "internal error in kvorum: update() did not write after a successful read; "
+                "please report this bug"
+            )
         return request.outcome()
 
     def _check_doubt(self, error: KvorumError) -> None:
@@ -154,12 +157,14 @@ class Update(Generic[V]):
         doubted = self._put_in_doubt
         if doubted is not None and not isinstance(error, OutcomeUnknown):
             what = (
-                "the key could not be read again"
+                "reading the key for a retry failed"
                 if isinstance(self.request, Get)
                 else ("the last attempt failed")
             )
             raise OutcomeUnknown(
-                f"the update may have been applied, and {what}: {error}", doubted.put_id
+                f"an earlier attempt of this update may have been applied, and {what}: {error}. "
+                "Read the key before you repeat the update",
+                doubted.put_id,
             ) from error
 
 

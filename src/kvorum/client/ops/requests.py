@@ -560,7 +560,7 @@ def _acks_of(encoded: bytes) -> tuple[Ack, ...]:
     acks = []
     for member, level, fallback in iter_acks(encoded):
         if level >= len(LEVEL_NAMES):
-            raise MessageInvalid(f"an ack has the unknown durability level {level}")
+            raise MessageInvalid(f"a write acknowledgment has the unknown durability level {level}")
         acks.append(Ack(member, LEVEL_NAMES[level], fallback != 0))
     return tuple(acks)
 

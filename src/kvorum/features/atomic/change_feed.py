@@ -291,8 +291,8 @@ class ChangeFeeds:
             if all(owner in gone for owner in core.ring.owners(partition)):
                 text = (
                     "the changes after this position are no longer available. Changes are kept "
-                    "for a day, and a new or restored cluster has none from before. "
-                    f"{RESTART_ADVICE}"
+                    "for a day, and a new or restored cluster has no changes from before it was "
+                    f"created. {RESTART_ADVICE}"
                 )
                 self._finish(number, refused(waiter.query.request, BadRequest(text)))
                 return
@@ -373,8 +373,8 @@ class ChangeFeeds:
             client.send(get_ok_frame(number, FOUND, core.me, b"", b"", 1, value))
         elif owner in (NO_LEADER_ID, core.me) or flags & FORWARDED or not core.env.reaches(owner):
             text = (
-                f"the changes cannot be read from owner {owner_rank} of the partition, because "
-                "that node is unreachable or does not have the partition's Raft log"
+                f"the changes cannot be read from replica {owner_rank} of the partition, because "
+                "that node is unreachable or does not have the partition's log of changes"
             )
             client.send(refused_frame(number, QUORUM_NOT_MET, text))
         else:

@@ -229,7 +229,12 @@ class AtomicRequests(TableKind):
             key = scan_routing_key(self.groups.ring, start, payload[key_end:])
             if not key:
                 refuse(
-                    self._core, client, payload, BAD_REQUEST, "the bounds of the scan are invalid"
+                    self._core,
+                    client,
+                    payload,
+                    BAD_REQUEST,
+                    "the client sent an invalid request (the bounds of the scan are "
+                    "invalid); use the same kvorum version as the nodes",
                 )
             elif start[:1] == SPACE_LOG and r:
                 self.feeds.on_owner_log_scan(client, payload, key, r)

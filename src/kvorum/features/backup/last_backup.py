@@ -61,7 +61,10 @@ class LastBackup:
     def on_backup(self, query: HashesQuery) -> None:
         """Record the backup that a client has just finished. Raises ``BadRequest``."""
         if not _are_seconds(query.ended, query.every, query.incomplete_ended):
-            raise BadRequest("the backup's end time and interval must be given in seconds")
+            raise BadRequest(
+                "the backup client sent an invalid request (the backup's end time and "
+                "interval must be given in seconds); use the same kvorum version as the nodes"
+            )
         ended = query.ended or query.incomplete_ended
         if self._is_in_future(ended):
             ended = self._core.env.wall // MICROSECONDS

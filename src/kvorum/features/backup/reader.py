@@ -83,11 +83,15 @@ class BackupReader(Task, Feature):
         leaves = query.leaves
         if leaves != sorted(set(leaves)) or not leaves or not 0 <= leaves[0] <= leaves[-1] < LEAVES:
             raise BadRequest(
-                "the list of leaves (Merkle tree ranges) in a backup request must be "
-                f"non-empty and ascending, with numbers below {LEAVES}"
+                "the backup client sent an invalid request (the list of key ranges must be "
+                f"non-empty and ascending, with numbers below {LEAVES}); use the same kvorum "
+                "version as the nodes"
             )
         if len(self._pages) >= PAGES_MAX:
-            raise Overloaded(f"this node is already reading {PAGES_MAX} backup pages; retry later")
+            raise Overloaded(
+                f"this node is already serving its limit of {PAGES_MAX} concurrent backup "
+                "requests; retry later"
+            )
         self._pages.append(self._read(client, query))
         self._core.background.wake(self)
 

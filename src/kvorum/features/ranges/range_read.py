@@ -285,8 +285,8 @@ class RangeChunkCoordinator(RestartableRead):
         overlaps = answer.start < self._last if reverse else answer.end > self._first
         if not overlaps or (answer.end < self._last if reverse else answer.start > self._first):
             raise RangeChunkInvalid(
-                "a replica's response to a range read does not cover the start of the "
-                "requested range"
+                "a replica's response to a range read does not cover the start of the requested "
+                "range; check that all nodes run compatible kvorum versions"
             )
         rows: list[tuple[bytes, bytes]] = []
         for sort_key, record in answer.rows:
@@ -295,7 +295,7 @@ class RangeChunkCoordinator(RestartableRead):
             if not self._first <= key < self._last:
                 raise RangeChunkInvalid(
                     "a replica's response to a range read contains a record outside the "
-                    "requested range"
+                    "requested range; check that all nodes run compatible kvorum versions"
                 )
             rows.append((key, record))
         for key, record in rows:

@@ -51,9 +51,10 @@ STEP_INTERVAL_US: Final = 500_000
 # Interval between checks for dead members that must be replaced.
 DEAD_CHECK_INTERVAL_US: Final = 5_000_000
 VOTE_NEEDED: Final = (
-    "this change needs every voter, because the nodes of this cluster have never all been "
-    "running at the same time. To change a node's address, stop all nodes, edit the address in "
-    "every copy of the topology file, and start them again"
+    "this change needs every voter (a node that votes on membership changes) to be running, "
+    "because the nodes of this cluster have never all been running at the same time. To change "
+    "a node's address, stop all nodes, edit the address in every copy of the topology file, and "
+    "start them again"
 )
 # How long a membership change may take. This is below the client's timeout of 10 s.
 CHANGE_TIMEOUT_US: Final = 8_000_000
@@ -447,7 +448,7 @@ class RebalanceController:
             text = (
                 f"the voters ({names}) did not agree on the change in time, but it may still "
                 "take effect. Check that a majority of them is running. If most of their disks "
-                "have been lost or replaced, use kvorum topology recover"
+                "have been lost or replaced, use `kvorum topology recover`"
             )
             # Choose the error by who receives it. A joining node retries automatically after
             # ``QuorumNotMet``. An operator gets ``BadRequest``, which is shown at once.

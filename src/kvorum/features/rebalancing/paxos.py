@@ -153,7 +153,11 @@ class TopologyPaxos:
             # large topology would delay client requests.
             return attempt.topology
         if message.change is None:
-            raise TopologyInvalid("a voter's message refers to a topology but does not contain it")
+            raise TopologyInvalid(
+                "another node sent an invalid vote on a membership change (the message "
+                "refers to a topology but does not contain it); check that all nodes run "
+                "compatible kvorum versions"
+            )
         return apply_change(self._core.ring.topology, message.change)
 
     def send(self, member: int, message: PaxosMessage) -> None:

@@ -151,8 +151,8 @@ def fenced_text(by: Topology, before: Topology, member: int) -> str:
     addresses = ", ".join(candidate.address for candidate in by.staying[:ADDRESSES_MAX])
     lost_region = own_region if own_region in removed else removed[0]
     return (
-        f"{removal_text(by, lost_region)}. This node is fenced and serves no requests. "
-        f"Connect to {regions_text(by.regions)} at {addresses} (kvorum status shows details)"
+        f"{removal_text(by, lost_region)}. This node is fenced and serves no requests. Connect "
+        f"to {regions_text(by.regions)} at {addresses} (`kvorum status` shows details)"
     )
 
 

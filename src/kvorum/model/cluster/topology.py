@@ -573,7 +573,10 @@ def _check_holders(
     if not entry.owners:
         raise TopologyInvalid(f"{where}: has no owner")
     if entry.next_owners and entry.last_owners:
-        raise TopologyInvalid(f"{where}: has next and last owners at once")
+        raise TopologyInvalid(
+            f"{where}: has next and last owners at once, but a partition cannot be in two "
+            "stages of a move"
+        )
     write_replicas = dict.fromkeys(entry.owners + entry.others)
     for owners in (entry.owners, entry.others):
         if len(owners) > topology.n:

@@ -116,7 +116,10 @@ def check_context(engine_key: bytes, context: bytes) -> None:
         )
     format_version, zero, entry_count, run_count, padding, digest, _ = _unpack_head(context, 0)
     if format_version != FORMAT:
-        raise ContextInvalid(f"context format {format_version} is unknown here (known: {FORMAT})")
+        raise ContextInvalid(
+            f"context format {format_version} is unknown to this version of kvorum, which "
+            f"reads format {FORMAT}; pass the context from a get or put unchanged"
+        )
     end = HEAD_BYTES + ENTRY_BYTES * entry_count + RUN_BYTES * run_count
     if (
         len(context) != end + CHECKSUM_BYTES

@@ -210,7 +210,9 @@ def check_record(record: bytes) -> None:
     Use this for bytes that come from outside this process.
     """
     if len(record) < HEAD_BYTES:
-        raise RecordInvalid(f"a record has at least {HEAD_BYTES} bytes, not {len(record)}")
+        raise RecordInvalid(
+            f"a record is truncated: it must have at least {HEAD_BYTES} bytes, not {len(record)}"
+        )
     format_version, flags, entry_count, run_count, value_count = _unpack_head(record, 0)
     if format_version != FORMAT:
         raise RecordInvalid(f"record format {format_version} is unknown here (known: {FORMAT})")
@@ -251,7 +253,9 @@ def check_record(record: bytes) -> None:
             derived |= EXPIRES
         last = dot
     if position != len(record):
-        raise RecordInvalid(f"{len(record) - position} bytes follow a record's last value")
+        raise RecordInvalid(
+            f"a record is malformed: {len(record) - position} bytes follow a record's last value"
+        )
     if derived != flags:
         raise RecordInvalid("a record's flags do not match its values")
 

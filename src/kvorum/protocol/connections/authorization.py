@@ -47,12 +47,12 @@ from kvorum.wire.messages.users import UserChange, UserList
 LEVEL_OF: Final = {GET: AccessLevel.READ, PUT: AccessLevel.WRITE}
 ALLOWED_CACHE_MAX: Final = 10_000
 NO_LOGIN: Final = (
-    "this cluster requires credentials. Set KVORUM_NODES to the connection URL that kvorum user "
-    "add prints, or set KVORUM_SECURE to the path of cluster.pem"
+    "this cluster requires credentials. Set KVORUM_NODES to the connection URL that `kvorum "
+    "user add` prints, or set KVORUM_SECURE to the path of cluster.pem"
 )
 WRONG_LOGIN: Final = (
     "invalid credentials: the key is wrong or was revoked, or the user was removed. An "
-    "administrator can create a new key with kvorum user key NAME --new"
+    "administrator can create a new key with `kvorum user key NAME --new`"
 )
 
 

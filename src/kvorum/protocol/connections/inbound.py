@@ -209,7 +209,9 @@ class InboundSession(ConnectionSession):
             for payload in payloads:
                 if payload[0] != BATCH:
                     raise FrameInvalid(
-                        f"unexpected frame of kind {payload[0]} on a data connection"
+                        "another node sent an invalid message (unexpected frame of kind "
+                        f"{payload[0]} on a data connection); check that all nodes run "
+                        "compatible kvorum versions"
                     )
                 connection.send(batches.on_batch(payload))
                 if node.replica.saw_newer_topology:

@@ -136,7 +136,11 @@ class LinkSession(OutboundSession):
             elif kind == SYNC_ACK:
                 link.on_sync_ack(payload)
             else:
-                raise FrameInvalid(f"unexpected frame of kind {kind} on a data connection")
+                raise FrameInvalid(
+                    f"another node sent an invalid message (unexpected frame of kind {kind} "
+                    "on a data connection); check that all nodes run compatible kvorum "
+                    "versions"
+                )
 
     @override
     def on_lost(self) -> None:

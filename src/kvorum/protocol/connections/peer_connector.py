@@ -265,7 +265,9 @@ class Connector:
         if attempt is not self.attempt:
             return
         if attempt.is_retransmitting or self.peers.env.now >= until:
-            self.log_failure("it accepts connections but does not respond to the handshake")
+            self.log_failure(
+                "the other node accepts connections but does not respond to the handshake"
+            )
             attempt.abort()
         else:
             self.peers.later(HANDSHAKE_POLL_US, lambda: self._check_handshake(attempt, until))

@@ -228,8 +228,9 @@ class Hints:
             return MALFORMED
         if local_dot_of(copy) != NO_LOCAL_DOT:
             self.refusal = (
-                "a record must be sent without the sender's local actor (a writer id that is "
-                "private to that node)"
+                "another node sent an invalid record (it contains the sender's local actor, a "
+                "writer id that must stay private); check that all nodes run compatible kvorum "
+                "versions"
             )
             return MALFORMED
         stored = shared.store.get(SPACE_HINTS + key[1:])

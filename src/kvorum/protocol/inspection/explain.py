@@ -104,7 +104,9 @@ class Inspection:
         ring = shared.ring
         if len(query.table_id) != TABLE_ID_BYTES:
             raise BadRequest(
-                f"the table id must have {TABLE_ID_BYTES} bytes, but it has {len(query.table_id)}"
+                f"the client sent an invalid request (the table id must have {TABLE_ID_BYTES} "
+                f"bytes, but it has {len(query.table_id)}); use the same kvorum version as the "
+                "nodes"
             )
         key = engine_key(ring.hash_key, query.table_id, query.partition_key, query.sort_key)
         partition = ring.partition_of_engine_key(key)

@@ -708,7 +708,8 @@ class VersionWriter:
                 self.renew_store_id(self._renewal_reason)
             else:
                 self.renew_store_id(
-                    "no other node has responded since the start, so this disk could be a clone",
+                    "no other node has responded since this node started, so it cannot rule out "
+                    "that its disk is a copy of another disk",
                     lost=False,
                 )
         except OSError as error:

@@ -230,8 +230,9 @@ class ReplicaHandler(BatchHandler):
         for key, copy in rows:
             if key <= last or len(key) < SORT_KEY_OFFSET or local_dot_of(copy) != NO_LOCAL_DOT:
                 return self._refuse_run(
-                    "the records of a batch are out of order, or contain the sender's local "
-                    "actor (a writer id that is private to that node)"
+                    "another node sent an invalid batch (its records are out of order, or "
+                    "contain the sender's local actor, a writer id that must stay private); "
+                    "check that all nodes run compatible kvorum versions"
                 )
             last = key
             if partition < 0:
@@ -252,7 +253,11 @@ class ReplicaHandler(BatchHandler):
             or not is_in_record_space(last)
             or self._ring.partition_of_engine_key(last) > partition
         ):
-            return self._refuse_run("the batch of records is empty or spans several partitions")
+            return self._refuse_run(
+                "another node sent an invalid request (the batch of records is empty or "
+                "spans several partitions); check that all nodes run compatible kvorum "
+                "versions"
+            )
         self._env.counters.replica_puts += len(rows)
         return OK
 

@@ -118,8 +118,9 @@ def _check_record(config: NodeConfig, n: int, put: PutRequest, table: TableSetti
         text = put_error(n, put.key_length, put.w, put.durability, 0)
     elif put.context_length or put.ttl or put.reads_first:
         text = (
-            "a put of a whole record, as in a restore, cannot also have a context, an expiry or "
-            "the option to read the key first"
+            "the client sent an invalid request (a put that restores a whole record cannot also "
+            "have a context, an expiry or the option to read the key first); use the same "
+            "kvorum version as the nodes"
         )
     else:
         text = _record_error(record, table)

@@ -125,7 +125,10 @@ class Accounts:
             return self._checked(self._rights(user, change))
         if change.what == "key":
             if user.last - user.first + 1 >= KEYS_MAX:
-                text = f"user {change.name} already has {KEYS_MAX} keys; revoke the oldest first: "
+                text = (
+                    f"user {change.name} already has {KEYS_MAX} access keys; revoke the "
+                    "oldest first: "
+                )
                 raise BadRequest(f"{text}kvorum user key {change.name} --end {user.first}")
             return [msgspec.structs.replace(user, last=user.last + 1)]
         if change.what == "end":
@@ -138,7 +141,9 @@ class Accounts:
             return [msgspec.structs.replace(user, first=change.serial + 1)]
         if change.what == "remove":
             return [removal_of(user)]
-        raise BadRequest(f"unknown user operation {change.what!r}")
+        raise BadRequest(
+            f"unknown user operation {change.what!r}; use the same kvorum version as the nodes"
+        )
 
     def _rights(self, user: AclRegister, change: UserChange) -> list[AclRegister]:
         registry = self._tables.users

@@ -260,7 +260,7 @@ def _cluster_in(text: str, file: Path) -> ClusterFile:
     except (ValueError, TypeError, IndexError):  # An encrypted key raises TypeError.
         raise SettingsInvalid(
             f"--secure {file}: the file is not a complete cluster.pem; copy it again from "
-            "another node, or create one for a new cluster with kvorum secure init"
+            "another node, or create one for a new cluster with `kvorum secure init`"
         ) from None
     if cluster.ca.public_key() != cluster.ca_key.public_key():
         raise SettingsInvalid(f"--secure {file}: the CA's key does not match its certificate")
@@ -283,7 +283,7 @@ def _decode(text: str) -> ClusterFile:
 def _users_keys_in(text: str) -> tuple[bytes, ...]:
     users_keys = blocks_in(text, USERS_KEY)
     if not users_keys:
-        raise ValueError("the key for users is missing")
+        raise ValueError("the secret for users' access keys is missing")
     return tuple(users_keys)
 
 

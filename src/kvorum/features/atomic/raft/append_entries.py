@@ -84,13 +84,21 @@ def decode_append_entries(body: bytes) -> tuple[int, int, int, int, int, int, li
     position: i64 = HEAD_BYTES
     size: i64 = len(body)
     if size < position:
-        raise FrameInvalid("the header of a Raft AppendEntries request is truncated")
+        raise FrameInvalid(
+            "another node sent an invalid replication request (the header of a Raft "
+            "AppendEntries request is truncated); check that all nodes run compatible kvorum "
+            "versions"
+        )
     while position + LENGTH_BYTES <= size:
         start = position + LENGTH_BYTES
         position = start + u32(body, position)
         entries.append(body[start:position])
     if position != size:
-        raise FrameInvalid("the entries of a Raft AppendEntries request are truncated")
+        raise FrameInvalid(
+            "another node sent an invalid replication request (the entries of a Raft "
+            "AppendEntries request are truncated); check that all nodes run compatible "
+            "kvorum versions"
+        )
     return (
         u64(body, 0),
         u64(body, 8),
