@@ -191,7 +191,9 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
             "(anti-entropy), as long as no differences are found."
         ),
         "scrub_interval_s": "Period in which the node reads and verifies every stored record once.",
-        "reap_interval_ms": "Interval between checks for tombstones (delete markers) that can be removed.",
+        "reap_interval_ms": (
+            "Interval between checks for tombstones (delete markers) that can be removed."
+        ),
         "flush_bytes": (
             "Amount of buffered writes that triggers a flush to the storage engine. The "
             "effective value is at most half of overlay_bytes_max."
@@ -228,7 +230,9 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         "push_pull_interval_ms": (
             "Interval between full exchanges of membership state with one other node."
         ),
-        "gossip_bytes_max": "Maximum size of the gossip (membership updates) in one message between nodes.",
+        "gossip_bytes_max": (
+            "Maximum size of the gossip (membership updates) in one message between nodes."
+        ),
         "mesh_members_max": (
             "Largest cluster in which all nodes stay connected to each other. In a larger "
             "cluster, a node stays connected to the nodes with which it shares data, and to "

@@ -50,7 +50,9 @@ MEANINGS: Final[dict[str, str]] = {
         "times that a peer did not respond within the timeout derived from its usual response time"
     ),
     "resent_puts": "puts that were resent to an owner after a lost connection",
-    "hints_sent": "hinted writes sent to fallback nodes, which hold them for an unreachable replica",
+    "hints_sent": (
+        "hinted writes sent to fallback nodes, which hold them for an unreachable replica"
+    ),
     "hint_refusals_met": (
         "hinted writes that a fallback node refused because its hint storage was full"
     ),
@@ -68,7 +70,9 @@ MEANINGS: Final[dict[str, str]] = {
         "deliveries of hints (writes held for an unreachable node) that the receiving node "
         "temporarily refused"
     ),
-    "hints_damaged": "hints (writes held for an unreachable node) that were lost to disk corruption",
+    "hints_damaged": (
+        "hints (writes held for an unreachable node) that were lost to disk corruption"
+    ),
     "hints_shed": (
         "hints that were dropped to make room for new ones; enough replicas already had "
         "these writes"
@@ -77,7 +81,9 @@ MEANINGS: Final[dict[str, str]] = {
         "hints (writes held for an unreachable node) that were delivered to that node and "
         "are on its disk"
     ),
-    "replica_puts": "records that this node received as a replica from the nodes that coordinate writes",
+    "replica_puts": (
+        "records that this node received as a replica from the nodes that coordinate writes"
+    ),
     "replica_merges": "records from coordinators that were merged with another version",
     "replica_gets": "reads that this node served as a replica to the nodes that coordinate gets",
     "replica_refusals": "requests from coordinators that this node refused",
@@ -108,7 +114,9 @@ MEANINGS: Final[dict[str, str]] = {
     "exchange_narrowed": (
         "comparisons of Merkle trees to find the records that differ on another owner"
     ),
-    "exchange_leaves": "key ranges (Merkle tree leaves) that anti-entropy compared record by record",
+    "exchange_leaves": (
+        "key ranges (Merkle tree leaves) that anti-entropy compared record by record"
+    ),
     "exchange_sent": "records that anti-entropy sent to owners that lacked them",
     "exchange_bytes": "bytes of the records that anti-entropy sent",
     "exchange_received": "records received in anti-entropy comparisons that this node started",
