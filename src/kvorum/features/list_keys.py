@@ -50,8 +50,8 @@ PAGE_BYTES_MAX: Final = 256 << 10  # Maximum total size of the keys on one page.
 # Approximate maximum number of records that one owner examines for one page.
 EXAMINED_MAX: Final = 4096
 OWNER_TIMEOUT_US: Final = 3_000_000  # How long to wait for an owner's response.
-# Maximum number of pages that this node fills for its clients at the same time. The scans that it
-# runs for other members have a separate limit of the same size.
+# Maximum number of pages of keys that this node collects for its clients at the same time. Scans on
+# behalf of other members have a separate limit of the same size.
 LISTINGS_MAX: Final = 64
 NOT_SERVED: Final = "not served here"
 
@@ -90,7 +90,7 @@ class _Page:
         self.keys: list[KeyPair] = []
         self.size = 0
         self.start = query.start or SPACE_RECORDS
-        # The end of the key range that was requested from the owner that is being asked.
+        # The end of the key range that the current owner was asked to list.
         self.end = b""
         self.tried: dict[int, None] = {}  # The owners that have already been asked for this range.
         # The owners that refused to list this key range because they may still be missing writes.
@@ -157,14 +157,15 @@ class KeyListing(Task, Feature):
             owner = page.catching_up.pop(0)
             if owner in local and self._ask_for_page(page, partition, owner, caught_up_only=False):
                 return
-        # The position from which the client requests its next page. The first page starts at an
-        # empty position, which is replaced here by the lowest valid one.
+        # The position from which the client will request its next page. For the first page the
+        # position is empty, so use the lowest valid position.
         position = max(page.start, SPACE_RECORDS + b"\0")
         self._finish(page, position, f"no owner of partition {partition} can list its keys")
 
     def _range_end(self, partition: int, owner: int) -> bytes:
-        """Return the key at which the member's consecutive partitions end, from
-        ``partition`` on.
+        """Return the key at which ``owner``'s run of consecutive partitions ends.
+
+        The run begins at ``partition``.
         """
         ring = self._core.ring
         while partition + 1 < ring.partitions and owner in ring.all_owners(partition + 1):
@@ -172,7 +173,9 @@ class KeyListing(Task, Feature):
         return ring.partition_range(partition)[1]
 
     def _ask_for_page(self, page: _Page, partition: int, owner: int, caught_up_only: bool) -> bool:
-        """Ask an owner for the page's next range; return False if it is not connected."""
+        """Ask an owner for the page's next key range. Return False if the owner is
+        not connected.
+        """
         core = self._core
         query = page.query
         limit = query.limit - len(page.keys)
@@ -212,7 +215,7 @@ class KeyListing(Task, Feature):
             self._add_keys(page, answer.keys, answer.start)
 
     def _add_keys(self, page: _Page, keys: list[KeyPair], start: bytes) -> None:
-        """Add keys to a page, and send it to the client if it is complete."""
+        """Add keys to a page, and send the page to the client once the page is complete."""
         page.tried.clear()
         page.catching_up.clear()
         page.keys += keys
@@ -264,7 +267,7 @@ class KeyListing(Task, Feature):
         self._scan(member, query, start, min(end, ring.partition_range(partition)[1]))
 
     def _refusal(self, partition: int, caught_up_only: bool) -> str:
-        """Return why this node does not list a partition, or an empty string if it does."""
+        """Return why this node refuses to list a partition's keys, or "" if it can list them."""
         partitions = self._core.partitions
         if (
             partitions.owned[partition] < 0

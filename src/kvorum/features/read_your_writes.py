@@ -57,8 +57,7 @@ class RemoteReplicaRead(ReplyHandler):
         self.wants_disk = False
         self.get = get
         self.awaited: dict[int, None] = {}  # Members whose responses are still expected.
-        # Members whose response was missing or unusable, so that they may still have the client's
-        # write.
+        # Members whose response was missing or unusable. Any of them might have the client's write.
         self.missing: dict[int, None] = {}
 
     def send_to_all(self, members: list[int]) -> None:
@@ -95,7 +94,10 @@ class RemoteReplicaRead(ReplyHandler):
         self._on_member_done(peer, False)
 
     def _merge(self, peer: int, generation: int, record: bytes) -> bool:
-        """Merge a record, unless its region has been declared lost. Return whether it counts."""
+        """Merge a peer's record and return True, or return False if it cannot be used.
+
+        A record from a region that has been declared lost is not used.
+        """
         return self.get.core.ring.is_remote(peer) and self.get.merge_remote_response(
             generation, record
         )
@@ -105,8 +107,8 @@ class RemoteReplicaRead(ReplyHandler):
         if status == USE_LARGE_CONNECTION and self._send_to(self.get.env.large_links[peer]):
             return
         if status == STALE_GENERATION and self.get.remote_read is self:
-            # The peer may have removed tombstones since this read began, so the read starts again
-            # under the peer's higher reap generation.
+            # The peer may have removed tombstones since this read began, so the records read so far
+            # may be outdated. Start the read again.
             self.get.on_refusal(peer, status, payload)
         else:
             self._on_member_done(peer, False)
@@ -257,7 +259,8 @@ class ReadYourWritesGet(GetCoordinator):
         next attempt.
         """
         if self.is_between_rounds:
-            # The round has already ended, and this late response did not contain the write either.
+            # This attempt of the get has already ended, and the late response does not contain the
+            # client's write.
             return
         now = self.env.now
         is_complete = self._is_complete
@@ -293,7 +296,7 @@ class ReadYourWritesGet(GetCoordinator):
         return (replicas.write_mask | replicas.fallback_mask) & ~confirmed
 
     def _start_next_round(self) -> None:
-        """Start the next round, unless the read has finished."""
+        """Start the next attempt of the get, unless the get has finished."""
         if self.answered:
             return
         if self.env.now >= self._deadline or self.client.closed:
@@ -303,8 +306,8 @@ class ReadYourWritesGet(GetCoordinator):
         successor = self.replace(self.replicas)
         assert isinstance(successor, ReadYourWritesGet)
         successor.is_confirming_round = is_confirming_round
-        # Give the new attempt the current time, because it joins the end of the queue of open
-        # requests, which must stay sorted by start time.
+        # Set the new attempt's start time to now. The attempt is appended to the queue of open
+        # requests, and that queue must stay sorted by start time.
         successor.started_at = self.env.now
         self.core.requests.begin_get(successor)
 
@@ -327,15 +330,16 @@ class ReadYourWritesGet(GetCoordinator):
                 f"{' or '.join(names) or 'another node'} may have it. Retry, or read without "
                 "'after'"
             )
-            # Send the error in the format for control requests. In the format for gets, the client
-            # would wrongly conclude that this node cannot reach enough other nodes.
+            # Send the error in the format for control requests. If it were sent in the format for
+            # gets, the client would wrongly conclude that this node cannot reach enough other
+            # nodes.
             self.send_refusal(text, refused(self.request, QuorumNotMet(text)))
         else:
             super().expire()
 
     @override
     def repair_local(self, key: bytes, record: bytes) -> None:
-        if self.replicas.my_bit:  # Repair only if this node stores the key itself.
+        if self.replicas.my_bit:  # Run read repair only if this node stores the key itself.
             super().repair_local(key, record)
 
 

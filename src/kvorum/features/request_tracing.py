@@ -147,8 +147,8 @@ class RequestTrace(ClientChannel):
         # Whether this node's own write is still waiting to be synced to disk.
         self._awaits_disk = False
         self._repairs_seen = self._repairs()
-        # The handler that observes the request's coordinator. It is None if the request was
-        # answered or forwarded immediately.
+        # The handler that observes the request's coordinator, or None if the request was answered
+        # or forwarded immediately.
         self._watcher: TracingHandler | None = None
         self._events: list[TraceEvent] = []
 
@@ -161,8 +161,8 @@ class RequestTrace(ClientChannel):
             PutCoordinator(core.requests, self).begin(payload)
         else:
             core.requests.on_get(self, payload)
-        # Search the queue of open requests from the end, because a new request is appended there.
-        # Only a retried put can be further toward the front.
+        # Search the queue of open requests backward, because a new request is appended at the end.
+        # Only a retried put can be earlier in the queue.
         opened = reversed(core.requests.open)
         coordinator = next((request for request in opened if request.client is self), None)
         event_count = len(self._events)
@@ -261,8 +261,8 @@ class RequestTrace(ClientChannel):
         self._record(self._core.me, "answered")
         self._core.timers.at(self._core.env.now + LATE_REPLICA_TIMEOUT_US, self._finish)
         if self._watcher is None:
-            # A request that this node coordinates may still trigger read repair, so its trace stays
-            # open. Any other trace can be finished now.
+            # If this node coordinates the request, read repair can still follow the response, so
+            # the trace stays open. Otherwise the trace can be finished now.
             self._try_to_finish()
 
     def _try_to_finish(self) -> None:
@@ -357,7 +357,7 @@ class Tracer(Feature):
 
 
 def _required_rights(shared: SharedState, query: TraceQuery) -> list[RequiredRight]:
-    """Return the right that the traced request needs."""
+    """Return the access right that the traced request requires."""
     level = AccessLevel.WRITE if query.put else AccessLevel.READ
     return [right_for_table(shared, level, query.table_id)]
 
@@ -381,6 +381,6 @@ def _check(query: TraceQuery) -> None:
 
 
 def _queue_text(link: Link) -> str:
-    """Describe the requests that are already queued for a peer, and its mean latency."""
+    """Describe the requests that are already queued for a peer, and the peer's mean latency."""
     usual = f"it usually responds in {link.latency.mean / 1000:.1f} ms"
     return f"queued behind {len(link.in_flight)} batches; {usual}" if link.in_flight else usual

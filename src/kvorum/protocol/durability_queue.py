@@ -18,9 +18,10 @@ from kvorum.storage.store import Store
 
 @trait
 class AwaitsDisk(ABC):
-    """A waiter for ``DurabilityQueue.wait`` that is also told about failures of the log.
+    """An object that waits for a write to reach the disk, and is told if the write fails.
 
-    Exactly one of ``on_durable`` and ``on_disk_failed`` is called.
+    Pass it to ``DurabilityQueue.wait``. Exactly one of ``on_durable`` and ``on_disk_failed`` is
+    called.
     """
 
     __slots__ = ()
@@ -37,7 +38,7 @@ class AwaitsDisk(ABC):
 
 
 class _Callback(AwaitsDisk):
-    """Wraps a plain callback, which is dropped if the log fails."""
+    """Wraps a plain callback, which is never called if the write-ahead log fails."""
 
     __slots__ = ("_call",)
 
@@ -50,7 +51,7 @@ class _Callback(AwaitsDisk):
 
 
 class DurabilityQueue:
-    """The waiters of one node, ordered by their position in the write-ahead log."""
+    """The actions that are waiting for a disk sync, in write-ahead log order."""
 
     __slots__ = ("_buffer", "_in_memory", "_store", "_waiting")
 
@@ -58,7 +59,8 @@ class DurabilityQueue:
         self._store = store
         self._buffer = store.buffer
         self._in_memory = store.volatile
-        # Pairs of a log position and the waiter that needs it to be synced.
+        # Pairs of a position in the write-ahead log and the object that waits for that position to
+        # be synced.
         self._waiting: deque[tuple[int, AwaitsDisk]] = deque()
 
     @property
@@ -83,8 +85,9 @@ class DurabilityQueue:
         return True
 
     def drain(self) -> None:
-        """Notify the waiters whose writes are on disk. If the log has failed, fail
-        all the others.
+        """Notify the waiters whose writes are on disk.
+
+        If the write-ahead log has failed, all remaining waiters are notified of the failure.
         """
         waiting = self._waiting
         position = self._buffer.durable_position
@@ -94,7 +97,7 @@ class DurabilityQueue:
             waiting.popleft()[1].on_disk_failed()
 
     def on_log_refused(self) -> None:
-        """Notify the waiters of this event loop iteration that the append to the log has failed."""
+        """Tell the waiters added in this event loop iteration that the log append has failed."""
         written = self._buffer.written_position
         for position, waiter in reversed(self._waiting):
             if position <= written:

@@ -46,11 +46,11 @@ class ClientChannel(ABC):
 
     def __init__(self) -> None:
         self.closed = False
-        # Whether the other end is a forwarding node. That node has already counted the requests for
-        # rate limits and metrics.
+        # Whether the other end is a node that forwards its clients' requests. That node has already
+        # counted the requests for rate limits and metrics.
         self.forwards = False
         # Number of admitted requests that have no response yet. Only ``begin_request`` and
-        # ``end_request`` change it.
+        # ``end_request`` change this count.
         self.in_flight = 0
         # Expected total size of the large responses that are still to be sent.
         self.awaited_bytes = 0
@@ -59,8 +59,9 @@ class ClientChannel(ABC):
 
     @abstractmethod
     def send(self, frame: bytes) -> None:
-        """Queue a response. It is sent at the end of the iteration if the
-        connection is still open.
+        """Queue a response, to be sent at the end of this event loop iteration.
+
+        The response is discarded if the connection has closed by then.
         """
 
     def refuse(self, request: int, error: Refused) -> None:
@@ -86,8 +87,9 @@ class ClientChannel(ABC):
             self.send(frame)
 
     def expect(self, size: int) -> None:
-        """Reserve room for a large response of about ``size`` bytes. A negative
-        size releases it.
+        """Reserve output space for a large response of about ``size`` bytes.
+
+        A negative ``size`` releases an earlier reservation.
         """
         self.awaited_bytes += size
 
@@ -119,7 +121,9 @@ class PeerNetwork(ABC):
 
     @abstractmethod
     def call(self, target: int) -> None:
-        """Open the missing connections to a member without delay, because it is alive."""
+        """Open the missing connections to a member at once, because the member is
+        known to be up.
+        """
 
     @abstractmethod
     def drop(self, target: int) -> None:
@@ -130,11 +134,12 @@ class PeerNetwork(ABC):
 class Environment(ABC):
     """Everything outside the node that the protocol can observe or affect."""
 
-    # Monotonic clock in microseconds. It is set once at the start of each event loop iteration.
+    # The monotonic clock in microseconds, set once at the start of each event loop iteration.
     now: int
     wall: int  # Wall clock in microseconds, set together with ``now``.
     random: "Random"
-    faults: Faults = NO_FAULTS  # Fault injection points. Only the simulator enables any.
+    # Fault injection points. They are all disabled except in the simulator.
+    faults: Faults = NO_FAULTS
 
     def __init__(self, config: "NodeConfig") -> None:
         self.counters = Counters()
@@ -142,22 +147,22 @@ class Environment(ABC):
         # Records longer than this many bytes are sent over a separate connection, so that they do
         # not delay small ones.
         self.large_bytes = config.large_bytes
-        # A link queues the reads and writes for one other member. These are the links by member id.
-        # A member that is connected only when needed gets its link at first use.
+        # The queue of outgoing reads and writes (the link) for each other member, by member id. If
+        # this node connects to a member only on demand, the link is created when it is first used.
         self.links: dict[int, Link] = {}
         self.large_links: dict[int, Link] = {}
         # The members that this node connects to only when needed (see
         # ``model/cluster/peer_selection.py``).
         self.on_demand: dict[int, None] = {}
-        # The links to the members that this node always stays connected to.
+        # The request queues (links) for the members that this node always stays connected to.
         self.permanent_links: list[Link] = []
         # The links (per-peer request queues) that have data to send at the end of this event loop
         # iteration.
         self.dirty: list[Link] = []
-        # The members that may have outstanding reads or writes from this node.
+        # The members to which this node has sent reads or writes that might still be unanswered.
         self.in_use: dict[int, None] = {}
-        # Manages the connections to peers. It is None until the server or the simulator has set it
-        # up.
+        # Manages the connections to peers. This attribute is None until the server or the simulator
+        # sets it.
         self.peers: PeerNetwork | None = None
         self._config = config
 
@@ -203,8 +208,9 @@ class Environment(ABC):
             self.peers.on_topology(others)
 
     def link_to(self, member: int) -> Link | None:
-        """Return the link to a member, creating it on demand. Returns None if the
-        member has left.
+        """Return a member's request queue (link), creating the queue if necessary.
+
+        Returns None if the member has left the cluster.
         """
         if member not in self.links and member in self.on_demand:
             for links in (self.links, self.large_links):
@@ -218,7 +224,7 @@ class Environment(ABC):
         return Link(member, self.dirty, self.in_use, *limits)
 
     def links_in_use(self, links: dict[int, Link]) -> list[Link]:
-        """Return the links that may have outstanding requests, ordered by member id."""
+        """Return the request queues (links) that might have unanswered requests, by member id."""
         return [links[member] for member in sorted(self.in_use) if member in links]
 
     def forget_idle_links(self) -> None:
@@ -240,9 +246,7 @@ class Environment(ABC):
             self.peers.drop(target)
 
     def reached(self, member: int) -> None:
-        """Record that a member is alive, so that lost connections to it are
-        reopened without delay.
-        """
+        """Record that a member is alive, so that its lost connections are reopened at once."""
         if self.peers is not None:
             self.peers.call(member)
 
@@ -253,7 +257,8 @@ class Environment(ABC):
     def run_in_thread(self, job: Callable[[], Any], then: Callable[[Any], None]) -> None:
         """Run a long computation, and pass its result to ``then`` on the event loop.
 
-        The server runs ``job`` in a thread, so it must not touch any state that the node modifies.
+        The server runs ``job`` in a thread, so the job must not touch any state that the node
+        modifies.
         """
         then(job())
 
@@ -263,7 +268,7 @@ class Environment(ABC):
 
     @abstractmethod
     def leave(self, reason: str) -> None:
-        """Shut this node down cleanly after the current iteration, because it has
+        """Shut down cleanly after this event loop iteration, because the node has
         left the cluster.
         """
 
@@ -282,13 +287,13 @@ def counts_of(env: Environment, table: RequestSettings) -> TableCounts:
 def count_answered(
     env: Environment, client: ClientChannel, counts: OperationCounts, since: int
 ) -> None:
-    """Count a request that this node has coordinated successfully. It started at ``since``."""
+    """Count a successful request that this node has coordinated. ``since`` is its start time."""
     took = env.now - since
     if not client.forwards:
         # This is ``count_duration`` inlined, which saves a call in every put and get.
         durations = counts.durations
         bucket = BUCKETS[took >> 6] if took < BUCKETS_END else bucket_of(took)
-        # In compiled code, this form is faster than ``+=``.
+        # When compiled with mypyc, this assignment is faster than ``+=``.
         durations[bucket] = durations[bucket] + 1
     record_latency(env, took)
 
@@ -299,7 +304,7 @@ def count_duration(counts: OperationCounts, took: int) -> None:
 
 
 def record_latency(env: Environment, took: int) -> None:
-    """Record a request's latency, so that background work can back off if it is too high."""
+    """Record a request's latency, so that background work can back off when requests are slow."""
     if len(env.latencies) < LATENCIES_KEPT:
         env.latencies.append(took)
 

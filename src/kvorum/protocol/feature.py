@@ -63,7 +63,10 @@ class Feature:
         return {}
 
     def on_message_handled(self) -> None:
-        """Called after each control message from a member, to resume work that waited for it."""
+        """Called after this node has handled a control message from another member.
+
+        A feature can use this call to resume work that was waiting for such a message.
+        """
 
     # Connection events.
 
@@ -81,7 +84,7 @@ class Feature:
         """
 
     def on_partition_left(self, partition: int) -> None:
-        """Called when this node no longer stores a partition, to discard the state for it."""
+        """Called when this node no longer stores a partition, to discard that partition's state."""
 
     def on_data_lost(self, partitions: list[int] | None) -> None:
         """Called when replicas may have lost acknowledged writes. None means all partitions."""
@@ -95,7 +98,7 @@ class Feature:
         return True
 
     def drain_writes(self) -> Callable[[], bool]:
-        """Start storing acknowledged writes that exist only in this feature's state as records.
+        """Start turning acknowledged writes that only this feature holds into stored records.
 
         An example is a Raft entry that is committed but not applied yet. Returns a function that is
         polled a few times a second, until it reports completion.
@@ -105,7 +108,10 @@ class Feature:
     # Periodic events.
 
     def on_sweep(self) -> bool:
-        """Check for timeouts, every few milliseconds. Return whether any requests are in flight."""
+        """Called every few milliseconds to check for timeouts.
+
+        Return whether requests are in flight.
+        """
         return False
 
     def on_probe_interval(self) -> None:
@@ -114,7 +120,9 @@ class Feature:
     # Shutdown and status.
 
     def on_checkpoint(self) -> None:
-        """Called during a clean shutdown, to store what the next start needs."""
+        """Called during a clean shutdown, to store the state that the node needs
+        when it restarts.
+        """
 
     @property
     def has_pending_requests(self) -> bool:
@@ -142,7 +150,9 @@ class TableKind(ABC):
         """Handle a get or a put from a client or from a forwarding node."""
 
     def repair(self, key: bytes) -> None:
-        """Called when a record of such a table was found damaged and must be rewritten."""
+        """Called when a record in this kind of table is found to be damaged and
+        must be rewritten.
+        """
 
     def on_expired(self, key: bytes, copy: bytes) -> None:
         """Called when a scan finds a record whose value may have expired."""
@@ -160,7 +170,7 @@ class TableKind(ABC):
 
 
 class UnsupportedKind(TableKind):
-    """Stands in for a kind of table that this node lacks, for example one from a later release."""
+    """Stands in for a kind of table that this node does not support, such as a newer kind."""
 
     @override
     def on_request(

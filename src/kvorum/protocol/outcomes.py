@@ -44,8 +44,8 @@ from kvorum.wire.framing import CONTROL, GET, LENGTH_BYTES, PUT, REFUSED, UNKNOW
 from kvorum.wire.messages.ranges import RangeQuery
 from kvorum.wire.messages.read_your_writes import AfterQuery
 
-# Flags of writes that are not deletes although they also set the ``TOMBSTONE`` flag. They set it so
-# that older nodes, which do not support these writes, refuse them.
+# Flags that mark a write as not being a delete, even though the write also has the ``TOMBSTONE``
+# flag. Such writes carry ``TOMBSTONE`` so that older nodes, which do not support them, refuse them.
 NOT_DELETES: Final = CHANGE | TOUCH | WHOLE_RECORD
 # A put that calls a function on the Raft leader is counted as a delete if the function's name has
 # this suffix.
@@ -87,9 +87,9 @@ def count_response(
     kind = frame[LENGTH_BYTES]
     if kind == REFUSED:
         code = frame[LENGTH_BYTES + CODE_OFFSET]
-        # For a put with the ``CHANGE`` flag, count ``BAD_CONTEXT`` as a conflict, because such a
-        # put has no context that could be invalid. Functions that run on the Raft leader use this
-        # code to ask the caller to prepare the write and send it again, for example for each new
+        # For a put with the ``CHANGE`` flag, count ``BAD_CONTEXT`` as a conflict. Such a put has no
+        # causal context, so the code has another meaning: a function on the Raft leader is asking
+        # the caller to prepare the write and send it again. This happens, for example, for each new
         # entry of a DynamoDB index.
         is_retry = code == BAD_CONTEXT and payload[0] == PUT and frame_flags(payload) & CHANGE != 0
         _add_refusal(counts, CONFLICT if is_retry else code)

@@ -46,9 +46,7 @@ class Reconfiguration:
         self._core = core
 
     def apply_newest(self) -> None:
-        """Apply the newest topology. This is called after each message, never while
-        handling one.
-        """
+        """Apply the newest topology. This is called between messages, never during one."""
         core, sync = self._core, self._core.topology_sync
         if sync.is_new:
             sync.is_new = False
@@ -57,8 +55,8 @@ class Reconfiguration:
                 self._apply(topology)
                 return
             # The new topology declares a region lost, so this node will stop talking to nodes that
-            # do not know this yet. Sync the topology to disk first, so that a crash cannot undo
-            # that decision.
+            # still have an older topology. Sync the new topology to disk first, so that a crash
+            # cannot undo that decision.
             core.store.put(KEY_TOPOLOGY, encode_topology(topology))
             core.when_durable.then(partial(self._apply_once_synced, topology))
 

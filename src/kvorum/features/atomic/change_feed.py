@@ -112,11 +112,12 @@ class _FeedRequest:
         self.position = query.position
         self.deadline = deadline
         self.changes: list[Change] = []
-        # The log index and the previous record for each item of ``changes``.
+        # For each item of ``changes``, its Raft log index and the record that the change overwrote.
         self.details: list[tuple[int, bytes]] = []
         # The partitions whose Raft log this request has not read to the end yet.
         self.unread = dict.fromkeys(range(len(query.position)))
-        self.awaited: dict[int, None] = {}  # The members whose response is outstanding.
+        # The members that have been asked for changes and have not responded yet.
+        self.awaited: dict[int, None] = {}
         self.queried_at = 0
         # For each partition, the owners that have already deleted the log entries that the consumer
         # needs next.
@@ -136,7 +137,8 @@ class _PositionCheck(ClientChannel):
 
     def __init__(self, feeds: "ChangeFeeds", waiter: int, index: int) -> None:
         super().__init__()
-        # Mark the query as forwarded, so that the metrics do not count it as a client's request.
+        # Mark the query to the leader as forwarded, so that the metrics do not count the query as a
+        # client's request.
         self.forwards = True
         self._feeds = feeds
         self._request_number = waiter
@@ -285,7 +287,7 @@ class ChangeFeeds:
             self._respond_if_ready(number, waiter)
 
     def _respond_if_ready(self, number: int, waiter: _FeedRequest) -> None:
-        """Respond to the consumer if there are changes, an error, or the wait has ended."""
+        """Respond to the consumer if there are changes or an error, or if the wait has ended."""
         core = self._core
         for partition, gone in waiter.owners_without_entries.items():
             if all(owner in gone for owner in core.ring.owners(partition)):
@@ -396,14 +398,14 @@ class ChangeFeeds:
                 continue
             log = self._groups.find(partition)
             if log is not None and not log.is_readable:
-                # Skip this log, which cannot be read here. Another owner may be able to read its
-                # own copy.
+                # Skip this Raft log, because this node cannot read it. Another owner of the
+                # partition may be able to read its own replica of the log.
                 continue
             if log is None or not log.last_index:
                 new_position[partition] = GONE if index > 0 else 0
             elif index <= 0 and log.is_new:
                 # Keep the consumer at position 0. This log has no committed entry yet, so a new
-                # leader may still replace it with a log that starts at a different index.
+                # leader may still replace the whole log with one that starts at a different index.
                 new_position[partition] = 0
             elif index == NOW:
                 new_position[partition] = log.applied_index

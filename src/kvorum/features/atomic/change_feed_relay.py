@@ -79,7 +79,7 @@ class ChangeFeedRelay:
         self._check_requests()
 
     def _check_requests(self) -> None:
-        """Send each request that is not at a reachable node yet, and fail overdue requests."""
+        """Send each request that no reachable node has received yet, and fail overdue requests."""
         env = self._env
         for number, relayed in list(self._requests.items()):
             if relayed.client.closed:

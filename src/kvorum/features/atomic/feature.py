@@ -83,9 +83,9 @@ class AtomicTables(Feature):
     def on_topology(self, changed: list[int]) -> None:
         if self.groups.primary_region.on_topology():
             self.groups.on_primary_region_changed()
-        # Normally only changes within this region affect the Raft groups. But while another region
-        # is being promoted to primary, its owners are Raft learners, so partitions that moved
-        # within that region must be included.
+        # Normally the Raft groups are affected only by partitions that move within this node's
+        # region. While another region is being promoted to primary, that region's owners receive
+        # Raft entries too, so partitions that moved there are included.
         self.groups.on_topology(
             self._ring.affected if self.groups.primary_region.is_moving else changed
         )
@@ -154,7 +154,7 @@ class AtomicTables(Feature):
         self.relay.on_response(member, response)
 
     def _on_append_entries(self, partition: int, epoch: int, body: bytes) -> tuple[int, bytes]:
-        """Check the topology epoch of an AppendEntries request, and pass it to its Raft group."""
+        """Pass an AppendEntries request to its Raft group, after checking its topology version."""
         oldest = self.groups.primary_region.oldest_epoch(partition)
         if oldest > epoch:
             return OTHER_EPOCH, oldest.to_bytes(4, "little")

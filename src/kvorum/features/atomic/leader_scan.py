@@ -60,7 +60,7 @@ decode_scan_result: Final = msgspec.msgpack.Decoder(LeaderScanResult).decode
 
 
 def scan_routing_key(ring: Ring, start: bytes, end: bytes) -> bytes:
-    """Return an engine key in the partition to scan, or ``b""`` if the bounds are invalid."""
+    """Return a storage key that identifies the partition to scan, or ``b""`` for bad bounds."""
     if start[:1] == SPACE_LOG and len(start) == len(end) == LOG_KEY_BYTES and start < end:
         partition, _ = parse_log_key(start)
         return ring.partition_range(partition)[0] if partition < ring.partitions else b""

@@ -69,7 +69,7 @@ FUNCTION_VALUE_TYPE: Final = b"application/json"
 
 NUMBER_BYTES_MAX: Final = 64
 # Upper bound for a record index, the number that increases with every change of a key. JavaScript
-# cannot represent larger integers exactly, and no cluster produces them.
+# cannot represent larger integers exactly, and no cluster produces such large indexes.
 INDEX_MAX: Final = 1 << 53
 _exact: Final = Context(prec=NUMBER_BYTES_MAX, traps=[Inexact, InvalidOperation])
 
@@ -153,8 +153,8 @@ def next_value(
     if put.flags & CHANGE:
         return _sum(put, record, dot, index, expiry)
     if put.is_delete or (put.is_touch and not is_alive(record)):
-        # Write a tombstone even if the key has no value, so that the Raft log records the id of
-        # this delete. Otherwise a delayed duplicate of the delete could remove a value that is
+        # Write a tombstone even if the key has no value, so that the id of this delete is stored in
+        # the Raft log. Otherwise a delayed duplicate of the delete could remove a value that is
         # written later.
         return pack_value(dot, index, 0, put.put_id, True, b"", b"")
     if put.is_touch:

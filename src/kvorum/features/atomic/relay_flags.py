@@ -15,7 +15,7 @@ def with_relay_flags(payload: bytes, to_leader: bool) -> bytes:
     at = FLAGS_OFFSET if payload[0] == GET else RETRY_FLAGS_OFFSET
     frame[at] = frame[at] & ~RELAYED | (RELAYED if to_leader else 0)
     if payload[0] != GET:
-        # Allow the put to be retried on any owner. That is safe because the Raft log records the
-        # put's unique id, so any leader recognizes a duplicate.
+        # Allow the put to be retried on any owner. That is safe because the put's unique id is
+        # stored in the Raft log, so any leader recognizes a duplicate.
         frame[FLAGS_OFFSET] |= REPEATABLE
     return bytes(frame)

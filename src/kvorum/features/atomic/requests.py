@@ -140,7 +140,7 @@ class AtomicRequest(PendingRequest):
         self.client = client
         self.number = number
         self.table_id = table_id
-        self.key = key  # The engine key.
+        self.key = key  # The key under which the storage engine stores the record.
         self.partition = requests.groups.ring.partition_of_engine_key(key)
         self.payload = payload
         self.put = put  # The decoded put, or None if the request is a get.
@@ -148,8 +148,8 @@ class AtomicRequest(PendingRequest):
         self.record = b""  # The record that was read or written.
         self.refusal = ""  # The error message if the put's condition failed.
         # Whether the put has ever been appended to this node's Raft log. The flag stays set even if
-        # a new leader removes the entry here, because the entry can survive on another owner and be
-        # committed later.
+        # a new leader removes the entry from this node's log, because the entry can survive on
+        # another owner and be committed later.
         self.may_be_written = False
 
     @override
@@ -158,11 +158,11 @@ class AtomicRequest(PendingRequest):
 
     @override
     def on_leadership_lost(self) -> None:
-        """Route the request to the next leader, which knows whether its entry was committed."""
+        """Route the request to the next leader, which knows whether the write was committed."""
         self.requests.route(self)
 
     def on_not_taken(self) -> None:
-        """Route the request again, because the leader to which it was forwarded is unavailable."""
+        """Route the request again, because it was forwarded to a leader that is unavailable."""
         self.requests.retry_later(self)
 
 
@@ -188,15 +188,15 @@ class AtomicRequests(TableKind):
         self.env = core.env
         self.config = core.config
         self._forwarder = core.forwarder
-        # The component that admits requests for non-atomic tables. Its limits on concurrent
-        # requests also apply to atomic tables.
+        # The component that admits requests for non-atomic tables. That component's limits on
+        # concurrent requests also apply to atomic tables.
         self._requests = core.requests
         self._table = core.registry.live
         self.groups = create_raft_groups(core, self.on_leader, self.on_leader_known_to)
         self.feeds = ChangeFeeds(core, self.groups)
         # The requests that are waiting for a leader, by partition.
         self._waiting: dict[int, list[AtomicRequest]] = {}
-        # Requests that the leader did not accept, each with the time at which it is routed again.
+        # Requests that the leader did not accept, each with the time of its next attempt.
         self._retries: deque[tuple[int, AtomicRequest]] = deque()
         self.in_flight = 0
 
@@ -206,7 +206,7 @@ class AtomicRequests(TableKind):
     def on_request(
         self, client: ClientChannel, payload: bytes, put: PutRequest | None = None
     ) -> None:
-        """Admit a get or put from a client, or from a node that has forwarded it."""
+        """Admit a get or put that a client has sent or another node has forwarded."""
         request = self._parse_get(client, payload) if put is None else self._parse_put(client, put)
         if request is None:
             return
@@ -307,8 +307,8 @@ class AtomicRequests(TableKind):
             self._fail(request, NOT_OWNER, "this node does not own the key's partition")
         elif not groups.primary_region.is_here:
             order = groups.primary_region.route(partition)
-            # Forward the request to the primary region, even if it was already forwarded to this
-            # node. The sender may not have learned yet that the primary region has changed.
+            # Forward the request to the primary region, even if another node has already forwarded
+            # it once. That node may not have learned yet that the primary region has changed.
             if order:
                 self._forward(request, flags & FORWARDED != 0, order)
             else:
@@ -325,8 +325,8 @@ class AtomicRequests(TableKind):
         # The request is handed to the ``Forwarder``, which keeps its own count of requests in
         # flight.
         self.in_flight -= 1
-        # An owner can hold the request until a leader is elected, because it takes part in the
-        # election and learns the result.
+        # An owner can hold the request until a leader is elected, because owners take part in the
+        # election and learn its result.
         is_owner = self.groups.primary_region.owns(request.partition)
         self._forwarder.forward(
             request.client,
@@ -356,7 +356,11 @@ class AtomicRequests(TableKind):
                 self._forward(request, True, [log.leader_id])
 
     def on_leader_known_to(self, log: RaftLog, member: int) -> None:
-        """Forward waiting requests to an owner that can reach the leader when this node cannot."""
+        """Forward the requests that are waiting for a leader to ``member``.
+
+        ``member`` has reported that it can reach the leader. Nothing is forwarded if this node can
+        reach the leader itself.
+        """
         if self.groups.reachable_leader(log) == NO_LEADER_ID:
             for request in self._waiting.pop(log.partition, ()):
                 self._forward(request, False, [member])
@@ -364,7 +368,7 @@ class AtomicRequests(TableKind):
     # Serving requests on the leader.
 
     def _serve(self, request: AtomicRequest, leader: RaftLeader) -> None:
-        """Execute a request on the key's newest record, and queue the response until commit."""
+        """Run a request on the key's newest record. The response waits for the Raft commit."""
         put = request.put
         request.refusal = ""
         try:
@@ -458,7 +462,10 @@ class AtomicRequests(TableKind):
             self._delete_expired(key, partition_key_of(stored), leader)
 
     def _delete_expired(self, key: bytes, partition_key: bytes, leader: RaftLeader) -> None:
-        """Append a delete if the value has expired. Clients see it only after it is committed."""
+        """Append a delete to the Raft log if the key's value has expired.
+
+        Clients see the delete only after it is committed.
+        """
         record = self._newest_record(key, leader)
         if record and expires_by(record, self.env.wall):
             log_index = leader.log.last_index + 1
@@ -473,7 +480,10 @@ class AtomicRequests(TableKind):
     def _handle_duplicate(
         self, request: AtomicRequest, put: PutRequest, leader: RaftLeader
     ) -> bool:
-        """Handle a put that was or may have been written before. Return False for a new put."""
+        """Handle a put that is, or might be, a retry of an earlier write.
+
+        Return False if it is new.
+        """
         log = leader.log
         log_index = log.index_by_put_id.get(put.put_id)
         if log_index is not None:
@@ -527,8 +537,8 @@ class AtomicRequests(TableKind):
         if not self._core.store.writable or self.groups.primary_region.missing_majority(
             request.partition
         ):
-            # Step down, so that an owner that has disk space and can reach a majority can take
-            # over. This node starts no election until it meets both conditions again.
+            # Step down, so that another owner with free disk space and a reachable majority can
+            # take over. This node starts no election until it has both again.
             self.groups.step_down(leader.log)
             self.route(request)
             return
@@ -617,8 +627,8 @@ class AtomicRequests(TableKind):
             return
         acks = leader.replicas.acks(holders, 0, LEVEL_DISK)
         if put.is_touch and not is_alive(request.record):
-            # A touch only changes a value's expiry time. The key has no value, so nothing was
-            # written and no replica is reported.
+            # The request is a touch, which only changes a value's expiry time, but the key has no
+            # value. Nothing was written, so the response lists no replicas.
             acks = b""
         context = context_of(request.key, request.record)
         self.finish(request, put_ok_frame(number, me, leader.replicas.n // 2 + 1, acks, context))
@@ -661,7 +671,7 @@ class AtomicRequests(TableKind):
     # Timeouts and retries.
 
     def sweep(self) -> bool:
-        """Fail overdue requests and retry the others. Return whether any work remains."""
+        """Fail overdue requests and retry the other waiting ones. Return whether work remains."""
         limit = self.env.now - self.config.request_timeout_ms * 1000
         unreachable_limit = self.env.now - PEER_WAIT_US
         for leader in list(self.groups.active_leaders.values()):
@@ -674,7 +684,8 @@ class AtomicRequests(TableKind):
                         request.started_at <= unreachable_limit
                         and self.groups.primary_region.missing_majority(leader.log.partition)
                     ):
-                        # Stepping down makes the pending requests wait for a new leader.
+                        # Step down, so that the requests that were waiting for a commit wait for a
+                        # new leader.
                         self.groups.step_down(leader.log)
                     break
                 pending.popleft()
@@ -737,12 +748,14 @@ class AtomicRequests(TableKind):
     def _give_up(self, request: AtomicRequest, text: str) -> None:
         """Fail a request because a majority of the owners is unavailable."""
         if request.put is not None:
-            # If the put may have been written after all, ``finish`` removes this text again.
+            # ``finish`` removes this remark if there is a chance that the put was written.
             text += "; nothing was written"
         self._fail(request, QUORUM_NOT_MET, text)
 
     def _fail(self, request: AtomicRequest, code: int, text: str) -> None:
-        """End a request as refused or, if it may have been written, with an unknown outcome."""
+        """Refuse a request, or report an unknown outcome if it is a put that may
+        have been written.
+        """
         self.finish(request, refused_frame(request.number, code, text))
 
 

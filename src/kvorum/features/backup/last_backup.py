@@ -28,7 +28,7 @@ _complete: Final = Struct("<QQ")
 
 
 class LastBackup:
-    """The last complete backup, and the last incomplete one if that is newer."""
+    """Remembers the last complete backup, and any incomplete backup that came after it."""
 
     __slots__ = ("_core", "_report")
 
@@ -80,12 +80,13 @@ class LastBackup:
     def send_report(self, member: int) -> None:
         """Tell a member about the last backup, in a message that older releases also accept."""
         if self.ended or self._report.incomplete_ended:
-            # Request the table sizes although they are not needed here. A response without sizes
-            # could be mistaken for a failure by a record count that is running at the same time.
+            # Ask for the table sizes although this class does not need them. If this node is
+            # counting records at the same time, the counting code could mistake a response without
+            # sizes for a failure.
             self._core.env.send(member, TablesUpdate(0, [], wants_sizes=True, backup=self._report))
 
     def on_report(self, member: int, update: TablesUpdate) -> None:
-        """Adopt the parts of another member's report that are newer, and pass them on."""
+        """Merge the newer parts of another member's backup report, and tell the other members."""
         received, own = update.backup, self._report
         if received is None or not _are_seconds(
             received.ended, received.every, received.incomplete_ended

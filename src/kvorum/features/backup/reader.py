@@ -47,7 +47,7 @@ class BackupReader(Task, Feature):
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        # One ``_read`` generator for each page in progress.
+        # One ``_read`` generator for each page of records that is being read for a backup.
         self._pages: deque[Iterator[int]] = deque()
         # How much work the current step may do, in units of the background budget (about one
         # microsecond each).
@@ -123,7 +123,7 @@ class BackupReader(Task, Feature):
         return cost
 
     def _read(self, client: ClientChannel, query: CopyQuery) -> Iterator[int]:
-        """Read one page and send it. Yields the cost of each chunk."""
+        """Read one page of records and send it to the client. Yields the cost of each chunk."""
         scanner = Scanner(self._core.store)
         rows: list[tuple[bytes, bytes]] = []
         size = 0

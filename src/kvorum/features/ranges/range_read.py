@@ -82,8 +82,9 @@ class RangePage:
         # The engine keys from ``start`` (inclusive) to ``end`` (exclusive) remain to be read.
         self.start = prefix + query.start
         self.end = end_of_key(prefix) if query.end is None else prefix + query.end
-        # The highest reap generation that this page has seen. A partition's generation increases
-        # before tombstones are removed, and records that were read under an older one are refused.
+        # The highest reap generation seen while reading this page. This is a per-partition number
+        # that increases before tombstones are removed. Records that were read under a lower number
+        # are refused.
         self.generation = FIRST_GENERATION
         self.rows: list[RangeRow] = []
         self.received_at = 0
@@ -173,7 +174,7 @@ class OwnerConnections(ReplyHandler):
 
 
 class RangeChunkCoordinator(RestartableRead):
-    """Coordinates the quorum read of one chunk (a part of the range), and its read repair.
+    """Coordinates the quorum read and the read repair of one chunk (a part of the range).
 
     ``base`` holds this node's records, whose hashes were sent to the peers. ``changed`` holds the
     merged record of each key for which a peer had newer or additional data. Together they cover all
@@ -215,7 +216,7 @@ class RangeChunkCoordinator(RestartableRead):
         self.changed: dict[bytes, bytes] = {}
         # The records that have already been written to the local replica by read repair.
         self._repaired: dict[bytes, bytes] = {}
-        # The responses of the peers that read repair has not handled yet. None means that the peer
+        # The peers' responses that have not been used for read repair yet. None means that the peer
         # has the same records as this node.
         self._unrepaired_responses: list[tuple[int, RangeChunkResponse | None]] = []
         self._encoded_query = encode_chunk_message(
@@ -226,7 +227,7 @@ class RangeChunkCoordinator(RestartableRead):
     def send_read(self, link: Link) -> bool:
         replicas = self.replicas
         # The peer is not known to support range reads. Either it is not connected, or it runs an
-        # older release, which would close the connection on receiving one.
+        # older release, which would close the connection on receiving a range read.
         if not link.ranges:
             if link.alive:
                 self.refused |= replicas.bits[link.peer]
@@ -248,7 +249,7 @@ class RangeChunkCoordinator(RestartableRead):
 
     @override
     def merge_remote(self, generation: int, record: bytes) -> bool:
-        """Merge the chunk of an owner in another region. Return False if it may be incomplete."""
+        """Merge a chunk from an owner in another region. Return False if records may be missing."""
         try:
             answer = decode_chunk_response(record)
             self._merge_rows(answer)
@@ -265,7 +266,7 @@ class RangeChunkCoordinator(RestartableRead):
 
     @override
     def on_record(self, peer: int, generation: int, record: bytes) -> None:
-        """Merge the records in which a peer differs from this node, and count its response."""
+        """Merge the records that differ between a peer and this node, and count the response."""
         try:
             answer = decode_chunk_response(record)
             self._merge_rows(answer)
@@ -309,7 +310,7 @@ class RangeChunkCoordinator(RestartableRead):
             self.high = min(self.high, answer.end)
 
     def _count(self, peer: int, answer: RangeChunkResponse | None) -> None:
-        """Count a peer's response, and finish the read if it completes the quorum."""
+        """Count a peer's response, and finish the read if the quorum is now reached."""
         self._unrepaired_responses.append((peer, answer))
         if self.answered:
             self.repair_replicas()
@@ -448,8 +449,8 @@ class RangeReads(Feature):
         requests = core.requests
         config = requests.config
         key_length = len(query.partition_key)
-        # Allow one extra byte. A page that continues after a sort key starts at that key plus one
-        # byte, which can exceed the maximum length.
+        # Allow one byte more than the maximum length of a sort key, because a follow-up page starts
+        # at the previous page's last sort key with one byte appended.
         sort_length = max(len(query.start), len(query.end or b"")) - 1
         core.tables.live(query.table_id)
         if (
@@ -506,15 +507,16 @@ class RangeReads(Feature):
             return
         if core.ring.remote_entries and not replicas.regions:
             # Look up the owners in other regions. A node that does not own the partition normally
-            # does not need them, because it forwards gets. But it coordinates range reads itself.
+            # skips this lookup, because it forwards gets to an owner. Range reads are not
+            # forwarded, so the lookup is needed here.
             requests.replica_sets.add_remote_owners(replicas, partition)
         sloppy = table.sloppy if query.sloppy == DEFAULT else query.sloppy != 0
         fallback_view = replicas.fallback_view
         can_read_locally = core.partitions.owned[partition] >= 0
         if not can_read_locally and sloppy and fallback_view is not None:
             can_read_locally = core.partitions.current[partition] >= 0
-            # This node is a fallback node, so it reads the hints that it keeps for the owners. They
-            # count toward the quorum only if too few owners respond.
+            # This node is a fallback node, so it reads the hints that it keeps for the owners. The
+            # hints count toward the quorum only if too few owners respond.
             replicas = fallback_view
         generation = max(page.generation, core.partitions.current[partition])
         local_state = LocalState.UNUSABLE
@@ -548,7 +550,7 @@ class RangeReads(Feature):
         return bool(links)
 
     def refuse(self, page: RangePage, error: Refused) -> None:
-        """Refuse a page, unless it already has rows. In that case, send those rows."""
+        """Send the rows that the page already has, or refuse the request if there are none."""
         if page.rows:
             self._succeed(page)
         else:

@@ -31,7 +31,8 @@ from kvorum.wire.messages.changes import WaitAnswer, WaitQuery
 # How often the node checks whether any watched key may have changed.
 POLL_INTERVAL_US: Final = 200_000
 # A watch ends after this time even if no change was detected, so that the client reads the key
-# again. The value may have expired, or this owner may have missed a write.
+# again. That read catches what a watch can overlook: an expired value, or a write that this owner
+# has missed.
 WATCH_MAX_US: Final = 5_000_000
 # A node that does not own the key cannot detect changes, so it ends a watch after this time.
 NON_OWNER_WATCH_MAX_US: Final = 1_000_000

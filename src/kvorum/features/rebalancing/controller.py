@@ -60,8 +60,8 @@ VOTE_NEEDED: Final = (
 CHANGE_TIMEOUT_US: Final = 8_000_000
 JOIN_REQUEST_AGE_MAX_US: Final = 60_000_000  # How long a client may keep retrying one join request.
 VOTER_POLL_TIMEOUT_US: Final = (
-    # When an operator declares members lost, this node first asks the topology's voters whether
-    # they are alive. It waits this long for their responses.
+    # When an operator declares members lost, this node first checks which voters (the members that
+    # vote on topology changes) are alive. It waits this long for their responses.
     500_000
 )
 REMOVED: Final = (
@@ -73,12 +73,12 @@ REMOVED: Final = (
 class _ChosenChange(NamedTuple):
     """A membership change that the voters have agreed on.
 
-    Its client gets a response once the other members know of the change.
+    The client that requested the change gets a response once the other members know of it.
     """
 
     edit: RequestedChange[Any]
     answer: bytes
-    epoch: int  # The epoch of the topology that contains the change.
+    epoch: int  # The version number (epoch) of the topology that contains the change.
     # The deadline after which the client gets its response even if some members have not learned of
     # the change.
     until: int
@@ -115,17 +115,18 @@ class RebalanceController:
         # this node is the one that plans partition moves.
         self.reports: dict[int, Word] = {}
         self._planner = Planner(core, self)
-        # The membership changes that clients have requested and the voters have not agreed on yet.
+        # The membership changes that clients have requested, but that the voters have not agreed on
+        # yet.
         self._edits: list[RequestedChange[Any]] = []
         # The membership changes that the voters have agreed on, but whose clients have no response
         # yet.
         self._chosen: list[_ChosenChange] = []
-        # Operators' requests to continue without lost members. Each waits until this node has
-        # learned which voters are alive.
+        # Operators' requests to continue without lost members. Each request waits until this node
+        # has learned which voters are alive.
         self._recoveries: list[Recovery] = []
         self._replace_after_us = core.config.replace_after_s * 1_000_000
         self._wakes_at = -1
-        # The epoch of the newest topology that is synced to this node's disk.
+        # The version number (epoch) of the newest topology that is synced to this node's disk.
         self.stored = core.ring.epoch
         self.wake()
 
@@ -141,12 +142,12 @@ class RebalanceController:
             self._core.timers.at(self._wakes_at, self.on_timer)
 
     def schedule_dead_check(self) -> None:
-        """If any member is down, schedule a check of whether it must be replaced."""
+        """If any member is down, schedule a check for dead members that must be replaced."""
         if self._core.members.gone:
             self.wake(min(DEAD_CHECK_INTERVAL_US, self._replace_after_us or DEAD_CHECK_INTERVAL_US))
 
     def on_topology(self, changed: list[int]) -> None:
-        """Continue under a new topology, which is already in the write-ahead log.
+        """Continue rebalancing under a new topology, which is already in the write-ahead log.
 
         ``changed`` lists the partitions whose assignment has changed.
         """
@@ -172,8 +173,8 @@ class RebalanceController:
         return (
             not self.busy
             and me is not None
-            # Work remains until the topology records the id of this node's current disk, because
-            # this node cannot vote before that.
+            # Work remains until the id of this node's current disk is stored in the topology,
+            # because this node cannot vote on topology changes before then.
             and me.disk == self.paxos.disk
             and core.ring.is_stable
             and not is_promoting(topology)
@@ -184,8 +185,7 @@ class RebalanceController:
     def on_timer(self) -> None:
         core = self._core
         if not 0 <= self._wakes_at <= core.env.now:
-            # Ignore this timer, because the wake-up that it was set for has been rescheduled or has
-            # already run.
+            # Ignore this timer, because its wake-up has been rescheduled or has already run.
             return
         self._wakes_at = -1
         if core.ring.member(core.me) is None:
@@ -289,7 +289,9 @@ class RebalanceController:
         self.wake()
 
     def liveness_report(self) -> Word:
-        """Return a report that only shows that this node is alive, without any move progress."""
+        """Return a progress report that lists no partitions and merely shows that this node is
+        alive.
+        """
         return Word(self.stored, [], [], self.paxos.disk)
 
     # Planning.
@@ -297,9 +299,9 @@ class RebalanceController:
     def may_plan(self) -> bool:
         """Return whether this node plans partition moves, and a proposal could succeed now.
 
-        A majority is not enough to replace the initial topology. It does not record the voters'
-        disk ids, so every voter must accept the second topology. That topology is therefore
-        proposed as soon as all voters are connected, before one of them can die.
+        The initial topology does not contain the voters' disk ids, so replacing it requires all
+        voters and not just a majority. The second topology is therefore proposed as soon as all
+        voters are connected, before one of them can die.
         """
         if self.planner != self._core.me or self.outdated():
             return False
@@ -350,15 +352,15 @@ class RebalanceController:
     def _check_join(self, client: ClientChannel, message: JoinQuery) -> None:
         """Raise ``BadRequest`` if a joining node's release or clock is incompatible.
 
-        The joining node sends the request with its own client library. The features that this
-        client announces therefore show which release the node runs.
+        The joining node sends the request with its own client library, so the features announced on
+        the connection show which release the node runs.
         """
         if text := self._core.handshakes.unreadable_table(client.resolutions):
             raise BadRequest(f"{message.name} {text}")
         skew_max = self._core.config.max_clock_skew_ms * 1000
         ahead = message.wall - self._core.env.wall
-        # Allow the joining node's clock to appear further behind than ahead, because the timestamp
-        # in a delayed or retried request is old when it arrives.
+        # Tolerate a larger difference if the joining node's clock appears to be behind, because the
+        # timestamp in a delayed or retried request is already old when the request arrives.
         if message.wall and not -skew_max - JOIN_REQUEST_AGE_MAX_US <= ahead <= skew_max:
             raise BadRequest(
                 f"the clock of {message.name} is {abs(ahead) // 1_000_000} s "
@@ -383,7 +385,7 @@ class RebalanceController:
         return link is not None and not (link.connected or link.on_demand)
 
     def _finish_edits(self) -> None:
-        """Complete all requested changes that the current topology contains.
+        """Complete each requested membership change that is now part of the topology.
 
         Changes are completed out of order to avoid a deadlock. An earlier change may need the vote
         of a joining member, and that member starts only after its own join request has been
@@ -394,9 +396,9 @@ class RebalanceController:
         for edit in self._edits[:]:
             if edit.is_applied(topology):
                 self._edits.remove(edit)
-                # Probe the peers to find out whether they know the new topology, because each probe
-                # ack carries the peer's epoch. In a large cluster, only the peers that this node
-                # stays connected to are probed.
+                # Probe the peers to find out whether they know the new topology. The response to a
+                # probe carries the peer's topology version. In a large cluster, probe only the
+                # peers that this node stays connected to.
                 neighbors = [member for member in core.peer_ids if member not in core.env.on_demand]
                 probed = [member for member in neighbors if core.membership.probe_member(member)]
                 until = core.env.now + CONFIRM_TIMEOUT_US
@@ -405,9 +407,10 @@ class RebalanceController:
         self.respond_to_chosen()
 
     def respond_to_chosen(self) -> None:
-        """Respond to the clients whose change is known to all reachable members, or has timed out.
+        """Respond to each client once all reachable members know of its membership change.
 
-        Waiting ensures that a client sees its change whichever node it asks next.
+        Waiting ensures that the client sees its change whichever node it asks next. After a
+        timeout, the client gets its response anyway.
         """
         core = self._core
         epochs = core.topology_sync.epochs
@@ -450,8 +453,9 @@ class RebalanceController:
                 "take effect. Check that a majority of them is running. If most of their disks "
                 "have been lost or replaced, use `kvorum topology recover`"
             )
-            # Choose the error by who receives it. A joining node retries automatically after
-            # ``QuorumNotMet``. An operator gets ``BadRequest``, which is shown at once.
+            # The type of the error depends on who made the request. A joining node gets
+            # ``QuorumNotMet``, after which it retries automatically. An operator gets
+            # ``BadRequest``, which is shown at once.
             raise QuorumNotMet(text) if isinstance(edit, JoinChange) else BadRequest(text)
         if self.outdated():
             raise BadRequest(f"{self.outdated()} runs an older version of kvorum: upgrade it first")
@@ -476,9 +480,9 @@ class RebalanceController:
             self._finish_when_known(recovery, topology)
             return
         check_removal(topology, regions, core.me, self._find_answering())
-        # Try a vote only if this node is not fenced and the cluster is past its initial topology. A
-        # vote on the initial topology cannot succeed without a region, because every voter must
-        # first hear from all other regions.
+        # Try a vote only if this node's own region has not been declared lost, and the cluster has
+        # replaced its initial topology. Under the initial topology, a vote cannot succeed while a
+        # region is down, because every voter must first hear from all other regions.
         if core.fencing.by is None and is_agreed(topology):
             self._poll_voters(recovery)
         else:
@@ -494,8 +498,8 @@ class RebalanceController:
         except BadRequest as error:
             recovery.finish(error)
             return
-        # No other node has stored this topology, so it must be on this node's disk before it is
-        # announced.
+        # No other node has stored this topology, so write it to this node's disk before announcing
+        # it.
         noted = with_note(topology, successor, core.env.wall)
         core.store.put(KEY_TOPOLOGY, encode_topology(noted))
         core.when_durable.then(partial(self._on_recovered, recovery, noted))
@@ -522,7 +526,9 @@ class RebalanceController:
         self.wake()
 
     def _poll_voters(self, recovery: Recovery) -> None:
-        """Ask each voter whether it is alive and which disk it has, before it is declared lost."""
+        """Before members are declared lost, ask each voter whether it is alive and which disk it
+        has.
+        """
         core = self._core
         recovery.client.begin_request()
         self._recoveries.append(recovery)
@@ -536,7 +542,10 @@ class RebalanceController:
         self.wake()
 
     def _try_recoveries(self) -> None:
-        """Run each waiting recovery once the live voters have responded or the wait has ended."""
+        """Carry out each request to declare members lost, once it is known which voters are alive.
+
+        A request also proceeds when the wait for the voters' responses has timed out.
+        """
         gone = self._core.members.gone
         awaited = [
             member for member in self.voters if member not in self.reports and member not in gone
@@ -604,7 +613,9 @@ class RebalanceController:
         ]
 
     def incoming_logs(self) -> list[int]:
-        """Return the partitions whose Raft logs this node is receiving in a region promotion."""
+        """Return the partitions whose Raft logs this node is receiving as its region becomes
+        primary.
+        """
         core = self._core
         change = core.ring.topology.home_change
         if change is None or change.next != core.ring.region:
@@ -612,7 +623,9 @@ class RebalanceController:
         return core.ring.partitions_of(core.me)
 
     def draining_partitions(self) -> list[int]:
-        """Return the partitions that this node keeps until the new owners have all their data."""
+        """Return the partitions that this node keeps until it has sent its data to
+        the new owners.
+        """
         core = self._core
         return [
             number

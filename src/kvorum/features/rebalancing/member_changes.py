@@ -79,7 +79,7 @@ def _checked(topology: Topology) -> Topology:
 
 
 def _check_host(topology: Topology, name: str, host: str) -> None:
-    """Refuse a host at which the other members could not reach the member."""
+    """Refuse a member's host address if the other members could not connect to that address."""
     if text := advertised_host_error(
         host, [member.host for member in topology.members if member.name != name]
     ):
@@ -97,9 +97,9 @@ def _unknown(topology: Topology, name: str) -> BadRequest:
 def check_replica_count(topology: Topology, request: MemberChange) -> None:
     """Raise ``BadRequest`` if removing a member would leave fewer than ``n`` replicas.
 
-    The request's ``fewer_copies`` flag skips the check. If the member is being declared lost,
-    refusing would not bring it back. Its removal is therefore refused only if other members are
-    leaving and could stay instead.
+    The request's ``fewer_copies`` flag skips the check. A member that is being declared lost is
+    gone whether or not the request is refused. Such a request is therefore refused only if other
+    members are leaving and could stay to provide the replicas.
     """
     own = topology.named(request.name)
     others = [
@@ -255,9 +255,9 @@ class MemberUpdate(RequestedChange[MemberChange]):
 def check_removal(
     topology: Topology, regions: Sequence[str], me: int, answering: Collection[int]
 ) -> None:
-    """Raise ``BadRequest`` if the member ``me`` may not declare these regions lost.
+    """Raise ``BadRequest`` if the member ``me`` is not allowed to declare these regions lost.
 
-    ``answering`` lists the members that currently respond to it.
+    ``answering`` lists the members that currently respond to ``me``.
     """
     present = topology.regions
     for region in regions:
@@ -361,13 +361,14 @@ class Recovery(RequestedChange[RecoverQuery]):
         for name in self.request.without:
             if topology.named(name) is None:
                 raise _unknown(topology, name)
-        # If all surviving members were leaving, they stay, because no other node could take their
-        # data.
+        # If all surviving members were about to leave the cluster, cancel their departure, because
+        # no other node could take their data.
         stays = all(self.is_lost(member) for member in topology.staying)
         members = [
-            # A voter may vote only with the disk that the topology records for it. Clear the
-            # recorded disk ids, so that survivors with replaced disks can vote. This is unnecessary
-            # when a whole region is lost, because the survivors then still have their disks.
+            # A voter may vote only if its disk matches the disk id in the topology. Clear the
+            # stored disk ids, so that surviving members with replaced disks can vote. This is
+            # unnecessary when a whole region is lost, because the survivors then still have their
+            # disks.
             msgspec.structs.replace(
                 other,
                 disk=other.disk if self.request.regions else "",

@@ -33,8 +33,9 @@ CHANGES_PER_EPOCH_MIN: Final = (
     # In a small cluster, one new topology may change the owners of at most this many partitions.
     64
 )
-# In a cluster with many partitions, one new topology may change 1/64 of them (a right shift by 6).
-# Each topology costs more to distribute there, so fewer and larger changes are cheaper.
+# In a cluster with many partitions, one new topology may change 1/64 of the partitions (a right
+# shift by 6). Distributing a topology is expensive in such a cluster, so fewer and larger changes
+# are cheaper.
 CHANGES_SHIFT: Final = 6
 VISITS_MAX: Final = 64  # Maximum number of partitions examined in one event loop iteration.
 # While it computes the next topology, the planner pauses this long after each batch of partitions.
@@ -49,10 +50,10 @@ class Targets:
     __slots__ = ("inputs", "open", "placed", "refused")
 
     def __init__(self, topology: Topology, dead: tuple[int, ...]) -> None:
-        """Compute the placement. This only reads its arguments, so it may run in any thread."""
+        """Compute the target owners. This reads only the arguments, so it can run in any thread."""
         self.inputs = (without_disks(topology), dead)
-        # Why the computed placement is invalid, or empty if it is valid. No partitions are moved
-        # while it is invalid.
+        # Why the computed placement is invalid, or an empty string if it is valid. No partitions
+        # are moved while the placement is invalid.
         self.refused = ""
         self.placed: list[PartitionPlacement] = []
         for region in topology.regions:
@@ -93,7 +94,7 @@ def without_disks(topology: Topology) -> tuple[Member, ...]:
 
 
 class Planner:
-    """Computes and proposes the next topologies while this node is the planner."""
+    """Computes and proposes new topologies while this node is in charge of partition moves."""
 
     __slots__ = (
         "_changes_max",
@@ -114,11 +115,11 @@ class Planner:
         # The inputs of the placement computation that was started last: all members, and the ids of
         # the dead ones.
         self._wanted: tuple[tuple[Member, ...], tuple[int, ...]] = ((), ())
-        # The partitions that may not have their final owners yet. A partition moves to the end of
-        # the queue when it has been examined.
+        # The partitions that might not have their final owners yet. Each examined partition goes to
+        # the end of the queue.
         self._queue: OrderedDict[int, None] = OrderedDict()
-        # The generator that is computing the next topology, if any. It runs over many event loop
-        # iterations.
+        # The generator that is computing the next topology, or None. The computation is spread over
+        # many event loop iterations.
         self._round: Iterator[None] | None = None
         # Whether the last proposed topology reached the limit on changed partitions.
         self._was_full = False
@@ -153,8 +154,10 @@ class Planner:
             self.plan()
 
     def plan(self) -> None:
-        """Start computing the next topology, unless that is running or must wait
-        for the targets.
+        """Start computing the next topology.
+
+        Nothing is started if a computation is already running, or if the target owners are not
+        known yet.
         """
         dead = self._controller.find_dead()
         if (
@@ -168,7 +171,10 @@ class Planner:
             next(self._round, None)
 
     def _advance_promotion(self) -> bool:
-        """Propose the next step of a region promotion. Return whether moves must wait for it."""
+        """Propose the next step in promoting a region to primary.
+
+        Return whether partition moves must wait for the promotion.
+        """
         core = self._core
         topology, members = core.ring.topology, core.members
         suspected = [
@@ -181,7 +187,7 @@ class Planner:
         return step is not None or (change is not None and change.joint)
 
     def _has_targets(self, topology: Topology, dead: tuple[int, ...]) -> bool:
-        """Return whether the target placement is ready, and start computing it if it is not."""
+        """Return whether the target placement is ready. If not, start computing the placement."""
         wanted = (without_disks(topology), dead)
         if self._wanted != wanted:
             self._wanted = wanted
@@ -210,8 +216,8 @@ class Planner:
                 yield
             if changes >= self._changes_max:
                 break
-            # The target placement may have been recomputed while this generator was paused, but it
-            # is never reset to None.
+            # The target placement can be recomputed while this generator is paused, but is never
+            # reset to None.
             assert self._targets is not None
             number, _ = queue.popitem(last=False)
             entry, target = entries[number], self._targets.placed[number]
@@ -232,8 +238,8 @@ class Planner:
     def _with_disks(self, topology: Topology) -> tuple[Member, ...]:
         """Return the members, each with the disk id from its latest progress report.
 
-        A voter whose disk was replaced can vote again only after a topology records the new disk
-        id.
+        A voter whose disk was replaced can vote again only after the new disk id is stored in a
+        topology.
         """
         disks = {member: report.disk for member, report in self._controller.reports.items()}
         return tuple(

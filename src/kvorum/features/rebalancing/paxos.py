@@ -38,8 +38,8 @@ BALLOT_TIMEOUT_US: Final = 1_000_000  # How long a proposer waits for one ballot
 # it waits up to this long for all other members to confirm that they know no newer topology.
 STARTUP_WAIT_US: Final = 10_000_000
 STARTUP_WAIT_ALONE_US: Final = (
-    # How long a starting node waits before it votes if its topology lists no other members. Members
-    # that it does not know about can connect during this time.
+    # If a starting node's topology lists no other members, the node waits this long before voting.
+    # This gives members that are missing from its topology time to connect.
     3_000_000
 )
 
@@ -71,7 +71,7 @@ class _Attempt:
         self.topology = topology
         # The highest ballot under which any responding voter has accepted a topology.
         self.best = NO_BALLOT
-        # Whether phase 2 has begun, so that ``topology`` can no longer change.
+        # Whether Paxos phase 2 (accept) has begun. From then on, ``topology`` cannot change.
         self.is_in_phase_2 = False
         self.promised_by: dict[int, None] = {}
         self.accepted_by: dict[int, None] = {}
@@ -92,9 +92,9 @@ class TopologyPaxos:
         store = core.store
         stored = store.get(KEY_VOTE)
         self._vote = _decode_vote(stored) if stored else AcceptorState(0)
-        # Do not vote immediately, because this disk may be new or rolled back, and may have
-        # forgotten earlier votes. Wait for the other members to report their topologies. Even if
-        # none are known, wait briefly in case some exist and connect.
+        # Do not vote immediately, because this node may have forgotten earlier votes if its disk is
+        # new or was rolled back. Wait for the other members to report their topologies. Even if no
+        # other members are known, wait briefly in case one exists and connects.
         wait_us = STARTUP_WAIT_US if len(core.ring.member_ids) > 1 else STARTUP_WAIT_ALONE_US
         self._votes_from = 0 if store.clean_start else core.env.now + wait_us
         self._hash = b""
@@ -108,7 +108,7 @@ class TopologyPaxos:
         self.voters = topology.voters or choose_voters(topology.members, ())
         self._attempt = None
         self._hash = topology_hash(topology)
-        # Whether another member has a different topology with the same epoch.
+        # Whether another member has a different topology with the same version number (epoch).
         self._is_forked = False
         if self._vote.epoch != topology.epoch:
             self._vote = AcceptorState(topology.epoch)
@@ -268,7 +268,7 @@ class TopologyPaxos:
         self._respond_when_durable(member, promise)
 
     def _respond_when_durable(self, member: int, message: Promise | Accepted) -> None:
-        """Store the voter's state, and send the response once it is on disk."""
+        """Store the voter's state, and send the response once that state is on disk."""
         core = self._core
         core.store.put(KEY_VOTE, _encode_vote(self._vote))
         core.when_durable.then(partial(self.send, member, message))

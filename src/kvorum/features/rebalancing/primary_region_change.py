@@ -25,7 +25,10 @@ from kvorum.model.cluster.topology import HomeChange, Topology, Word
 
 
 def start_promotion(topology: Topology, planner: int, region: str | None) -> Topology:
-    """Return a topology that starts promoting ``region``, or cancels that if it is None."""
+    """Return a topology that starts promoting ``region`` to primary.
+
+    If ``region`` is None, the topology cancels the current promotion.
+    """
     return _step(topology, planner, HomeChange(topology.epoch + 1, region))
 
 
@@ -36,10 +39,10 @@ def next_step(
     gone: Collection[int],
     doubted: Collection[int] = (),
 ) -> Topology | None:
-    """Return the topology for the promotion's next step, or None if it must wait.
+    """Return the topology for the promotion's next step, or None if that step must wait.
 
-    ``gone`` lists the members that the planner believes dead, and ``doubted`` those that it
-    suspects.
+    ``gone`` lists the members that are believed to be dead, and ``doubted`` those that are
+    suspected of having failed.
     """
     change = topology.home_change
     if change is None or change.next is None:
@@ -79,7 +82,7 @@ def target_primary_region(topology: Topology) -> str:
 
 
 def has_logs(topology: Topology, word: Word) -> bool:
-    """Return whether a member's report for this epoch says that it has all the Raft logs."""
+    """Return whether a member has reported, under this topology, that it has all Raft logs."""
     return word.epoch == topology.epoch and topology.ring_size in word.ready
 
 

@@ -40,14 +40,15 @@ class _DrainConfirmations:
     __slots__ = ("awaited", "epoch", "failed")
 
     def __init__(self, epoch: int, awaited: tuple[int, ...]) -> None:
-        self.epoch = epoch  # The topology epoch in which the partition's assignment last changed.
+        # The topology version (epoch) in which the partition's assignment last changed.
+        self.epoch = epoch
         # Whether an owner was unreachable or refused, so that the confirmation must be repeated.
         self.failed = False
         self.awaited = dict.fromkeys(awaited)
 
 
 class _Confirmation(RecordSender):
-    """Asks one owner to confirm that everything it has received is on its disk."""
+    """Asks one owner to confirm that all data that the owner has received is on disk."""
 
     __slots__ = ("_confirmations",)
 
@@ -69,7 +70,7 @@ class _Confirmation(RecordSender):
 
 
 class ProgressReporter:
-    """Determines which moving partitions this node has finished, and reports them."""
+    """Determines for which moving partitions this node has done its part, and reports them."""
 
     __slots__ = ("_confirmations", "_controller", "_core", "_putting", "_report")
 
@@ -78,8 +79,8 @@ class ProgressReporter:
         self._controller = planning
         # The report in progress, which spans many event loop iterations.
         self._report: Iterator[None] | None = None
-        # For each partition that this node is handing over, the owners that have yet to confirm
-        # that they have its data on disk.
+        # For each partition that this node is handing over, the owners that have not yet confirmed
+        # that the partition's data is on their disks.
         self._confirmations: dict[int, _DrainConfirmations] = {}
         # The partitions for which this node is coordinating a put.
         self._putting: dict[int, None] = {}
@@ -89,7 +90,10 @@ class ProgressReporter:
         self._report = None
 
     def start_report(self, planner: int) -> None:
-        """Start a progress report for the planner, unless one is already in progress."""
+        """Start building a progress report for the member that plans partition moves.
+
+        Nothing is started if a report is already being built.
+        """
         if self._report is None:
             self._report = self._build_report(planner)
             self._step()
@@ -104,8 +108,8 @@ class ProgressReporter:
         """
         core = self._core
         ready: list[int] = []
-        # The partitions that this node has synced with all owners but one, each paired with that
-        # remaining owner.
+        # The partitions for which this node has finished anti-entropy with all owners except one.
+        # Each is paired with that remaining owner.
         nearly: list[tuple[int, int]] = []
         for visited, number in enumerate(core.ring.unsettled()):
             if visited % VISITS_MAX == 0:
@@ -128,9 +132,9 @@ class ProgressReporter:
                 yield
             has_logs = has_logs and core.features_are_ready(number)
         if has_logs:
-            # Report that this node has received all Raft logs for its region's promotion. This is
-            # encoded by adding the number of partitions to the list, because no real partition has
-            # that number (see ``primary_region_change.py``).
+            # Report that this node has received all Raft logs that its region needs to become
+            # primary. The signal for this is an extra list item equal to the partition count, which
+            # is not a valid partition number (see ``primary_region_change.py``).
             ready.append(core.ring.partitions)
         self._report = None
         report = Word(self._controller.stored, ready, nearly, self._controller.paxos.disk)
@@ -165,9 +169,9 @@ class ProgressReporter:
         }
 
     def is_drained(self, partition: Partition) -> bool:
-        """Return whether all owners have this node's data on disk. If unknown, ask them."""
+        """Return whether all owners have this node's data on disk. If that is unknown, ask them."""
         core, number = self._core, partition.number
-        # Until the hints have been loaded, assume that there are some.
+        # Until the hints have been loaded from disk, assume that the partition has hints.
         has_hints = not core.hints.loaded or core.hints.keys_of(number)
         if partition.unsynced_owners or number in self._putting or has_hints:
             self._confirmations.pop(number, None)

@@ -55,9 +55,9 @@ def moved_members(store: Store, given: Topology, newest: Topology, me: int) -> d
     moved_by_id: dict[int, Member] = {}
     for member in newest.members:
         location = locations.get(member.id)
-        # Look up the location that the file had at the previous start. It may not have been saved,
-        # if the node was killed right after its first start. In that case, only this node's own
-        # location counts as edited.
+        # Look up the member's location in the topology file of the previous start. That file's
+        # locations are unknown if the node was killed right after its first start. In that case,
+        # only this node's own location counts as edited.
         known = before.get(member.id, None if member.id == me else location)
         if location is None or location == known:
             continue
@@ -89,7 +89,7 @@ class EditedFile:
             self._remember()
 
     def on_topology(self) -> None:
-        """Check this node's own address when it first receives a topology that was agreed by vote.
+        """Check this node's own address when the first topology that was agreed by vote arrives.
 
         After a disk replacement, that topology may still list the node under its old address.
         """
@@ -106,7 +106,9 @@ class EditedFile:
             self._remember()
 
     def successor(self) -> Topology | None:
-        """Return the next topology, with each edited address at which the member is reachable."""
+        """Return the next topology, which includes each edited address that has
+        proved reachable.
+        """
         core = self._core
         topology = core.ring.topology
         for member in topology.members:

@@ -47,10 +47,12 @@ from kvorum.model.cluster.topology import (
 from kvorum.model.placement.legacy_fallbacks import entries_with_fallbacks
 from kvorum.model.placement.rebalance import PartitionPlacement
 
-# Number of voters in a cluster with at least three members. Smaller clusters have one.
+# Number of members that vote on topology changes, in a cluster with at least three members. Smaller
+# clusters have one voter.
 VOTERS: Final = 3
-# A topology that is forced without a vote, because most voters are lost, skips this many epochs. It
-# thus supersedes any topology that the lost voters may have agreed on.
+# If most voters are lost, a topology is forced without a vote, and its version number (epoch) is
+# raised by this amount. The forced topology thus supersedes any that the lost voters may have
+# agreed on.
 RECOVERY_EPOCH_JUMP: Final = 1 << 20
 
 
@@ -81,7 +83,7 @@ class MoveTransitions:
     def next_entry(
         self, number: int, entry: PartitionEntry, target: PartitionPlacement, epoch: int
     ) -> PartitionEntry:
-        """Return the partition's next assignment, or the same object if it must wait."""
+        """Return the partition's next assignment, or ``entry`` itself if the move must wait."""
         result = self._step(number, self._without_lost(entry, target), target)
         if result is entry and not entry.passed:
             return entry
@@ -93,13 +95,15 @@ class MoveTransitions:
         if draining:
             result = msgspec.structs.replace(result, keepers=(*result.keepers, *draining))
         if result.passed and result.passed not in result.last_owners + result.keepers:
-            # The move went ahead without a dead owner. That owner has now handed over its data, so
-            # clear the note that it was skipped.
+            # The move skipped an owner that was dead. That owner has since handed over its data, so
+            # stop listing it as skipped.
             result = msgspec.structs.replace(result, passed=0)
         return entry if result == entry else msgspec.structs.replace(result, epoch=epoch)
 
     def _must_drain(self, number: int, entry: PartitionEntry, member: int) -> bool:
-        """Return whether a member that has lost its role must stay to hand over its data."""
+        """Return whether a member that is being removed from a partition must first
+        hand over data.
+        """
         if member in self._lost:
             return False
         return member not in entry.keepers or not self._is_ready(number, entry, member)
@@ -131,8 +135,8 @@ class MoveTransitions:
         lost = self._lost
         if not lost or not any(node in lost for node in holders(entry)):
             return entry
-        # If no node with a replica is left, the partition starts empty, apart from what hints
-        # contain.
+        # If no node with a replica is left, the partition starts empty, except for writes that
+        # fallback nodes hold as hints.
         return msgspec.structs.replace(
             entry,
             owners=_without(entry.owners, lost) or _without(entry.others, lost) or target.owners,
@@ -193,7 +197,8 @@ def _settled(entry: PartitionEntry, owners: tuple[int, ...]) -> PartitionEntry:
 def _start_transfer(entry: PartitionEntry, wanted: tuple[int, ...]) -> PartitionEntry:
     """Return an assignment that starts moving the partition to the ``wanted`` owners.
 
-    These members are removed from the lists of fallback nodes and of draining former owners.
+    The wanted owners are removed from the list of fallback nodes, and from the list of former
+    owners that are still handing over data.
     """
     takers = entry.owners + wanted
     return msgspec.structs.replace(
@@ -291,8 +296,9 @@ def successor_of(
         )
     voters = choose_voters(next_members, present, absent)
     removals = removals_after(topology, next_members)
-    # Remove members only if the set of regions is unchanged. The members of a removed region stay
-    # listed for one more epoch, so that the voters can see which members were lost with it.
+    # Remove members from the list only if the set of regions is unchanged. The members of a removed
+    # region stay listed for one more topology version, so that the voters can see which members
+    # were lost with that region.
     if regions_of(next_members) == topology.regions:
         next_members = tuple(
             node for node in next_members if not node.state or _is_assigned(entries, node.id)
@@ -315,7 +321,7 @@ def successor_of(
 def _primary_region_after(topology: Topology, members: Sequence[Member]) -> str:
     """Return the primary region after a membership change.
 
-    It is unchanged as long as at least one of its members stays in the cluster.
+    The primary region stays the same as long as at least one of its members remains in the cluster.
     """
     last = primary_region_of(topology.members, topology.voters)
     if any(node.region == last and not node.state for node in members):
@@ -326,7 +332,10 @@ def _primary_region_after(topology: Topology, members: Sequence[Member]) -> str:
 def _promotion_after(
     topology: Topology, members: Sequence[Member], removals: tuple[str, ...], home: str
 ) -> HomeChange | None:
-    """Return the state of a region promotion. It is canceled if either region has been removed."""
+    """Return the state of a region promotion after a membership change.
+
+    The promotion is canceled if the current or the future primary region has been removed.
+    """
     change = topology.home_change
     if change is None or needed_format(members, removals) == TOPOLOGY_FORMAT:
         return None

@@ -56,7 +56,8 @@ class TombstoneReaper(Feature):
 
     @override
     def on_checkpoint(self) -> None:
-        # Save the unfinished scans as due, so that they run again when the node restarts.
+        # Mark the partitions with unfinished tombstone scans as due, so that the scans run again
+        # when the node restarts.
         self._core.records.due.update(dict.fromkeys(self.scan.scanners, NOW))
 
     @override

@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from kvorum.config import NodeConfig
     from kvorum.protocol.node import Node
 
-# A new connection counts as idle if it has not sent its ``Hello`` after this time.
+# A new connection counts as idle if the other side has not sent its ``Hello`` within this time.
 HELLO_IDLE_US: Final = 1_000_000
 STOP_POLL_US: Final = (
     10_000  # Interval between checks for requests in flight while the node is stopping.
@@ -91,7 +91,7 @@ class InboundSessions:
         node.close_inbound = self.close_established
 
     def notify_clients(self) -> None:
-        """Send the current topology epoch to the clients that subscribed to topology changes."""
+        """Send the topology's version number (epoch) to the clients that subscribed to changes."""
         news = encode(TopologyNews(0, self.node.ring.epoch))
         for session in self.open:
             if session.follows:
@@ -156,7 +156,7 @@ class InboundSession(ConnectionSession):
         self._role = _UNIDENTIFIED
         self._hello: Hello | None = None
         self._batches: BatchServer | None = None
-        # The authenticated user. None for a member, or if no credentials are required.
+        # The authenticated user, or None if the other side is a member or needs no credentials.
         self.caller: Caller | None = None
         # Received requests that are postponed because too much response data is waiting to be sent.
         self.held: list[bytes] = []
@@ -221,8 +221,8 @@ class InboundSession(ConnectionSession):
                     break
             if handled < len(payloads):
                 self._hold(payloads[handled:])
-            # Check at once whether the writes can be confirmed as durable. They may already be on
-            # disk, in which case no later disk sync would trigger the confirmation.
+            # Check at once whether the member's writes are on disk. If they already are, no further
+            # disk sync may follow to trigger the confirmation.
             self.send_sync_ack(node.store.durable_position)
         elif payloads:
             if role == _CONTROL:
@@ -250,9 +250,7 @@ class InboundSession(ConnectionSession):
             connection.resume_reading()
 
     def apply_output_limit(self, frame: bytes) -> bytes:
-        """Return a large response frame, or an error frame if the client has too much unread
-        output.
-        """
+        """Return ``frame``, or an error frame if the client has too much unread output."""
         connection = self.connection
         if self._role != _CLIENT:
             return SessionConnection.apply_output_limit(connection, frame)
@@ -269,8 +267,8 @@ class InboundSession(ConnectionSession):
                 "connection are still unread"
             )
             if frame[LENGTH_BYTES + FLAGS_OFFSET] >> RESOLUTION_SHIFT == Resolution.ATOMIC:
-                # Report an unknown outcome, not a refusal. In an atomic table, the discarded frame
-                # can be the response to a write that was applied, and a refusal would claim that
+                # Report an unknown outcome, not a refusal. The discarded frame might be the
+                # response to a successful write to an atomic table, and a refusal would claim that
                 # nothing was written.
                 return unknown_frame(number, text)
             return refused_frame(number, OVERLOADED, text)
@@ -295,7 +293,7 @@ class InboundSession(ConnectionSession):
                 self.connection.send(encode(reply))
 
     def send_sync_ack(self, durable_position: int) -> None:
-        """Confirm to the member the writes that are now on disk, and note if any remain."""
+        """Tell the member which of its writes are now on disk, and track whether any are not."""
         batches = self._batches
         assert batches is not None
         if not batches.has_pending_sync_acks():
@@ -331,7 +329,7 @@ class InboundSession(ConnectionSession):
         return self._sessions.closing and hello is not None and hello.role == ROLE_CLIENT
 
     def _must_wait_for_users(self, payloads: list[bytes]) -> bool:
-        """Return whether a login must wait until this node has fetched the users from its peers."""
+        """Return whether a login must wait until this node has fetched the user list from peers."""
         if self.is_established or self.node.tables.are_known:
             return False
         frames = self.held or payloads
@@ -441,9 +439,9 @@ class InboundSession(ConnectionSession):
     def close_if_finished(self) -> None:
         """Close the connection unless a request is in flight. Postponed requests are discarded."""
         connection = self.connection
-        # Do not close while responses are queued, because closing would send them at once. They may
-        # acknowledge writes that reach the write-ahead log only at the end of this event loop
-        # iteration.
+        # Do not close the connection while responses are queued, because closing sends them at
+        # once. That would be too early: they can acknowledge writes that are not appended to the
+        # write-ahead log until the end of this event loop iteration.
         if self._role == _CLIENT and not connection.in_flight and not connection.dirty:
             connection.send(encode(Reject(STOPPING, "this node is stopping")))
             connection.end()
@@ -460,8 +458,8 @@ class InboundSession(ConnectionSession):
         if self._hello is not None:
             if self._hello.role == ROLE_CLIENT:
                 connection.send(encode(Reject("malformed", text)))
-            # Only clients are told why the connection is closed. For a member, the reason is in
-            # this node's log.
+            # Send the reason for closing to clients only. If the other side is a member, the reason
+            # appears in this node's log.
             return
         if data[:4] in HTTP_STARTS:
             connection.send(HTTP_RESPONSE)
@@ -523,9 +521,9 @@ class CleanShutdown:
         if now < self._deadline and (busy or sessions.busy or node.has_pending_requests):
             sessions.close_finished()
             return STOP_POLL_US
-        # Close the finished connections before announcing the shutdown. Members that hear the
-        # announcement close their connections themselves, and would not learn which requests were
-        # never started.
+        # Close the finished connections before announcing the shutdown. A member that hears the
+        # announcement closes its connections itself, and would then not be told which of its
+        # forwarded requests were never started.
         sessions.close_finished(forwarders=True)
         if farewell:
             node.membership.leave()

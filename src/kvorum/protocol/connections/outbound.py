@@ -72,9 +72,9 @@ class OutboundSession(ConnectionSession):
         reply = decode_reply(payload)
         if isinstance(reply, Reject):
             self.node.on_reject(self.target, reply)
-            # Log the rejection, unless this node is fenced (its region was declared lost), which it
-            # has already logged. A rejection because of a lost region is logged only if it
-            # persists, because the next attempt may succeed with a newer topology.
+            # Log the rejection, unless this node's region was declared lost, which has already been
+            # logged. A rejection that concerns a lost region is logged only if it keeps recurring,
+            # because the next attempt may succeed with a newer topology.
             if self.node.fencing.by is None:
                 self._connector.log_failure(reply.text, at_once=reply.code != GIVEN_UP)
         else:
@@ -160,8 +160,8 @@ class ControlSession(OutboundSession):
         self.node.on_control_open(self.target)
         topology_sync = self.node.topology_sync
         if welcome.topology_epoch < topology_sync.newest.epoch:
-            # If the member has an older topology, send it the newer one. The member may not know
-            # any node from which it could fetch that topology.
+            # If the member has an older topology, send this node's newer one, because the member
+            # might not know any node from which to fetch it.
             newer = topology_sync.topology_since(welcome.topology_epoch, self.target)
             self.connection.send(encode(newer))
 

@@ -53,7 +53,8 @@ HANDSHAKE_POLL_US: Final = 250_000
 # opened as soon as the data connection succeeds.
 BACKOFF_PER_UNREACHABLE_US: Final = 25_000
 BACKOFF_LIMIT_MIN_US: Final = 100_000
-# Retry interval while requests are waiting for the member, however many members are unreachable.
+# Interval between connection attempts while requests are waiting for the member. It does not grow
+# with the number of unreachable members.
 WAITING_RETRY_US: Final = 50_000
 # A missing connection is logged only after this time, because the other nodes may start a little
 # later than this one.
@@ -99,10 +100,11 @@ class Connector:
         self._backoff_us = peers.node.config.reconnect_first_ms * 1000
         self._attempts = 0  # Number of connection attempts so far.
         self._attempted_at = 0  # When the last attempt began.
-        # Whether to connect without backoff, because the member is known to be up or requests are
-        # waiting for it.
+        # Whether to connect without backoff, because the member is known to be up or because
+        # requests are waiting for the member.
         self._is_urgent = False
-        # Whether an early attempt is scheduled because requests are waiting.
+        # Whether a connection attempt is scheduled ahead of the backoff, because requests are
+        # waiting.
         self._is_wanted = False
         self._is_closed = False
         self._logged_error = ""  # The last error that was logged since the connection was lost.
@@ -111,7 +113,8 @@ class Connector:
         # Messages that wait for the handshake of an on-demand connection.
         self._queued: list[bytes] = []
         self._has_idle_check = False  # Whether an idle check is scheduled.
-        # Whether the connection was seen in TCP retransmission and has received nothing since.
+        # Whether TCP was seen retransmitting on this connection, and nothing has been received
+        # since.
         self.was_held_up = False
         self.used_at = peers.env.now
         self.close_when_idle()
@@ -168,12 +171,12 @@ class Connector:
         self.call()
 
     def drop(self, held_up: bool = False) -> None:
-        """Abort the connection. With ``held_up``, do so only if it is in TCP retransmission."""
+        """Abort the connection. If ``held_up`` is set, abort it only if TCP is retransmitting."""
         if self.connection is not None and (not held_up or self.connection.is_retransmitting):
             self.connection.abort()
 
     def end(self) -> None:
-        """Close the connection and any attempt, and stop reconnecting."""
+        """Close the connection, cancel any connection attempt, and stop reconnecting."""
         self._is_closed = True
         for connection in (self.attempt, self.connection):
             if connection is not None:
@@ -200,7 +203,7 @@ class Connector:
     def hold(self, message: Message) -> bool:
         """Queue a message until an on-demand connection is open.
 
-        Returns False if that is not possible.
+        Returns False if the message cannot be queued.
         """
         if (
             self.member.id not in self.peers.env.on_demand
@@ -281,8 +284,8 @@ class Connector:
                 # The old connection has recovered, so the new one is not needed.
                 connection.abort()
                 return
-            # The new connection replaces the old one. Drop the old connection even if it has
-            # stopped retransmitting, because a connector holds only one connection.
+            # The new connection replaces the old one. Drop the old connection even if TCP is no
+            # longer retransmitting on it, because a connector holds only one connection.
             self.drop()
             self.peers.drop_held_up(self.member.id)
         self.connection, self.attempt = connection, None
@@ -362,8 +365,8 @@ class PeerConnections(PeerNetwork):
     @override
     def on_topology(self, others: Sequence[Member]) -> None:
         """Maintain connections to exactly these members, at their current addresses."""
-        # Change the connections later, from a timer. Closing a connection calls back into the node,
-        # which is still applying the topology.
+        # Defer opening and closing connections to a timer. Closing a connection calls back into the
+        # node, and the node has not finished applying the new topology.
         self.later(0, lambda: self.keep(others))
 
     def keep(self, others: Sequence[Member]) -> None:
@@ -451,11 +454,12 @@ class PeerConnections(PeerNetwork):
 
     @property
     def backoff_limit_us(self) -> int:
-        """The maximum backoff of a data connection, which grows with the number of unreachable
-        members.
+        """The maximum delay between attempts to open a data connection.
+
+        The delay grows with the number of unreachable members.
         """
         # Count the unreachable members at most once per event loop iteration. A starting node
-        # connects to all members in one iteration, and would otherwise count them for every
+        # connects to all members in one iteration, and would otherwise repeat the count for every
         # connection.
         if self._counted_at != self.env.now:
             self._counted_at = self.env.now

@@ -42,7 +42,8 @@ class SessionConnection(ClientChannel):
         self.large_output = 0  # Total size of the large frames that are queued.
         self.output_bytes_max = output_bytes_max
         self.paused = False  # Whether output is backed up because the other side reads too slowly.
-        # Whether frames on this connection acknowledge that writes are in the write-ahead log.
+        # Whether frames on this connection tell the other side that its writes are in the
+        # write-ahead log.
         self.confirms_writes = False
 
     @property
@@ -59,7 +60,7 @@ class SessionConnection(ClientChannel):
 
     @abstractmethod
     def schedule_held_frames(self) -> None:
-        """Schedule the session's postponed requests, to run after the input that is waiting."""
+        """Schedule the postponed requests to run after the pending input has been handled."""
 
     @abstractmethod
     def end(self) -> None:
@@ -115,8 +116,8 @@ class ConnectionSession(ABC):
     def __init__(self, node: "Node", connection: SessionConnection) -> None:
         self.node = node
         self.connection = connection
-        # Splits the incoming bytes into frames. The server or the simulator feeds it, and passes
-        # the frames to ``handle_frames``.
+        # Splits the incoming bytes into frames. The server or the simulator feeds bytes to this
+        # reader, and passes the resulting frames to ``handle_frames``.
         self.reader = FrameReader()
 
     @abstractmethod

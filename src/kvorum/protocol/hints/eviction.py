@@ -1,4 +1,4 @@
-"""Hint eviction: frees space by removing hints whose writes enough owners already have.
+"""Hint eviction: frees space by removing hints whose writes are already on enough owners.
 
 A hint counts toward the quorum that a put promised to its client. It may therefore be removed early
 only if owners confirm that they have a version that covers it. There must be as many such owners as
@@ -22,7 +22,7 @@ from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages.handoff import CoverageQuery, CoverageResponse
 
 HINTS_PER_QUERY_MAX: Final = 64  # Maximum number of hints in one query.
-# Maximum size of the hints that are read for one query. The last hint may exceed it.
+# No more hints are added to a query once their total size has reached this many bytes.
 BYTES_PER_QUERY_MAX: Final = 1 << 20
 RESPONSE_TIMEOUT_US: Final = 1_000_000  # How long to wait for the owners' responses.
 SKIP_OWNER_US: Final = (
@@ -35,8 +35,8 @@ THRESHOLD_EIGHTHS: Final = (
     # fraction.
     7
 )
-# The value of a last-write-wins record is preceded by its dot (the id of the write) and its
-# timestamp. This is their size in bytes.
+# In a last-write-wins record, the value is preceded by the id of the write (its dot) and a
+# timestamp. This is the combined size of those two fields in bytes.
 ORDER_BYTES: Final = 24
 
 # The responses that an owner can give when it is asked whether it has a hinted write, or a newer
@@ -47,7 +47,7 @@ ON_DISK: Final = 2  # The owner has the write on disk.
 
 
 def version_metadata(record: bytes) -> bytes:
-    """Return a record without its values. The rest is enough to compare it with other versions."""
+    """Return a record without its values, which is enough for comparing versions."""
     end = values_offset(record)
     return record[: end + ORDER_BYTES] if record_flags(record, 0) & LWW else record[:end]
 
@@ -60,7 +60,7 @@ def is_covered(metadata: bytes, record: bytes) -> bool:
 
 
 class Eviction:
-    """Evicts the hints whose writes enough owners already have.
+    """Evicts hints whose writes are already stored on enough owners.
 
     It asks the owners which of the hinted writes they have, and responds to such queries from
     peers.
@@ -100,12 +100,13 @@ class Eviction:
         self._waiting: dict[int, list[bytes]] = {}
         self.queried_at = 0  # When the last query was sent.
         self._queried_owner = 0  # The owner to which the hints in the last query are addressed.
-        # For each owner, how many of the hints addressed to it have been examined in the current
-        # pass over them.
+        # For each owner, how many of that owner's hints have been examined in the current eviction
+        # pass.
         self._cursors: dict[int, int] = {}
         # The owners for which at least one hint was evicted in the current pass over their hints.
         self._evicted_for: dict[int, None] = {}
-        # For each owner without evictable hints, the time until which it is skipped.
+        # For each owner whose hints could not be evicted, the time until which those hints are not
+        # examined again.
         self._paused: dict[int, int] = {}
 
     # Sending queries.
@@ -148,7 +149,7 @@ class Eviction:
         return owner if hints.refused_at + RESPONSE_TIMEOUT_US >= shared.env.now else 0
 
     def _send_queries(self, owner: int) -> None:
-        """Take the next hints for ``owner``, and ask their keys' owners if they have the writes."""
+        """Take the next hints for ``owner``, and ask which replicas already have those writes."""
         shared = self._shared
         begin = self._cursors.get(owner, 0)
         chosen = self._hints.backlogs[owner].oldest_keys(begin, HINTS_PER_QUERY_MAX)
@@ -166,7 +167,9 @@ class Eviction:
             examined += 1
             hint = self._hints.hint(key)
             if hint is None:
-                continue  # Skip a damaged hint. Hinted handoff removes it when it tries to send it.
+                # Skip a damaged hint. Hinted handoff will remove the hint when its turn comes to be
+                # sent.
+                continue
             size += len(hint.copy)
             self._queried[key] = hint.copy, []
             metadata = version_metadata(record_of(hint.copy))
@@ -185,7 +188,7 @@ class Eviction:
             self._queried.clear()
 
     def on_response(self, member: int, response: CoverageResponse) -> None:
-        """Record an owner's response. After the last one, evict the hints that are not needed."""
+        """Record an owner's response. Once all owners have responded, evict the unneeded hints."""
         keys = self._waiting.get(member)
         if response.number != self._number or keys is None or len(keys) != len(response.states):
             return
@@ -197,7 +200,9 @@ class Eviction:
             self.evict_if_needed()
 
     def _evict_covered(self) -> None:
-        """Evict the hints whose writes enough owners have, unless they changed since the query."""
+        """Evict each hint whose write is on enough owners, unless the hint changed
+        since the query.
+        """
         shared = self._shared
         queried, self._queried = self._queried, {}
         self._waiting.clear()
@@ -221,7 +226,7 @@ class Eviction:
     # Responding to queries.
 
     def on_query(self, member: int, query: CoverageQuery) -> CoverageResponse | None:
-        """Tell a peer which of its hinted writes this node has, once those are on disk.
+        """Tell a peer which of the writes in its hints this node has, once they are on disk.
 
         Returns None if the response will be sent later, or if this node cannot respond.
         """

@@ -55,20 +55,20 @@ CREDIT_BYTES: Final = 4 << 20
 # Maximum number of hints in flight to an owner that has not yet said how many it can accept.
 INITIAL_CREDIT_ENTRIES: Final = 8
 INITIAL_CREDIT_BYTES: Final = 64 << 10
-# How long to pause the handoff to an owner after it first refuses a hint.
+# How long to pause the handoff to an owner after that owner's first refusal of a hint.
 BACKOFF_MIN_US: Final = 100_000
 BACKOFF_MAX_US: Final = 10_000_000  # The pause doubles with each further refusal, up to this limit.
-# A hint that an owner refuses can be postponed without pausing the others. This is the maximum
-# number of postponed hints per owner.
+# When an owner refuses a hint, that one hint can be postponed while the owner's other hints are
+# still sent. This is the maximum number of postponed hints per owner.
 PARKED_MAX: Final = 1_000
-# Refusals that concern only one hint, so that the owner's other hints can still be sent.
+# Refusal statuses that affect just one hint. The owner's other hints can still be sent.
 KEY_REFUSALS: Final = (MALFORMED, NOT_ASSIGNED)
 # Refusals which mean that the record was outdated, and must be read and sent again.
 READ_AGAIN: Final = (LATER, STALE_GENERATION, OTHER_EPOCH)
 
 
 class Recipient:
-    """The state of the handoff to one owner: the hints in flight, and how many it accepts."""
+    """The state of hinted handoff to one owner: the hints in flight, and the owner's limit."""
 
     __slots__ = (
         "backoff_us",
@@ -91,13 +91,14 @@ class Recipient:
         self.offered_at = -OFFER_INTERVAL_US
         self.not_before = 0  # End of the backoff after a refusal.
         self.backoff_us = BACKOFF_MIN_US  # Length of the next backoff.
-        # For each key that is being skipped, for example after a refusal, the end of its backoff.
+        # For each key whose hint is postponed, for example after a refusal, the time of the next
+        # attempt.
         self.parked: dict[bytes, int] = {}
 
     def forget_credit(self) -> None:
-        """Forget how many hints the owner accepts, so that it is asked again immediately.
+        """Forget how many hints the owner accepts, so that the owner is asked again immediately.
 
-        Only a few hints are sent until it responds.
+        Only a few hints are sent until the owner responds.
         """
         self.credit_until = -1
         self.offered_at = -OFFER_INTERVAL_US
@@ -138,7 +139,7 @@ class HintDelivery(RecordSender):
 
 
 class Handoff(Task):
-    """Sends this node's hints to their owners, and limits how fast peers send theirs."""
+    """Sends this node's hints to their owners, and limits how fast peers send hints here."""
 
     __slots__ = (
         "_background",
@@ -171,8 +172,8 @@ class Handoff(Task):
         self._current = partitions.current
         self._recipients: dict[int, Recipient] = {}
         self._offerers: dict[int, Offerer] = {}  # The members that have hints for this node.
-        # The index of the owner whose hints were sent first in the previous step. It rotates, so
-        # that the owners take turns.
+        # The index of the owner whose hints were sent first in the previous step. The index
+        # advances in each step, so that the owners take turns.
         self._first_owner_index = 0
         hints.load()
         self.wake()
@@ -253,7 +254,10 @@ class Handoff(Task):
         return True
 
     def _step(self, owner: int, keys: Backlog, allowance: int) -> int:
-        """Send an owner as many hints as it accepts and the budget permits. Return the cost."""
+        """Send an owner as many hints as its limit and the background budget allow.
+
+        Return the cost.
+        """
         recipient = self._recipients.get(owner)
         if recipient is None:
             recipient = self._recipients[owner] = Recipient()
@@ -309,9 +313,9 @@ class Handoff(Task):
         return False
 
     def _send(self, owner: int, recipient: Recipient, key: bytes) -> int:
-        """Send one hint, or remove it if it is damaged or its table was dropped.
+        """Send one hint, or remove the hint if it is damaged or its table was dropped.
 
-        Returns the cost, or 0 if the link is full.
+        Returns the cost, or 0 if the request queue for the owner is full.
         """
         shared = self._shared
         hint = self._hints.hint(key)
@@ -393,7 +397,7 @@ class Handoff(Task):
         self.wake()
 
     def on_credit(self, member: int, credit: HandoffCredit) -> None:
-        """Handle an owner's response that says how many hints may be in flight to it."""
+        """Handle an owner's message that says how many hints this node may have in flight."""
         recipient = self._recipients.get(member)
         if recipient is not None:
             recipient.credit_entries = credit.entries

@@ -57,7 +57,9 @@ class Backlog:
         # they are in order of arrival.
         self._groups: dict[int, dict[bytes, None]] = {}
         self._ages: list[int] = []  # The keys of ``_groups``, oldest interval first.
-        self.bytes = 0  # Total size of the hints. ``Hints`` updates it whenever a hint changes.
+        # Total size of the hints in bytes. The ``Hints`` class updates this total whenever a hint
+        # changes.
+        self.bytes = 0
 
     def __len__(self) -> int:
         return len(self._since)
@@ -152,24 +154,25 @@ class Hints:
         self._bytes_per_peer_max = shared.config.hint_bytes_per_peer_max
         # For each partition, the size of each hint by key.
         self._by_partition: dict[int, dict[bytes, int]] = {}
-        # The keys of the hints that wait for each owner. Indexing creates an empty entry, so use
-        # the ``backlog`` method for lookups.
+        # The keys of the hints that wait for each owner. Use the ``backlog`` method for lookups,
+        # because subscripting this defaultdict creates an empty entry.
         self.backlogs: defaultdict[int, Backlog] = defaultdict(Backlog)
         self.bytes = 0  # Total size of all hints.
         self.refusal = ""  # The reason for the last refusal by ``keep_hint``.
         self.refused_at = -FOREVER  # When a hint was last refused for lack of space.
-        # The partitions whose hints may be addressed to former owners. Each maps to the keys that
-        # remain to be checked, or to None if all must be checked.
+        # The partitions whose hints might still be addressed to former owners. Each partition maps
+        # to the keys that remain to be checked, or to None if all its keys must be checked.
         self.outdated: dict[int, list[bytes] | None] = {}
-        # The scan over the stored hints with which ``load`` rebuilds the index, one chunk per call.
+        # Scans the stored hints, so that ``load`` can rebuild the in-memory index one chunk at a
+        # time.
         self._load_scanner = Scanner(shared.store, SPACE_HINTS, BEYOND_HINTS)
         self.loaded = False  # Whether the index has been fully rebuilt since the start.
 
     # Reading.
 
     def read(self, key: bytes, partition_key: bytes) -> bytes | None:
-        """Return the record in a key's hint: None if there is no hint, or empty if
-        it is damaged.
+        """Return the record in a key's hint, None if there is no hint, or ``b""`` for a damaged
+        hint.
         """
         stored = self._records.get_hinted(key)
         if not stored:
@@ -310,7 +313,7 @@ class Hints:
         )
 
     def reassign(self, key: bytes, hint: Hint) -> None:
-        """Readdress a hint to all current owners if it is addressed to a former owner."""
+        """If a hint is addressed to a former owner, readdress the hint to all current owners."""
         shared = self._shared
         partition = shared.ring.partition_of_engine_key(key)
         write_replicas = shared.ring.write_replicas(partition)
@@ -331,9 +334,7 @@ class Hints:
         self._on_full()
 
     def has_room(self, key: bytes, owners: tuple[int, ...], size: int) -> bool:
-        """Return whether the key's hint can be replaced by one of ``size`` bytes
-        within the limits.
-        """
+        """Return whether the size limits allow the key's hint to grow to ``size`` bytes."""
         partition = self._shared.ring.partition_of_engine_key(key)
         size += len(key)
         before = self._by_partition.get(partition, {}).get(key, 0)
@@ -436,15 +437,16 @@ class Hints:
             write_replicas = shared.ring.write_replicas(partition)
             if any(owner not in write_replicas for owner in hint.owners):
                 # This hint is addressed to a member that no longer owns the partition, because the
-                # topology changed before this node started. Have the partition's hints readdressed.
+                # topology changed before this node started. Mark the partition, so that its hints
+                # are readdressed to the current owners.
                 self.outdated[partition] = None
         if rows:
             return
         damaged = [key for key in shared.store.buffer.quarantined() if key[:1] == SPACE_HINTS]
         if damaged and not shared.store.writable:
             return
-        # Remove damaged hints now. They are not in the index, so hinted handoff would never remove
-        # them, and any hint for a key prevents the removal of that key's tombstone.
+        # Remove damaged hints now. Hinted handoff would never remove them, because they are not in
+        # the index. If they stayed, they would prevent the removal of their keys' tombstones.
         for stored_key in damaged:
             self.discard_damaged(SPACE_RECORDS + stored_key[1:])
         self.loaded = True

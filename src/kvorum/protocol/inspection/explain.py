@@ -69,7 +69,7 @@ class Inspection:
 
     def _local_record(self, request: int, key: bytes) -> LocalRecord:
         shared = self._shared
-        # Read the key only if it belongs to a table record. The store's other keys hold internal
+        # Read the key only if it is the key of a table record. The store's other keys hold internal
         # data, which must not be decoded as a record.
         stored = shared.store.get(key) if key[:1] == SPACE_RECORDS else None
         if stored is None:
@@ -134,9 +134,10 @@ class Inspection:
             self._finish(self._number)
 
     def _request_record(self, member: int, key: bytes, explanation: _PendingExplain) -> LocalRecord:
-        """Ask a member for its stored record, and return the result to show until it responds.
+        """Ask a member for its stored record, and return a provisional result for that member.
 
-        For another member, that is a placeholder. For this node, it is the record itself.
+        For another member, the result is a placeholder until the response arrives. For this node,
+        the result is the record itself.
         """
         if member == self._shared.me:
             return self.local_read(0, key)

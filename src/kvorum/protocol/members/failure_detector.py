@@ -72,8 +72,8 @@ class ProbeRound:
         self.answered = False
         # Number of other members (helpers) that were asked to probe the target for this node.
         self.helpers = 0
-        # Number of the members asked to help that reported that they could not reach the target
-        # either.
+        # Number of helpers (members asked to probe the target for this node) that have reported
+        # that they could not reach the target.
         self.nacks = 0
 
 
@@ -86,7 +86,7 @@ class IndirectProbe(NamedTuple):
 
 
 class Suspicion:
-    """Tracks a member that is suspected of failure, until it responds or is declared dead."""
+    """Tracks a member that is suspected of having failed, until it responds or is declared dead."""
 
     __slots__ = ("began", "confirmed_by", "deadline", "is_local", "member")
 
@@ -135,7 +135,7 @@ class FailureDetector:
         self._order: list[int] = []
         # Index of the next target in ``_order``, which is shuffled again after each pass.
         self._next = 0
-        # Members to probe ahead of their turn, because their connections have closed.
+        # Members whose connections have closed, and that are therefore probed before the others.
         self._urgent: dict[int, None] = {}
         self._urgent_last = False
         self._round: ProbeRound | None = None
@@ -208,8 +208,8 @@ class FailureDetector:
         self._round = ProbeRound(current, number, env.now)
         env.counters.probes += 1
         if env.send(target, Probe(number, env.now, self._gossip.news_for(target))):
-            # Allow extra time for another region, where the network latency alone can reach the
-            # probe timeout.
+            # Allow extra time if the target is in another region, because the network latency alone
+            # can be as long as the probe timeout.
             latency = env.links[target].latency.mean if self._core.ring.is_remote(target) else 0
             self._core.timers.at(
                 env.now + latency + self._timeout_us * (1 + self.health),
@@ -219,7 +219,7 @@ class FailureDetector:
             self.probe_indirectly(self._round)
 
     def _probe_gone(self) -> None:
-        """Probe the next member that is dead or has left, if there is a connection to it."""
+        """Probe the next member that is dead or has left, provided that it is connected."""
         gone = self._members.gone
         if gone:
             member = next(iter(gone))
@@ -230,8 +230,8 @@ class FailureDetector:
     def probe_now(self, member: int) -> bool:
         """Probe a member immediately, in addition to the periodic probes.
 
-        The probe also tells the member if it is considered down. Returns False if there is no
-        connection.
+        If the member is considered down, the probe informs the member of that. Returns False if
+        there is no connection.
         """
         news = self._gossip.news_for(member)
         return self._core.env.send(member, Probe(self._next_number(), self._core.env.now, news))
@@ -271,7 +271,7 @@ class FailureDetector:
         env.counters.indirect_probes += round_.helpers
 
     def _evaluate_round(self, round_: ProbeRound) -> None:
-        """Suspect the probed member, unless it has answered the probe or a read or write."""
+        """Suspect the probed member, unless it has responded to the probe, a read or a write."""
         target = round_.target
         link = self._core.env.links.get(target)
         if round_.answered or (link is not None and link.last_response_at > round_.began):
@@ -317,7 +317,7 @@ class FailureDetector:
             self._core.env.send(relay.requester, ProbeRelayed(relay.number, news))
 
     def on_request(self, member: int, request: ProbeRequest) -> ProbeNack | None:
-        """Probe a target on behalf of ``member``. Returns a nack if that is not possible."""
+        """Probe a target on behalf of ``member``. Returns a nack if the target cannot be probed."""
         if (
             self._members.of(request.target) is None
             or len(self._indirect_probes) >= INDIRECT_PROBES_MAX
@@ -355,7 +355,7 @@ class FailureDetector:
             round_.answered = True
 
     def on_nack(self, nack: ProbeNack) -> None:
-        """Record that a member that was asked to probe the target could not reach it."""
+        """Record that a member that probed the target on this node's behalf got no response."""
         round_ = self._round
         if round_ is not None and round_.number == nack.number and round_.nacks < round_.helpers:
             round_.nacks += 1
@@ -388,7 +388,7 @@ class FailureDetector:
         )
 
     def on_confirmation(self, belief: MemberStatus) -> bool:
-        """Count a confirmation of an existing suspicion, and return whether it was counted."""
+        """Count another member's confirmation of a suspicion. Return False if it is ignored."""
         suspicion = self._suspicions.get(belief.member)
         if suspicion is None or belief.by in suspicion.confirmed_by or not belief.by:
             return False
@@ -400,9 +400,10 @@ class FailureDetector:
 
     @property
     def _confirmations_wanted(self) -> int:
-        """How many other members must confirm a suspicion for it to have the shortest timeout.
+        """The number of confirmations from other members that give a suspicion its shortest
+        timeout.
 
-        The result is 0 if the cluster has too few members for that.
+        The result is 0 if the cluster is too small to provide them.
         """
         return CONFIRMATIONS if len(self._members) - 1 >= CONFIRMATIONS else 0
 

@@ -36,11 +36,11 @@ from kvorum.wire.messages.gossip import (
 
 # After it starts, a node exchanges its full gossip state (a push-pull) with this many members.
 START_PULLS: Final = 3
-# Full state exchanges (push-pulls) become rarer in a large cluster. For every this many members,
-# the configured interval is added once more.
+# Full state exchanges (push-pulls) become rarer as the cluster grows. The time between them
+# increases by the configured interval for each group of this many members.
 MEMBERS_PER_PULL_INTERVAL: Final = 128
-# A member that gossips outdated member states is sent the newer ones. At most this many are queued
-# for each member.
+# If a peer gossips outdated member states, this node sends it the newer states. At most this many
+# such corrections are queued for each peer.
 CORRECTIONS_MAX: Final = 2
 # Maximum number of entries in ``Gossip._compared``, which remembers the recent attempts to
 # reconcile topology and table versions with peers.
@@ -66,11 +66,10 @@ class Gossip:
         # This node's own membership state, which every gossip message carries.
         self.own = core.handshakes.own_belief()
         self._number = 0
-        # For each member, the newer member states to send it, because it has gossiped outdated
-        # ones.
+        # For each peer that has gossiped outdated member states, the newer states to send back.
         self._corrections: dict[int, dict[int, MemberStatus]] = {}
         # When this node last tried to reconcile with a peer whose topology or tables differed. The
-        # key consists of the peer's versions and this node's versions.
+        # dictionary key consists of the topology and table versions of both nodes.
         self._compared: dict[tuple[int, int, int, int], int] = {}
         self._pulls_left = START_PULLS
         self._fetched_at = -FETCH_INTERVAL_US
@@ -162,7 +161,8 @@ class Gossip:
             and current.state != MemberState.ALIVE
             and current not in news.statuses
         ):
-            # A member must learn that it is suspected or declared dead, so that it can refute that.
+            # Tell the member that it is suspected or declared dead, so that it can announce that it
+            # is alive.
             news.statuses.append(current)
         self._core.broadcasts.piggyback(news, member)
         return news
@@ -170,7 +170,7 @@ class Gossip:
     # Push-pull.
 
     def on_open(self, member: int) -> None:
-        """Exchange the full state on a new connection, if it is one of the first since startup."""
+        """Exchange the full gossip state with a member, if it is among the first to connect."""
         if self._pulls_left:
             self._pulls_left -= 1
             self.pull(member)
@@ -223,7 +223,7 @@ class Gossip:
         return core.env.send(member, TopologyPull(core.topology_sync.newest.epoch))
 
     def fetch_topology(self, member: int) -> bool:
-        """Fetch the topology from a member whose requests or refusals show that it has a newer one.
+        """Fetch the topology from a member whose requests or refusals revealed a newer version.
 
         Returns False, without asking, if this node has asked too recently.
         """

@@ -90,12 +90,12 @@ class Membership:
     # Connections.
 
     def on_control_open(self, member: int) -> None:
-        """Probe a member and exchange gossip with it, once the control connection to it is open."""
+        """Probe a member and exchange gossip with it when its control connection has opened."""
         self.detector.probe_now(member)
         self.gossip.on_open(member)
 
     def renew(self, start: "StoreStart") -> None:
-        """Gossip the id of this node's data store if the store has been given a new one."""
+        """If this node's data store has been given a new id, announce that id by gossip."""
         own = self.gossip.own
         if own.store_id != start.store_id:
             self.gossip.own = msgspec.structs.replace(
@@ -150,7 +150,7 @@ class Membership:
             and env.now - link.last_response_at < UNRESPONSIVE_AFTER_US
         )
         if is_responsive and not certain:
-            # Tell the member that it was declared dead, so that it can refute that.
+            # Tell the member that it was declared dead, so that it can announce that it is alive.
             self.detector.probe_now(member)
             return
         env.drop_peer(member)

@@ -31,19 +31,22 @@ from kvorum.protocol.replicas.table_stats import EncodedTableStats
 from kvorum.protocol.shared_state import SharedState
 from kvorum.storage.store import Store
 
-# Minimum size of a partition's bit mask of owners. It is larger with more than 15 owners.
+# Minimum size in bytes of a partition's bit mask of owners. The mask is larger if there are more
+# than 15 owners.
 MASK_BYTES: Final = 2
-LATEST_EPOCH: Final = 1 << 62  # A value greater than any real epoch.
+LATEST_EPOCH: Final = 1 << 62  # A value greater than any real topology version number (epoch).
 
 
 class Checkpoint(msgspec.Struct, array_like=True):
     """The state that a clean shutdown saves for the next start."""
 
-    leaves: bytes = b""  # The Merkle leaves, 64 bits each. Empty if some of them were unknown.
+    # The hashes in the leaves of the Merkle trees, 64 bits each, or empty if some hashes were
+    # unknown.
+    leaves: bytes = b""
     # For each partition, a bit mask of the owners with which this node must still run anti-entropy
     # (see ``CatchUp.encoded``). If the field is empty, every partition must sync with all owners.
     awaited: bytes = b""
-    # The storage engine keys of the records that may be removable, such as tombstones.
+    # The storage engine keys of the records that are candidates for removal, such as tombstones.
     noted: list[bytes] = msgspec.field(default_factory=list)
     # The partitions that must be scanned for more removable records, each with the wall time at
     # which the scan is due.
@@ -94,9 +97,10 @@ class CatchUp:
         self._shared = shared
         self._partitions = partitions
         partitions = partitions
-        self.losses = 0  # How many times this node may have lost records since it started.
-        # The value of ``losses`` when this node last may have lost records in all partitions at
-        # once.
+        # The number of events since startup, such as a damaged record, in which this node might
+        # have lost data.
+        self.losses = 0
+        # The value of ``losses`` after the latest possible data loss that affected all partitions.
         self._lost_all = 0
         ring = partitions.ring
         size = self._mask_bytes = _mask_bytes(ring)
@@ -106,9 +110,9 @@ class CatchUp:
                 mask = int.from_bytes(awaited[offset : offset + size], "little")
                 owners = partition.owners
                 if partition.awaited or partition.role < ReplicaRole.PENDING:
-                    # The saved state does not apply to this partition. If its owners have changed
-                    # since the shutdown, it already waits for the new owners. If this node does not
-                    # receive its writes, it has nothing to wait for.
+                    # Ignore the saved state of this partition. Either its owners have changed since
+                    # the shutdown, and it is already waiting to sync with the new owners, or this
+                    # node does not receive its writes and need not sync.
                     continue
                 if mask >> len(owners):
                     partitions.await_all(partition)
@@ -120,31 +124,33 @@ class CatchUp:
             self.await_all()
 
     def await_all(self) -> None:
-        """Make every partition catch up, because records may be missing from any of them."""
+        """Require anti-entropy for every partition, because any of them might be
+        missing records.
+        """
         self.losses += 1
         self._lost_all = self.losses
         for partition in self._partitions.held():
             self._partitions.await_all(partition)
 
     def clear_complete_flags(self) -> None:
-        """Stop claiming to have all records of any partition, because some may have been lost."""
+        """Mark all partitions as incomplete, because records may have been lost."""
         self._partitions.clear_complete(self._partitions.held())
         self.await_all()
 
     def clear_complete_flag(self, number: int) -> None:
-        """Stop claiming to have all records of a partition, because its replica was stale."""
+        """Mark a partition as incomplete, because its local replica was found to be stale."""
         self._partitions.clear_complete([self._partitions.get(number)])
         self.on_record_lost(number)
 
     def on_record_lost(self, number: int) -> None:
-        """Make a partition catch up, because it has lost a record."""
+        """Require anti-entropy for a partition, because its local replica has lost a record."""
         self.losses += 1
         partition = self._partitions.get(number)
         partition.lost_at = self.losses
         self._partitions.await_all(partition)
 
     def require_sync_with(self, number: int, members: tuple[int, ...]) -> None:
-        """Require an anti-entropy run with each of these members that starts after this call."""
+        """Require a new anti-entropy run with each of these members. Earlier runs do not count."""
         self.losses += 1
         partition = self._partitions.get(number)
         partition.lost_at = self.losses

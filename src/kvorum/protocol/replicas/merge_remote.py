@@ -46,7 +46,9 @@ class Merger:
         """
         held = self._records.get(key)
         if is_damaged(held) and self._buffer.unavailable_reason:
-            return False  # The local record only looks damaged, because the engine is unavailable.
+            # The local record appears damaged, but the real cause is that the storage engine is
+            # unavailable.
+            return False
         self.merge_in(key, held, copy, record_offset(copy))
         return True
 
@@ -58,9 +60,9 @@ class Merger:
         generations = self._generations
         if generations.reaped_lately and generations.was_reaped(key, copy[offset:]):
             # The owners agreed to remove this version, but the sender missed that removal. If the
-            # whole record was removed, the sender's own cleanup will deal with it. If a local
-            # record remains, only old version vector entries were removed. The two replicas would
-            # then keep differing, so queue the key for another removal round.
+            # whole record was removed here, the sender will remove its own record later. If a local
+            # record remains, the removal affected only old version vector entries, and the two
+            # replicas would keep differing. In that case, queue the key for another removal.
             if held:
                 self._records.recheck_in_next_round(key)
             return
@@ -70,7 +72,7 @@ class Merger:
             self._merge(key, held, copy, offset)
 
     def _merge(self, key: bytes, held: bytes, copy: bytes, offset: int) -> None:
-        """Store the record that supersedes the other one, or else the merge of both."""
+        """Store whichever of the two records is newer, or their merge if neither is."""
         own = local_dot_of(held)
         if held[HEAD_BYTES:offset] != copy[HEAD_BYTES:offset] or record_offset(held) != offset:
             # The two records have the same storage key but different partition keys. A collision of

@@ -70,8 +70,8 @@ class ReplicaState(IntEnum):
     # writes.
     CATCHING_UP = 3
     SERVING = 4  # Accepts writes and serves reads.
-    # The replica has missed a tombstone removal, so it may contain deleted values. Its records are
-    # being quarantined, and it will then be refilled from the other owners.
+    # The replica has missed a tombstone removal, so it might contain deleted values. Its records
+    # are being quarantined, and the replica will then be refilled from the other owners.
     STALE = 5
 
 
@@ -106,12 +106,14 @@ class Partition:
         # The partition's reap generation on this node. It increases before each removal of
         # tombstones, and records that were read under a lower generation are refused.
         self.generation = FIRST_GENERATION
-        # The latest reap generation in which records are known to have been removed. A replica that
-        # never reached this generation has missed that removal.
+        # The latest reap generation (a number that increases before each tombstone removal) in
+        # which records are known to have been removed. A replica that never reached this generation
+        # has missed that removal.
         self.dropped = FIRST_GENERATION
         # Whether this store has held all records of the partition at some time.
         self.complete = False
-        # The members that may have writes that this replica lacks.
+        # The members with which this replica must still run anti-entropy, because they might have
+        # writes that it lacks.
         self.awaited: tuple[int, ...] = ()
         # During a move: the owners that this node has not synced with since the partition's
         # assignment last changed.
@@ -119,9 +121,9 @@ class Partition:
         # The node's count of data loss events (``CatchUp.losses``) when this partition last lost
         # records.
         self.lost_at = 0
-        # Set if another node's report shows that this replica has missed a tombstone removal, but
-        # the store could not be written to at that time. It holds the reported ``generation`` and
-        # ``dropped``.
+        # Evidence from another node that this replica has missed a tombstone removal, or None. The
+        # evidence is kept here if it arrives while the store is not writable. It consists of the
+        # reported ``generation`` and ``dropped``.
         self.stale_proof: tuple[int, int] | None = None
 
     def awaits(self, member: int) -> bool:
@@ -167,8 +169,8 @@ class Partitions:
         self.initializing: dict[int, Partition] = {}
         self.verifying: dict[int, Partition] = {}
         self.stale: dict[int, Partition] = {}
-        # The partitions that may lack writes until they have synced with certain members
-        # (``Partition.awaited``).
+        # The partitions that might be missing writes until this node has run anti-entropy with the
+        # members in ``Partition.awaited``.
         self.awaiting: dict[int, Partition] = {}
         # The moving partitions that this node has not yet synced with all owners
         # (``Partition.unsynced_owners``).
@@ -177,25 +179,28 @@ class Partitions:
         # if this node serves the partition in a certain way, and ``NOT_READY`` otherwise.
         # ``current`` covers the partitions that this node serves in any role.
         self.current = [NOT_READY] * ring.partitions
-        # The reap generation of each partition whose writes this node stores as records rather than
-        # as hints, or ``NOT_READY``.
-        self.writable = [NOT_READY] * ring.partitions
-        # The reap generation of each partition that this node serves as an owner, or ``NOT_READY``.
-        self.owned = [NOT_READY] * ring.partitions
-        # The reap generation of each partition for which this node takes part in anti-entropy, or
+        # For each partition, the reap generation (which increases before each tombstone removal) if
+        # this node stores the partition's writes as records and not as hints. Otherwise
         # ``NOT_READY``.
+        self.writable = [NOT_READY] * ring.partitions
+        # For each partition, the reap generation (which increases before each tombstone removal) if
+        # this node serves the partition as an owner. Otherwise ``NOT_READY``.
+        self.owned = [NOT_READY] * ring.partitions
+        # For each partition, the reap generation (which increases before each tombstone removal) if
+        # this node takes part in the partition's anti-entropy. Otherwise ``NOT_READY``.
         self.synced = [NOT_READY] * ring.partitions
-        # For each partition, the epoch in which the cluster last changed its assignment, or 0 if it
-        # never has. Requests from a coordinator with an older epoch are refused.
+        # For each partition, the topology version (epoch) in which the partition's assignment last
+        # changed, or 0 if it has never changed. Requests from a coordinator with an older topology
+        # are refused.
         self.epochs = [0] * ring.partitions
         # For each partition, 1 if the replica may lack acknowledged writes.
         self.behind = [0] * ring.partitions
         # Partitions that are no longer assigned to this node and whose records must still be
         # deleted.
         self._unassigned: list[int] = []
-        # A bitmap with each partition's ``complete`` flag, in the form in which it is stored. It is
-        # kept up to date and not rebuilt for each write, because it is written thousands of times
-        # if all replicas on a disk turn out to be stale.
+        # A bitmap with each partition's ``complete`` flag, in its stored format. The bitmap is
+        # updated in place, because rebuilding it for each write would be slow: it is written
+        # thousands of times if all replicas on a disk turn out to be stale.
         self._complete = bytearray(ring.partitions + 7 >> 3)
         self._load()
 
@@ -262,7 +267,9 @@ class Partitions:
         ]
 
     def entered(self) -> Iterable[Partition]:
-        """Return the partitions whose reap generation is above the initial one, assigned or not."""
+        """Return the partitions, assigned to this node or not, whose reap generation was ever
+        raised.
+        """
         return [partition for partition in self._all.values() if partition.generation]
 
     @property
@@ -284,13 +291,13 @@ class Partitions:
         changed = self.ring.apply_topology(topology)
         if had_far and not self.ring.remote_entries:
             for partition in list(self.awaiting.values()):
-                # The last remote region has been removed, so stop waiting for a replica there that
-                # has more records than those in this region.
+                # The last remote region has been removed, so stop waiting to sync with a replica in
+                # another region.
                 self._stop_waiting_for(partition, ANY_COMPLETE_REPLICA)
         if self.ring.remote_entries and not had_far:
-            # The topology now has other regions, so a replica that is catching up may also need
-            # records from there. This happens when a node with a new disk starts with the initial
-            # topology, which has only one region.
+            # The topology now has other regions, so a replica that is still fetching missed writes
+            # may also need records from those regions. This happens when a node with a new disk
+            # starts with the initial topology, which has only one region.
             for partition in list(self.awaiting.values()):
                 self._await_new(partition, partition.awaited)
         for number in changed:
@@ -348,8 +355,8 @@ class Partitions:
             if is_agreed(ring.topology):
                 self._forget(partition)
         elif partition.state in WRITABLE_STATES:
-            # Recompute the per-partition lists that requests read, because they depend on this
-            # node's role.
+            # Recompute the per-partition lists that are consulted for every request, because the
+            # lists depend on this node's role.
             self.open(partition)
         elif partition.state == ReplicaState.ABSENT:
             low, high = ring.partition_range(number)
@@ -387,7 +394,7 @@ class Partitions:
         return tuple(others)
 
     def _forget(self, partition: Partition) -> None:
-        """Schedule the replica for deletion, and reset its state. The owners have its data."""
+        """Schedule the local replica for deletion and reset its state. The owners have the data."""
         self._unassigned.append(partition.number)
         if partition.generation:
             partition.generation = partition.dropped = FIRST_GENERATION
@@ -399,7 +406,7 @@ class Partitions:
         return left
 
     def _store_epoch(self) -> None:
-        """Store the per-partition state that depends on the topology, and then the epoch."""
+        """Store the per-partition state that depends on the topology, then the topology version."""
         self.store_initializing()
         self.store_complete_flags()
         self._store.put(KEY_EPOCH, self.ring.epoch.to_bytes(8, "little"))
@@ -543,7 +550,7 @@ class Partitions:
             self.await_members(partition, remaining)
 
     def clear_complete(self, partitions: Iterable[Partition]) -> None:
-        """Stop claiming to have all records of these partitions, as some may have been lost."""
+        """Mark these partitions as incomplete, because records may have been lost."""
         for partition in partitions:
             self._set_complete(partition, False)
         self.store_complete_flags()
@@ -558,7 +565,7 @@ class Partitions:
 
     @property
     def complete_flags(self) -> bytes:
-        """A bitmap of the partitions whose records this store has held completely at some time."""
+        """A bitmap of the partitions for which this store has at some time held all records."""
         return bytes(self._complete)
 
     def store_complete_flags(self) -> None:
@@ -569,7 +576,7 @@ class Partitions:
 
 
 def is_agreed(topology: Topology) -> bool:
-    """Return whether the cluster agreed on this topology, as opposed to an operator writing it."""
+    """Return whether this topology was agreed by the cluster, and not written by an operator."""
     return bool(topology.previous)
 
 

@@ -42,11 +42,12 @@ from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages.reaping import GenerationQuery, GenerationState, GenerationStates
 
-# A new replica asks the partition's other nodes for their reap generation. After the first
-# response, it waits at most this long for the rest.
+# A new replica asks the partition's other nodes for the reap generation (a number that increases
+# before each tombstone removal). After the first response, the replica waits at most this long for
+# the other responses.
 ADOPTION_TIMEOUT_US: Final = 1_000_000
-# After a restart, a replica waits at most this long for another node to confirm that it has missed
-# no tombstone removal.
+# After a restart, a replica waits at most this long for another node to confirm that the replica
+# has missed no tombstone removal.
 CONFIRM_TIMEOUT_US: Final = 1_000_000
 # Minimum interval between two queries for the reap generation of the same partition.
 QUERY_INTERVAL_US: Final = 20_000
@@ -130,8 +131,9 @@ class ReapGenerations:
         self._records = records
         self._partitions = partitions
         self._partition_of = shared.ring.partition_of_engine_key
-        # For each partition whose replica was found stale, the reap generation at which it was
-        # replaced. Writes under lower generations went into the stale replica.
+        # For each partition whose local replica was found stale, the reap generation at which that
+        # replica was replaced. Writes that were made under lower generations went into the stale
+        # replica.
         self._stale_below: dict[int, int] = {}
         # For each partition, when this node last asked the partition's other nodes for their reap
         # generation.
@@ -139,18 +141,20 @@ class ReapGenerations:
         # The reap generations that each member has most recently reported.
         self._reported: dict[int, _GenerationReport] = {}
         self._first_reported_at = -1
-        # The versions that were removed under each partition's current reap generation, as digests
-        # by partition and key. If such a version arrives again, it is not stored.
+        # Digests of the versions that the latest tombstone removal has removed, by partition and
+        # key. If a peer sends such a version again, it is not stored.
         self._reaped: dict[int, dict[bytes, bytes]] = {}
         if partitions.verifying:
             shared.timers.at(shared.env.now + CONFIRM_TIMEOUT_US, self._end_verification)
         if partitions.initializing and not self._members_to_query():
-            # New replicas are normally initialized when another node's report arrives. There is no
-            # other node to ask, so use a timer to initialize them.
+            # A new replica is normally initialized when another node reports the partition's state.
+            # This node has no other node to ask, so a timer triggers the initialization.
             shared.timers.at(shared.env.now, self._ask_again)
 
     def known(self, partition: int) -> int:
-        """Return a partition's reap generation here, even if this node does not serve it."""
+        """Return this node's reap generation for a partition, even for one that it
+        does not serve.
+        """
         return self._partitions.get(partition).generation
 
     def dropped(self, partition: int) -> int:
@@ -163,12 +167,17 @@ class ReapGenerations:
     # Raising a partition's reap generation.
 
     def enter(self, partition: int, generation: int, dropped: int) -> None:
-        """Raise a partition's reap generation, and log that before any write that depends on it."""
+        """Raise a partition's reap generation, which must happen before tombstones are removed.
+
+        The new generation enters the write-ahead log before any write that depends on it.
+        """
         self._reaped.pop(partition, None)
         self._partitions.enter(self._partitions.get(partition), generation, dropped)
 
     def record_drop(self, partition: int, generation: int) -> None:
-        """Record that records will be removed under ``generation``, this node's current one."""
+        """Note that records are about to be removed in ``generation``, the current
+        reap generation.
+        """
         self._partitions.record_drop(self._partitions.get(partition), generation)
 
     def learn(self, partition: int, generation: int, dropped: int) -> bool:
@@ -252,7 +261,7 @@ class ReapGenerations:
         return sorted(holders - {self._shared.me})
 
     def _ask_all(self) -> bool:
-        """Ask the members that may know a new replica's reap generation for it.
+        """Query the members that might know the reap generation of a new local replica.
 
         Return whether there are any such members.
         """
@@ -326,9 +335,9 @@ class ReapGenerations:
                 self.learn(number, generation, dropped)
                 partition = verifying.get(number)
                 if partition is not None and partition.generation < dropped <= generation:
-                    # The report shows that this replica has missed a tombstone removal, but
-                    # ``learn`` could not quarantine it because the store is not writable. Keep the
-                    # evidence for later.
+                    # The report shows that this replica has missed a tombstone removal. ``learn``
+                    # could not quarantine the replica, because the store is not writable, so keep
+                    # the evidence for later.
                     partition.stale_proof = (generation, dropped)
         for number, partition in list(verifying.items()):
             if (
@@ -431,7 +440,7 @@ class ReapGenerations:
             self._reported.clear()
 
     def _has_enough_reports(self, partition: int, reported: list[int]) -> bool:
-        """Return whether enough nodes have reported a reap generation, given several regions.
+        """Return whether enough nodes have reported a reap generation in a multi-region cluster.
 
         One report is enough if its sender already knows the partition's generation, because that
         node has taken part in the last tombstone removal. Otherwise an owner in every other region
@@ -462,7 +471,10 @@ class ReapGenerations:
 
     # Stale replicas.
     def _retire(self, partition: int, generation: int, dropped: int) -> None:
-        """Quarantine the local replica, which missed the removal in reap generation ``dropped``."""
+        """Quarantine the local replica, because it has missed a tombstone removal.
+
+        ``dropped`` is the reap generation in which that removal took place.
+        """
         self._partitions.set_state(self._partitions.get(partition), ReplicaState.STALE)
         self._stale_below[partition] = generation
         self._on_stale_replica(partition, generation, dropped)

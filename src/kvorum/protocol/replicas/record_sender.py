@@ -16,7 +16,8 @@ from kvorum.protocol.replicas.reap_generations import ReapGenerations
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.batch_client import LATER, OK, STALE_GENERATION, ReplyHandler
 
-# A status that no peer sends: the connection was lost before the response arrived.
+# A local status, never sent by a peer, which means that the connection was lost before the response
+# arrived.
 LOST: Final = -1
 
 
@@ -92,7 +93,9 @@ class RecordSender(ReplyHandler):
 
     @override
     def on_record(self, peer: int, generation: int, record: bytes) -> None:
-        """Treat this as a refusal, because a record is not a valid response to a put."""
+        """Treat a response with a record as a refusal, because it is not a valid
+        response to a put.
+        """
         self.end(LATER)
 
     @override

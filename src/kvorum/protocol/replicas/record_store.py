@@ -51,13 +51,13 @@ from kvorum.protocol.replicas.table_stats import TableStatsIndex
 from kvorum.protocol.shared_state import SharedState
 
 CHECKPOINT_CANDIDATES_MAX: Final = (
-    # Maximum number of keys of removable records (reap candidates) that are saved at a clean
-    # shutdown.
+    # A clean shutdown saves the keys of records that are candidates for removal, such as
+    # tombstones. This is the maximum number of saved keys.
     4096
 )
 REAP_CANDIDATES_MAX: Final = (
-    # Maximum number of keys of removable records (reap candidates) that are tracked for one
-    # partition. A scan finds the others later.
+    # Maximum number of candidates for removal, such as tombstones, that are tracked for one
+    # partition. A later scan finds any further candidates.
     256
 )
 NOW: Final = 0  # The time in ``due`` for a partition that should be scanned immediately.
@@ -104,8 +104,8 @@ class RecordStore:
         self._actors_usual: i64 = ring.n
         self._buffer = store.buffer
         self._put = store.put  # The simulator replaces ``Store.put`` to observe writes.
-        # Whether the simulator has replaced ``Store.put`` to observe writes. If not, ``write``
-        # bypasses that method and calls the write buffer directly, which is faster.
+        # Whether the simulator has replaced ``Store.put`` to observe writes. If it has not,
+        # ``write`` bypasses ``Store.put`` and calls the write buffer directly, which is faster.
         self._is_watched = store.put != store.buffer.put
         # The next two dictionaries hold the keys of records that may be removable (reap
         # candidates), by partition. A record may have changed since it was listed, so it is
@@ -133,8 +133,9 @@ class RecordStore:
         return stored_record_of_hint(stored) if stored else stored
 
     def write(self, key: bytes, held: bytes | None, copy: bytes) -> None:
-        """Replace the stored record ``held`` by ``copy``. ``held`` must be the
-        result of ``get``.
+        """Replace the stored record ``held`` with the record ``copy``.
+
+        ``held`` must be the result of ``get``.
         """
         head = record_head(copy)
         if (
@@ -148,8 +149,8 @@ class RecordStore:
         if (
             held is None
             or len(held) != len(copy)
-            # A value may have replaced a tombstone of the same length or the reverse, which changes
-            # the table's record count.
+            # Even if the length is unchanged, the table's record count changes when a value
+            # replaces a tombstone or a tombstone replaces a value.
             or (head | record_head(held)) >> FLAGS_SHIFT & HAS_TOMBSTONE
         ):
             self.table_stats.change(key, held, copy)
@@ -158,8 +159,8 @@ class RecordStore:
         else:
             self._buffer.put(key, copy)
         if is_damaged(held):
-            # The replaced record was damaged, so this replica has lost data. It does not count
-            # toward read quorums until it has caught up.
+            # The replaced record was damaged, so this replica has lost data. The replica does not
+            # count toward read quorums until anti-entropy has restored the data.
             self._catch_up.on_record_lost(self._shared.ring.partition_of_engine_key(key))
             kind = self._shared.kind_of(key)
             if kind is not None:
@@ -248,9 +249,7 @@ class RecordStore:
         _put_earlier(self.data_due, partition, at + longer)
 
     def without_data(self, key: bytes, copy: bytes) -> bytes:
-        """Return a record without its data if it expired over an hour ago, and
-        otherwise unchanged.
-        """
+        """Return the record, with its data removed if the value expired over an hour ago."""
         at = record_offset(copy)
         if (
             not record_flags(copy, at) & EXPIRES
@@ -265,8 +264,9 @@ class RecordStore:
         return copy[:at] + without_data(copy[at:])
 
     def drop_data(self, key: bytes, held: bytes) -> bytes:
-        """Drop a stored record's data if it expired long enough ago. Return the
-        record now stored.
+        """Discard a stored record's data if the value expired over an hour ago.
+
+        Return the record that is stored afterwards.
         """
         copy = self.without_data(key, held)
         if copy == held or not self._store.writable:
@@ -275,7 +275,9 @@ class RecordStore:
         return copy
 
     def recheck_in_next_round(self, key: bytes) -> None:
-        """Queue a record for the next removal round, because another owner's version differs."""
+        """Queue a record for the next tombstone removal, because another owner's
+        version differs.
+        """
         self._add_candidate(self.many_actors, key)
 
     def candidate_capacity(self, partition: int) -> int:

@@ -24,10 +24,14 @@ from kvorum.protocol.replicas.table_stats import EncodedTableStats
 from kvorum.protocol.shared_state import SharedState
 from kvorum.storage.engine import EngineFailed
 
-# Maximum number of leaves that are recomputed in one step. In a small store most are empty.
+# Maximum number of Merkle tree leaves that are recomputed in one step. In a small store, most
+# leaves are empty.
 STEP_LEAVES: Final = 4_096
-SCRUB_LEAVES: Final = 64  # Number of leaves that the periodic scrub checks between two pauses.
-LEAVES_SHIFT: Final = 8  # Scanning 256 empty leaves costs one unit of background work.
+# The scrub is a periodic scan that verifies all stored records. It checks this many Merkle tree
+# leaves between two pauses.
+SCRUB_LEAVES: Final = 64
+# Scanning 2**8 = 256 empty Merkle tree leaves costs one unit of background work.
+LEAVES_SHIFT: Final = 8
 
 
 class Scrub(Task):
@@ -52,7 +56,9 @@ class Scrub(Task):
         leaves: bytes,
         inventory: list[EncodedTableStats] | None,
     ) -> None:
-        """Load the leaves and table statistics from the checkpoint, or start to rebuild them."""
+        """Load the Merkle leaves and table statistics from the checkpoint, or start rebuilding
+        them.
+        """
         self._shared = shared
         self._records = records
         self._background = background
@@ -63,7 +69,9 @@ class Scrub(Task):
         # The number of damaged records that the store had quarantined at the last call of
         # ``check_quarantine``.
         self._quarantines = 0
-        self._scrub_at = 0  # The next leaf for the periodic scrub.
+        # The number of the Merkle tree leaf at which the periodic verification of the records
+        # continues.
+        self._scrub_at = 0
         self._scanner = Scanner(store)
         self.trees: MerkleTrees = records.trees
         if len(leaves) == LEAVES * LEAF_BYTES:
@@ -101,7 +109,11 @@ class Scrub(Task):
             self._background.wake(self)
 
     def on_timer(self) -> None:
-        """Scrub the next block of leaves, or resume after an engine failure."""
+        """Start verifying the records in the next block of Merkle tree leaves.
+
+        If an earlier scan is unfinished, for example because the storage engine failed, resume that
+        scan.
+        """
         shared = self._shared
         if self._scanner.done and not self.trees.stale_count:
             if self._records.table_stats.is_estimate:
@@ -139,8 +151,8 @@ class Scrub(Task):
             scanner.stop()
             return 0
         if shared.store.buffer.quarantine_count != self._quarantines:
-            # The read found a damaged record. The Merkle leaf's hash still includes that record, so
-            # the leaf must be recomputed from its beginning.
+            # The read found a damaged record. The hash of the Merkle leaf still includes that
+            # record, so the leaf must be recomputed from its first key.
             self.check_quarantine()
             scanner.stop()
             return scanner.cost

@@ -24,10 +24,12 @@ LEAF_SHIFT: Final = 16
 LEAVES: Final = PREFIXES >> LEAF_SHIFT
 # The array of tracked ring positions is sorted and deduplicated when it reaches this length.
 UNSORTED_MAX: Final = 8192
-# Maximum number of distinct ring positions that are tracked individually. A table with more of them
-# uses a bitmap with one bit per Merkle leaf, which is then smaller.
+# Maximum number of distinct ring positions that are tracked individually. A table with more
+# positions uses a bitmap with one bit per Merkle leaf, because the bitmap is then smaller than the
+# array.
 DISTINCT_MAX: Final = UNSORTED_MAX // 2
-# Up to this many new prefixes are inserted one by one instead of sorting the whole array.
+# Up to this many new ring positions are inserted into the sorted array one by one. If there are
+# more, the whole array is sorted again.
 FRESH_MAX: Final = 64
 
 
@@ -59,13 +61,13 @@ class TablePositions:
     def __init__(self, noted: bytes = b"", leaves: bytes = b"") -> None:
         """Start empty, or restore the state that the ``encoded`` method has returned."""
         self._prefixes = _swapped(array("I", noted))
-        # Length of the sorted, duplicate-free part of the array. New prefixes are appended after
-        # it.
+        # Length of the sorted, duplicate-free part of the array. New ring positions are appended
+        # after that part.
         self._sorted_count = len(self._prefixes)
-        # For a large table, one bit for each Merkle leaf that may contain its records. Empty while
-        # positions are tracked individually.
+        # For a large table, one bit for each Merkle leaf that might contain records of the table.
+        # The bitmap is empty while positions are tracked individually.
         self._leaves = bytearray(leaves)
-        self._last = -1  # The prefix that was added last.
+        self._last = -1  # The prefix (upper 32 bits) of the ring position that was added last.
 
     def encoded(self) -> tuple[bytes, bytes]:
         """Return the prefixes (32 bits each) and the bitmap of leaves. One of the two is empty."""

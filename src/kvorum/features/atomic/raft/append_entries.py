@@ -32,8 +32,8 @@ from kvorum.wire.framing import FrameInvalid
 # Request flag: the request includes everything up to the leader's last entry, so a receiver that
 # accepts it has the leader's entire log.
 IN_SYNC: Final = 1
-# Request flag: the leader cannot send any entries before these. If the receiver's log does not
-# connect to them, the receiver discards its log and starts again with these entries.
+# Request flag: these are the oldest entries that the leader can send. If they do not follow on from
+# the receiver's log, the receiver discards its log and starts a new one with these entries.
 LOG_START: Final = 2
 # Request flag: the leader has already applied these entries and keeps them only for change feed
 # consumers. The receiver stores them, but does not write their records.

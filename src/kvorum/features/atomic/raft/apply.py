@@ -77,9 +77,9 @@ class StateMachine:
             for key, stored in log.unapplied[offset][1]:
                 if not self._write(key, stored):
                     log.mark_applied(offset)
-                    # The write is committed, so its client gets an acknowledgment. But the entry
-                    # could not be applied, so its records were not sent to the other regions, and
-                    # the replication lag must reflect that.
+                    # The entry is committed, so the client's write will be acknowledged. But the
+                    # entry could not be applied, so its records were not sent to the other regions.
+                    # Report those regions as lagging.
                     if regions:
                         self._lag.record_unsent()
                     return
@@ -93,7 +93,7 @@ class StateMachine:
     def _write(self, key: bytes, stored: bytes) -> bool:
         """Write a committed record, unless anti-entropy has already delivered a newer one.
 
-        Return False if the storage engine is unavailable, so that the current record is unknown.
+        Return False if the current record cannot be read because the storage engine is unavailable.
         """
         if (
             self._dropped_table_ids
@@ -108,8 +108,8 @@ class StateMachine:
         self._records.write(key, current, stored)
         if record_flags(stored, at) & EXPIRES:
             # Schedule the scan that deletes this value when it expires. ``schedule_scan`` adds a
-            # margin for clock skew. Subtract that margin, because only the leader's clock decides
-            # when a value in an atomic table expires.
+            # margin for clock skew between nodes. Subtract that margin, because in an atomic table
+            # the leader's clock alone decides when a value expires.
             expiry = Value(stored[at + HEAD_BYTES :]).expiry
             self._records.schedule_scan(key, expiry - self._max_clock_skew_us)
         return True

@@ -52,8 +52,8 @@ FIRST_ENTRY_ID: Final = b"first row of log"
 HEAD_BYTES: Final = 36
 RECORD_HEAD_BYTES: Final = 6
 
-# An alias of ``SPACE_LOG``, because code that mypyc has compiled reads a constant of its own module
-# faster than an imported name.
+# A local alias of ``SPACE_LOG``. Code that is compiled with mypyc reads a constant from its own
+# module faster than an imported one.
 _space: Final = SPACE_LOG
 _log_key: Final = Struct(">1sHQ")
 LOG_KEY_BYTES: Final = _log_key.size
@@ -124,7 +124,7 @@ def changes_of(entry: bytes) -> Records:
 
 
 def changes_among(entry: bytes, records: Records) -> Records:
-    """Return the subset of an entry's decoded ``records`` that applying the entry writes."""
+    """Return those of an entry's decoded ``records`` that are written when it is applied."""
     if entry[1] & REFUSED:
         return []
     return records[:-1] if entry[1] & HAS_PREVIOUS else records

@@ -93,7 +93,8 @@ ELECTION_BACKOFFS_MAX: Final = 5
 # microseconds, and this value corresponds to the year 2112. It is half of the largest integer that
 # JavaScript represents exactly.
 START_INDEX_MAX: Final = 1 << 52
-# A log larger than this is compacted even if an unavailable replica still lacks its entries.
+# A Raft log that exceeds this many bytes is compacted, even if an unavailable replica has not
+# received the affected entries yet.
 LOG_BYTES_MAX: Final = 16 << 20
 LOGS_PER_CHECK: Final = 64  # The number of logs that are checked in one event loop iteration.
 # The periodic check of the Raft logs pauses this long after each batch of logs.
@@ -186,7 +187,8 @@ class RaftGroups:
         self._handshaken = peer_features.volatile
         # The logs that were opened since the node started, by partition.
         self._logs: dict[int, RaftLog] = {}
-        # The partitions whose logs are checked periodically until they have no work left.
+        # The partitions whose Raft logs have unfinished work, and are therefore checked
+        # periodically.
         self.active_logs: dict[int, None] = {}
         # The partitions that the current periodic check has not reached yet.
         self._check_queue: deque[int] = deque()
@@ -233,8 +235,9 @@ class RaftGroups:
         log = self._logs.get(partition)
         if log is None:
             state = self._stored_states.pop(partition, b"")
-            # Look for a stored state again. ``state`` is also empty if the stored state is damaged,
-            # and such a log must not be mistaken for a new one.
+            # An empty ``state`` can mean that the stored state is either missing or damaged. Check
+            # the store directly, because a log with a damaged state must not be mistaken for a new
+            # log.
             is_uninitialized = self._store.get(raft_state_key(partition)) is None
             log = self._logs[partition] = RaftLog(
                 self._store, partition, state, is_uninitialized, self._put_id_time
@@ -248,7 +251,10 @@ class RaftGroups:
         return log
 
     def _put_id_time(self) -> int:
-        """Return the current time on the steady clock that measures the age of retried puts."""
+        """Return the current time on the clock that measures the age of retried puts.
+
+        This clock never jumps, even if the wall clock is changed.
+        """
         return self._handshakes.steady
 
     @property
@@ -268,7 +274,7 @@ class RaftGroups:
         return all(self._peer_features.any_first_index.get(member, True) for member in members)
 
     def epoch_of(self, partition: int) -> int:
-        """Return the topology epoch in which the members of a Raft group last changed."""
+        """Return the topology version (epoch) in which a Raft group's members last changed."""
         return self.primary_region.epoch_of(partition)
 
     def repair(self, key: bytes) -> None:
@@ -307,9 +313,9 @@ class RaftGroups:
         try:
             if not log.append_entries(prev_index, prev_term, entries):
                 if not flags & LOG_START:
-                    # Tell the leader to resend from this node's last applied entry. If this log
-                    # began after the entry at ``prev_index``, the leader must resend its log from
-                    # the beginning.
+                    # Tell the leader to resend the entries that follow this node's last applied
+                    # entry. If this node's log starts later than ``prev_index``, the leader must
+                    # resend its whole log.
                     retry_after = min(log.last_index, prev_index - 1, log.applied_index)
                     if log.starts_after(prev_index, prev_term):
                         retry_after = 0
@@ -371,8 +377,8 @@ class RaftGroups:
         if not log.is_voting and log.in_sync_epoch != NEVER:
             replica = self._partitions.get(log.partition)
             unsynced_peers = len({*replica.awaited, *replica.unsynced_owners})
-            # A node to which the partition is moving need not have synced with one of the peers.
-            # That peer may be a dead owner, which must not block the move.
+            # If the partition is moving to this node, tolerate one peer with which anti-entropy has
+            # not finished. That peer may be a dead owner, and a dead owner must not block the move.
             tolerated = 1 if self._is_future_owner(log.partition) else 0
             if unsynced_peers <= tolerated and log.in_sync_epoch == self.epoch_of(log.partition):
                 log.is_voting = True
@@ -553,11 +559,13 @@ class RaftGroups:
             return
         log = self.open(partition)
         if not log.is_readable:
-            # Without reading the log, this node cannot tell whether the candidate is up to date.
+            # This node cannot read its own log, so it cannot tell whether the candidate's log is up
+            # to date, and does not vote.
             return
         if not request.last_index and not log.is_voting and self._partitions.behind[partition]:
-            # Do not vote in a log's first election while this replica is still catching up, because
-            # the new leader would conclude that data was lost. The candidate will try again.
+            # Do not vote in a log's first election while this replica is still fetching records
+            # from its peers. The new leader would take such a vote as a sign that data was lost.
+            # The candidate will try again.
             return
         leader_id = self._active_leader(log)
         if leader_id not in (NO_LEADER_ID, member, request.transferred_by):
@@ -599,8 +607,8 @@ class RaftGroups:
     def on_connected(self, member: int) -> None:
         """Send the terms of all logs to a newly connected member, which may have a new disk."""
         for members in self._remote_logs.values():
-            # Forget which logs the member has reported, because it reports them again on the new
-            # connection.
+            # Forget which Raft logs the member has reported, because the member will send a new
+            # report on the new connection.
             members.pop(member, None)
         logs = self._logs
         terms = [
@@ -627,8 +635,8 @@ class RaftGroups:
                 self._remote_logs.setdefault(partition, {})[member] = None
                 continue
             if partition not in self._known_terms and self._partitions.get(partition).complete:
-                # This node has all of the partition's records, so it cannot have lost a Raft log
-                # with its disk.
+                # This node has all of the partition's records, which shows that its disk was not
+                # replaced. It therefore cannot have lost the partition's Raft log.
                 continue
             log = self.open(partition)
             if term > log.term and not log.is_voting:
@@ -646,15 +654,16 @@ class RaftGroups:
                 self.step_down(log)
 
     def on_disconnected(self, member: int) -> None:
-        """Notify the leaders that the connection to a member has closed."""
+        """Tell the Raft groups that this node leads that the connection to a member has closed."""
         for leader in self.leaders.values():
             leader.on_disconnected(member)
 
     def on_primary_region_changed(self) -> None:
-        """Keep or drop the logs after the primary region has changed or started to change.
+        """Keep or delete the Raft logs when a change of the primary region starts or completes.
 
         Only the current and the next primary region have logs. If the former primary region was
-        declared lost, all logs start afresh, because its last committed entries are unknown.
+        declared lost, all logs start afresh, because that region's last committed entries are
+        unknown.
         """
         primary_region = self.primary_region
         if (primary_region.is_here or primary_region.is_moving_here) and not primary_region.is_lost:
@@ -726,7 +735,7 @@ class RaftGroups:
             self._check_next_batch()
 
     def _create_all_logs(self) -> None:
-        """Create a log for every partition, so that the region being promoted receives them all."""
+        """Create a Raft log for every partition, to be replicated to the future primary region."""
         for partition in self.ring.partitions_of(self.me):
             if (
                 partition not in self._known_terms
@@ -743,7 +752,7 @@ class RaftGroups:
             self._timers.at(self.env.now + CHECK_PAUSE_US, self._check_next_batch)
 
     def _check_log(self, partition: int) -> None:
-        """Apply and compact one log, and find it a leader if it needs one."""
+        """Apply and compact one Raft log, and start an election if the log needs a leader."""
         put_id_lifetime_us = 2 * self.config.retry_window_ms * 1000
         log = self.open(partition)
         if self._partitions.get(partition).state not in WRITABLE_STATES or not log.is_readable:
@@ -758,8 +767,8 @@ class RaftGroups:
             if leader_id == NO_LEADER_ID:
                 self.campaign(log)
             elif not log.is_voting:
-                # Ask the leader for a heartbeat. An idle leader sends nothing on its own to a
-                # replica that it believes to be up to date.
+                # Ask the leader for a heartbeat, because an idle leader sends no messages to a
+                # replica that the leader considers up to date.
                 self.env.send(leader_id, RaftWakeUp(partition))
                 if self.primary_region.is_moving_here:
                     self.primary_region.sync_learner(partition)
@@ -774,8 +783,9 @@ class RaftGroups:
     def _is_stalled(self, log: RaftLog) -> bool:
         """Return whether a follower has unapplied entries although its leader has gone quiet.
 
-        An idle leader sends its commit index only once. A follower that could not apply the entries
-        then, for example because its engine had failed, must ask again.
+        An idle leader sends its commit index only once. If the follower could not apply the entries
+        at that time, for example because its storage engine had failed, it must ask for the commit
+        index again.
         """
         quiet_us = self.env.now - log.leader_contact_at
         return (
@@ -784,7 +794,9 @@ class RaftGroups:
         )
 
     def _transfer_leadership(self) -> None:
-        """Transfer the leadership of at most one partition to its first reachable owner."""
+        """Hand the leadership of at most one partition to that partition's first
+        reachable owner.
+        """
         for partition, leader in self.leaders.items():
             first_owner = self.primary_region.preferred_leader(partition)
             if first_owner != self.me and leader.can_transfer_to(first_owner):
@@ -798,8 +810,9 @@ class RaftGroups:
         return (
             log.applied_index < log.last_index
             or not log.is_voting
-            # An election was started in a term that has produced no entry here. That candidate may
-            # be unable to win, because it may lack entries that this replica has.
+            # Some node has started an election in the current term, but this log has no entry from
+            # that term. The candidate may be unable to win, because its log may lack entries that
+            # this replica has.
             or log.term > log.last_term
             or not self.ring.is_settled(log.partition)
             or self.primary_region.learners(log.partition) != ()

@@ -48,9 +48,10 @@ from kvorum.wire.messages.raft import RequestVote, RequestVoteResponse
 if TYPE_CHECKING:
     from kvorum.features.atomic.raft.groups import RaftGroups
 
-# No further entry is added to an AppendEntries request that has reached this size.
+# Once an AppendEntries request has reached this many bytes, no further entry is added.
 APPEND_BYTES_MAX: Final = 64 << 10
-# If a majority has not acknowledged a heartbeat within this time, all followers get one.
+# A heartbeat is first sent to just enough followers for a majority. If they do not acknowledge it
+# within this time, it is sent to all followers.
 HEARTBEAT_ALL_AFTER_US: Final = 10_000
 # The longest pause between two attempts to reach a follower that accepts nothing.
 RETRY_PAUSE_MAX_US: Final = 100_000
@@ -111,8 +112,8 @@ class FollowerProgress:
         # Incremented whenever entries must be sent again, so that responses to earlier requests can
         # be ignored.
         self.attempt = 0
-        # Whether the last request to this follower failed. If so, nothing more is sent to it until
-        # ``retry_at``.
+        # Whether the last request to this follower failed. If so, nothing more is sent to the
+        # follower until ``retry_at``.
         self.paused = False
         # The time of the first failure since the last successful response, or 0 if there was none.
         self.paused_at = 0
@@ -124,7 +125,7 @@ class FollowerProgress:
         self.is_learner = False
 
     def pause(self, now: int) -> None:
-        """Schedule a retry. The delay grows with the time for which sends have been failing."""
+        """Schedule a retry. The longer this follower has been failing, the longer the delay."""
         self.paused = True
         self.paused_at = self.paused_at or now
         self.retry_at = now + min((now - self.paused_at) >> 1, RETRY_PAUSE_MAX_US)
@@ -209,7 +210,7 @@ class _AppendResponseHandler(ReplyHandler):
 
 
 class _LocalSync(AwaitsDisk):
-    """Notifies the leader when an entry has been synced to its own disk."""
+    """Notifies the leader when an entry has been synced to the leader's own disk."""
 
     __slots__ = ("_index", "_leader")
 
@@ -359,9 +360,9 @@ class RaftLeader:
             self._become_leader()
         elif len(self._votes) == len(self._owners):
             # All owners have voted for this node, so no log is more up to date than this one. But
-            # if most owners have lost data, records from lost entries with higher indexes may still
-            # exist. In that case, skip far ahead in the log, so that new records supersede the old
-            # ones.
+            # if most owners have lost data, some log entries may be gone while the records that
+            # they wrote still exist. In that case, skip far ahead in the log, so that new records
+            # get higher indexes than those old ones.
             log = self.log
             if log.last_index and 2 * voting < len(self._owners):
                 self.groups.state_machine.apply(log, log.last_index)
@@ -389,8 +390,8 @@ class RaftLeader:
         assert self.term == log.term, "an election is won only in the current term"
         log.become_leader()
         # Lower the commit index if necessary. During the election, another leader may have replaced
-        # this node's log with one that has lower indexes. The old commit index would then mark
-        # entries as committed that no follower has.
+        # this node's log with a log that has lower indexes. The old commit index would then make
+        # entries appear committed although no follower has them.
         self.commit_index = min(self.commit_index, log.applied_index)
         self._term_start_index = log.last_index + 1
         for follower in self.followers:
@@ -478,8 +479,8 @@ class RaftLeader:
         prev_term = self.term if prev_index >= self._term_start_index else log.term_at(prev_index)
         if first == oldest <= log.compacted_index and not log.has_full_history:
             # The entry before ``first`` has been deleted, so its term is unknown. Send the term of
-            # ``first`` in its place, because a term of 0 would tell the follower that the log
-            # begins here.
+            # ``first`` as the previous term. Sending 0 would wrongly tell the follower that
+            # ``first`` is the start of the log.
             prev_term = log.term_at(first)
         flags = (IN_SYNC if last_index == log.last_index else 0) | (
             LOG_START if first == oldest else 0
@@ -529,7 +530,9 @@ class RaftLeader:
         self.send_entries(followers)
 
     def can_transfer_to(self, member: int) -> bool:
-        """Return whether a voting member has the entire log on disk, and so can lead at once."""
+        """Return whether a member may vote and has the entire log on disk, so it
+        can lead at once.
+        """
         last = self.log.last_index
         return any(
             follower.member == member and follower.is_voting and follower.match_index == last
@@ -574,8 +577,8 @@ class RaftLeader:
             if (follower.retry_at <= now if follower.paused else follower.next_index <= last)
         ]
         self.send_entries(due)
-        # Followers that are waiting for a retry do not count as remaining work. They are retried
-        # when they reconnect, and by the periodic check of the logs.
+        # Followers that are waiting for a retry do not count as remaining work. Sending to them
+        # resumes when they reconnect, or at the next periodic check of the Raft logs.
         return len(self.pending) > 0 or any(not follower.paused for follower in due)
 
     @property
@@ -686,7 +689,8 @@ class RaftLeader:
                 follower.attempt += 1
                 follower.match_index = 0
                 follower.next_index = min(follower.next_index, self.commit_index + 1)
-                # Reset the backoff, so that the follower is retried as soon as it is back.
+                # Reset the backoff, so that entries are sent to the follower as soon as it
+                # reconnects.
                 follower.paused_at = 0
                 self.pause(follower)
 

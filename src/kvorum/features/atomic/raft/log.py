@@ -57,12 +57,12 @@ if TYPE_CHECKING:
 
 NO_LEADER_ID: Final = 0  # The value of a leader's member id while no leader is known.
 NEVER: Final = -1  # The value of a time or epoch field whose event has not happened yet.
-# The applied index is saved after this many entries. After a restart, the entries since the last
-# save are applied again, which is harmless.
+# The applied index is saved to disk whenever this many entries have been applied. After a restart,
+# the entries since the last save are applied again, which is harmless.
 SAVE_AFTER_ENTRIES: Final = 256
 SCAN_ENTRIES: Final = 1024
-# The log is compacted in batches. While it is being written to, each batch has at least this many
-# entries.
+# The log is compacted in batches. While the log is receiving writes, each batch has at least this
+# many entries.
 COMPACTION_ENTRIES_MIN: Final = 64
 
 # The layout of a log's persistent state. The fields are ``term``, ``compacted_index``,
@@ -86,7 +86,8 @@ class _CompactionPoint:
     __slots__ = ("created_at", "index", "size_bytes", "term")
 
     def __init__(self, created_at: int, index: int, term: int, size_bytes: int) -> None:
-        # When the point was created, on the steady clock that measures the age of retried puts.
+        # When this compaction point was created. The time is from the clock that measures the age
+        # of retried puts, which never jumps.
         self.created_at = created_at
         self.index = index
         self.term = term
@@ -181,13 +182,13 @@ class RaftLog:
         # The total size of the entries that were applied and compacted, but stay on disk for change
         # feed consumers.
         self.retained_bytes = 0
-        # The node limits the sum of ``retained_bytes`` over all logs (``retention.py``). This is
-        # the amount that was last added to that sum for this log.
+        # This log's share of the node's total of retained bytes (see ``retention.py``). It is the
+        # value that ``retained_bytes`` had when the total was last updated.
         self.accounted_bytes = 0
-        # The last topology epoch in which this replica had the leader's entire log.
+        # The latest topology version (epoch) in which this replica had the leader's entire log.
         self.in_sync_epoch = NEVER
-        # Whether this is only a placeholder: the node has stored nothing for the partition's log,
-        # and does not know that one exists.
+        # Whether this object is only a placeholder, because the node has stored no Raft log for the
+        # partition and knows of none on other nodes.
         self.is_uninitialized = is_uninitialized
         self.is_voting = False
         self.last_index = self.last_term = 0
@@ -202,14 +203,14 @@ class RaftLog:
         self.index_by_put_id: dict[bytes, int] = {}
         # The positions up to which the log can later be compacted, oldest first.
         self._compaction_points: deque[_CompactionPoint] = deque()
-        # The number of compaction points that are so old that no client can still retry a put from
-        # before them.
+        # The number of compaction points that are so old that clients no longer retry the puts that
+        # precede them.
         self._expired_points = 0
         self._bytes_since_point = 0  # The bytes appended since the last compaction point.
-        self._last_index_seen = 0  # The last index at the previous call of ``compact``.
+        self._last_index_seen = 0  # The value of ``last_index`` when ``compact`` was last called.
         self._first_stored_time = 0  # The time of the oldest entry on disk, or 0 if it is unknown.
-        # ``index_by_put_id`` is complete only for puts that were first sent at or after this time.
-        # The time is on the steady clock that measures the age of retried puts.
+        # Puts that were first sent before this time may be missing from ``index_by_put_id``, so
+        # their retries cannot be recognized.
         self.put_ids_since = 0
         # The member id of the leader of the current term, if it is known.
         self.leader_id = NO_LEADER_ID
@@ -217,9 +218,9 @@ class RaftLog:
         self.role = Role.FOLLOWER
         # This node's state as the candidate or leader, or None while it is a follower.
         self.leadership: RaftLeader | None = None
-        self._saved_applied_index = 0  # The applied index in the persistent state.
-        # Whether the entries could be read from the storage engine. Until they can, this replica
-        # does not vote, lead or accept entries.
+        self._saved_applied_index = 0  # The value of ``applied_index`` that was last saved to disk.
+        # Whether the log entries could be read from the storage engine. While this is False, the
+        # replica does not vote, lead or accept entries.
         self.is_readable = True
         if state:
             self._load(state)
@@ -361,7 +362,7 @@ class RaftLog:
         return term_and_time(entry)[0] if entry else 0
 
     def append(self, entry: bytes, records: Records) -> int:
-        """Append an entry, whose decoded ``records`` are passed along, and return its index."""
+        """Append an entry and return its index. ``records`` are the entry's decoded records."""
         self._store.put(self._key(self.last_index + 1), entry)
         self._track_entry(entry, records)
         return self.last_index

@@ -31,7 +31,7 @@ class LogDrain:
             self._last_indexes = dict.fromkeys(groups.partitions)
 
     def is_done(self) -> bool:
-        """Load some more logs, and return whether all logs are applied."""
+        """Load the next few Raft logs, and return whether the entries of all logs are applied."""
         loaded = 0
         for partition, last_index in list(self._last_indexes.items()):
             if not self._groups.is_loaded(partition):

@@ -69,7 +69,8 @@ class PrimaryRegion:
         self._assignments: Entries = ()
         # The partition assignments of the region that is being promoted to primary, if any.
         self._next_assignments: Entries = ()
-        # The topology epoch in which the promotion of a new primary region last advanced.
+        # The topology version (epoch) in which the promotion of a new primary region took its
+        # latest step.
         self._change_epoch = 0
         self.region = ""
         self.is_here = True
@@ -77,17 +78,18 @@ class PrimaryRegion:
         # Whether a promotion is in its joint consensus phase. Commits and reads then also require a
         # majority of the owners in the region that is being promoted.
         self.is_joint = False
-        # Whether the latest topology declared the former primary region lost, along with its logs.
+        # Whether the latest topology declares the former primary region lost, which means that its
+        # Raft logs are lost too.
         self.is_lost = False
         self._removals = len(ring.topology.removals)
-        # Shortcuts to the per-partition lists in ``Partitions`` that say which role this node has.
-        # ``owns`` and ``accepts_entries`` read them.
+        # Shortcuts to the lists in ``Partitions`` that give this node's role for each partition.
+        # The methods ``owns`` and ``accepts_entries`` read these lists.
         self.owned = partitions.owned
         self.replicated = partitions.writable
         self.on_topology()
 
     def on_topology(self) -> bool:
-        """Read the primary region from the current topology. Return whether it has changed.
+        """Read the primary region from the topology, and return whether that region has changed.
 
         The result is also True whenever the promotion of another region advances by one step.
         """
@@ -131,7 +133,7 @@ class PrimaryRegion:
         return self._next_assignments[partition].owners if self._next_assignments else ()
 
     def epoch_of(self, partition: int) -> int:
-        """Return the topology epoch in which the members of a Raft group last changed."""
+        """Return the topology version (epoch) in which a Raft group's members last changed."""
         if self.is_here and not self._change_epoch:
             return self._ring.partition_epoch(partition)
         entries = self._ring.entries if self.is_here else self._assignments
@@ -169,7 +171,7 @@ class PrimaryRegion:
         return self._peer_features.volatile.get(member, False)
 
     def oldest_epoch(self, partition: int) -> int:
-        """Return the oldest topology epoch from which AppendEntries requests are accepted."""
+        """Return the oldest topology version (epoch) that an AppendEntries request may carry."""
         if self.is_here and not self._change_epoch:
             return self._partitions.epochs[partition]
         return self.epoch_of(partition)
@@ -186,7 +188,7 @@ class PrimaryRegion:
         return self._me
 
     def missing_majority(self, partition: int) -> str:
-        """Return the names of the unreachable owners if no majority is reachable, or else ""."""
+        """Return the names of the unreachable owners, or "" if a majority is reachable."""
         owners, links = self._ring.owners(partition), self._env.links
         missing = [member for member in owners if member != self._me and not links[member].alive]
         if 2 * len(missing) < len(owners):
