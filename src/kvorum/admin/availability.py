@@ -41,7 +41,7 @@ def unavailable_tables(
 
 
 def atomic_outages(topology: Topology, statuses: Statuses, tables: Tables) -> list[str]:
-    """Return a sentence for each outage of atomic and DynamoDB tables that the statuses prove."""
+    """Describe each outage of atomic and DynamoDB tables that the node statuses confirm."""
     if not any(is_atomic(table) for table in tables):
         return []
     return list(_atomic_outages_by_region(topology, statuses).values())

@@ -17,7 +17,8 @@ from kvorum.model.cluster.topology import Topology
 if TYPE_CHECKING:
     from kvorum.server.tls.node_identity import Security
 
-# Short, so that a node that hangs does not delay the status of the others.
+# The timeout for a status request. It is short, so that one hanging node does not delay the
+# statuses of the other nodes.
 STATUS_TIMEOUT_SECONDS: Final = 1.5
 TIMEOUT_SECONDS: Final = 10.0
 STATUS_CACHE_SECONDS: Final = 0.5
@@ -47,7 +48,8 @@ class Cluster:
         ):
             self._status_requested_at = now
             self._status_task = asyncio.create_task(self._fetch_statuses())
-        # The task is shared, so a caller that is canceled must not cancel it for the others.
+        # Several callers share the task. Shield it, so that canceling one caller does not cancel
+        # the task for the others.
         return await asyncio.shield(self._status_task)
 
     async def _fetch_statuses(self) -> tuple[Topology, Statuses]:
@@ -83,8 +85,8 @@ class Cluster:
                 self._clients[client_key] = await self._new_client(
                     timeout_seconds, secure
                 ).connect()
-                # Close the clients that were created two or more reloads of the TLS certificates
-                # ago. They have no requests in flight, because reloads are at least 10 s apart.
+                # Close the clients that predate the last two reloads of the TLS certificates. These
+                # clients have no requests in flight, because reloads are at least 10 s apart.
                 for older in [key for key in self._clients if key[1] < client_key[1] - 1]:
                     await self._clients.pop(older).close()
             return self._clients[client_key]

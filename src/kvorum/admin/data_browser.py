@@ -209,7 +209,7 @@ async def change(api: "Api", request: Request) -> HttpResponse:
 
 def _without(elements: list[Any], others: list[Any]) -> list[Any]:
     """Return the elements that are not in ``others``, comparing their JSON encodings."""
-    # Comparing Python values would treat 1 and True as equal.
+    # Compare the JSON encodings, because Python itself considers 1 and True equal.
     encoded_others = dict.fromkeys(map(msgspec.json.encode, others))
     return [element for element in elements if msgspec.json.encode(element) not in encoded_others]
 

@@ -68,7 +68,8 @@ def _margin_within(
     """Return the fault tolerance of a topology with a single region."""
     members = topology.members
     copies, owners, nodes = _available_counts(topology, up)
-    everywhere = len(members) <= copies  # Every node has a replica of every partition.
+    # Whether the cluster is so small that every node has a replica of every partition.
+    everywhere = len(members) <= copies
     lacking = max(topology.n - len(topology.staying), 0)
     if current_impact := _impact_text(tables, copies, owners, nodes, everywhere):
         return Margin(f"{current_impact[0].upper()}{current_impact[1:]}.", lacking)
@@ -78,7 +79,8 @@ def _margin_within(
     if len(members) == 1:
         next_node = "the node"
     if lacking:
-        # The number of replicas once leaving and lost nodes are gone.
+        # The number of replicas per partition that will remain after the leaving and lost nodes
+        # have been removed.
         replicas = min(copies, len(topology.staying))
         replicas_left = counted(replicas, "replica")
         risk = f" If {next_node} fails, {next_impact}." if next_impact else ""

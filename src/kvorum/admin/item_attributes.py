@@ -33,7 +33,7 @@ def attributes_of(item: Item, key_names: Sequence[str]) -> list[Attribute]:
 
 
 def _format(value: dict[str, Any]) -> str:
-    """Format a value without its type tags. Numbers keep all of their up to 38 digits."""
+    """Format a value without its DynamoDB type tags. Numbers are not rounded."""
     [(type_name, content)] = value.items()
     if type_name == "N":
         return str(content)

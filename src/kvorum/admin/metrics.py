@@ -39,7 +39,7 @@ FAMILIES: Final[dict[str, Any]] = {
 
 
 class Gauge(NamedTuple):
-    """Maps a field of the status to a metric. The divisor converts it to the metric's unit."""
+    """Maps a status field to a metric. The divisor converts the value to the metric's unit."""
 
     field: str
     metric: str
@@ -225,8 +225,8 @@ PEER_GAUGES: Final = (
     ),
 )
 
-# Prometheus gets only two histogram buckets for each doubling of the latency, which is enough for
-# graphs. A node's status response has all buckets.
+# The latency buckets that are exported to Prometheus: two for each doubling of the latency, which
+# is enough for graphs. A node's status response has finer buckets.
 EXPORTED_BOUNDS: Final = tuple(
     bound for index, bound in enumerate(DURATION_BOUNDS) if index % 2 and bound >= 128
 )

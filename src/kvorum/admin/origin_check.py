@@ -40,7 +40,8 @@ SECURITY_HEADERS: Final = (
 # Values of Sec-Fetch-Site that are rejected. "same-site" is rejected because it also covers pages
 # that are served from another port of the same host.
 FOREIGN_SITES: Final = (b"cross-site", b"same-site")
-# Needs no authentication, because orchestrators and load balancers have no credentials.
+# The path of the health checks. It needs no authentication, because orchestrators and load
+# balancers have no credentials.
 HEALTH: Final = "/health"
 # Paths that read or change table data. They require a right on the table, and not just the
 # "monitor" right.
@@ -82,7 +83,7 @@ def required_right(method: str, path: str, query: dict[str, str]) -> RequiredRig
     if path not in DATA_PATHS:
         return RequiredRight(AccessLevel.READ, MONITOR)
     if method != "GET":
-        # Require write access to all tables, because the table's name is in the request body, which
-        # has not been read yet.
+        # The table's name is in the request body, which has not been read yet, so require write
+        # access to all tables.
         return RequiredRight(AccessLevel.WRITE, EVERYTHING)
     return RequiredRight(AccessLevel.READ, query.get("table", DEFAULT_TABLE))

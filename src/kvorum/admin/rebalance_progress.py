@@ -20,7 +20,7 @@ from kvorum.model.placement.report import PlacementReport, combine_reports, eval
 from kvorum.wire.messages import StatusAnswer
 
 # The number of records per second that a node typically receives during rebalancing. This is half
-# of the rate that its budget for background work allows.
+# of the maximum rate that a node allows for background work.
 TYPICAL_RECORDS_PER_SECOND: Final = 15_000
 
 
@@ -89,8 +89,8 @@ def seconds_to_move(copies: Mapping[int, int], statuses: Statuses) -> float:
 
 def partitions_catching_up(answer: StatusAnswer) -> int:
     """Return the number of owned partitions in which a node may lack acknowledged writes."""
-    # ``partitions_behind`` alone would be too high, because it also counts the partitions that the
-    # node is receiving but does not own yet.
+    # Exclude the partitions that the node is receiving but does not own yet, which
+    # ``partitions_behind`` also counts.
     return max(answer.partitions_behind - answer.partitions_coming + answer.partitions_filled, 0)
 
 
@@ -102,7 +102,7 @@ def unresponsive_regions(topology: Topology, statuses: Statuses) -> list[str]:
 
 
 def _gone(topology: Topology, unreachable: list[int]) -> list[int]:
-    """Return the members that will soon hold no data, such as those of a leaving region."""
+    """Return the members that will soon hold no data, for example in a leaving region."""
     views = views_of(topology)
     staying = [
         member.id
@@ -114,7 +114,7 @@ def _gone(topology: Topology, unreachable: list[int]) -> list[int]:
 
 
 def _is_new(topology: Topology, statuses: Statuses) -> bool:
-    """Return whether the cluster is new, and its nodes are still confirming that it is empty."""
+    """Return whether the cluster is new, with nodes still confirming that no data exists."""
     answers = answers_in(statuses).values()
     return len(answers) == len(topology.members) and all(
         answer.start_count == 1 and partitions_catching_up(answer) >= answer.partitions_owned

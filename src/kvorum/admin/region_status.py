@@ -175,15 +175,15 @@ def connectivity_text(regions: list[Region]) -> str:
         "paused"
         for first, second in pairs
     ]
-    # If no region responds at all, the fault may be in the client's own network, so no region is
-    # blamed.
+    # Report regions as unreachable only if some other region responds. If no region responds, the
+    # fault may be in the client's own network.
     if len(silent) < len(regions):
         messages += [f"region {region} is unreachable" for region in silent]
     return "; ".join(messages)
 
 
 def tombstone_growth_text(statuses: Statuses) -> str:
-    """Estimate when a disk will be full of tombstones that are kept for a lagging region.
+    """Estimate when a disk will fill up with tombstones that a lagging region has not received.
 
     Return "" while the replication lag is less than an hour.
     """
@@ -204,7 +204,7 @@ def tombstone_growth_text(statuses: Statuses) -> str:
 
 
 def cut_off_peers(topology: Topology, statuses: Statuses) -> dict[str, list[str]]:
-    """Return, for each node, the nodes in the regions that its own region cannot reach."""
+    """For each node, list the nodes in the regions that its own region cannot reach."""
     unreachable = {region.name: region.unheard for region in regions_of(topology, statuses)}
     return {
         member.name: [peer.name for peer in topology.members if region_name(peer.region) in others]

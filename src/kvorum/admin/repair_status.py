@@ -12,7 +12,8 @@ import msgspec
 from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.wire.messages import UNEQUAL, PeerStatus
 
-ROWS_MAX: Final = 100  # The limit for lists of node pairs, because 100 nodes form 9,900 pairs.
+# The maximum length of a list of node pairs. A limit is needed because 100 nodes form 9,900 pairs.
+ROWS_MAX: Final = 100
 
 # The counters of repair work by category. A test checks that new counters are classified.
 WORK: Final[dict[str, tuple[str, ...]]] = {

@@ -19,9 +19,9 @@ def lag_into(topology: Topology, answers: Answers, target: str) -> int:
     for source in _others(topology, target):
         outgoing = [status.behind for status in _reports(topology, answers, source, target)]
         if outgoing:
-            # Keep the reports of all nodes, so that the result is unknown if any node does not know
-            # the lag. The other reports cannot be trusted in that case, because nodes of older
-            # releases understate the lag.
+            # Include every node's report, so that the result is "unknown" if any one node does not
+            # know the lag. In that case the remaining reports cannot be trusted, because nodes of
+            # older releases understate the lag.
             lags += outgoing
         else:
             incoming = _reports(topology, answers, target, source)
@@ -32,8 +32,8 @@ def lag_into(topology: Topology, answers: Answers, target: str) -> int:
 def last_lag_into(topology: Topology, answers: Answers, target: str) -> int:
     """Return the replication lag that ``target`` had at its last contact with other regions.
 
-    If another region stopped at that moment, a failover loses at most the writes that the stopped
-    region accepted during this length of time.
+    If another region stopped at that moment, the lag bounds what a failover loses. For example,
+    with a lag of 5 s, at most the stopped region's last 5 s of writes are lost.
     """
     lags: list[int] = []
     for source in _others(topology, target):

@@ -12,7 +12,7 @@ from kvorum.protocol.inspection.request_history import SAMPLE_SECONDS
 from kvorum.wire.messages import Sample, StatusAnswer
 
 INTERVAL: Final = SAMPLE_SECONDS * 1_000_000
-# By this time after the end of an interval, every node has recorded its request statistics for that
+# How long after the end of an interval every node has recorded its request statistics for that
 # interval.
 SAMPLE_DELAY_US: Final = 2_000_000
 

@@ -30,10 +30,10 @@ LAG_MAX_US: Final = 10_000_000
 
 
 class RestartCheck(msgspec.Struct, frozen=True):
-    """The result of the check, which ``--json`` prints as it is."""
+    """The result of the restart check. ``--json`` prints these fields unchanged."""
 
     safe: bool
-    reasons: list[str]  # Why a restart is not safe. Empty if it is.
+    reasons: list[str]  # The reasons why a restart is not safe. Empty if a restart is safe.
     notes: list[str] = []  # Notes on conditions that could not be checked.
 
 
@@ -69,8 +69,8 @@ def _node_obstacles(topology: Topology, status: StatusAnswer) -> Iterator[str]:
     if not status.writable:
         yield f"refuses writes: {status.unwritable_reason}"
     if status.uptime < STARTUP_GRACE_US:
-        # A node that has just started may look healthier than it is, because it only learns from
-        # its peers that it has missed writes.
+        # A node that has just started can report itself as healthy although it has missed writes.
+        # It finds out about missed writes only after it has heard from its peers.
         yield f"started less than {duration_text(STARTUP_GRACE_US)} ago"
     if status.topology_epoch != topology.epoch:
         yield f"uses topology epoch {status.topology_epoch} instead of {topology.epoch}"

@@ -67,8 +67,8 @@ PAGES: Final = {  # The file and media type for each path.
     "/cluster.js": ("cluster.js", SCRIPT),
     "/data.js": ("data.js", SCRIPT),
 }
-# Scripts that are split into several source files. The parts are served in front of the main file,
-# as one script, so that reorganizing the sources does not change the HTTP routes.
+# Scripts that are split into several source files. The parts and the main file are joined and
+# served as one script, so that reorganizing the sources does not change the HTTP routes.
 SCRIPT_PARTS: Final = {
     "cluster.js": (
         "cluster_state.js",
@@ -303,7 +303,9 @@ ROUTES: Final[dict[str, dict[str, Operation]]] = {
 def query_of(path: str, operation: Operation, query: bytes) -> dict[str, str]:
     """Parse the query parameters. Raises ``HttpProblem`` if one is unknown or invalid."""
     if not path.startswith("/api/"):
-        return {}  # Health checkers, scrapers and browsers may add parameters of their own.
+        # Ignore the query string, because health checkers, metrics scrapers and browsers can add
+        # parameters of their own.
+        return {}
     parameters = parse_query(query, tuple(parameter["name"] for parameter in operation.parameters))
     if _key in operation.parameters and "key" not in parameters:
         text = "the query must include a key, for example ?table=default&key=alice"

@@ -73,7 +73,7 @@ class CoroutineExchange(HttpExchange):
         if self.connection.closed:
             return
         answer = await self._answer(self.body)
-        # If the client has disconnected, a write still completes, and only the response is dropped.
+        # Send the response only if the client is still connected. A write takes effect either way.
         if not self.connection.closed:
             self.connection.turns.begin()
             self.finish(answer)
@@ -96,8 +96,9 @@ class AdminPort(HttpServer):
         self._names = known_names([address.host, *(member.host for member in members)])
         self._api = Api(node, self._cluster)
         self._start_lock = asyncio.Lock()
-        # Health checks have their own queue. A few hundred metrics requests can take a second, and
-        # an orchestrator may restart a node whose health check takes that long.
+        # Health checks do not queue behind other requests. Serving a few hundred metrics requests
+        # can take a second, and an orchestrator may restart a node whose health check takes that
+        # long.
         self._health_start_lock = asyncio.Lock()
 
     @override
@@ -111,7 +112,8 @@ class AdminPort(HttpServer):
 
     @override
     def is_open(self, url: bytes) -> bool:
-        # Proxies send health checks with host names of their own.
+        # Accept any Host header for health checks, because proxies send them with host names of
+        # their own.
         return url.startswith(HEALTH.encode())
 
     @override

@@ -70,7 +70,7 @@ def commands_of(statuses: Statuses) -> dict[str, str]:
 
 
 def error_text(error: KvorumError) -> str:
-    """Describe a node whose status request failed, in words that can follow "the node is"."""
+    """Describe why a node's status request failed, as the end of the sentence "the node is ..."."""
     if isinstance(error, NotAllowed):
         return f"refusing this client ({error})"
     # The error message begins with a statement about the whole cluster. Extract its last part,
@@ -134,7 +134,7 @@ def _belief_text(peer: PeerStatus) -> str:
 
 
 def problems_of(answer: StatusAnswer | KvorumError, absent: Container[str] = ()) -> list[str]:
-    """Return a node's faults, followed by the recovery and rebalancing work that it has left."""
+    """Return a node's faults, followed by its unfinished recovery and rebalancing work."""
     problems = faults_of(answer, absent)
     if isinstance(answer, KvorumError):
         return problems
@@ -274,7 +274,7 @@ _JSON_TYPES: Final = {
     "operations": list[Operation],
     "regions": list[FarRegion],
 }
-# The fields are taken from the wire message at run time, so the type can only be Any.
+# This struct is built at run time from the fields of the wire message, so its static type is Any.
 SpeakingNode: Any = msgspec.defstruct(
     "SpeakingNode",
     [

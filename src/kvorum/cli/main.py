@@ -168,6 +168,7 @@ def main() -> None:
             code = error_handling.report(error, _wants_json(sys.argv[1:]))
     except KeyboardInterrupt:  # The user pressed Ctrl-C a second time.
         code = error_handling.INTERRUPTED
-    # Skip the final garbage collection, which would take a fifth of the run time of kvorum get.
+    # Freezing all objects makes Python skip the garbage collection at exit, which would take a
+    # fifth of the run time of ``kvorum get``.
     gc.freeze()
     sys.exit(code)

@@ -178,7 +178,7 @@ class AsyncClient(AsyncStoreCalls):
             await self._run(session.updates.make_request())
             for problem in (session.routes.region_problem(), session.routes.zone_problem()):
                 if problem:
-                    # The stack level attributes the warning to the caller of connect.
+                    # This stack level makes the warning point to the code that called ``connect``.
                     warnings.warn(problem, stacklevel=4)
         except BaseException:
             await self.close()
@@ -322,8 +322,8 @@ class AsyncClient(AsyncStoreCalls):
     def _release(self, puts: Iterable[requests.Put[Any]]) -> None:
         if self._session is not None:
             for put in puts:
-                # Skip puts that the parent process made before a fork, because they belong to its
-                # session.
+                # Skip puts that were made before a fork, because they belong to the parent
+                # process's session.
                 if put.client_id == self._session.client_id:
                     self._session.release(put)
 
@@ -361,7 +361,7 @@ class AsyncClient(AsyncStoreCalls):
         self._set_timer(session)
 
     def _set_timer(self, session: ClientSession) -> None:
-        """Set the timer to the session's next deadline, unless it will fire earlier anyway."""
+        """Set the timer to the session's next deadline, unless the timer is already set earlier."""
         deadline = session.next_deadline()
         if deadline < 0 or (self._timer is not None and self._timer_at <= deadline):
             return

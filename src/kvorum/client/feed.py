@@ -99,7 +99,7 @@ class Reader(Generic[V]):
             raise error
 
     def next_change(self) -> Change[V] | None:
-        """Return the next change; None after the timeout, or if the feed was closed."""
+        """Return the next change, or None if the timeout has passed or the feed was closed."""
         self.raise_start_error()
         self._process = os.getpid()
         self.acknowledge()
@@ -134,16 +134,18 @@ class Reader(Generic[V]):
         self.client._submit([request], call)
         self.client._wait(call, [request])
         if request.error is not None:
-            # Raise a copy of the error. The original's traceback would form a reference cycle with
-            # the request. The cycle would keep the iterator alive after a ``break``, and so delay
-            # saving its position.
+            # Raise a copy of the error. Raising the original would create a reference cycle between
+            # its traceback and the request. That cycle would keep the iterator alive after a
+            # ``break``, and so delay saving the feed's position.
             raise copy.copy(request.error)
         return request.outcome()
 
     # Fetching changes.
 
     def _poll(self, deadline: int | None) -> bool:
-        """Fetch a batch of changes. Return False if the deadline has passed and none are left."""
+        """Fetch a batch of changes. Return False if the deadline has passed and no
+        changes remain.
+        """
         if self._needs_position:
             self._load_position()
         wait = LONGEST_POLL_US if deadline is None else max(0, deadline - self.client._now())
@@ -201,7 +203,7 @@ class Reader(Generic[V]):
     # The stored position.
 
     def _load_position(self) -> None:
-        """Load the stored position, after waiting for closed feeds of this name to save theirs."""
+        """Load the stored position, once earlier feeds with this name have finished saving."""
         consumer = self.consumer
         for other in list(self.client._readers):
             if other.is_closed and other.consumer.key == consumer.key:
@@ -226,8 +228,9 @@ class Reader(Generic[V]):
         now = self.client._now()
         if now < self._save_postponed_until:
             return
-        # Postpone the next save before this one starts. Otherwise a caller that keeps canceling a
-        # slow save would start a new save each time, and never receive a change.
+        # Move the time of the next save forward before starting this save. Otherwise, a caller that
+        # keeps canceling a slow save would start a new save on every call, and would never receive
+        # a change.
         self._save_postponed_until = now + SAVE_RETRY_INTERVAL_US
         try:
             self.save(min(SAVE_TIMEOUT_US, self.client._timeout))
@@ -251,8 +254,8 @@ class Reader(Generic[V]):
         except NotAllowed as refusal:
             if consumer.position_table:
                 raise
-            # Fall back to the table in which earlier releases stored positions, because a user that
-            # was created for such a release may have write access only to that table.
+            # Fall back to the table in which earlier releases stored positions. A kvorum user that
+            # was set up for such a release might have write access to that table only.
             try:
                 self._write(LEGACY_CONSUMERS, position, timeout)
             except (NotAllowed, BadRequest):

@@ -36,10 +36,11 @@ class Lifecycle:
             return
         if _note_collection not in gc.callbacks:
             gc.callbacks.append(_note_collection)
-        weakref.finalize(self, _close_discarded, reader)  # Also runs when the program exits.
+        # The finalizer runs when the feed is garbage collected, and also when the program exits.
+        weakref.finalize(self, _close_discarded, reader)
 
     def _started(self) -> None:
-        """Do nothing, because the constructor has waited for the start."""
+        """Do nothing, because the constructor has already waited for the feed to start."""
 
 
 def _close_discarded(reader: Reader[Any]) -> None:

@@ -62,7 +62,8 @@ class Record(NamedTuple, Generic[V]):
     @property
     def value(self) -> V:
         """The record's value. Raises ``SiblingsError`` if it has several."""
-        return cast(V, self.found.value)  # Listings and ranges leave out deleted records.
+        # The record always has a value, because listings and ranges leave out deleted records.
+        return cast(V, self.found.value)
 
 
 def make_keys_request(table: str, prefix: bytes, start: bytes) -> ControlRequest[KeysAnswer]:
@@ -86,7 +87,9 @@ class Listing:
         self._table = table
         self._prefix = key_bytes(prefix) if prefix else b""
         self._start = b""
-        self._table_id = b""  # The table id of the first page, to detect a recreated table.
+        # The table id from the first page. A different id on a later page means that the table was
+        # dropped and created again.
+        self._table_id = b""
         self._failures = 0  # Failures since the last progress.
         self._page: ControlRequest[KeysAnswer] | None = None
         self.done = False
@@ -137,7 +140,9 @@ class KeyWalk(Listing):
         """Return the new keys of a page, as bytes or str depending on the table's codec."""
         keys = []
         for key, _ in self.read_page(result):
-            if key != self._last:  # The records of one key are adjacent.
+            # Comparing with the previous key is enough to skip duplicates, because the records of
+            # one key are adjacent.
+            if key != self._last:
                 self._last = key
                 keys.append(key_of(key, self._as_text))
         return keys
@@ -238,7 +243,9 @@ class RangeWalk:
         self._query = query  # The query for the next page.
         self._remaining = None if limit is None else integer_argument("limit", limit, 0)
         self._codec = codec
-        self._table_id = b""  # The table id of the first page, to detect a recreated table.
+        # The table id from the first page. A different id on a later page means that the table was
+        # dropped and created again.
+        self._table_id = b""
         self._page: ControlRequest[RangeAnswer] | None = None
         self.done = self._remaining == 0
 

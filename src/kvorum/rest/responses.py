@@ -111,7 +111,9 @@ def _second_text(second: int) -> bytes:
     try:
         return (EPOCH + timedelta(seconds=second)).strftime("%Y-%m-%dT%H:%M:%S").encode()
     except OverflowError:
-        return b"9999-12-31T23:59:59"  # A node's clock may be wrong by any amount.
+        # Return the latest time that can be formatted. A wrong clock on a node can produce a
+        # timestamp beyond that.
+        return b"9999-12-31T23:59:59"
 
 
 def etag_of(context: bytes, dots: bytes) -> bytes:

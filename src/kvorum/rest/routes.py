@@ -387,8 +387,8 @@ class Route(NamedTuple):
     """The operations of one path, and the permissions that they require."""
 
     operations: dict[bytes, RestOperation]  # By HTTP method. The GET operation also handles HEAD.
-    # The access level that GET requires on the table. If the path names no table, the caller needs
-    # this level of the right to monitor the cluster.
+    # The access level that GET requires on the table. If the path names no table, the level applies
+    # to the permission to monitor the cluster.
     reads: AccessLevel
     writes: AccessLevel = AccessLevel.ADMIN  # The access level that all other methods require.
 

@@ -71,7 +71,7 @@ class TableRequest(NodeRequest):
 
 
 class GetTableRequest(TableRequest):
-    """``GET /tables/NAME``. If two tables have this name, shows the one that gets and puts use."""
+    """``GET /tables/NAME``. If two tables have the name, shows the one that serves requests."""
 
     __slots__ = ()
 

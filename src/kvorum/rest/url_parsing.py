@@ -30,7 +30,8 @@ BATCH: Final = "/tables/{table}/batch"
 CHANGES: Final = "/tables/{table}/changes"
 SERVER: Final = "*"  # The target of ``OPTIONS *``, which refers to the server as a whole.
 
-# Longer waits are not useful, because proxies close idle connections.
+# The longest time that a get can wait for a change. Longer waits are not useful, because proxies
+# close idle connections.
 WAIT_SECONDS_MAX: Final = 300
 # The numeric options, with their minimum and maximum values.
 NUMBERS: Final = {

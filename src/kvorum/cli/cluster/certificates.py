@@ -16,10 +16,12 @@ from kvorum.model.cluster.topology import MEMBER_NAME
 from kvorum.model.users import AclRegister, key_of, register_error
 
 CLUSTER_FILE: Final = "cluster.pem"
-# The lifetime of a node's certificate. Apple platforms accept at most 825 days, and two of those
-# are used to backdate the certificate in case of clock skew.
+# The lifetime of a node's certificate, in days. Apple platforms accept at most 825 days. Two of
+# those days are used to backdate the certificate, in case of clock skew.
 NODE_DAYS: Final = 823
-NODE_DAYS_MAX: Final = 30_000  # Roughly the lifetime of the CA certificate.
+# The longest allowed lifetime of a node's certificate, in days. It is roughly the lifetime of the
+# CA certificate.
+NODE_DAYS_MAX: Final = 30_000
 ClusterFile = Annotated[str, "FILE", "The cluster file, created by `kvorum secure init`."]
 ADVICE: Final = (
     "anyone who has this file has full control of the cluster. Copy it to every node, and "

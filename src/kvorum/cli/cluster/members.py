@@ -135,7 +135,7 @@ def _members_named(topology: Topology, name: str, kind: str) -> list[Member]:
 
 
 def refuse_region_leave(topology: Topology, region: str, undo: bool) -> None:
-    """Raise if the region cannot leave or, with ``undo``, is not leaving."""
+    """Raise if the region cannot leave. With ``undo``, raise if the region is not leaving."""
     members = _members_named(topology, region, "region")
     known = dict.fromkeys(region_name(member.region) for member in topology.members)
     if not members:
@@ -153,7 +153,7 @@ def refuse_region_leave(topology: Topology, region: str, undo: bool) -> None:
 
 
 def refuse_leave(topology: Topology, name: str, undo: bool, fewer_copies: bool) -> None:
-    """Raise if the node cannot leave or, with ``undo``, is not leaving.
+    """Raise if the node cannot leave. With ``undo``, raise if the node is not leaving.
 
     Unless ``fewer_copies`` is set, the last node with persistent storage cannot leave.
     """
@@ -273,7 +273,7 @@ def _warn_of_too_few_nodes(client: Client, name: str) -> None:
 
 
 def _refuse_running_node(client: Client, name: str) -> None:
-    """Refuse to force-remove a node that responds, because it can leave without data loss."""
+    """Refuse to force-remove a responding node, because ``kvorum leave`` would keep its data."""
     try:
         client.status(name)
     except BadRequest:
@@ -479,7 +479,7 @@ def _check_action(action: str | None, region: str | None) -> None:
 
 
 def _move_home(client: Client, region: str) -> None:
-    """Run ``kvorum topology home``, which prints its JSON even if the change is canceled."""
+    """Run ``kvorum topology home``. The JSON result is printed even if the change is canceled."""
     epoch, primary = _request_primary_region(client, region)
     out.json({"home": primary, "epoch": epoch})
     _check_not_canceled(region, primary)
@@ -489,7 +489,7 @@ def _move_home(client: Client, region: str) -> None:
 def move_primary_region(client: Client, region: str) -> int:
     """Make ``region`` the primary region, and wait until the change is complete.
 
-    Returns the topology epoch in which the change was requested.
+    Returns the epoch (version number) of the topology in which the change was requested.
     """
     epoch, primary = _request_primary_region(client, region)
     _check_not_canceled(region, primary)
@@ -499,7 +499,8 @@ def move_primary_region(client: Client, region: str) -> int:
 def _request_primary_region(client: Client, region: str) -> tuple[int, str]:
     """Request a change of the primary region, and wait until it completes or is canceled.
 
-    Returns the topology epoch of the request, and the region that is the primary afterwards.
+    Returns the epoch (version number) of the topology in which the change was requested, and the
+    region that is the primary afterwards.
     """
     epoch = client.change_member(region, "home")
     watch_moves(client, lambda topology: not is_promoting(topology), promotion_progress_text)

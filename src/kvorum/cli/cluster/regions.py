@@ -30,7 +30,9 @@ class RegionSurvey:
         self.topology: Topology = client.learn_topology()
         for status in self.statuses.values():
             if isinstance(status, NotAllowed):
-                raise status  # A node that denies access must not be mistaken for a dead node.
+                # Raise the access error, so that a node that denies access is not mistaken for a
+                # dead node.
+                raise status
         self._responses = answers_in(self.statuses)
         self.primary = region_name(primary_region_of(self.topology.members, self.topology.voters))
         self.members: dict[str, list[Member]] = {}
@@ -62,7 +64,9 @@ class RegionSurvey:
         )
 
     def check_can_change(self, *regions: str) -> None:
-        """Raise if a region does not exist, or if a node reports that it was declared lost."""
+        """Raise if a region does not exist, or if a node reports its own region as
+        declared lost.
+        """
         for region in self.members:
             if self.is_fenced(region):
                 raise BadRequest(
@@ -91,7 +95,7 @@ def list_regions(nodes: Nodes = DEFAULT_NODES) -> None:
     documents: list[dict[str, object]] = []
     rows: list[list[str]] = []
     for name, members in survey.members.items():
-        # There is no report for the only region of a cluster, or for a region that is leaving.
+        # The report is None if the cluster has only this region, or if the region is leaving.
         report = reports.get(name)
         reachable = survey.reachable(name)
         replicated = report.partitions_whole if report and reachable else None
@@ -225,7 +229,7 @@ def failover(
 
 
 def _check_failover(survey: RegionSurvey, name: str, lost: list[str]) -> None:
-    """Raise unless exactly the regions in ``lost`` are unreachable, and ``name`` can take over."""
+    """Raise unless ``name`` can become the primary and exactly the ``lost`` regions are down."""
     survey.check_can_change(name, *lost)
     if name == survey.primary:
         raise BadRequest(
@@ -253,10 +257,10 @@ def _check_failover(survey: RegionSurvey, name: str, lost: list[str]) -> None:
 
 
 def _finish_failover(client: Client, name: str, lost: list[str]) -> int | None:
-    """After a failover, make ``name`` the primary region if the cluster chose another one.
+    """After a failover, make ``name`` the primary region if the cluster chose another region.
 
-    This is only necessary if several regions survive. Returns the topology epoch of the change,
-    or None if no change was needed.
+    This is necessary only if several regions survive. Returns the epoch (version number) of the
+    topology with the change, or None if no change was needed.
     """
     try:
         topology = client.learn_topology()

@@ -52,10 +52,11 @@ def declare_lost(
     yes: bool,
     incomplete: bool,
 ) -> int:
-    """Warn, ask for confirmation, declare the named regions lost, and return the new epoch.
+    """Warn the operator, ask for confirmation, and declare the named regions lost.
 
-    This also works if most topology voters were in those regions. The node that receives the
-    request rejects unknown regions, the last region, and regions that it can still reach.
+    Returns the epoch (version number) of the new topology. This works even if most of the nodes
+    that vote on the topology were in the lost regions. The node that receives the request rejects
+    unknown regions, the last region, and regions that it can still reach.
     """
     lost = [region_from_text(region) for region in regions]
     names = [region_name(region) for region in _surviving(topology, regions)]
@@ -66,18 +67,20 @@ def declare_lost(
         warning = _loss_warning(topology, lost, survivors)
         out.note(Styled(warning, YELLOW))
         question = f"Declare {regions_text(lost)} lost?"
-        # With --json, notes are not printed, so the question itself has to carry the warning.
+        # With --json, the warning is not printed separately, so include it in the confirmation
+        # prompt.
         require_consent(f"{warning}\n{question}" if out.as_json else question, yes, NOTHING_CHANGED)
         return _request_removal(client, topology, regions)
     return client.recover_topology(regions=regions)
 
 
 def _request_removal(client: Client, before: Topology, regions: list[str]) -> int:
-    """Ask the cluster to declare the regions lost, ignoring a refusal if that has happened.
+    """Ask the cluster to declare the regions lost. Ignore a refusal if they are already lost.
 
-    The client can resend the request to a second node while the first node is applying it. Nodes
-    reconnect to each other when they learn of a lost region, so the second node may briefly see a
-    surviving region as unreachable. It then refuses the request, although the change has been made.
+    The client can resend the request to a second node while the first node is applying the change.
+    Nodes reconnect to each other when they learn of a lost region, so the second node may briefly
+    see a surviving region as unreachable. The second node then refuses the request, although the
+    change has been made.
     """
     try:
         return client.recover_topology(regions=regions)

@@ -39,7 +39,7 @@ from kvorum.model.key_hashing import SPACE_HINTS, engine_key
 from kvorum.model.tables import DEFAULT_TABLE
 from kvorum.wire.messages.stale_copies import ASIDE_PAGE_MAX
 
-DEFAULT_LIST_LIMIT = 100  # The default of --limit. A longer table is not useful on a terminal.
+DEFAULT_LIST_LIMIT = 100  # The default of --limit. A longer listing is not useful on a terminal.
 
 Node = Annotated[
     str,
@@ -265,7 +265,7 @@ def _copies_of(
 
 
 def _restore_values(client: Client, table: TableDescription, copies: list[StaleCopyOnNode]) -> int:
-    """Write the quarantined values that the key does not have, and return their number."""
+    """Write the quarantined values that the key lacks, and return how many were written."""
     handle = client.table(table.name)
     copy = copies[0].copy
     current = handle.get(copy.key, sort_key=copy.sort_key)

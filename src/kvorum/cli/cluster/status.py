@@ -106,7 +106,8 @@ def _check(nodes: str, wait_seconds: float) -> int:
 
 
 def _check_once(nodes: str) -> RestartCheck:
-    # Each attempt connects again, because no node may have been reachable in the previous one.
+    # Connect again for each attempt, because the previous attempt may have failed to reach any
+    # node.
     try:
         with connect_to(nodes) as client:
             statuses = client.statuses()
@@ -131,7 +132,7 @@ def _show_status(nodes: str, counters: bool, members: bool) -> None:
     out.json(to_builtins(status_document(topology, statuses)) | extra_fields)
     coverage = coverage_of(topology, statuses)
     if margin.text:
-        # This goes to standard error, so that piped output starts with the table.
+        # The warning goes to standard error, so that piped output starts with the table of nodes.
         out.note(Styled(margin.text, YELLOW))
     _show_regions(topology, statuses)
     cut_off = cut_off_peers(topology, statuses)
@@ -182,7 +183,8 @@ def _check_rights(statuses: Statuses) -> None:
 
 def _coverage_text(topology: Topology, coverage: list[int]) -> str:
     parts = []
-    # This is less than the replication factor if the cluster has too few nodes.
+    # The actual number of replicas per partition. It is less than the replication factor if the
+    # cluster has too few nodes.
     replicas = max(len(entry.owners) for entry in topology.partitions)
     for owners in range(replicas, -1, -1):
         if coverage[owners]:
@@ -225,7 +227,8 @@ def _software_text(statuses: Statuses) -> str:
 
 def _backup_text(statuses: Statuses, now: float) -> str:
     """Describe the age of the last backup. Return "" if there has been none."""
-    # A node that was unreachable may know only an earlier backup.
+    # Consult all nodes, because a node that was unreachable during the last backup knows only of an
+    # earlier backup.
     answers = answers_in(statuses).values()
     ended, due = max((answer.backup_ended, answer.backup_due) for answer in answers)
     incomplete_ended, regions = max(

@@ -105,7 +105,7 @@ def backup(
             try:
                 _remove_expired(folder, keep, clock_offset)
             except KvorumError as error:
-                # Only report the error, because the backup itself has succeeded.
+                # Report the error without raising it, because the backup itself has succeeded.
                 _report_failure(error)
 
     signal.signal(signal.SIGTERM, signal.default_int_handler)
@@ -163,7 +163,7 @@ def _back_up(
     every: Duration | None,
     keep: Duration | None,
 ) -> timedelta:
-    """Make one backup, and return how far the local clock is ahead of the cluster's.
+    """Make one backup, and return how far the local clock is ahead of the cluster's clock.
 
     If the disk is full, expired backups are removed so that the next attempt has enough space.
     """
@@ -188,7 +188,7 @@ def _back_up(
     except OSError as error:
         full = is_full(error)
         if full and keep is not None:
-            # Remove expired backups now to free space. Normally that happens only after a
+            # Remove expired backups now to free space. Normally they are removed only after a
             # successful backup.
             with suppress(KvorumError):
                 _remove_expired(folder, keep, clock_offset)
@@ -232,7 +232,7 @@ def _completeness(manifest: Manifest) -> dict[str, object]:
 
 
 def _document(path: Path, manifest: Manifest) -> dict[str, object]:
-    """Return a backup's manifest for ``--json``. Users are omitted, as output may be logged."""
+    """Return a backup's manifest for ``--json``, without users, since output can end up in logs."""
     fields: dict[str, object] = msgspec.to_builtins(msgspec.structs.replace(manifest, users=None))
     del fields["users"]
     has_users = {"includes_users": manifest.users is not None}
@@ -240,7 +240,7 @@ def _document(path: Path, manifest: Manifest) -> dict[str, object]:
 
 
 def _warn_if_incomplete(path: Path, manifest: Manifest) -> None:
-    """Warn which writes an incomplete backup may lack, and name the last complete backup."""
+    """Warn that an incomplete backup may lack writes, and name the last complete backup."""
     if manifest.is_complete:
         return
     if regions := manifest.missing_regions:

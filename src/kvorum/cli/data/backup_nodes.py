@@ -28,7 +28,9 @@ class ClusterTracker:
         self._has_warned = False
 
     def connect(self) -> Client:
-        """Return a new client. If all connections fail, raise the error of the configured nodes."""
+        """Return a new client. If no node responds, raise the error for the
+        configured addresses.
+        """
         self._tried_at = monotonic()
         failure: KvorumError | None = None
         for nodes in self._candidates():
@@ -51,7 +53,7 @@ class ClusterTracker:
         raise failure
 
     def refresh(self) -> None:
-        """Update the list of members, because all nodes can be replaced between two backups."""
+        """Update the list of members, because the cluster's nodes can change between backups."""
         if monotonic() - self._tried_at >= REFRESH_SECONDS:
             # Ignore errors here. If the cluster stays unreachable, the next backup reports that.
             with suppress(KvorumError):

@@ -88,8 +88,8 @@ def export(
     """
     is_csv = (format or _format_of(file)) == "csv"
     to_file = file != "-"
-    # A pipe or device is read by a program, not a spreadsheet, so it gets neither quoted formulas
-    # nor a byte order mark.
+    # Escape formulas and write a byte order mark only for a regular file. A pipe or device is read
+    # by a program, not by a spreadsheet.
     for_spreadsheet = to_file and not _is_special(Path(file))
     count = 0
     file_is_table_name = False

@@ -167,7 +167,7 @@ def _show_item(client: Client, table: "ItemTable", record: RecordName, raw: bool
 
 
 def _show(found: Found) -> None:
-    """Print a set, map or counter as JSON, or else the siblings, one per line."""
+    """Print a set, map or counter as JSON. For other tables, print one sibling per line."""
     if found.resolution >= Resolution.SET:
         out.line(elements_text(found))
     else:
@@ -191,7 +191,7 @@ def no_value_error(record: RecordName, found: Found) -> NotFound:
 
 
 def _fallback_caveat(found: Found) -> str:
-    """Return a warning to add to "not found" if an unreachable owner may have the key."""
+    """Return a warning for a "not found" result if an unreachable owner might have the key."""
     if not found.fallback_read:
         return ""
     return " on the nodes that responded, but too few of the key's owners were reachable to be sure"
@@ -421,7 +421,9 @@ def change_elements(
                 "`kvorum delete KEY`"
             )
         stored = client.counters(table)[keys].add(amounts[0])
-    else:  # The node rejects the request if this is not a table of sets.
+    else:
+        # Treat the elements as members of a set. If the table does not hold sets, the node rejects
+        # the request.
         stored = client.sets(table)[keys].change(map(read_value, add), map(read_value, remove))
     assert stored is not None
     return stored
@@ -457,7 +459,7 @@ def _reject_constant(constant: str) -> None:
 
 @contextmanager
 def explaining_read_failure(client: Client, table: str, alternative: str) -> Iterator[None]:
-    """Explain a quorum failure of the read before a write, and suggest options that avoid it.
+    """Explain a failed read quorum before a write, and suggest options that skip the read.
 
     Nothing is suggested for an atomic table, because its reads and writes need the same majority.
     """

@@ -147,7 +147,7 @@ def drop(
 
 
 def _show(client: Client, *tables: TableDescription) -> None:
-    """Show the tables with the same name. A network partition can leave two of them."""
+    """Show all tables of one name. Each side of a network partition may have created one."""
     topology = client.topology
     documents = [table_document(table, topology) for table in tables]
     out.json(documents[0] if len(documents) == 1 else documents)

@@ -88,7 +88,7 @@ def trace_put(
 
 
 def _show(record: RecordName, trace: TraceAnswer, topology: Topology) -> None:
-    """Print a trace, and raise the request's error if it failed, even if printing fails too."""
+    """Print a trace. If the request failed, raise its error, even if printing also fails."""
     failure = _failure_of(record, trace.answer)
     try:
         _print_trace(record.key, trace, topology)

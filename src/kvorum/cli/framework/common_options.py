@@ -26,8 +26,8 @@ NODES_VARIABLE: Final = "KVORUM_NODES"
 ZONE_VARIABLE: Final = "KVORUM_ZONE"
 REGION_VARIABLE: Final = "KVORUM_REGION"
 DEFAULT_TIMEOUT_SECONDS: Final = 10.0
-# The timeout for changes to the cluster. If too few topology voters respond, a node reports that
-# after 8 s, and the command must wait long enough to receive this error.
+# The timeout for changes to the cluster. If too few of the nodes that vote on a change respond, the
+# error arrives only after 8 s, so the command must wait longer than that.
 CHANGE_TIMEOUT_SECONDS: Final = 30.0
 
 
@@ -223,7 +223,7 @@ def table_named(client: Client, name: str) -> "TableDescription":
 
 
 def dynamodb_table(client: Client, name: str, by_storage_name: bool = False) -> "ItemTable | None":
-    """Return the DynamoDB table that a name such as ``dynamodb.carts`` means, or else None."""
+    """Return the DynamoDB table for a name such as ``dynamodb.carts``, or None for other names."""
     if not name.startswith("dynamodb."):
         return None
     from kvorum.cli.data.dynamodb_tables import (

@@ -35,7 +35,7 @@ class NodeFailed(KvorumError):
     """A node of a local cluster failed to start. The message ends with the tail of its log."""
 
     def __init__(self, message: str, exit_code: int = REFUSED) -> None:
-        """Use the node's ``exit_code`` only if it means a usage error or a resource in use."""
+        """Keep the node's ``exit_code`` only if it reports a usage error or a resource in use."""
         super().__init__(message)
         self.exit_code = exit_code if exit_code in (USAGE, IN_USE) else REFUSED
 
@@ -71,7 +71,7 @@ _REACHED_ADVICE: Final = (
 
 
 class _Progress:
-    """How far the running command has got. The advice in an error message depends on this."""
+    """How far the running command has progressed, which decides the advice in error messages."""
 
     has_reached_cluster = False
 
@@ -104,7 +104,7 @@ def report(error: KvorumError, as_json: bool) -> int:
         label = "failed"
     elif isinstance(error, UsageError):
         label = "usage"
-    # If standard error cannot be written either, only the exit code reports the error.
+    # If writing to standard error fails, the exit code is the only report of the error.
     with contextlib.suppress(OSError):
         _print_error(error, label, text, code, as_json)
     return code

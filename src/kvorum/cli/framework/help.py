@@ -10,7 +10,7 @@ from kvorum.cli.framework.registry import COMMANDS, EXIT_CODES, NAMES, SUMMARY, 
 from kvorum.cli.framework.stdio import columns_of, takes_styles, write_line
 
 VERSION: Final = "--version"
-MAX_LINE_WIDTH: Final = 100  # Longer lines are hard to read.
+MAX_LINE_WIDTH: Final = 100  # The maximum width of help text. Longer lines would be hard to read.
 # The maximum width of the first column. A longer name gets a line of its own.
 MAX_NAME_WIDTH: Final = 26
 BOLD: Final = "\x1b[1m{}\x1b[0m"
@@ -69,7 +69,7 @@ def paragraphs_of(function: Callable[..., object]) -> list[str]:
 
 
 def meaning_of(parameter: Parameter, quote: str = "") -> str:
-    """Return the description of an argument or option, including its variable and default.
+    """Return the help for an argument or option, with its environment variable and default.
 
     ``quote`` is put around literal text, for example backticks in Markdown.
     """

@@ -101,9 +101,7 @@ class Output:
             self._write_progress(text[: columns_of(sys.stderr) - 1])
 
     def count(self, records: int, share: float = 0.0) -> None:
-        """Show the number of processed records as progress, with the completed share if it is
-        known.
-        """
+        """Show the number of processed records as progress, and the completed fraction if known."""
         if monotonic() - self._counted_at > COUNTED_EVERY_SECONDS:
             self.progress(f"{records_text(records)}{f', {share:.0%}' if share else ''}")
             self._counted_at = monotonic()
@@ -164,7 +162,8 @@ def require_consent(question: str, yes: bool, nothing_done: str) -> None:
 def json_line(document: object) -> bytes:
     """Encode a document as one line of JSON, in UTF-8 regardless of the locale."""
     text = json.dumps(document, ensure_ascii=False, default=to_builtins) + "\n"
-    # This escapes a lone surrogate in the same way as JSON does.
+    # A lone surrogate cannot be encoded as UTF-8. ``backslashreplace`` turns it into the same
+    # escape sequence that JSON uses.
     return text.encode("utf-8", "backslashreplace")
 
 

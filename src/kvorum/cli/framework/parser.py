@@ -53,7 +53,7 @@ class Parameter(NamedTuple):
 
     @property
     def options(self) -> dict[str, bool]:
-        """Map each spelling of the option to False if it turns a flag off, and otherwise True.
+        """Map each spelling of the option to a bool, which is False if it turns a flag off.
 
         The result is empty for a positional argument.
         """
@@ -249,10 +249,10 @@ def _no_such_option(
 
 
 def nearest(word: str, known: Collection[str]) -> str:
-    """Return ``; did you mean ...?`` for a mistyped word, or an empty string without a match."""
+    """Return ``; did you mean ...?`` for a mistyped word, or "" if no known word is similar."""
     from difflib import get_close_matches  # Imported here because only mistyped commands need it.
 
-    # For example, "drop" matches "table drop".
+    # Also suggest commands that end with the word. For example, "drop" suggests "table drop".
     within = [name for name in known if name.endswith(f" {word}")]
     close = within or get_close_matches(word, known, 2, _SUGGESTION_CUTOFF)
     return f"; did you mean {' or '.join(close)}?" if close else ""
@@ -272,7 +272,7 @@ def _default(parameter: Parameter, dash_hint: str) -> Any:
 
 
 def _value(parameter: Parameter, name: str, text: str) -> Any:
-    """Validate and convert one value. ``name`` identifies its source in error messages."""
+    """Validate and convert one value. ``name`` is the argument's name for error messages."""
     try:
         if parameter.check is not None:
             parameter.check(text)

@@ -25,7 +25,8 @@ class Command(NamedTuple):
     # A copy of the first paragraph of the function's docstring, so that the top-level help needs no
     # imports. Empty for commands within a group.
     summary: str = ""
-    # Whether the command runs nodes, opens their data or forks, none of which works on Windows.
+    # Whether the command cannot run on Windows, because it starts nodes, opens a node's data
+    # directory, or forks.
     needs_posix: bool = False
 
     def load(self) -> Callable[..., int | None]:

@@ -28,9 +28,7 @@ class OutputLost(KvorumError):
 
 
 def is_terminal(stream: TextIO) -> bool:
-    """Return whether the stream is a terminal, or an environment variable says to
-    treat it as one.
-    """
+    """Return whether the stream is a terminal. An environment variable can force True."""
     return stream.isatty() or any(map(os.environ.get, ("FORCE_COLOR", "TTY_COMPATIBLE")))
 
 
@@ -112,7 +110,7 @@ def open_standard_streams() -> None:
         try:
             os.fstat(number)
         except OSError:
-            # The kernel assigns the lowest free descriptor, which is this one.
+            # This reopens the closed descriptor, because the kernel assigns the lowest free number.
             os.open(os.devnull, os.O_RDWR)
     if sys.stdout is None:
         sys.stdout = _open_null_device()

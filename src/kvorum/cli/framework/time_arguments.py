@@ -47,8 +47,9 @@ class BackupChoice(str):
 
     def __new__(cls, text: str) -> Self:
         choice = super().__new__(cls, text)
-        # Check for a backup's name first. A name can also be parsed as a time, but that is when the
-        # backup began, so it could select an earlier backup.
+        # Try the text as a backup's name before parsing it as a time. A name is also a valid time,
+        # but it is the time when the backup began, and choosing by that time could select an
+        # earlier backup.
         name = text.strip().rpartition("/")[2].removesuffix(".json")
         choice.at = name if BACKUP_NAME.fullmatch(name) else Moment(text).time
         return choice

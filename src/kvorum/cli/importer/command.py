@@ -114,7 +114,8 @@ def import_records(
     """
     gc.set_threshold(GC_THRESHOLD)
     files = data_files([file, *(more_files or ())])
-    # Reject invalid options before connecting, unless their meaning depends on the table.
+    # Reject invalid options before connecting. For a DynamoDB table they are checked later, because
+    # their meaning depends on the table's definition.
     if not table.startswith(PREFIX):
         choose_columns(key, sort_key, value, expires_at, numbers)
     with connect_to(nodes, timeout_seconds=RESPONSE_TIMEOUT_SECONDS) as client:
@@ -188,7 +189,7 @@ class _FileImport:
     """The import of one file, and its outcome."""
 
     def __init__(self, file: str, identity: bytes) -> None:
-        """``identity`` stands for the cluster, table and options, to match saved progress."""
+        """``identity`` identifies the cluster, table and options that saved progress must match."""
         self._file = file
         self.name = "standard input" if file == "-" else file
         self.resume_point = ResumePoint(file if file != "-" else "", identity)
@@ -223,7 +224,7 @@ class _FileImport:
 
 
 def _previous_progress(name: str, resume_point: ResumePoint, stream: BinaryIO) -> ImportProgress:
-    """Return the progress of an interrupted import of the file, and tell the user about it."""
+    """Return the saved progress of an interrupted import, and tell the user about resuming."""
     progress, changed = resume_point.find(stream)
     if progress is not None:
         out.note(f"resuming after line {progress.line:,}, where the last import stopped")

@@ -20,8 +20,8 @@ CELL_LENGTH_MAX: Final = 30  # Longer cells are not checked for number or date f
 EXCEL_CELL_LIMIT: Final = 32_767
 # Spreadsheets store a date as the number of days since this day (a "serial date").
 SERIAL_DATE_EPOCH: Final = date(1899, 12, 30)
-# Warn about a column if all its cells look like spreadsheet serial dates (such as 45321), and there
-# are at least this many.
+# A column gets a warning if it has at least this many cells, and all of them look like dates that a
+# spreadsheet has converted to day numbers (such as 45321).
 MIN_SERIAL_DATES: Final = 3
 _CELL: Final = re.compile(
     r"""
@@ -85,7 +85,7 @@ class DataWarnings:
         self._columns: dict[str, _ColumnStats] = {}
 
     def note(self, kind: str, line: int, text: str) -> None:
-        """Count a row for a kind of warning. Only the first row's message is kept."""
+        """Count one more row with this kind of warning. Only the first row's message is kept."""
         warning = self._by_kind.get(kind)
         if warning is None:
             self._by_kind[kind] = DataWarning(line, text)

@@ -25,7 +25,9 @@ from kvorum.model.dynamodb_names import PREFIX
 from kvorum.overrides import override
 
 BATCH_ITEMS: Final = 100
-BATCH_BYTES: Final = 48 << 10  # Every node accepts requests of this size, whatever its settings.
+# The target size of a batch of items. Every node accepts requests of this size, whatever its
+# settings.
+BATCH_BYTES: Final = 48 << 10
 ROWS_PER_ROUND: Final = 400  # The number of rows that are split into batches and sent together.
 BATCHES_IN_FLIGHT: Final = 4
 _ION: Final = re.compile(r"\s*(?:\$ion_1_0|\{\s*Item\s*:)")
@@ -102,15 +104,17 @@ class ItemReader:
         first = next(iter(fields.values()), Raw(b"null"))
         if fields.keys() >= self._key_types.keys() and not _wraps_item(fields):
             return [document]
-        if fields.keys() == {"Item"}:  # A line of an export to S3.
+        if fields.keys() == {"Item"}:  # The document is a line from a DynamoDB export to S3.
             return [{**_object(first)}]
-        if "Items" in fields:  # The output of scan or query.
+        # The document is the output of "aws dynamodb scan" or "aws dynamodb query".
+        if "Items" in fields:
             return [{**_object(item)} for item in _list(fields["Items"])]
         if "Responses" in fields and len(tables := _object(fields["Responses"])) == 1:
             return [{**_object(item)} for item in _list(*tables.values())]
         if {"Keys", "Metadata"} <= fields.keys():
             raise ValueError("incremental exports are not supported; import a full export instead")
-        if len(fields) == 1 and b'Request"' in bytes(first)[:100]:  # The input of batch-write-item.
+        # The document is the input of "aws dynamodb batch-write-item".
+        if len(fields) == 1 and b'Request"' in bytes(first)[:100]:
             requests = [_object(request) for request in _list(first)]
             if any(request.keys() != {"PutRequest"} for request in requests):
                 raise ValueError("the batch contains requests other than PutRequest")
@@ -124,8 +128,9 @@ class ItemReader:
             )
         try:
             item: dict[str, Any] = fields
-            # In DynamoDB JSON, every attribute is an object such as {"S": "a"}. A key is never an
-            # object in plain JSON, so the key attributes show which format this is.
+            # The key attributes show whether this is DynamoDB JSON or plain JSON. In DynamoDB JSON,
+            # every attribute is an object such as {"S": "a"}, whereas a key in plain JSON is never
+            # an object.
             if not all(_has_type(fields[name]) for name in self._key_types):
                 item = {name: self._attribute(name, field) for name, field in fields.items()}
             key = {name: _key_value(encode(item[name])) for name in self._key_types}
@@ -199,8 +204,8 @@ class ItemWriter(RowWriter):
         refused: dict[tuple[bytes, bytes], RefusedRow] = {}
         while latest := {(row.key, row.sort_key): row for row in islice(rows, ROWS_PER_ROUND)}:
             for key in latest.keys() & refused.keys():
-                # Do not retry an earlier row with the same key, because the retry would overwrite
-                # this row.
+                # Cancel the retry of an earlier row with the same key, because that retry would
+                # overwrite this newer row.
                 del refused[key]
             batches = list(_batches(latest.values()))
             requests = [self._batch_request(batch) for batch in batches]

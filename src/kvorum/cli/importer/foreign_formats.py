@@ -37,23 +37,27 @@ def records_in(fields: Fields) -> Iterable[Fields]:
     if not isinstance(first, Raw) or bytes(first)[:1] not in (b"{", b"["):
         return (fields,)
     item, items, pairs = fields.get("Item"), fields.get("Items"), fields.get("kvs")
-    if isinstance(item, Raw) and len(fields) == 1:  # A line of a DynamoDB export to S3.
+    # The document is a line from a DynamoDB export to S3.
+    if isinstance(item, Raw) and len(fields) == 1:
         return (_untyped_all(_object(item)),)
-    if isinstance(items, Raw) and "Count" in fields:  # The output of aws dynamodb scan or query.
+    # The document is the output of "aws dynamodb scan" or "aws dynamodb query".
+    if isinstance(items, Raw) and "Count" in fields:
         return map(_record, map(_object, _list(items)))
     responses = fields.get("Responses")
-    # The output of batch-get-item.
+    # The document is the output of "aws dynamodb batch-get-item".
     if isinstance(responses, Raw) and len(tables := _object(responses)) == 1:
         return map(_record, map(_object, _list(*tables.values())))
-    if len(fields) == 1 and _PUTS.match(bytes(first)):  # The input of batch-write-item.
+    # The document is the input of "aws dynamodb batch-write-item".
+    if len(fields) == 1 and _PUTS.match(bytes(first)):
         return map(_from_put_request, map(_object, _list(first)))
-    if isinstance(pairs, Raw) and "header" in fields:  # The output of etcdctl get -w json.
+    # The document is the output of "etcdctl get -w json".
+    if isinstance(pairs, Raw) and "header" in fields:
         return map(_from_etcd, map(_object, _list(pairs)))
     return (_record(fields),)
 
 
 def _record(fields: Any) -> Fields:
-    """Remove DynamoDB's type annotations from a record, if all of its fields have one."""
+    """Remove DynamoDB's type annotations from a record, if every field is annotated."""
     if all(isinstance(field, Raw) and is_typed(field) for field in fields.values()):
         return _untyped_all(fields)
     return {**fields}

@@ -81,7 +81,8 @@ def lines_of(file: Any, encoding: str) -> Iterator[str]:
 
 def _decompressed(file: Any) -> io.BufferedReader:
     """Decompress a file if it is gzipped. Raises ``CommandFailed`` for unsupported file types."""
-    # Any binary file works here, although not all of them are typed as raw streams.
+    # BufferedReader accepts any binary file at run time, although its type annotation requires a
+    # raw stream.
     buffered = io.BufferedReader(file)
     head = buffered.peek(HEAD_BYTES)
     if head.startswith(GZIP):
@@ -95,8 +96,8 @@ def _decompressed(file: Any) -> io.BufferedReader:
 def _detect_encoding(head: bytes) -> str:
     if head.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
         return "utf-16"
-    # A zero byte at the start of a text file indicates UTF-16, in which every ASCII character
-    # contains one.
+    # A zero byte near the start of a text file indicates UTF-16, which encodes every ASCII
+    # character with a zero byte.
     if head[1:2] == b"\0":
         return "utf-16-le"
     return "utf-16-be" if head[:1] == b"\0" else "utf-8-sig"
@@ -150,7 +151,8 @@ def _documents(lines: Iterator[str]) -> Iterator[tuple[int, str]]:
             continue
         begins = line.lstrip(_DOCUMENT_SEPARATORS)[:1]
         if depth and begins == "{" and pending[-1].rstrip()[-1:] not in ("[", ",", ":"):
-            # An object cannot begin at this position, so the previous document was truncated.
+            # A new object begins where the current document cannot contain one, so the current
+            # document must have been truncated.
             yield first, "".join(pending)
             pending, depth = [], 0
         start = 0

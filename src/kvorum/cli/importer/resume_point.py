@@ -91,7 +91,7 @@ class ResumePoint:
         return self._path is not None and self._path.exists()
 
     def find(self, file: BinaryIO) -> tuple[ImportProgress | None, bool]:
-        """Return the saved progress if it is usable, and whether the file has changed since."""
+        """Return the saved progress if usable, and whether the file changed after it was saved."""
         if self._path is None:
             return None, False
         try:

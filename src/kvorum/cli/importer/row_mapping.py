@@ -79,8 +79,8 @@ class Columns(NamedTuple):
     expires_at: str | None = "expires_at"
     # The fields to store as numbers instead of strings when the value is built as a JSON object.
     numbers: tuple[str, ...] = ()
-    # The column names that the user gave as options. If there are none, an unknown field is an
-    # error.
+    # The column names that the user gave as options. If the user gave none, any unknown field in
+    # the file is an error.
     chosen: tuple[str, ...] = ()
 
     @property
@@ -126,7 +126,7 @@ def read_rows(
 def detect_format(
     lines: Iterator[str], kind: FormatName | None
 ) -> tuple[FormatName | None, Iterator[str]]:
-    """Return the format of a text, or None if the text is empty, and all of its lines."""
+    """Return the format of a text (None if the text is empty), together with all its lines."""
     above = []
     for line in lines:
         above.append(line)
@@ -233,7 +233,8 @@ def _sibling(cell: Field) -> int:
 def _decoded(cells: dict[str, str], columns: Columns) -> Fields:
     """Undo the encodings that ``kvorum export`` applied to the cells of a row."""
     fields = Fields(cells)
-    # Exports from older releases have no encoding column, but do quote formulas.
+    # Exports from older releases have no "encoding" column, but they also prefix spreadsheet
+    # formulas with a quote.
     is_older = "encoding" not in cells
     encoding = str(fields.pop("encoding", ""))
     if encoding or is_older:
@@ -328,7 +329,7 @@ def _value(fields: Fields, columns: Columns, warnings: DataWarnings) -> RowValue
 
 
 def _pop_required(fields: Fields, name: str) -> Field | None:
-    """Remove and return a required field, or None if it is missing. Raises if it is null."""
+    """Remove and return a required field. Return None if it is missing; raise if it is null."""
     field = fields.pop(name, None)
     if isinstance(field, Raw) and bytes(field) == b"null":
         raise ValueError(f"the field {name!r} is null")

@@ -32,10 +32,11 @@ from kvorum.errors import (
 from kvorum.wire.client_frames import ABSOLUTE_EXPIRY, READ_FIRST
 
 STALL_TIMEOUT_SECONDS: Final = 600.0
-# How long to keep retrying if the cluster has not accepted any record yet. This is shorter than the
-# limit for later stalls.
+# How long to keep retrying if the cluster has not accepted any record yet. After the first accepted
+# record, a longer timeout applies.
 FIRST_WRITE_TIMEOUT_SECONDS: Final = 60.0
-# Short stalls are not reported, because a restarting node needs a few seconds.
+# Tell the user when the cluster has accepted no writes for this long. Shorter pauses are not
+# reported, because a restarting node needs a few seconds.
 REPORT_STALL_AFTER_SECONDS: Final = 10.0
 FIRST_PAUSE_SECONDS: Final = 0.1
 LONGEST_PAUSE_SECONDS: Final = 5.0
@@ -46,8 +47,8 @@ STEP_SECONDS: Final = 3.0
 STEP_BYTES: Final = 32 << 20
 # The maximum number of puts in flight. Concurrent puts share disk syncs on the nodes.
 WINDOW: Final = 2048
-# How long to wait for a put before sending it to another node. This is long because the put queues
-# behind many others, and a duplicate would only add load.
+# How long to wait for a put's response before sending the put to another node. The wait is long
+# because each put queues behind many others, and a duplicate would only add load.
 RESEND_AFTER_US: Final = 8_000_000
 PROBLEMS_SHOWN: Final = 10
 # How many keys are remembered in order to count distinct records. They take about 150 MB.
@@ -88,7 +89,8 @@ class StallBackoff:
 
     def __init__(self, notify: Callable[[str], object]) -> None:
         self._notify = notify
-        self._since = 0.0  # When the current stall began, or 0 if there is none.
+        # When the cluster stopped accepting writes, or 0 if it is accepting them.
+        self._since = 0.0
         self._is_reported = False
         self._pause = FIRST_PAUSE_SECONDS
 
@@ -171,12 +173,14 @@ class RowWriter:
         return self.done.rows > rows_before
 
     def _next_rows(self, rows: Iterator[Row | BadRow]) -> Iterator[Row]:
-        """Yield the rows of one step, keeping only the last row for each key within a group.
+        """Yield the rows for the next few seconds of writing, without nearby duplicates of a key.
 
-        The step ends early if one of its puts fails with a transient error.
+        Within each group of rows, only the last row for each key is kept. The iteration ends early
+        if a put fails with a transient error.
         """
         count = size = 0
-        # The last put of each group, kept while it is pending or if it failed.
+        # The last put of each group of rows. A put stays in this list while it is pending, or if it
+        # has failed.
         sent: list[Request[Any]] = []
         ends_at = monotonic() + STEP_SECONDS
         while True:
@@ -220,7 +224,8 @@ class RowWriter:
             refused += self._write_siblings(list(siblings.values()))
         if not refused:
             return []
-        # Do not retry a row if a later row has the same key, because the retry would overwrite it.
+        # Do not retry a row if a later row has the same key, because the retry would overwrite the
+        # later row.
         last = {(row.key, row.sort_key): row for row in (*single, *siblings.values())}
         return [
             refusal
@@ -233,7 +238,8 @@ class RowWriter:
     ) -> Iterator[Request[Any] | KvorumError]:
         """Lazily yield a put for each single-valued row, and append the row to ``single``.
 
-        Rows with siblings, and counters, need a read first and are collected in ``siblings``.
+        Counters and rows with several values must be read before they are written, so they are
+        collected in ``siblings``.
         """
         for row in rows:
             values, now = row.values, 0
@@ -328,9 +334,7 @@ class RowWriter:
         return put
 
     def _count_outcomes(self, rows: list[Row], responses: list[Any]) -> list[RefusedRow]:
-        """Count the outcomes, and return the rows to retry. Raises if an error is fatal to the
-        import.
-        """
+        """Count the outcomes, and return the rows to retry. Raises on a fatal error."""
         refused: list[RefusedRow] = []
         sent_absolute_expiry = self._supports_absolute_expiry
         for row, response in zip(rows, responses, strict=True):

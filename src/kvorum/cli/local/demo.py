@@ -45,7 +45,8 @@ WRITES_PER_POLL: Final = 20  # The number of writes between two checks of the jo
 REQUEST_TIMEOUT_SECONDS: Final = 60.0
 # The demo fails if a node that is catching up receives no record for this long.
 STALL_TIMEOUT_SECONDS: Final = 120.0
-# The pause between two progress checks, which also put load on the nodes.
+# The pause between two progress checks. It is needed because the checks themselves put load on the
+# nodes.
 POLL_INTERVAL_SECONDS: Final = 0.1
 
 
@@ -106,8 +107,8 @@ class DemoStats:
     acknowledged: int = 0
     while_down: int = 0
     on_disk: int = 0
-    # The number of refused writes. This and ``unknown`` are always 0 in the output, because the
-    # demo ends if a write fails despite retries.
+    # The number of refused writes. In the output, ``refused`` and ``unknown`` are always 0, because
+    # the demo ends if a write fails despite retries.
     refused: int = 0
     unknown: int = 0
     lost: int = 0
@@ -187,8 +188,8 @@ class DemoScript:
                 out.count(number)
 
         figures, start = self.figures, time.perf_counter()
-        # If a put's outcome is unknown because its node has just died, the client retries it on
-        # another node with the same ID, so it still counts as one write.
+        # If a node dies before it responds to a put, the client retries the put on another node.
+        # The retry has the same put ID, so it still counts as one write.
         results = table.put_many(feed(), retry=True, return_exceptions=True)
         for (key, value), result in zip(self.cities.items(), results, strict=True):
             if isinstance(result, KvorumError):
@@ -430,7 +431,7 @@ def has_only_value(values: tuple[bytes, ...], value: bytes) -> bool:
     """Return whether a key has this value and no other, possibly as identical siblings.
 
     A put that was in flight when its node was killed is retried on another node, so both nodes may
-    have written it. If the key is overwritten before the killed node returns, the killed node's
-    version becomes a sibling.
+    have written the value. If the key is overwritten before the killed node returns, the killed
+    node's version becomes a sibling.
     """
     return bool(values) and all(sibling == value for sibling in values)

@@ -108,8 +108,8 @@ def dynamodb(
     # cluster.
     os.environ.pop(SECURE_VARIABLE, None)
     loader = _Loader(lambda: load_seeds(seeds, str(addresses["--port"])))
-    # The admin port opens after the DynamoDB port, which waits for the tables to be loaded. The
-    # health check therefore succeeds only when loading has finished.
+    # The admin port opens after the DynamoDB port, and the DynamoDB port opens after the tables are
+    # loaded. The admin port's health check therefore succeeds only when loading has finished.
     services = [
         Service(addresses["--listen"], lambda node, address: _LoadedApi(node, address, loader)),
         Service(addresses["--admin"], AdminPort),
@@ -154,7 +154,8 @@ class _Loader(Thread):
     def __init__(self, load: Callable[[], None]) -> None:
         super().__init__(name="load", daemon=True)
         self._load = load
-        # The command raises this error after the node has stopped.
+        # The error that made loading fail, if any. The command raises it after the node has
+        # stopped.
         self.error: Exception | None = None
         self.is_abandoned = False
 

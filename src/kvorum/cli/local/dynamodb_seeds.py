@@ -19,7 +19,8 @@ from kvorum.errors import BadRequest, SettingsInvalid, UnknownTable
 from kvorum.model.dynamodb_names import PREFIX
 
 DEFINITION_SUFFIX: Final = ".table.json"
-# A table has this tag until all of its items are loaded, so that an interrupted load is repeated.
+# A table has this tag until all of its items are loaded. If the tag is still present at the next
+# start, loading was interrupted and is repeated.
 LOADING_TAG: Final = "kvorum:loading"
 Document = dict[str, Any]
 

@@ -45,9 +45,9 @@ POLL_INTERVAL_SECONDS: Final = 0.1
 
 
 class ScaleRequest(msgspec.Struct):
-    """A request for more nodes. The running ``kvorum up`` fills in the results and returns it.
+    """A request for more nodes, which the running ``kvorum up`` returns with the results.
 
-    The two processes may be of different releases, so the field names must not change.
+    The two processes can belong to different releases, so the field names must not change.
     """
 
     id: str = ""
@@ -145,7 +145,8 @@ def _cancel_leaves(client: Client, topology: Topology, wanted: int) -> list[str]
     names: list[str] = []
     for member in topology.members:
         if len(names) < wanted and member.state == "leaving":
-            with contextlib.suppress(BadRequest):  # The node has just finished leaving.
+            # The request is refused if the node has just finished leaving.
+            with contextlib.suppress(BadRequest):
                 client.change_member(member.name, "stay")
                 names.append(member.name)
     return names
@@ -214,7 +215,7 @@ class Scaling:
             self._finish()
 
     def _start(self, region: str) -> NodeProcess:
-        """Start a node on the next free ports. ``region`` may be empty if there is only one."""
+        """Start a node on the next free ports. ``region`` can be empty in a one-region cluster."""
         cluster = self._cluster
         nodes = list(cluster.processes.values())
         name = self._free_name()
@@ -234,7 +235,7 @@ class Scaling:
         return cluster.add_node(name, address, ports, region)
 
     def _free_name(self) -> str:
-        """Return a node name that is new to this folder, which may hold former nodes' data."""
+        """Return a node name that no current or former node in this folder has used."""
         folder = self._cluster.folder
         known = {member.name for member in self._cluster.topology.members}
         known |= self._cluster.processes.keys() | {file.stem for file in folder.iterdir()}
@@ -265,7 +266,9 @@ class Scaling:
         return node in self._starting
 
     def has_left(self, node: NodeProcess) -> bool:
-        """Return whether a node exited because it left the cluster, and if so stop tracking it."""
+        """Return whether a node exited because it left the cluster. If so, stop
+        tracking the node.
+        """
         if node.exit_code != 0:
             return False
         topology = self._cluster.save_topology()

@@ -296,9 +296,10 @@ def _report_stopped(data: Path, ended: list[NodeProcess], stop_requested: bool) 
 
 
 def watch(cluster: LocalCluster, stop: StopSignals) -> list[str]:
-    """Supervise the nodes until a stop signal arrives or none is left, and return those that died.
+    """Supervise the nodes until a stop signal arrives or no node is left running.
 
-    A node that the user restarted by hand is not returned, because the user now manages it.
+    Returns the nodes that died. A node that the user restarted by hand is not included, because the
+    user now manages that node.
     """
     dead: list[str] = []
     taken_over: list[str] = []
@@ -312,10 +313,12 @@ def watch(cluster: LocalCluster, stop: StopSignals) -> list[str]:
             if node.running or scaling.is_starting(node):
                 continue
             if node.name in taken_over:
-                # Called for its side effect, which keeps the process ID file up to date.
+                # The result is not needed. The call updates the process ID file if the user has
+                # restarted the node by hand.
                 node.runs_elsewhere()
             elif node.name not in dead:
-                node.wait()  # This also removes the node's process ID from the file.
+                # Waiting for the process also removes the node's process ID from its file.
+                node.wait()
                 if not scaling.has_left(node):
                     dead.append(node.name)
                     report_dead_node(node)

@@ -77,8 +77,8 @@ class NodeProcess:
         self._process: subprocess.Popen[bytes] | None = None
         self._log_offset = 0
         self._listens = False
-        # The pipe on which the process reports that it is listening, or -1 once it has reported or
-        # exited.
+        # The pipe on which the process reports that it is listening. It is -1 after the process has
+        # sent that report or has exited.
         self._ready = -1
 
     @property
@@ -112,7 +112,8 @@ class NodeProcess:
         assert not self.running, f"node {self.name} is already running"
         self._reset_readiness()
         if self.pid_file.exists() and not self.runs_elsewhere():
-            # After a machine crash, the stale pid could belong to any process.
+            # Remove the old pid file. After a machine crash, the pid in it could belong to an
+            # unrelated process.
             self.pid_file.unlink(missing_ok=True)
         self._ready, ready_writer = os.pipe()
         try:
@@ -168,8 +169,8 @@ class NodeProcess:
         self.signal(signal.SIGCONT)  # A paused process handles SIGTERM only after it is resumed.
 
     def wait(self) -> int:
-        """Wait for the process to exit and return its exit code. Kill it if it stops making
-        progress.
+        """Wait for the process to exit, and return its exit code. A process that
+        hangs is killed.
         """
         if self._process is None:
             return 0
@@ -187,9 +188,9 @@ class NodeProcess:
         return code
 
     def runs_elsewhere(self) -> bool:
-        """Return whether the node was restarted manually after this object's process exited.
+        """Return whether someone restarted the node by hand after the original process exited.
 
-        If it was, and the node has a data directory, the pid file is updated to name the new
+        If so, and if the node has a data directory, the pid file is updated to name the new
         process.
         """
         # An in-memory node has no directory lock, so probe its port instead.
@@ -228,7 +229,7 @@ class NodeProcess:
             return ""
         with self.log.open("rb") as log:
             size = log.seek(0, os.SEEK_END)
-            # The log file may have been rotated.
+            # Read from the beginning if the file has shrunk, because the log has then been rotated.
             start_offset = self._log_offset if self._log_offset <= size else 0
             log.seek(max(start_offset, size - TAIL_BYTES))
             return log.read().decode("utf-8", "replace")
@@ -274,7 +275,8 @@ class LocalCluster:
         file = folder / TOPOLOGY_FILE
         with using(file):
             if not file.exists():
-                # The file must be durable, because the nodes' data is unusable without it.
+                # The topology file must survive a crash, because the nodes' data is unusable
+                # without it.
                 write_atomically(file, encode_topology(topology))
         self._parent, self._lifeline = os.pipe()
         self._options = [*options, *(["--secure", secure] if secure else [])]
@@ -320,9 +322,7 @@ class LocalCluster:
         return node
 
     def save_topology(self) -> Topology | None:
-        """Fetch the current topology and save it for the next start. Return None if no node
-        responds.
-        """
+        """Fetch the topology and save it for the next start. Return None if no node responds."""
         running = [node.address for node in self.processes.values() if node.running]
         try:
             with Client(
@@ -330,7 +330,7 @@ class LocalCluster:
             ) as client:
                 topology = client.learn_topology()
         except KvorumError:
-            # Failing to save the topology is harmless, because each node also stores it.
+            # Failing to save the topology is harmless, because each node also stores its own copy.
             return None
         is_newer = topology.epoch > self.topology.epoch
         self.topology = topology
@@ -368,7 +368,8 @@ class LocalCluster:
             problem = self._not_ready_reason(expected, whole)
             if not problem:
                 return
-            # Until a node listens, only its resource usage shows that it is making progress.
+            # A starting node cannot report progress before it listens, so use its resource usage as
+            # the sign of progress.
             work = [0 if node.listens() else work_done(node.pid) for node in expected]
             if timeout.is_over((problem, work)):
                 logs = "".join(node.log_tail() for node in expected)
@@ -434,7 +435,9 @@ class LocalCluster:
     ) -> None:
         if kind is not None and issubclass(kind, KeyboardInterrupt):
             for node in self.processes.values():
-                node.kill()  # A user who interrupts does not want to wait for a clean shutdown.
+                # Kill the node, because a user who interrupts the shutdown does not want to wait
+                # for it.
+                node.kill()
         self.close()
 
 
@@ -479,7 +482,7 @@ class StopSignals:
     def check(self) -> None:
         """Raise ``KeyboardInterrupt`` if a stop was requested."""
         if self.take_hangup():
-            # Put the SIGHUP back, because it still has to be forwarded to the nodes.
+            # Mark the SIGHUP as pending again, because it still has to be forwarded to the nodes.
             self._hung_up = True
         if self.number:
             raise KeyboardInterrupt
@@ -513,7 +516,7 @@ def node_document(node: NodeProcess) -> dict[str, object]:
 
 
 def port_problem(name: str, host: str, port: int) -> str:
-    """Return why node ``name`` cannot listen on the address, or an empty string if it can."""
+    """Return why the node ``name`` cannot listen on the address, or "" if the address is usable."""
     if port > PORT_MAX:
         return f"port {port} for node {name} is out of range"
     family = socket.AF_INET6 if ":" in host else socket.AF_INET

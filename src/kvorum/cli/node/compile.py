@@ -37,7 +37,8 @@ def compile(jobs: Jobs = None) -> None:
     def show(step: str) -> None:
         line = f"[{time.monotonic() - started:3.0f} s] {step}"
         if out.as_json:
-            # Progress is shown only on a terminal, so that piped errors remain pure JSON.
+            # Progress is shown only on a terminal, so that a program that reads standard error
+            # receives nothing but the JSON error.
             out.progress(line)
         else:
             out.note(line)
@@ -72,7 +73,8 @@ def _signals_interrupt() -> Iterator[None]:
     before = {
         number: signal.signal(number, signal.default_int_handler)
         for number in (signal.SIGTERM, signal.SIGHUP)
-        if signal.getsignal(number) != signal.SIG_IGN  # nohup ignores SIGHUP.
+        # Leave a signal alone if it is being ignored, as SIGHUP is under nohup.
+        if signal.getsignal(number) != signal.SIG_IGN
     }
     try:
         yield

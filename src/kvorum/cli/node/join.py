@@ -130,7 +130,7 @@ def _no_cluster_message(data: Path | None) -> str:
 
 
 def _check_addresses(join: str, listen: str) -> None:
-    """Reject a ``--listen`` address that peers cannot use, and a ``--join`` to this node itself."""
+    """Reject an unusable ``--listen`` address, or a ``--join`` address that is this node's own."""
     own = read_address("--listen", listen)
     if text := advertised_host_error(own.host, ()):
         raise SettingsInvalid(f"--listen: {text}")
@@ -192,7 +192,7 @@ def _region_to_join(topology: Topology, typed: str) -> str:
 
 
 def _similar_region(region: str, known: Sequence[str]) -> str:
-    """Return the existing region of which ``region`` may be a misspelling, or an empty string."""
+    """Return an existing region whose name is similar to ``region``, or "" if there is none."""
     from difflib import get_close_matches  # Imported here because few nodes create a region.
 
     def without_number(name: str) -> str:
@@ -210,8 +210,8 @@ def _join_as_new_member(
     region = _region_to_join(before, place.region)
     known = [region_name(existing) for existing in before.regions]
     _check_reachable(name, listen, before)
-    # Fetch the statuses before joining. Afterwards the request would also go to this node, which is
-    # not listening yet.
+    # Fetch the node statuses before joining. After joining, the status request would also go to
+    # this new node, which is not listening yet.
     statuses = client.statuses()
     wall = time.time_ns() // 1000
     options = place._replace(region=region)

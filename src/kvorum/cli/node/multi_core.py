@@ -22,10 +22,12 @@ from kvorum.errors import SettingsInvalid
 
 POLL_INTERVAL_SECONDS: Final = 0.2
 RESTART_DELAY_SECONDS: Final = 2.0  # The delay before a failed node is restarted.
+# A node that exits with one of these codes is not restarted, because it would fail again in the
+# same way.
 PERMANENT_FAILURES: Final = (
     USAGE,
     IN_USE,
-)  # The exit codes after which a restart would fail in the same way.
+)
 
 
 def run_nodes(commands: Mapping[str, list[str]]) -> int:
@@ -34,7 +36,8 @@ def run_nodes(commands: Mapping[str, list[str]]) -> int:
     ``commands`` has the arguments for ``kvorum``, by node name. A node that fails is restarted,
     unless it has left the cluster or was asked to stop.
     """
-    # Only this process holds the write end, so the nodes notice when it exits.
+    # Only this process holds the pipe's write end. When this process exits, the pipe closes, and
+    # the nodes notice that their parent is gone.
     parent, _ = os.pipe()
     running: dict[str, subprocess.Popen[bytes]] = {}
     start_at = dict.fromkeys(commands, 0.0)
@@ -45,7 +48,8 @@ def run_nodes(commands: Mapping[str, list[str]]) -> int:
                 del start_at[name]
                 running[name] = _start(commands[name], parent)
             if stop.take_hangup():
-                _signal_all(running, signal.SIGHUP)  # The nodes reopen their log files.
+                # Forward SIGHUP, which makes the nodes reopen their log files.
+                _signal_all(running, signal.SIGHUP)
             if (stop.number or code) and not is_stopping:
                 is_stopping = True
                 start_at.clear()

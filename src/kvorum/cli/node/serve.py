@@ -262,8 +262,8 @@ def _cluster_options(topology: Path | None, join: str | None, place: JoinOptions
 def _restart_command(origin: list[str], addresses: dict[str, Address], **options: object) -> str:
     """Return a command line that restarts this node from any working directory.
 
-    Other nodes display this command, so URL settings, which can contain a database password, are
-    replaced with ``...``.
+    Settings that are URLs are replaced with ``...``, because they can contain a database password
+    and other nodes display this command.
     """
     variables = [
         f"{name}={'...' if name.endswith('URL') else shlex.quote(os.environ[name])}"

@@ -83,10 +83,11 @@ def _check_engine(name: str) -> None:
 
 
 def _reject_misspelled_variables(environment: Mapping[str, str]) -> None:
-    """Raise if a variable looks like a misspelled setting, which would otherwise be ignored.
+    """Raise if an environment variable looks like a misspelled setting.
 
-    Other ``KVORUM_`` variables are allowed, for example ``KVORUM_NODES``, the variables of the
-    tests, and those that an orchestrator sets for a service named kvorum.
+    Without this check, the misspelled variable would be silently ignored. Other ``KVORUM_``
+    variables are allowed, for example ``KVORUM_NODES``, the variables of the tests, and those that
+    an orchestrator sets for a service named kvorum.
     """
     for variable in environment:
         name = variable.removeprefix(VARIABLE_PREFIX).lower()

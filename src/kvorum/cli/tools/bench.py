@@ -97,7 +97,7 @@ def bench(
             show(load, run_load(load), durability or table_named(client, table).durability)
         finally:
             if is_new_table and not keep:
-                with suppress(UnknownTable):  # Creating the table may have failed.
+                with suppress(UnknownTable):  # The table does not exist if its creation failed.
                     client.drop_table(table)
 
 
@@ -130,7 +130,7 @@ def run_load(load: Load) -> list[Measured]:
 
 @contextmanager
 def _quiet_start() -> Iterator[None]:
-    """Block Ctrl-C while a child process starts. The child unblocks it when it is ready.
+    """Block Ctrl-C while a child process starts. The child unblocks the signal once it is ready.
 
     Otherwise, a child that is interrupted during its imports would print a traceback. This function
     also keeps the child from importing modules from the current folder, as
@@ -139,8 +139,8 @@ def _quiet_start() -> Iterator[None]:
     safe_path = os.environ.get(SAFE_PATH, "")
     os.environ[SAFE_PATH] = "1"
     if IS_POSIX:
-        # Start multiprocessing's resource tracker before SIGINT is blocked, because starting the
-        # tracker would unblock it again.
+        # Start multiprocessing's resource tracker before blocking SIGINT, because starting the
+        # tracker unblocks that signal.
         resource_tracker.ensure_running()
     try:
         with interrupts_deferred():

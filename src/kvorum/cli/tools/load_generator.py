@@ -29,7 +29,8 @@ from kvorum.operating_system import accept_interrupts, new_event_loop
 
 REPORT_SECONDS: Final = 0.25
 FILL_BATCH_KEYS: Final = 2_000  # The number of keys per batch when the table is filled.
-# The timeout is long so that slow responses are measured instead of failing.
+# The timeout is long, so that a slow request is recorded with its latency and does not count as a
+# failure.
 REQUEST_TIMEOUT_SECONDS: Final = 60.0
 ZIPF_EXPONENT: Final = 0.99
 Kind = Literal["get", "put"]
@@ -184,8 +185,9 @@ class LoadGenerator:
                 (key, self.value(), context) for key, context in zip(keys, contexts, strict=True)
             )
             await table.put_many(puts, durability=self.load.durability, retry=True)
-            # Read the keys to get their contexts. The context that a put returns is not enough,
-            # because a retried put can create a sibling that this context does not cover.
+            # Read the keys to get their contexts. The context that a put returns is not enough: a
+            # retried put can create a second version (a sibling), which that context would not
+            # replace.
             for index, found in enumerate(await table.get_many(keys), start):
                 self.contexts[index] = found.context
             self.operations += len(keys)
@@ -273,7 +275,8 @@ def generate(load: Load, number: int, pipe: Connection) -> None:
     result: Any
     # A closed pipe means that the parent process has exited or no longer needs the result.
     with suppress(EOFError, KeyboardInterrupt, ConnectionError), pipe:
-        # The parent process deferred Ctrl-C until now.
+        # Start handling Ctrl-C. The parent process blocked the signal while this process was
+        # starting.
         accept_interrupts()
         try:
             with asyncio.Runner(loop_factory=new_event_loop) as runner:

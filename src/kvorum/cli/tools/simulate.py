@@ -28,8 +28,8 @@ from kvorum.simulator.run import (
 FAILURES_SHOWN = 20
 SEEDS = 100
 PROCESSES_MAX = 256
-# With at least this many seeds, a run fails by default if some fault injection point was never
-# reached. Shorter runs can easily miss one.
+# A run with at least this many seeds fails by default if some fault injection point was never
+# reached. Shorter runs are exempt, because they can easily miss a point by chance.
 POINTS_REQUIRED_FROM = 1_000
 # With at least this many seeds, a run fails by default if some event counter stayed at zero. The
 # threshold is high because a few events are very rare.

@@ -58,11 +58,17 @@ class AsyncCalls(AsyncRuntime):
 
     @abstractmethod
     async def _wait(self, call: Any, batch: list[Any]) -> None:
-        """Wait until at most ``call.enough`` of the requests are unfinished."""
+        """Wait for the requests in ``batch`` to finish.
+
+        The wait ends when the number of unfinished requests has dropped to the threshold
+        ``call.enough``.
+        """
 
     @abstractmethod
     def _release(self, puts: Iterable[requests.Put[Any]]) -> None:
-        """Tell the session that these puts will not be resent, so their ids can be forgotten."""
+        """Tell the session that these puts will not be resent, so that nodes can
+        forget their ids.
+        """
 
     async def _save_positions(self) -> None:
         """Save the positions of all change feeds. Called before the client is closed."""

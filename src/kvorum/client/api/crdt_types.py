@@ -91,7 +91,7 @@ class AnyElementTable(Generic[E]):
         return self._kind(self._client, self._name, partition_key, sort_key, self._values)
 
     def __setitem__(self, key: RecordKey, changed: AnyElements[Any]) -> None:
-        """Allow ``tags["alice"] |= {"vip"}``, which Python ends with an assignment.
+        """Allow ``tags["alice"] |= {"vip"}``, after which Python assigns the result back.
 
         Any other assignment is rejected.
         """
@@ -192,7 +192,9 @@ class AnyElements(Generic[V]):
 
     __slots__ = ("_client", "_key", "_sort_key", "_table", "_values")
 
-    _kind = b""  # The ``resolution`` that the table must have. Other tables refuse the change.
+    # The table type (``resolution``) that this class needs. Tables of other types refuse its
+    # changes.
+    _kind = b""
 
     def __init__(self, client: Any, table: str, key: Key, sort_key: Key, values: Codec[V]) -> None:
         self._client = client
@@ -256,7 +258,8 @@ def set_change(values: Codec[V], add: Iterable[V], remove: Iterable[V]) -> bytes
 def _element_content_type(values: Codec[Any]) -> bytes:
     """Return the content type to store with an element.
 
-    It is omitted for JSON, because it would be longer than a typical element.
+    No content type is stored for JSON, because the type's name would be longer than a typical
+    element.
     """
     kind = values.content_type or "application/octet-stream"
     return b"" if kind == JSON.content_type else kind.encode()
@@ -419,8 +422,9 @@ class Set(AnySet[V], MutableSet[V]):
     def __len__(self) -> int:
         return len(self._elements)
 
-    # mypy requires ``|=`` to accept everything that ``|`` accepts. But ``|`` creates a new set,
-    # which may have elements of other types. Python's built-in sets break this rule too.
+    # mypy requires ``|=`` to accept every operand that ``|`` accepts. That is not possible here,
+    # because ``|`` creates a new set and so allows elements of other types. Python's built-in sets
+    # break this rule too.
     @override
     def __ior__(self, others: Iterable[V]) -> Self:  # type: ignore[override]
         self.add(*others)

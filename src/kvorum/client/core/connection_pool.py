@@ -39,11 +39,11 @@ SPARE_RETRY_US: Final = (
     # The pause before another attempt to open a replacement for an unresponsive connection.
     250_000
 )
-# If ``advance`` is called more than this late, the client itself was stalled, and deadlines are
-# extended.
+# If the timers are processed (``advance``) more than this long after they were due, the client
+# process itself was stalled, and deadlines are extended.
 STALL_THRESHOLD_US: Final = 50_000
-# When the client process itself stalls, a request's retry on another node is postponed, but by no
-# more than this in total.
+# A stall of the client process postpones a request's retry on another node. This is the limit on
+# the total postponement.
 STALL_EXTENSION_MAX_US: Final = 2_000_000
 NEVER: Final = 1 << 62
 NO_TABLE: Final = b"\xff" * 8  # The nonexistent table id that liveness probes ask about.
@@ -114,14 +114,14 @@ class ConnectionPool(ABC):
     def _on_lost(
         self, connection: NodeConnection, orphaned: list[Request[Any]], refused: bool
     ) -> None:
-        """Called when a connection is lost, with the requests that were waiting for it.
+        """Called when a connection is lost, with the requests that were in flight on it.
 
         ``refused`` is true if the operating system reported that nothing listens at the address.
         """
 
     @abstractmethod
     def _on_replaced(self, connection: NodeConnection, orphaned: list[Request[Any]]) -> None:
-        """Called when a new connection replaces a dead one, just before it becomes ready."""
+        """Called just before a new connection becomes ready to replace a dead connection."""
 
     def inherit_from(self, other: "ConnectionPool") -> None:
         """Copy the credentials, cluster id and topology from another session of the same client."""
@@ -173,8 +173,8 @@ class ConnectionPool(ABC):
         for request in requests:
             more = min(late, now - request.submitted_at)
             if request.attempt_deadline < request.sent_at + STALL_EXTENSION_MAX_US:
-                # Add a margin, so that the attempt does not time out during the current call of
-                # ``advance``.
+                # Add a margin, so that the attempt does not time out immediately, while the overdue
+                # timers are still being processed.
                 request.attempt_deadline += more + STALL_THRESHOLD_US
             request.deadline += more - more // 4
 
@@ -232,8 +232,8 @@ class ConnectionPool(ABC):
                 software=self._software,
                 topology_epoch=self.routes.epoch,
                 follows=True,
-                # This format makes the node's handshake response list the regions that were
-                # declared lost.
+                # Ask for the topology format that supports regions, so that the node's handshake
+                # response lists the regions that were declared lost.
                 topology_format=REGIONS_FORMAT,
                 user=self.user,
                 key=self.key,
@@ -324,7 +324,8 @@ class ConnectionPool(ABC):
                 silent.spare_after = self.io.now
             else:
                 silent.failures += 1
-            # Nothing listens at the address, so the original, unresponsive connection is dead too.
+            # Nothing listens at the address, so the unresponsive connection that this one was meant
+            # to replace must be dead too.
             if refused:
                 self._drop(silent, cause, refused)
             else:
@@ -359,8 +360,9 @@ class ConnectionPool(ABC):
                 return
             silent = connection.spare_of
             if silent is not None and connection.next_address_at:
-                # TCP retransmits a lost SYN only after a second. This node used to respond much
-                # faster, so abandon the attempt sooner and start a new one.
+                # This node used to respond quickly, so give up on the connection attempt early and
+                # start a new one. Otherwise a lost SYN packet would cost a second, until TCP
+                # retransmits it.
                 if connection.opened_at + silent.probe_timeout_us <= now:
                     self._drop(connection, "the connection attempt timed out")
                     return
@@ -454,7 +456,7 @@ class ConnectionPool(ABC):
 
 
 def _other_cluster(connection: NodeConnection, cluster_id: bytes) -> str:
-    """Return the error text for a node that belongs to a different cluster than before."""
+    """Return the error text for a node that is not in the cluster that this client knows."""
     if not connection.start_id:
         return f"the node belongs to another cluster, {cluster_id.hex()}"
     # Never switch clusters automatically: the address may now belong to a cluster with unrelated

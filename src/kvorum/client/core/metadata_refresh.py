@@ -58,10 +58,10 @@ class TableNames:
             return False
         request.table_id = table_id
         if table_id in self._atomic and isinstance(request, Put):
-            # The Raft leader deduplicates puts, so a put to an atomic table can be retried on any
-            # node. Wait longer than usual before that, so that the first node has time to find a
-            # new leader. Once two nodes have the put, a refusal by one of them no longer proves
-            # that the put was not applied.
+            # A put to an atomic table can be retried on any node, because the Raft leader
+            # deduplicates puts. Wait longer than usual before retrying, so that the first node has
+            # time to find a new leader. An early retry has a cost: once two nodes have the put, a
+            # refusal by one node no longer proves that the put was not applied.
             request.repeatable = True
             request.hedge_delay_us = LEADER_HEDGE_DELAY_US
         return True
@@ -116,8 +116,8 @@ class TableNames:
     def may_retry_unknown_table(self, request: Request[Any]) -> bool:
         """Return whether to retry a request that was refused because its table is unknown.
 
-        One retry is allowed, because the table may be new to that node, or may have been recreated
-        with another id.
+        One retry is allowed. The node might not have learned of a new table yet, or the table might
+        have been recreated with another id.
         """
         if request.table_retried or request.in_doubt:
             return False
@@ -134,7 +134,7 @@ class TableNames:
 
 
 class TopologyUpdates:
-    """Tracks the newest epoch that nodes have reported, and fetches the topology when needed."""
+    """Tracks the newest topology version (epoch) that nodes report, and fetches that topology."""
 
     __slots__ = (
         "_must_check_connections",
@@ -149,8 +149,8 @@ class TopologyUpdates:
         self._newest_epoch = 0
         self._requested_at = -REFRESH_INTERVAL_US
         self._request: ControlRequest[TopologyAnswer] | None = None
-        # Set when a region was declared lost, until the connections that predate this have been
-        # closed.
+        # True from when a region is declared lost until all connections that were opened before
+        # that moment have been closed.
         self._must_check_connections = False
 
     def make_request(self) -> ControlRequest[TopologyAnswer]:
@@ -160,12 +160,12 @@ class TopologyUpdates:
         return self._request
 
     def note_epoch(self, epoch: int) -> None:
-        """Record an epoch that a node has reported, and refresh the topology if it is newer."""
+        """Record a topology version (epoch) that a node reported, and fetch it if it is new."""
         self._newest_epoch = max(self._newest_epoch, epoch)
         self.refresh()
 
     def on_welcome(self, epoch: int) -> None:
-        """Record the topology epoch from a handshake, and fetch a newer topology immediately.
+        """Record the topology version (epoch) from a handshake. If it is new, fetch it immediately.
 
         The usual delay between fetches is skipped, because members may have moved to other
         addresses.
@@ -174,7 +174,7 @@ class TopologyUpdates:
         self.note_epoch(epoch)
 
     def learn_from(self, message: ClientAnswer) -> None:
-        """Process a response, if it contains a topology or an epoch."""
+        """Process a response if it contains a topology or a topology version (epoch)."""
         if isinstance(message, TopologyAnswer | JoinAnswer):
             routes = self._session.routes
             before = routes.removals
@@ -189,7 +189,9 @@ class TopologyUpdates:
             self.note_epoch(message.epoch)
 
     def advance(self) -> None:
-        """Close the connections that the topology has made obsolete, and refresh it if needed."""
+        """Close connections that the topology has made obsolete, and fetch a newer
+        topology if due.
+        """
         if self._must_check_connections:
             self._must_check_connections = self._session.close_outdated_connections()
             if self._must_check_connections:

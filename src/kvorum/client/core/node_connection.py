@@ -16,8 +16,8 @@ if TYPE_CHECKING:
 
 # A response can contain all siblings of a key, so allow a gibibyte plus headers.
 RESPONSE_BYTES_MAX: Final = (1 << 30) + (1 << 20)
-# Other nodes are preferred once a node has had requests outstanding for this long without sending
-# anything.
+# If a node has outstanding requests and has sent nothing for this long, the client prefers other
+# nodes.
 OVERDUE_AFTER_US: Final = 100_000
 # Other nodes are preferred for this long after a node has refused a request for lack of a quorum.
 QUORUM_FAILURE_PENALTY_US: Final = 1_000_000
@@ -31,8 +31,9 @@ IDLE_AFTER_US: Final = 500_000
 # How long to wait for the response to a probe before opening a spare connection.
 PROBE_TIMEOUT_US: Final = 250_000
 PROBE_TIMEOUT_MAX_US: Final = 1_000_000  # The upper limit of the probe timeout, for distant nodes.
-# A liveness probe waits behind the requests in flight, so its timeout grows by this much for each
-# of their bytes. The value assumes half a megabit per second.
+# A liveness probe is queued behind the requests in flight, so the probe's timeout grows by this
+# many microseconds for each byte of those requests. The value assumes an upload speed of half a
+# megabit per second.
 UPLOAD_US_PER_BYTE: Final = 16
 # The longest wait for a node's response before another node is tried, even if the first node is
 # usually slow.
@@ -110,7 +111,8 @@ class NodeConnection:
         # Identifies the node's current process. It consists of the id of the node's storage, and a
         # random value that changes at each start.
         self.start_id = b""
-        # The node's cluster id, followed by the regions that it knows were declared lost.
+        # The node's cluster id, followed by the regions that have been declared lost according to
+        # this node.
         self.lineage = b""
         # The offset from the client's clock (``now``) to the clock by which the node measures the
         # age of retried puts.
@@ -126,10 +128,11 @@ class NodeConnection:
         self.next_address_at = 0  # When to try the host name's next address, or 0 once connected.
         self.last_received_at = 0
         self.latency = LatencyEstimator()
-        # When the oldest request was sent after which nothing has been received, or 0 if there is
-        # no such request.
+        # When the client sent the first request since it last received anything from the node, or 0
+        # if it has sent no request since then.
         self.awaiting_since = 0
-        # When an overdue request was sent, if nothing has arrived since. Otherwise 0.
+        # The send time of an overdue request, if the node has sent nothing since that time.
+        # Otherwise 0.
         self.silent_since = 0
         # When the node last refused a request because it could not reach a quorum.
         self.quorum_failed_at = -QUORUM_FAILURE_PENALTY_US
@@ -171,7 +174,7 @@ class NodeConnection:
         return min(4 * self.latency.mean, ADAPTIVE_TIMEOUT_MAX_US)
 
     def probed(self, number: int, now: int) -> None:
-        """Record a liveness probe, and allow extra time for the requests queued before it."""
+        """Record a sent liveness probe. Its deadline allows for the requests queued ahead of it."""
         self.probe_number = number
         uploaded = sum(request.size for request in self.in_flight.values() if request is not None)
         self.probed_at = now
@@ -248,10 +251,10 @@ class NodeConnection:
         self.probed_at = 0
 
     def detach_unstarted_writes(self) -> list[Request[Any]]:
-        """Detach and return the pending writes, after the node has said that it did not start them.
+        """Detach and return the pending writes, which the node reports that it never started.
 
-        They can safely be sent to another node. Reads are not included, because they can always be
-        retried.
+        These writes can safely be sent to another node. Reads are not included, because they can
+        always be retried.
         """
         writes = [
             request

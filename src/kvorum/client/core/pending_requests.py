@@ -13,7 +13,8 @@ from kvorum.client.ops.requests import RETRY_ATTEMPT_TIMEOUT_US, Put, Request
 from kvorum.errors import KvorumError, OutcomeUnknown, Refused
 from kvorum.overrides import override
 
-# Latencies below this are not tracked, because the minimum attempt timeout is longer anyway.
+# Latencies below this value are not tracked. They cannot affect a node's adaptive timeout, because
+# the minimum timeout is much longer.
 LATENCY_FLOOR_US: Final = RETRY_ATTEMPT_TIMEOUT_US // 5
 
 
@@ -31,8 +32,9 @@ class PendingRequests(ConnectionPool):
         # The requests that are waiting to be sent.
         self._waiting: dict[int, Request[Any]] = {}
         self._timers: list[tuple[int, int]] = []  # Pairs of time and sequence number.
-        # The puts that may still be resent, by the counter in their ids. This is an OrderedDict
-        # because finding the first item of a plain dict scans all deleted slots.
+        # The puts that can still be resent, keyed by the counter in their put ids. The client often
+        # needs the first item. A plain dict would scan all its deleted slots to find that item,
+        # whereas an OrderedDict does not.
         self._open_puts: OrderedDict[int, Put] = OrderedDict()
 
     def release(self, put: Put) -> None:

@@ -14,22 +14,24 @@ from kvorum.model.cluster.regions import entries_of, region_from_text, region_na
 from kvorum.model.cluster.topology import CLUSTER_ID_BYTES, Member, Topology
 from kvorum.model.key_hashing import begin_hash, blake2b, partition_of, partition_shift
 
-# A node that has refused a request may be sent the same request again after this time.
+# After a node has refused a request, the client waits this long before sending that request to the
+# same node again.
 RETRY_AFTER_REFUSAL_US: Final = 50_000
 # How many nodes of remote regions to connect to at once while no local node responds.
 REMOTE_CONNECTS_MAX: Final = 2
-# How long requests wait for the first connections to the preferred region, instead of going to a
-# node of another region that happened to connect sooner.
+# How long requests wait for the first connections to the preferred region. Without this wait, they
+# would go to a node of another region that happened to connect sooner.
 REGION_GRACE_US: Final = 500_000
 # The maximum number of unanswered hedged requests: overdue requests that were also sent to another
 # node.
 HEDGED_REQUESTS_MAX: Final = 64
 HEDGE_RECHECK_US: Final = (
-    # How long an overdue request waits before it tries to hedge again, if ``HEDGED_REQUESTS_MAX``
-    # has been reached.
+    # Only a limited number of overdue requests can be sent to a second node at once (hedged). When
+    # that limit is reached, an overdue request waits this long before trying again.
     10_000
 )
-# ``HEDGE_RECHECK_US`` is extended by this much for each unfinished request.
+# The wait before an overdue request tries again to use a second node (``HEDGE_RECHECK_US``) grows
+# by this much for each unfinished request.
 HEDGE_RECHECK_PER_REQUEST_US: Final = 20
 
 
@@ -59,8 +61,8 @@ class Routes:
         # there. Entries never change, so that a load balancer in front of several regions does not
         # move the client back and forth.
         self._region_at: dict[Address, str] = {}
-        # Connections to the application's addresses whose region is not known yet, and which could
-        # still change the client's choice of region.
+        # Connections to the addresses that the application gave, for as long as their region is
+        # unknown and could still change which region the client prefers.
         self.undecided: list[NodeConnection] = []
         self.remote_members: dict[int, None] = {}  # The ids of the members in remote regions.
         # The ids of the atomic tables. Their gets go to the Raft leader instead of the nearest
@@ -77,7 +79,7 @@ class Routes:
         self.topology: Topology | None = None
         self._partition_shift = 0
         # For each table id, a hasher that is already initialized for the table. Each key is hashed
-        # with a copy of it.
+        # with a copy of this hasher.
         self._hashes: dict[bytes, blake2b] = {}
         self._round_robin = 0
         # Overdue requests that were also sent to another node.
@@ -117,11 +119,11 @@ class Routes:
             self.learn(other.topology)
 
     def problem_with(self, lineage: bytes) -> str:
-        """Return why a node cannot be used, given the regions that it considers lost, or "".
+        """Return why this client must not use a node, or "" if the node is usable.
 
-        Clients choose between topologies by the same rule as nodes. If the two sides of a network
-        partition have declared each other lost, a client stays with the side whose topology it
-        learned first.
+        ``lineage`` includes the regions that the node considers lost. Clients choose between
+        topologies by the same rule as nodes. If the two sides of a network partition have declared
+        each other lost, a client stays with the side whose topology it learned first.
         """
         if self.topology is None:
             return ""
@@ -191,7 +193,7 @@ class Routes:
             ]
 
     def reconsider_region(self, connection: NodeConnection) -> None:
-        """Choose the region again if a node has responded at one of the given addresses."""
+        """Choose the preferred region again if a node responded at a configured address."""
         topology = self.topology
         if topology is not None and connection in self.given:
             region = self._preferred_region(topology)
@@ -199,12 +201,12 @@ class Routes:
                 self._use_region(topology, region)
 
     def hold_until(self, request: Request[Any], chosen: NodeConnection) -> int:
-        """Return until when to delay a request instead of sending it to ``chosen``, or 0.
+        """Return the time until which a request must wait, or 0 to send it to ``chosen`` now.
 
         A request is delayed while the client is still making its first connection to a node of the
         preferred region, or to an address that may decide which region is preferred. Otherwise a
-        race at startup could send the client's first writes to another region, and its next reads
-        would miss them.
+        race at startup could send the client's first writes to another region, and the client's
+        next reads would miss those writes.
         """
         if request.tried or request.target or not request.partition_key:
             return 0
@@ -446,7 +448,9 @@ class Routes:
             overdue = connection.is_overdue(now)
             if connection in request.timed_out:
                 fits = connection is not request.tried[-1]
-            else:  # A node that refused the request may be able to reach a quorum by now.
+            else:
+                # A node that refused the request earlier can be tried again, because it might have
+                # regained a quorum.
                 fits = connection not in request.tried or (may_return and not overdue)
             if fits:
                 is_new = connection not in request.tried
@@ -479,11 +483,12 @@ class Routes:
         )
 
     def hedge_delay(self, request: Request[Any], now: int, open_requests: int) -> int:
-        """Return 0 if an overdue request may also go to another node, or else how long to wait.
+        """Return how long an overdue request must wait before it also goes to a second node.
 
-        Hedging keeps a request from waiting for a node behind a network partition. But all nodes
-        are slow under overload, and sending every request to every node would multiply the load and
-        prolong the overload. So only a limited number of requests are hedged at a time.
+        The result is 0 if the request can be sent now. Sending to a second node (hedging) keeps a
+        request from waiting for a node behind a network partition. But all nodes are slow under
+        overload, and sending every request to every node would multiply the load and prolong the
+        overload. So only a limited number of requests are hedged at a time.
         """
         repeats = self._hedged
         while repeats and (repeats[0].done or repeats[0].sent_at + RETRY_ATTEMPT_TIMEOUT_US <= now):
@@ -506,7 +511,7 @@ class Routes:
         return [connection] if connection is not None else []
 
     def may_be_reached(self, request: Request[Any]) -> bool:
-        """Return whether the client is connecting for the first time to a node it could still try.
+        """Return whether a first connection attempt is under way to a node that suits the request.
 
         Nodes that have already failed are not worth waiting for, because they may stay unreachable.
         """
@@ -546,7 +551,8 @@ class Routes:
             if not connection.ready or connection.silent_since or connection in request.tried
         ]
         if any(connection.rejected for connection in silent):
-            # The rejections are long and usually identical, so list each text once.
+            # The nodes' rejection messages are long and usually identical, so list each message
+            # only once.
             outcome = "no node accepts this client"
             parts = list(
                 dict.fromkeys(connection.cause for connection in silent if connection.rejected)

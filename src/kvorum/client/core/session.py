@@ -168,8 +168,9 @@ class ClientSession(PendingRequests):
                 self._forget(request)
                 continue
             is_lost = connection is None and request.sequence not in self._waiting
-            # The write may have been applied, so it can safely be resent only to the same node. But
-            # the interruption has erased the record of which node that was.
+            # The write may have been applied, so resending it is safe only to the node that
+            # received it. But the interruption (such as Ctrl-C) has erased the record of which node
+            # that was.
             if is_lost and request.is_pinned:
                 self.fail_request(request, OutcomeUnknown("a call was interrupted", request.put_id))
                 continue
@@ -179,8 +180,8 @@ class ClientSession(PendingRequests):
                 request.tried.append(connection)
                 request.connection = None
                 connection.wanted = True
-            # Schedule the request's timer again, because the interrupted code may have removed it
-            # from the heap.
+            # Schedule the request's timer again, because the interrupted code may have removed the
+            # timer from the heap.
             request.check_at = NEVER
             self._schedule_check(request, now)
 
@@ -215,7 +216,8 @@ class ClientSession(PendingRequests):
             return
         connection = self.routes.choose(request, self.io.now)
         if connection is None and request.tried:
-            request.tried = []  # Every node has been tried, so start another round.
+            # Every node has been tried, so clear the list and try the nodes again.
+            request.tried = []
             request.timed_out = []
             connection = self.routes.choose(request, self.io.now)
         if self.routes.to_open:
@@ -228,7 +230,7 @@ class ClientSession(PendingRequests):
             self._send(request, connection)
 
     def _send_or_hold(self, request: Request[Any], connection: NodeConnection) -> None:
-        """Send a request, or delay it if it would leave the region while a local node connects."""
+        """Send a request. Delay it if it would go to another region while a local node connects."""
         until = self.routes.hold_until(request, connection)
         if until <= self.io.now:
             self._send(request, connection)
@@ -248,8 +250,9 @@ class ClientSession(PendingRequests):
                 # write that was never sent can go to another node, whereas the outcome of a sent
                 # write would be unknown.
                 self._waiting[request.sequence] = request
-                # Choose a node again when the probe becomes overdue, or when another node may have
-                # recovered.
+                # Schedule a check that chooses a node for the waiting write again. The check runs
+                # when the liveness probe becomes overdue. If the probe is already overdue, the
+                # check runs after a short pause, because another node might have recovered by then.
                 overdue_at = connection.probed_at + OVERDUE_AFTER_US + 1
                 self._schedule_check(
                     request, overdue_at if overdue_at > now else now + OVERDUE_AFTER_US
@@ -316,9 +319,9 @@ class ClientSession(PendingRequests):
         connection.silent_since = 0
         was_probed = connection.probed_at
         if was_probed:
-            # Received data does not replace the answer to the liveness probe, and only extends its
-            # deadline. The node may have sent the data before a network partition that still blocks
-            # the client's packets.
+            # Other data from the node does not prove that the connection works, so it only extends
+            # the deadline of the liveness probe. The node may have sent that data before a network
+            # partition began to block the client's packets.
             connection.probe_deadline = max(
                 connection.probe_deadline, self.io.now + connection.probe_timeout_us
             )
@@ -457,8 +460,8 @@ class ClientSession(PendingRequests):
         else:
             code, text = decode_failure(payload)
             wait_ms = unpack_failure(payload, 0)[2]
-        # OUT_OF_TIME means that the node considers the put too old. ``_handle_clock_jump`` deals
-        # with that case.
+        # The code OUT_OF_TIME means that the node considers the put too old. It is excluded here,
+        # because ``_handle_clock_jump`` decides whether such a put may have been applied.
         request.in_doubt |= is_unknown and code != OUT_OF_TIME
         request.connection = None
         connection.failures = 0
@@ -500,10 +503,10 @@ class ClientSession(PendingRequests):
         self.fail_request(request, error)
 
     def _try_elsewhere(self, request: Request[Any]) -> None:
-        """Send a refused request to another node, waiting briefly for one that is connecting.
+        """Send a refused request to another node, waiting briefly if a node is still connecting.
 
-        Otherwise a client that has just started would fail because of the one node that happened to
-        connect first.
+        Without the wait, a client that has just started would fail the request after a refusal by
+        the one node that happened to connect first.
         """
         now = self.io.now
         other = self.routes.choose(request, now)
@@ -591,9 +594,9 @@ class ClientSession(PendingRequests):
     def _wait_for_reconnect(
         self, request: Request[Any], connection: NodeConnection, what: str
     ) -> None:
-        """Queue a put with an unknown outcome until the client has reconnected to its node.
+        """Queue a put with an unknown outcome until the client has reconnected to the put's node.
 
-        The put fails instead if resending it would be unsafe.
+        If resending the put would be unsafe, the put fails.
         """
         request.tried.append(connection)
         if request.may_resend(self.io.now, connection.retry_window):
@@ -667,7 +670,8 @@ class ClientSession(PendingRequests):
             request.attempt_deadline = min(stays_until, request.deadline)
             self._schedule_check(request, request.attempt_deadline)
             return
-        # A late response from this node is still accepted if it arrives first.
+        # Stop waiting for this node. Its late response is still accepted if no other node responds
+        # first.
         request.connection = None
         request.in_doubt = True
         self._schedule_check(request, request.deadline)
@@ -682,8 +686,9 @@ class ClientSession(PendingRequests):
             self._note_silence(request, connection, self.io.now)
             text = f"no answer from {connection.address} within {seconds:g} s"
             if request.late_refusal and not request.is_write:
-                # If nodes take longer to refuse than the client waits before it tries another
-                # one, every refusal is late. The last node is then not the cause.
+                # Report the last refusal that arrived late, and do not blame the last node that was
+                # tried. If nodes take longer to refuse than the client waits for each node, every
+                # refusal arrives after the client has moved on.
                 text = f"not served within {seconds:g} s: {request.late_refusal}"
         else:
             text = f"not answered within {seconds:g} s; {self.routes.causes(request)}"

@@ -57,7 +57,8 @@ def address_groups(addresses: list[Address]) -> list[list[Address]]:
 def parse_address(text: str, default_port: int = DEFAULT_PORT) -> Address:
     text = bare(text)
     scheme, is_url, _ = text.partition("://")
-    if "@" in text:  # The text before the @ may be a secret, which errors must not quote.
+    # The text before the @ might be a secret key, so the error message must not quote it.
+    if "@" in text:
         text = "..." + text[text.rindex("@") :]
         if not is_url:
             raise BadRequest(

@@ -24,10 +24,12 @@ SECURE_VARIABLE: Final = "KVORUM_SECURE"
 # The label of the PEM blocks in ``cluster.pem`` that hold the secrets from which users' keys are
 # derived. The block with the current secret comes first.
 USERS_KEY: Final = "KVORUM USERS KEY"
-# The certificates below use custom PEM labels, so that no program mistakes them for a trusted CA.
-# During a CA rotation: the new CA's certificate, signed by the old CA.
+# The PEM label of the new CA's certificate, signed by the old CA, which exists during a CA
+# rotation. This label and the next are nonstandard, so that no program mistakes these certificates
+# for a trusted CA.
 BRIDGE: Final = "KVORUM BRIDGE"
-# The label of a node's certificate. The cross-signed CA certificate follows it, if there is one.
+# The PEM label of a node's certificate. If there is a cross-signed CA certificate, it follows the
+# node's certificate.
 NODE: Final = "KVORUM NODE CERTIFICATE"
 KEY_LENGTH: Final = 27  # The length of a user's key, in characters.
 USERS_KEY_BYTES: Final = 32
@@ -100,13 +102,13 @@ def read_connection_config(
     # Imported here because most clients do not need it.
     from kvorum.model.users import OWNER, key_of
 
-    # Use the oldest secret, which is last in the file, because some nodes may not know the new one
-    # yet during a rotation.
+    # Derive the key from the oldest secret, which is last in the file. While the secret is being
+    # rotated, some nodes might not know the new secret yet.
     return ConnectionConfig(addresses, True, ca, OWNER, key_of(users_keys[-1], OWNER, 0))
 
 
 def read_users_key(file: str) -> bytes:
-    """Return the current secret in a ``cluster.pem`` from which users' keys are derived."""
+    """Return the current secret from a ``cluster.pem``. Users' keys are derived from it."""
     users_keys = blocks_in(_read_pem(file), USERS_KEY)
     if not users_keys:
         raise SettingsInvalid(
@@ -131,7 +133,7 @@ def lasting_ca(text: str) -> list[bytes]:
 
 
 def _read_pem(file: str) -> str:
-    """Return the text of a PEM file. Raises ``SettingsInvalid`` unless it has a certificate."""
+    """Return the text of a PEM file. Raises ``SettingsInvalid`` if the file has no certificate."""
     try:
         text = read_pem(file)
     except OSError as error:

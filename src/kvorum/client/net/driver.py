@@ -33,8 +33,8 @@ from kvorum.client.ops.requests import Call, Put, Request
 from kvorum.errors import KvorumError, OutcomeUnknown, Refused
 from kvorum.overrides import override
 
-# After threads have competed for the client, this many requests skip ``run_alone``, the fast path
-# for a single thread.
+# After several threads have used the client at the same time, the fast path for a single thread
+# (``run_alone``) is skipped for this many requests.
 SHORTCUT_PAUSE_REQUESTS: Final = 100
 FORKED: Final = "the process forked during this call, which continues only in the parent process"
 
@@ -54,8 +54,8 @@ class BlockingCall(Call):
     def wake(self) -> None:
         signal, self.signal = self.signal, None
         if signal is not None:
-            # ``self.signal`` is cleared first, so that a repeated call after Ctrl-C cannot release
-            # the lock twice.
+            # ``self.signal`` was cleared before this release, so that the lock is not released
+            # twice if this method is called again after Ctrl-C.
             signal.release()
 
 
@@ -71,8 +71,8 @@ class Driver:
         # The process that owns this driver. Set to 0 in a forked child that has released the
         # inherited descriptors.
         self.pid = getpid()
-        # The socket class at the time of creation, to detect that gevent or eventlet has patched
-        # the module since.
+        # The socket class when this driver was created. If ``socket.socket`` is a different class
+        # later, gevent or eventlet has patched the module.
         self.socket_class: object = socket.socket
         self.callers: dict[int, None] = {}
         self._mutex = threading.Lock()
@@ -97,8 +97,9 @@ class Driver:
             self.pid = 0
             self.sockets.leave()
             if self.callers:
-                # Wake the waiting calls. If a signal handler forked while its thread was waiting
-                # for a response, that thread exists in the child too.
+                # Wake the waiting calls. Normally their threads do not exist in the forked child.
+                # But if a signal handler forked while its own thread was waiting for a response,
+                # that thread does exist in the child.
                 for follower in list(self._followers):
                     follower.wake()
 
@@ -130,13 +131,14 @@ class Driver:
             return
         self.session.close()
         if self._leader is not None:
-            # Another thread may be blocked on the sockets, so wake it and let it close them.
+            # Another thread might be blocked on the sockets. Wake that thread, so that it closes
+            # the sockets.
             self.sockets.wake()
         else:
             self.sockets.shut()
 
     def _exit_closing(self, caller: int) -> None:
-        """Finish a ``close`` that was called while this caller held the mutex."""
+        """Complete a ``close`` that was postponed because this thread held the mutex."""
         if not self.session.closed and self.pid == getpid():
             self.close(caller)
 
@@ -164,9 +166,9 @@ class Driver:
                 sockets.now = monotonic_ns() // 1000
                 if self._leader is not None or self._in_turn or not session.is_idle():
                     return False
-                # Keep the flag set from sending until the response is processed. If an exception
-                # strikes after the response was read but before it was processed, the next call
-                # then notices the interruption.
+                # Keep ``_in_turn`` set from sending the request until the response is processed. If
+                # an exception such as Ctrl-C strikes after the response was read but before it was
+                # processed, the next call sees the flag and repairs the session.
                 self._in_turn = True
                 session.submit(request)
                 connection = request.connection
@@ -217,7 +219,11 @@ class Driver:
                 self._exit_closing(caller)
 
     def wait(self, call: BlockingCall, batch: list[Any], caller: int) -> None:
-        """Wait until at most ``call.enough`` of the requests are unfinished."""
+        """Wait for the requests in ``batch`` to finish.
+
+        The wait ends when the number of unfinished requests has dropped to the threshold
+        ``call.enough``.
+        """
         self.callers[caller] = None
         try:
             self._wait(call, batch)
@@ -230,7 +236,9 @@ class Driver:
                 self._exit_closing(caller)
 
     def release(self, puts: Iterable[Put[Any]], caller: int) -> None:
-        """Tell the session that these puts will not be resent, so their ids can be forgotten."""
+        """Tell the session that these puts will not be resent, so that nodes can
+        forget their ids.
+        """
         self.callers[caller] = None
         try:
             with self._mutex:
@@ -296,9 +304,7 @@ class Driver:
             self._end_turn()
 
     def _leave(self, call: BlockingCall) -> None:
-        """Remove a call from the waiting calls. Wake another one if no thread
-        watches the sockets.
-        """
+        """Stop a call's wait. If no thread now watches the sockets, wake another call to do so."""
         self._followers.pop(call, None)
         if self._leader is call:
             self._leader = None
@@ -323,8 +329,8 @@ class Driver:
             for request in batch:
                 self.session.abandon(request)
             if self._in_turn and not self.session.closed:
-                # Wake the thread that watches the sockets, if there is one, so that it reopens the
-                # connections.
+                # Wake the thread that watches the sockets, if there is one, so that this thread
+                # reopens the connections.
                 self.sockets.wake()
             # Wake all sleeping threads, because the exception may have struck after a thread's
             # request finished but before that thread was woken.
@@ -340,8 +346,8 @@ class Driver:
     def _look_up(self) -> None:
         """Process the events that arrived while no thread was watching the sockets.
 
-        This detects nodes that have stopped in the meantime. A write that was sent to such a node
-        would have an unknown outcome.
+        This detects nodes that have stopped in the meantime. Without this check, a write could be
+        sent to such a node, and its outcome would be unknown.
         """
         if not self.session.closed:
             self.sockets.deliver_events(self.sockets.watch(0), self.session)

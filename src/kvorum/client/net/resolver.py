@@ -53,7 +53,8 @@ def resolve(address: Address, rotation: int) -> list[Endpoint]:
 def _look_up(address: Address, flags: int) -> list[Endpoint]:
     host: str | bytes = address.host
     if flags & socket.AI_NUMERICHOST:
-        host = address.host.encode()  # Passing a str would make Python load the IDNA codec.
+        # Pass the host as bytes, because a str would make Python load the IDNA codec.
+        host = address.host.encode()
     endpoints = socket.getaddrinfo(host, address.port, type=socket.SOCK_STREAM, flags=flags)
     return [(family, endpoint) for family, _, _, _, endpoint in endpoints]
 

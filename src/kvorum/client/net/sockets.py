@@ -34,18 +34,20 @@ from kvorum.client.net.resolver import (
 from kvorum.errors import NoNodeReachable
 from kvorum.overrides import override
 
-# Python allocates a buffer of this size for each read. Above 128 KiB the allocator uses mmap and
-# munmap, which takes as long as all other client work for a short response.
+# Python allocates a buffer of this size for each read. The size stays below 128 KiB, because larger
+# buffers are allocated with mmap and munmap. For a short response, those calls would take as long
+# as all the client's other work.
 RECEIVE_BYTES = 1 << 16
 CLOSED: Final = "the node closed the connection"
 Event = tuple[selectors.SelectorKey, int]
-# ``exchange`` needs blocking sockets. All other calls pass this flag, so that they return
-# immediately on such a socket.
+# The sockets are in blocking mode, because the method ``exchange`` waits on them directly. All
+# other socket calls pass this flag, so that they do not block.
 DONT_WAIT: Final = getattr(socket, "MSG_DONTWAIT", 0)
-# The receive timeout in ``exchange``. Linux rounds it up to one timer tick, and it must not be
-# longer than that. When a signal interrupts recv(), Python repeats the call with a fresh timeout.
-# With frequent signals, a timeout of two ticks might therefore never expire, whereas every single
-# tick ends some call. poll() has no such problem, but adds 4% to a request's CPU time.
+# The receive timeout in ``exchange``. Linux rounds it up to one timer tick, and the timeout must
+# not be longer than one tick. The reason is that Python restarts recv() with a fresh timeout after
+# each signal. With frequent signals, a timeout of two ticks might never expire, whereas a timeout
+# of one tick expires at the very next tick. Using poll() would avoid the problem, but would add 4%
+# to a request's CPU time.
 EXCHANGE_MICROSECONDS = 1000
 # What a non-blocking connect returns unless it has failed. Windows returns WSAEWOULDBLOCK.
 CONNECTING: Final = (0, errno.EINPROGRESS, errno.EWOULDBLOCK)
@@ -57,7 +59,7 @@ def uses_greenlets() -> bool:
 
 
 class SocketConnection:
-    """One connection's socket and send queue. While connecting, it has a socket per attempt."""
+    """One connection's socket and send queue. While connecting, each attempt has its own socket."""
 
     __slots__ = (
         "address", "attempts", "causes", "channel", "endpoints", "mask", "queue",
@@ -84,8 +86,8 @@ class Sockets(IoAdapter):
         """``is_direct`` lets ``exchange`` wait on a single socket, if the platform allows it."""
         self.now = monotonic_ns() // 1000
         # Waiting directly on one socket needs Linux, because only Linux reports how much of a
-        # request the node has not received (``_unread_bytes``). It is also disabled with greenlets,
-        # because the wait would keep all other greenlets from using the client.
+        # request the node has not received (``_unread_bytes``). Direct waiting is also disabled
+        # with greenlets, because it would keep all other greenlets from using the client.
         self.is_direct = (
             is_direct and sys.platform == "linux" and DONT_WAIT != 0 and not uses_greenlets()
         )
@@ -105,8 +107,9 @@ class Sockets(IoAdapter):
         self._waker_in.setblocking(False)
         self._waker_out.setblocking(False)
         self._selector.register(self._waker_in, selectors.EVENT_READ, None)
-        # epoll and kqueue have a descriptor, and notice sockets that are registered during a wait.
-        # Other selectors, such as those of Windows and gevent, must be woken after each change.
+        # An epoll or kqueue selector has its own descriptor, and notices sockets that are
+        # registered while it is waiting. Other selectors, such as those of Windows and gevent, must
+        # be woken whenever the set of sockets changes.
         fileno = getattr(self._selector, "fileno", None)
         self._descriptor: int = -1 if fileno is None else fileno()
         self._changes = 0  # Counts the changes to the set of watched sockets.
@@ -154,7 +157,8 @@ class Sockets(IoAdapter):
     @override
     def send(self, channel: int, frame: bytes) -> None:
         connection = self._connections.get(channel)
-        # The connection is missing if it has just failed. The session is about to be told so.
+        # ``connection`` is None if the connection has just failed. The session will be notified of
+        # that failure shortly.
         if connection is not None:
             connection.queue.append(frame)
             self.unflushed[channel] = connection
@@ -163,7 +167,8 @@ class Sockets(IoAdapter):
     def close(self, channel: int) -> None:
         connection = self._connections.get(channel)
         if connection is not None:
-            # Remove the entry last, so that a repeated call after Ctrl-C can finish the work.
+            # Close the sockets before removing the connection from the dict, so that a repeated
+            # call after Ctrl-C can finish the work.
             self._close_attempts(connection)
             if connection.socket is not None:
                 self._close_socket(connection.socket)
@@ -174,7 +179,9 @@ class Sockets(IoAdapter):
     # Methods called by the client.
 
     def watch(self, timeout_seconds: float | None) -> list[Event]:
-        """Wait until a socket is readable or writable. Do not hold the client's lock meanwhile."""
+        """Wait until a socket is readable or writable. The caller must not hold the
+        client's lock.
+        """
         changes = self._changes
         try:
             return self._selector.select(timeout_seconds)
@@ -270,8 +277,9 @@ class Sockets(IoAdapter):
         identities, self._identities = self._identities, {}
         if not identities:
             return  # Everything is closed already.
-        # All epoll descriptors have the same inode, so the inode cannot prove that this is still
-        # the client's selector. The sockets must therefore be unchanged as well.
+        # All epoll descriptors have the same inode, so a matching inode does not prove that this
+        # descriptor is still the client's selector. As further evidence, require that the client's
+        # sockets are also unchanged.
         is_intact = file_identity(self._descriptor) == self._selector_identity
         for inherited, identity in identities.items():
             if socket_identity(inherited) == identity:
@@ -336,13 +344,14 @@ class Sockets(IoAdapter):
             self._note_failure(connection, connection.attempts[sock], code)
             self._try_next(connection)
             return
-        # Assign this first, so that the socket is still closed if Ctrl-C interrupts the next steps.
+        # Store the socket in the connection first, so that it can still be closed if Ctrl-C
+        # interrupts the next steps.
         connection.socket = sock
         del connection.attempts[sock]
         connection.mask = selectors.EVENT_WRITE
         self._close_attempts(connection)
-        # Record the socket's identity again, because it includes the local address, which is final
-        # only now.
+        # Record the socket's identity again. The identity includes the local address, which is
+        # final only after the socket has connected.
         self._identities[sock] = socket_identity(sock)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if self.is_direct:
@@ -373,8 +382,8 @@ class Sockets(IoAdapter):
         if not queue:
             return
         data = queue[0]
-        # Send the remainder of a partial write on its own. It may be large, and joining would copy
-        # it each time.
+        # Send the remainder of a partial write separately. The remainder can be large, and joining
+        # it with other frames would copy it on every attempt.
         alone = data.__class__ is memoryview
         if len(queue) > 1 and not alone:
             data = b"".join(queue)
@@ -448,8 +457,8 @@ class Sockets(IoAdapter):
 
 
 def _set_receive_timeout(opened: socket.socket, microseconds: int) -> None:
-    # The size of struct timeval does not follow from the word size: newer 32-bit systems have
-    # 64-bit times. So the kernel is asked for it.
+    # Ask the kernel for the size of struct timeval. The size cannot be derived from the word size,
+    # because newer 32-bit systems have 64-bit times.
     size = len(opened.getsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, 16))
     timeval = struct.pack("qq" if size == 16 else "ii", *divmod(microseconds, 1_000_000))
     opened.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, timeval)
@@ -464,7 +473,7 @@ def _unread_bytes(connection: SocketConnection, is_complete: bool) -> int:
     unread = connection.unsent + sum(map(len, connection.queue))
     if sys.platform == "linux" and is_complete and not connection.unsent:
         try:
-            # Imported here because they are needed at most once per connection.
+            # These modules are imported here, because they are needed at most once per connection.
             from fcntl import ioctl
             from termios import TIOCOUTQ
         except ImportError:

@@ -25,7 +25,9 @@ UNKNOWN_HERE: Final = (
     "the peer's certificate is not signed by a CA that this system trusts. A kvorum:// URL "
     f"normally ends with the cluster's CA, as /?ca=...; {COPY_ADVICE}"
 )
-_HOST_MISMATCH: Final = (62, 64)  # X509_V_ERR_HOSTNAME_MISMATCH, X509_V_ERR_IP_ADDRESS_MISMATCH
+# OpenSSL's error codes for a certificate that does not match the host: X509_V_ERR_HOSTNAME_MISMATCH
+# and X509_V_ERR_IP_ADDRESS_MISMATCH.
+_HOST_MISMATCH: Final = (62, 64)
 _NOT_YET_VALID: Final = 9
 _EXPIRED: Final = 10
 # Messages for the alerts with which a peer rejects our certificate, by OpenSSL's name.
@@ -88,8 +90,9 @@ class TlsStream:
                 return b""
         pieces = []
         try:
-            # Check for pending bytes instead of waiting for SSLWantReadError, which costs more than
-            # decrypting a short record. The count also bounds the size of the buffer to allocate.
+            # Check for pending bytes before reading. Reading until SSLWantReadError is raised would
+            # cost more than decrypting a short record. The number of pending bytes also bounds the
+            # size of the buffer to allocate.
             while left := incoming.pending or tls.pending():
                 if not (piece := tls.read(left if left < RECORD_BYTES else RECORD_BYTES)):
                     self.ended = True
@@ -107,7 +110,8 @@ class TlsStream:
         """Encrypt ``data``, and return it together with any other pending output."""
         if data:
             sent = self._tls.write(data)
-            if sent < len(data):  # Each write accepts at most one record.
+            # Part of the data is still unsent, because each write accepts at most one TLS record.
+            if sent < len(data):
                 rest = memoryview(data)
                 while sent < len(data):
                     sent += self._tls.write(rest[sent:])
@@ -120,7 +124,8 @@ class TlsStream:
     def end(self) -> bytes:
         """Return the close_notify alert, which tells the peer that no more data follows."""
         if self.is_open:
-            # unwrap() raises until the peer's close_notify arrives, and we do not wait for that.
+            # Ignore the error that unwrap() raises until the peer's close_notify alert arrives.
+            # There is no need to wait for that alert.
             with contextlib.suppress(ssl.SSLError):
                 self._tls.unwrap()
         return self._outgoing.read()
@@ -167,7 +172,7 @@ def _reason_of(error: ssl.SSLError, by_host: bool = False) -> str:
 
 
 class Trust:
-    """Decides which servers a client trusts: a cluster's nodes, or hosts with a system CA."""
+    """Decides which servers a client trusts, by the cluster's own CA or by the system's CAs."""
 
     def __init__(self, ca: bytes) -> None:
         """``ca`` is the cluster's CA certificates in DER, or empty to trust the system's CAs."""

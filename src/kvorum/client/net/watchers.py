@@ -72,8 +72,8 @@ class _ThreadWatcher:
                 self._loop.call_soon_threadsafe(self._handle)
             except RuntimeError:
                 return  # The program has closed the event loop without closing the client.
-            # Wait until the event loop has read the sockets. Until then they stay ready, so
-            # watching them again would spin.
+            # Wait until the event loop has read the sockets. The sockets stay ready until then, so
+            # watching them again now would be a busy loop.
             self._handled.acquire()
 
     def _handle(self) -> None:

@@ -79,13 +79,16 @@ if TYPE_CHECKING:
 # is longer than for gets and puts, because control requests can take more work.
 CONTROL_HEDGE_DELAY_US: Final = 200_000
 MEMBER_CHANGE_HEDGE_DELAY_US: Final = (
-    9_000_000  # Longer than the 8 s that the topology voters have to agree on a membership change.
+    # How long to wait before a membership change is also sent to another node. This is longer than
+    # the 8 s within which the voting nodes must agree on the change.
+    9_000_000
 )
 # How long to wait before a read-your-writes get is also sent to another node. The delay is long
-# because the first node may be waiting for unreachable members. A node that sends nothing at all
-# gets an eighth of this time, which is one second.
+# because the first node might be waiting for unreachable members. If the first node sends nothing
+# at all, the client waits only one second (an eighth of this time).
 AFTER_HEDGE_DELAY_US: Final = 8_000_000
-# Longer than the 5 s after which a node responds to a long poll even if nothing has changed.
+# How long to wait before a long poll is also sent to another node. This is longer than the 5 s
+# after which a node responds to a long poll even if nothing has changed.
 LONG_POLL_HEDGE_DELAY_US: Final = 7_000_000
 
 Answer = TypeVar("Answer", bound=ClientAnswer)
@@ -125,8 +128,8 @@ class ControlRequest(Request[Answer]):
         query.request = number
         if self.table:
             query.table_id = self.table_id
-        # Rate limits must go to a node that supports them, because an older node would silently
-        # ignore them. Support for range reads shows that a node is new enough.
+        # A request with rate limits must go to a node that supports rate limits, because an older
+        # node would silently ignore them. Any node that supports range reads is new enough.
         has_limits = isinstance(query, TableCreate | TableSet) and query.limits
         if (isinstance(query, RangeQuery) or has_limits) and not connection.supports_ranges:
             return b""

@@ -70,7 +70,7 @@ class Update(Generic[V]):
         # All puts of this update. The session remembers their ids until the update ends.
         self.puts: list[Put[Any]] = []
         self._put_in_doubt: Put[V] | None = None  # The last put whose outcome was unknown.
-        self._get = get  # The first get, from which later gets are copied.
+        self._get = get  # The update's first get request. Later reads are made with copies of it.
         self.request: Get[V] | Put[V] = get
 
     def advance(self, is_in_time: bool = True) -> bool:
@@ -189,7 +189,7 @@ class Pipeline(Generic[T]):
         self._open: dict[int, Request[T]] = {}
         self._exhausted = False
         self._gets = 0  # The number of unfinished gets.
-        # A request that waits for an earlier write of the same key to finish.
+        # A request that is held back until an earlier write of the same key has finished.
         self._next: Request[Any] | KvorumError | None = None
         # The keys that have an unfinished ``set``, which is a put that first reads the key.
         self._replaced: set[tuple[bytes, bytes]] = set()
@@ -214,8 +214,8 @@ class Pipeline(Generic[T]):
                 self._exhausted = True
                 break
             if isinstance(candidate, Put) and candidate.flags & READ_FIRST:
-                # Do not run two ``set`` calls for one key at once. Neither would replace the
-                # other's value, so they would create siblings.
+                # Do not run two ``set`` calls for one key at once. Neither call would replace the
+                # other's value, so both values would remain as siblings.
                 record_key = (candidate.partition_key, candidate.sort_key)
                 if record_key in self._replaced:
                     self._next = candidate
@@ -327,7 +327,9 @@ def puts_of(
             key, value = item[0], item[1]
             context = item[2] if len(item) == 3 else None
             put = make_put(table, key, value, context, b"", options, flags, codec)
-            put.given = None  # Otherwise the list of results would keep all values in memory.
+            # Drop the reference to the value. Otherwise the list of results would keep all written
+            # values in memory.
+            put.given = None
             yield put
         except KvorumError as error:
             yield error

@@ -31,8 +31,8 @@ def normal(text: str) -> str:
     if not digits:
         if "e" not in text.lower():
             return "0"
-        # Zero has no significant digit whose exponent could be checked. For a zero that is written
-        # with an exponent, such as 0e200, check the exponent of the digit 0.
+        # Zero has no significant digit. For a zero that is written with an exponent, such as 0e200,
+        # the range check below uses the position of the digit 0.
         first += 1
     if first > HIGHEST:
         raise invalid(

@@ -346,8 +346,8 @@ class Catalog:
         read_at = self._node.env.now
         table_id = yield from self._ensure_storage_table(call, record.stored_in)
         indexes = []
-        # Computing the table's size takes time, so skip it unless the table has a local index. Only
-        # responses about local indexes report the size.
+        # Computing the table's size takes time, so skip it for a table without indexes. The size is
+        # needed only for responses about local indexes.
         gigabytes = self.size_of(record.stored_in)[1] // GIGABYTE + 1 if record.indexes else 0
         for index in record.indexes:
             index_id = yield from self._ensure_storage_table(call, record.entries_in(index))
