@@ -73,11 +73,10 @@ INVALID_TOKEN: Final = "The security token included in the request is invalid"
 RIGHTS_PREFIX: Final = "dynamodb."
 # Maximum number of requests that a call sends to the node before it yields to the event loop.
 REQUESTS_PER_YIELD: Final = 32
-# Replaces ``REQUESTS_PER_YIELD`` at the start of a call, and for as long as the call's responses
-# are large.
+# A stricter limit on the number of requests between two yields to the event loop. It applies at the
+# start of a call, and for as long as the call's responses are large.
 LARGE_REQUESTS_PER_YIELD: Final = 3
-# The lower limit on requests between two yields to the event loop. It applies at the start of a
-# call, and for as long as the call's responses are large.
+# A conservative estimate of a node's throughput, used to convert elapsed time into bytes.
 BYTES_PER_SECOND: Final = 300 << 20
 _REGION: Final = re.compile(rb"Credential=[^ ,]*/[0-9]+/([a-z0-9-]+)/dynamodb/")
 RESOURCE_NOT_FOUND: Final = "ResourceNotFoundException"
