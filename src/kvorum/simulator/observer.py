@@ -22,7 +22,10 @@ class SimulationObserver:
         """Called after an event loop iteration; ``overlay_before`` is the earlier memtable size."""
 
     def on_put_comes(self, port: "SimulatedInboundConnection", payload: bytes) -> None:
-        """Called when a put arrives. Add it to ``port.puts`` to be notified of the response."""
+        """Called when a put arrives.
+
+        To be notified of the response, the observer must add the put to ``port.puts``.
+        """
 
     def on_answer_leaves(
         self, process: "Process", port: "SimulatedInboundConnection", frame: bytes
@@ -30,7 +33,7 @@ class SimulationObserver:
         """Called before each frame is sent on a connection that has entries in ``port.puts``."""
 
     def on_client_frame(self, port: "SimulatedInboundConnection", payload: bytes) -> None:
-        """Called when a frame arrives from a client, as opposed to a node that forwards."""
+        """Called when a frame arrives directly from a client, not from a forwarding node."""
 
     def on_frames_leave(self, port: "SimulatedInboundConnection", frames: list[bytes]) -> None:
         """Called before an event loop iteration's output is sent on an inbound connection."""

@@ -47,7 +47,8 @@ NAMES: Final[tuple[str, ...]] = (*LETTERS, *(f"n{number}" for number in range(27
 HOSTS: Final = {  # The IP address of each node name.
     name: f"10.0.{number >> 8}.{number & 255}" for number, name in enumerate(NAMES, start=1)
 }
-# Nodes that are started by hand start within this time of each other.
+# When nodes are started one after another, as an operator would start them, all of them start
+# within this time.
 MANUAL_START_SPREAD_US: Final = 500_000
 FAILURES_KEPT: Final = 3  # The number of failures that are kept per checker.
 
@@ -79,10 +80,10 @@ class World:
     """One simulation: its cluster, clients and checkers."""
 
     def __init__(self, plan: Plan, trace: Trace, until: str = "", is_judged: bool = True) -> None:
-        """Build the world. The run ends at the first failure of the checker named by ``until``.
+        """Build the simulation. It ends at the first failure of the checker named by ``until``.
 
-        Set ``is_judged`` to false if the clients are not the simulator's own, because the history
-        cannot check writes that it does not know.
+        Set ``is_judged`` to false if the clients are not the simulator's own. The checkers do not
+        know the writes of such clients, and so cannot check them.
         """
         self.plan = plan
         self._until = until
@@ -91,7 +92,8 @@ class World:
         self.counts: Counter[str] = Counter()
         self.counters: Counter[str] = Counter()  # The sums of the node counters of all processes.
         self.faults: Counter[str] = Counter()
-        self.points: Counter[str] = Counter()  # How often each fault point was triggered.
+        # How often each fault point (a place in the code that can inject a fault) was triggered.
+        self.points: Counter[str] = Counter()
         # Whether the fault points in the nodes' code may trigger. This is true only while the
         # workload runs.
         self.points_open = False
@@ -136,10 +138,11 @@ class World:
         ] = []  # The membership changes that have been requested.
         # By partition: when its latest move began, and when the new owners took over.
         self.moved_at: dict[int, tuple[int, int]] = {}
-        # By partition: when it last moved to a set of owners of which none has a disk, and those
-        # owners.
+        # By partition: the last time that the partition moved to owners that all keep their data
+        # only in memory, and those owners.
         self.without_disk: dict[int, tuple[int, tuple[int, ...]]] = {}
-        # By epoch: the hash of the topology, and when each machine applied it.
+        # For each topology version (epoch): the hash of the topology, and when each machine applied
+        # it.
         self._topologies: dict[int, tuple[bytes, dict[Machine, int]]] = {}
         self.formatter: TraceFormatter | None = None
         if trace.keep:
@@ -202,8 +205,8 @@ class World:
     def on_topology(self, machine: Machine, topology: Topology) -> None:
         """Record that a node has applied a topology, and track the newest topology.
 
-        If every node that had a topology loses it with its disk, the cluster starts again from the
-        initial topology, and may legitimately reuse an epoch.
+        If all nodes that had a topology lose their disks, the cluster starts again from the initial
+        topology. It is then allowed to reuse a topology version number (epoch).
         """
         machine.put_in_force(topology)
         if machine.is_declared_lost:
@@ -234,8 +237,9 @@ class World:
             gives_up = topology.removals != self.ring.topology.removals
             self.lost_regions.on_topology(self.ring.topology, topology)
             self.ring.apply_topology(topology)
-            # The lost region may have just accepted a new node that the surviving regions do not
-            # know.
+            # This topology declares a region lost. A node might have joined through that region
+            # just before, without the surviving regions learning of it. Remove the machines of such
+            # nodes from the simulation.
             if gives_up:
                 self._remove_unknown_machines()
             self.remote_rings = self._make_remote_rings()
@@ -252,7 +256,8 @@ class World:
 
         ``last`` is the region's ring under the previous topology.
         """
-        # A member that never learned that its join succeeded has no machine.
+        # Some members have no simulated machine, because a joining node is started only when it
+        # learns that its join succeeded.
         machines, now = self.all_machines, self.schedule.now
         write_replicas = () if last is None else last.write_replicas(number)
         for member in sorted({*entry.owners, *entry.others} ^ {*write_replicas}):
@@ -288,15 +293,16 @@ class World:
         """Return the owners of a key in all regions."""
         owners = self.ring.owners_of_engine_key(engine_key)
         for ring in self.remote_rings:
-            # The first member of a region owns all its partitions even before it has a machine.
+            # An owner might not have a simulated machine yet, because the first member of a region
+            # owns all of the region's partitions even before it starts.
             owners += ring.owners_of_engine_key(engine_key)
         return tuple([owner for owner in owners if owner in self.all_machines])
 
     def has_missed_its_removal(self, machine: Machine, partition: int) -> bool:
         """Return whether a machine missed the topology that removed it from a partition.
 
-        After that topology, tombstones were removed without waiting for the machine, so its
-        remaining records may be stale.
+        After that topology change, the other nodes removed tombstones without waiting for this
+        machine. The records that remain on the machine can therefore include deleted values.
         """
         _, heard = self._topologies.get(
             machine.released_in_epoch.get(partition, 0), (b"", {machine: 0})
@@ -330,8 +336,9 @@ class World:
     def agrees_since(self, at: int) -> bool:
         """Return whether all running nodes have been using the newest topology since ``at``."""
         _, holders = self._topologies.get(self.ring.epoch, (b"", {}))
-        # Check each node's current epoch as well as the time, because a node without a disk falls
-        # back to the initial topology when it restarts.
+        # Checking when a node applied the topology is not enough, so also check the version (epoch)
+        # that the node has now. A node without a disk falls back to the initial topology when it
+        # restarts.
         return all(
             process.node.ring.epoch == self.ring.epoch and holders.get(process.machine, 0) <= at
             for process in self.running
@@ -356,9 +363,10 @@ class World:
     def add_client(
         self, knows_all: bool = False, only: int = 0, region: str | None = None
     ) -> SimulatedClient:
-        """Start a client. It knows the addresses of all members, of some, or of one (``only``).
+        """Start a client that knows the addresses of all members, some members, or one (``only``).
 
-        The addresses are all in one region: ``region`` if it is given, or else the client's own.
+        The addresses are all in one region. This is ``region`` if it is given, and otherwise the
+        client's own region.
         """
         client = SimulatedClient(self, FIRST_CLIENT + len(self.clients), knows_all, only, region)
         self.clients.append(client)
@@ -391,7 +399,7 @@ class World:
         self.counts[what] += 1
 
     def note_point(self, name: str, machine: str) -> None:
-        """Record that a fault point has triggered."""
+        """Record that a fault point (a place in the node's code) has injected its fault."""
         self.fault_injected = True
         self.points[name] += 1
         self.schedule.tell(f"fault point {name}: {machine}")
@@ -438,7 +446,7 @@ class World:
         )
 
     def read_behind(self, found: Found) -> list[Machine]:
-        """Return the replicas that served a get, if the get reported that it may miss writes.
+        """Return the replicas that served a get, if the get's result was marked as incomplete.
 
         Otherwise the list is empty.
         """

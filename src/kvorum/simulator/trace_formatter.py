@@ -168,7 +168,8 @@ class TraceFormatter:
 
     def record(self, record: bytes) -> str:
         values = [Value(encoded) for encoded in split_values(record)]
-        # Sort by text for a stable output, because the order of the dots depends on random ids.
+        # Sort the values by their text, so that the output is stable. Their stored order depends on
+        # random ids.
         return " | ".join(sorted(self.value(value) for value in values))
 
     # Events.

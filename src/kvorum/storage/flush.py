@@ -40,7 +40,7 @@ class MemtableFlush:
         self._engine = engine
         self._entries = frozen.entries
         self._drops = list(frozen.drops)
-        # Page-based engines write sorted keys faster.
+        # Flush the keys in sorted order, because page-based engines write sorted keys faster.
         self._keys: Iterator[bytes] = iter(frozen.order)
         self._chunk: list[bytes] = []  # The keys of the chunk that is being committed.
         self._remaining = len(frozen.entries)
@@ -93,7 +93,9 @@ class MemtableFlush:
                 break
 
     def _step_drop(self) -> None:
-        """Delete one chunk of keys from the first key range that the memtable has dropped."""
+        """Delete one chunk of keys from the engine, in the first key range that is
+        to be dropped.
+        """
         lo, hi = self._drops[0]
         rows = self._engine.scan(lo, hi, CHUNK_RECORDS)
         if rows:

@@ -33,13 +33,13 @@ CLEAN_STOP_FILE: Final = "clean-stop"
 CHECKPOINT_FILE: Final = "parting"
 MAGIC: Final = b"kvorum p"
 FORMAT: Final = 1
-# The version of the identity file's format that includes the name of the storage engine. It is
-# needed for any engine but the default.
+# The format version of an identity file that names the storage engine. This format is needed for
+# every engine except the default one.
 FORMAT_WITH_ENGINE: Final = 2
 DEFAULT_ENGINE: Final = "lmdb"
 
-# Each start of the node has a random nonce. The identity file keeps the nonces of this many earlier
-# starts.
+# The node generates a random value (nonce) each time it starts. The identity file keeps the nonces
+# of this many earlier starts.
 EARLIER_NONCES_MAX: Final = 200
 
 _checkpoint_header = Struct(
@@ -69,7 +69,8 @@ class Identity(msgspec.Struct, frozen=True, omit_defaults=True):
     start_count: int
     nonce: str
     engine: str = DEFAULT_ENGINE  # The engine that stores this directory's records.
-    earlier: tuple[str, ...] = ()  # The nonces of the most recent earlier starts.
+    # The random values (nonces) that identified the node's most recent earlier starts.
+    earlier: tuple[str, ...] = ()
 
     @property
     def data_id(self) -> bytes:
@@ -170,7 +171,10 @@ def with_engine(identity: Identity, engine: str) -> Identity:
 
 
 def read_clean_stop(files: FileSystem, identity: Identity) -> CleanStop | None:
-    """Return the clean-stop marker if it is valid for this disk and its last start, else None."""
+    """Return the marker of a clean shutdown, or None if there is no valid marker.
+
+    A marker is valid only if it was written on this disk, after the node's last start.
+    """
     if CLEAN_STOP_FILE not in files.names():
         return None
     try:
@@ -189,7 +193,7 @@ def read_clean_stop(files: FileSystem, identity: Identity) -> CleanStop | None:
 
 
 def consume_clean_stop(files: FileSystem) -> None:
-    """Durably remove the clean-stop marker. This must precede the first write after a start."""
+    """Durably remove the clean-stop marker. Call this at startup, before the first write."""
     if CLEAN_STOP_FILE in files.names():
         files.remove(CLEAN_STOP_FILE)
         files.sync_folder()

@@ -41,10 +41,11 @@ _pack_fields: Final = frame_fields.pack
 
 
 class WalSyncTicket:
-    """One sync of the WAL. It is begun and finished on the event loop, but can run in any thread.
+    """One sync of the write-ahead log. The event loop creates it, but any thread can run it.
 
-    It syncs the files, oldest first, and then the directory if files were created or removed.
-    Finally it removes obsolete segments, also oldest first, so that no gap can arise.
+    The sync covers the segment files, oldest first, and then the directory if files were created or
+    removed. Finally, obsolete segments are removed, also oldest first, so that the log never has a
+    gap.
     """
 
     __slots__ = ("_files", "_folder", "_system", "position", "removable", "removed", "rotated")
@@ -78,8 +79,8 @@ class WalSyncTicket:
             except FileNotFoundError:
                 pass  # The segment has already been removed.
             except OSError:
-                # Ignore a segment that cannot be removed. It only wastes space, and the next sync
-                # tries again.
+                # Ignore a segment that cannot be removed. The segment only wastes space, and the
+                # next sync tries again to remove it.
                 return
             self.removed += 1
 
@@ -102,15 +103,17 @@ class WriteAheadLog:
         self._faults = faults
         self._pending = BytesWriter()  # Entries that have not been written to the file yet.
         self.written_position = replayed.position
-        self.durable_position = replayed.position  # The replay synced all segments that it kept.
+        # Everything that was replayed is durable, because the replay synced all segments that it
+        # kept.
+        self.durable_position = replayed.position
         self.failed = ""  # The reason for a permanent failure, if there was one.
         # The reason why the last write failed. The next successful write clears it.
         self.refused = ""
         self._closing: list[LogFile] = []  # Completed segments that have not been synced yet.
         self._names = list(replayed.names)
         self._obsolete: list[str] = []  # Segments to remove, oldest first.
-        # Whether removing the oldest obsolete segment failed. While this is set, no sync is started
-        # just to remove segments.
+        # Whether removing the oldest obsolete segment failed. While this flag is set, a sync is not
+        # started for the sole purpose of removing segments.
         self._removal_failed = False
         self._in_flight = False
         self._folder_changed = False

@@ -115,7 +115,7 @@ def _frame_at(data: bytes, offset: int, salt: int) -> tuple[int, int, int, int] 
 
 
 def _find_later_frame(data: bytes, offset: int, salt: int, position: int) -> int:
-    """Return the offset of a later frame which says that ``position`` was synced, or -1."""
+    """Find a later frame which says that ``position`` was synced; return its offset or -1."""
     candidate = data.find(FRAME_MAGIC, offset + 1)
     while candidate >= 0:
         frame = _frame_at(data, candidate, salt)
@@ -249,8 +249,8 @@ def replay(files: FileSystem, data_id: bytes, apply: Apply, known: int = 0) -> R
         _truncate_and_sync(files, name, good_bytes)
     cut += _discard(files, lost)
     files.sync_folder()
-    # The next segment reuses the number of the first discarded one, because segment numbers must
-    # have no gaps.
+    # The next segment reuses the number of the first discarded segment, because segment numbers
+    # must have no gaps.
     if lost:
         last_number = segment_number(lost[0]) - 1
     else:

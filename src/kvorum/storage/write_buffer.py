@@ -44,8 +44,8 @@ from kvorum.storage.wal_replay import DELETE, DROP, PUT
 # memtable or the engine.
 DELETED: Final = b""
 QUARANTINED: Final = b""  # The result of `get` for a record that exists but is damaged.
-# The maximum number of keys of damaged records that are remembered. Additional ones are only
-# counted.
+# The write buffer remembers the keys of at most this many damaged records. Further damaged records
+# are only counted.
 QUARANTINE_MAX: Final = 4096
 # Recent engine reads are cached, because most keys are read twice in quick succession: by a
 # client's get, and again by the following put.
@@ -78,7 +78,7 @@ def strip_checksum(key: bytes, stored: bytes) -> bytes:
 
 def _is_dropped(drops: list[tuple[bytes, bytes]], key: bytes) -> bool:
     """Return whether the key is in a dropped range."""
-    # The range before this index is the last one that starts at or before ``key``.
+    # The dropped range just before this index is the last range that starts at or before ``key``.
     at = bisect_left(drops, (key + b"\0", b""))
     return at > 0 and key < drops[at - 1][1]
 
@@ -92,7 +92,8 @@ def _is_range_dropped(drops: list[tuple[bytes, bytes]], lo: bytes, hi: bytes) ->
 def _add_drop(drops: list[tuple[bytes, bytes]], lo: bytes, hi: bytes) -> None:
     """Add a dropped range, keeping the list sorted and disjoint so that reads can bisect it.
 
-    The list can be long, because a restored store drops its stale partitions one by one.
+    The list can be long, because a store that was restored from a backup drops each stale partition
+    as a separate range.
     """
     if lo >= hi:
         return
@@ -182,8 +183,8 @@ class WriteBuffer:
         self.limit_bytes = limit_bytes
         self._engine_get = engine.get
         self._trusted = engine.capabilities.trusted
-        # An engine that is marked as trusted is an in-memory dict, so caching its reads would not
-        # help.
+        # Do not cache reads from a "trusted" engine. Such an engine is an in-memory dict, so a
+        # cache would not make it faster.
         self._caches_reads = not self._trusted
         # The most recently cached engine reads. When this dict is full, it becomes ``_old_cache``.
         self._cache: dict[bytes, bytes] = {}
@@ -195,8 +196,8 @@ class WriteBuffer:
         # How many times the store has been started. Each flush records this number in the engine.
         self.start_count = 0
         # The reason why the last engine read failed, if the failure was transient and the record
-        # may therefore be intact. It is saved here because the engine may have recovered by the
-        # time a caller asks.
+        # might therefore be intact. The reason is saved here because the engine can recover, and
+        # forget the reason, before a caller asks for it.
         self.unavailable_reason = ""
         # The reason why the last flush failed, while the flush is being retried.
         self.flush_error = ""
@@ -290,9 +291,9 @@ class WriteBuffer:
         try:
             stored = self._engine_get(key)
         except EngineFailed as error:
-            # After a transient error, nothing is known about the record. It is reported as damaged
-            # for this read only, and is not quarantined. `unavailable_reason` tells callers not to
-            # overwrite it.
+            # After a transient error, nothing is known about the record. This read reports the
+            # record as damaged, but does not quarantine it. `unavailable_reason` tells callers that
+            # they must not overwrite the record.
             is_transient = isinstance(error, EngineFull)
             self.unavailable_reason = self.engine.away or (
                 str(error) or "the storage engine is unavailable" if is_transient else ""
@@ -352,8 +353,8 @@ class WriteBuffer:
         ):
             engine_rows = self.engine.scan(lo, hi, limit, reverse, most_bytes)
         if len(engine_rows) == limit or sum(len(stored) for _, stored in engine_rows) > most_bytes:
-            # The engine may have more rows, so the result is complete only up to the last one that
-            # it returned.
+            # The engine might have more rows in this range, so the result is complete only up to
+            # the last row that the engine returned.
             lo, hi = _up_to(engine_rows[-1][0], lo, hi, reverse)
         active_keys = active.order.between(lo, hi, limit, reverse)
         if len(active_keys) == limit:
@@ -390,8 +391,8 @@ class WriteBuffer:
             len(engine_rows) >= limit
             or sum([len(stored) for _, stored in engine_rows]) > most_bytes
         ):
-            # The engine may have more rows, so the result is complete only up to the last one that
-            # it returned.
+            # The engine might have more rows in these ranges, so the result is complete only up to
+            # the last row that the engine returned.
             end = engine_rows[-1][0] + b"\0"
         merged = dict(engine_rows if self._trusted else self._checked(engine_rows))
         for memtable in (self.frozen, self._active):
@@ -549,7 +550,9 @@ class WriteBuffer:
         ):
             return False
         frozen = self._active
-        frozen.order.sort_new_keys(0)  # Sort all keys now, because another thread will read them.
+        # Sort all keys now, on the event loop, because the flush will read them from another
+        # thread.
+        frozen.order.sort_new_keys(0)
         frozen.position = self.position
         frozen.next_segment = self.log.number if self.log is not None else 0
         frozen.start_count = self.start_count

@@ -26,11 +26,12 @@ CLUSTER_ENDED: Final = (
     "this client belongs to the simulated cluster of a test that has ended: connect in each "
     "test, and reload any module that connects when it is imported"
 )
-# While only long polls are waiting, virtual time normally runs no faster than real time. After a
-# poll is sent, this much virtual time may pass immediately, because the response may be ready.
+# While only long polls are waiting, virtual time normally runs no faster than real time. Right
+# after a poll is sent, this much virtual time can pass without that limit, so that a response which
+# is already available arrives at once.
 POLL_ALLOWANCE_US: Final = 10_000
-# After a write to a table that a client is polling, this much virtual time may pass immediately, so
-# that the nodes can report the change.
+# After a write to a table that a client is polling, this much virtual time can pass without waiting
+# for real time. This lets the nodes report the change to that client at once.
 DELIVERY_ALLOWANCE_US: Final = 120_000
 
 

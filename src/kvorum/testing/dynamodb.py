@@ -75,8 +75,8 @@ class DynamoDB:
             while names := _table_names(client):
                 for name in names:
                     _delete_table(client, name)
-            # Drop the catalog table too, because it would keep the streams of deleted tables and
-            # the client tokens of transactions for a while.
+            # Also drop the DynamoDB catalog table. Otherwise it would keep the streams of deleted
+            # tables and the client tokens of transactions for a while.
             with suppress(UnknownTable):
                 client.drop_table(CATALOG_TABLE)
 

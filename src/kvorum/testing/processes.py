@@ -72,7 +72,9 @@ def running(
                     cluster.wait_until_ready(whole=True)
                 except NodeFailed as failure:
                     if failure.exit_code == IN_USE and attempt < ATTEMPTS:
-                        continue  # Another process took one of the free ports first.
+                        # Try again, because another process took one of the chosen ports before the
+                        # node could bind it.
+                        continue
                     raise
                 yield cluster
                 return
@@ -88,7 +90,8 @@ def start_again(cluster: LocalCluster, nodes: Sequence[NodeProcess]) -> None:
             cluster.wait_until_ready()
             return
         except NodeFailed as failure:
-            # The kernel may have assigned the port to an outgoing connection in the meantime.
+            # Retry only if the node's port is in use. While the node was stopped, the kernel might
+            # have assigned that port to an outgoing connection.
             if failure.exit_code != IN_USE or "port" not in str(failure) or attempt == ATTEMPTS:
                 raise
 

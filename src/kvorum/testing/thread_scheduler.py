@@ -18,7 +18,9 @@ import os
 import sys
 import threading
 from collections.abc import Callable
-from time import monotonic, sleep  # Imported by name, because a test may patch the time module.
+
+# Import these functions by name, so that they keep working if a test patches the time module.
+from time import monotonic, sleep
 from types import FrameType
 from typing import Any, Final, Self
 
@@ -30,9 +32,9 @@ SLEEP_POLL_SECONDS: Final = 0.00005
 BUSY_THREAD_SECONDS: Final = 1.0
 TICKS_PER_SECOND: Final = os.sysconf("SC_CLK_TCK") if hasattr(os, "sysconf") else 100
 FOREVER: Final = 1 << 62
-# While threads wait only for long polls, virtual time advances in steps of this length, each after
-# the same amount of real time. A shorter pause in a test does not advance virtual time at all, so
-# it cannot make runs differ.
+# While threads wait only for long polls, virtual time advances in steps of this length, and each
+# step takes the same amount of real time. If a test pauses for less than one step, virtual time
+# does not advance at all, so short pauses cannot make two runs differ.
 IDLE_STEP_SECONDS: Final = 0.25
 IDLE_CHECK_SECONDS: Final = 0.01
 TASKS: Final = "/proc/self/task"
@@ -75,7 +77,7 @@ class ThreadScheduler:
         self._simulation_lock = threading.Lock()  # Held while the simulation runs or is changed.
         # The result of the latest ``_sleep_state`` for each thread id.
         self._asleep: dict[str, bytes] = {}
-        # The CPU time of each running thread when it was first seen running.
+        # For each running thread: the CPU time that it had used when it was first seen running.
         self._busy: dict[str, float] = {}
         self._profiler: Any = None
         # The threads that existed before the cluster started.
@@ -107,11 +109,17 @@ class ThreadScheduler:
         self._simulation_lock.release()
 
     def allow_idle(self, duration: int) -> None:
-        """Let ``duration`` microseconds pass immediately, even if only long polls are waiting."""
+        """Let virtual time advance by ``duration`` microseconds without waiting for real time.
+
+        This applies even if only long polls are waiting.
+        """
         self._idle_limit = max(self._idle_limit, self._schedule.now + duration)
 
     def idle_limit(self) -> int | None:
-        """Return how far virtual time may advance for long polls, or None if it must not yet."""
+        """Return the virtual time up to which the clock can advance while only long polls wait.
+
+        Returns None if the clock must stand still until more real time has passed.
+        """
         now = self._schedule.now
         if now >= self._idle_limit:
             if now != self._standstill[0]:
@@ -196,10 +204,10 @@ class ThreadScheduler:
     def _is_quiet(self) -> bool:
         """Return whether every other thread has slept continuously since the previous check.
 
-        One check is not enough, because a thread that waits for the GIL also appears to sleep.
-        Between two checks, some such thread gets the GIL and runs, which the second check detects.
-        All threads are checked, because even one that is about to block on the cluster or to exit
-        can hold the GIL.
+        One check is not enough, because a thread that waits for the GIL also appears to sleep. If
+        any threads are waiting for the GIL, one of them gets it and runs between two checks, and
+        the second check detects this. All threads are checked, because even a thread that is about
+        to block on the cluster or to exit can hold the GIL.
         """
         if threading.active_count() == 1:
             return True

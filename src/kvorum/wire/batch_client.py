@@ -72,12 +72,12 @@ LATER: Final = 2  # The operation was postponed, and the sender should retry it.
 RECORD_DAMAGED: Final = 3  # A get found that the receiver's record is damaged.
 OVERLOADED: Final = 4  # The receiver has reached a resource limit.
 UNWRITABLE: Final = 5  # The receiver's disk is full or has failed.
-# The sender has missed a round of tombstone removal, so its record may contain deleted values. The
-# payload is the receiver's reap generation, which counts these rounds (u64), and the last
-# generation that removed data (u64).
+# The sender has missed a round of tombstone removal, so its record might contain deleted values.
+# The payload has two u64 numbers that identify such rounds: the receiver's latest round (its reap
+# generation), and the last round that removed data.
 STALE_GENERATION: Final = 6
-# The sender's topology is out of date. The payload is the epoch in which the receiver's assignment
-# of the partition last changed (u32).
+# The sender's topology is out of date. The payload is the topology version (epoch, u32) in which
+# the partition's assignment last changed, according to the receiver.
 OTHER_EPOCH: Final = 7
 NOT_ASSIGNED: Final = 8  # The partition is not assigned to the receiver, or the table was dropped.
 # The record is large, so the get must be repeated on the connection for large records.
@@ -101,12 +101,12 @@ COUNT_MAX: Final = 65_535
 RESPONSE_BYTES_MAX: Final = 8 << 20
 # A peer that has not responded for this long is treated as down by this node.
 UNRESPONSIVE_AFTER_US: Final = 500_000
-# After this long without a response, the connection may be stuck in TCP retransmission after a
-# network partition.
+# If a peer has not responded for this long, its connection might be stuck in TCP's retransmission
+# backoff after a network partition.
 STALLED_AFTER_US: Final = 250_000
-# How long a request waits for an unreachable peer if it cannot succeed without that peer. This is
-# enough for the next connection attempt to start and succeed if the network has recovered (see
-# ``BACKOFF_LIMIT_MIN_US``).
+# How long a request waits for an unreachable peer if the request cannot succeed without that peer.
+# If the network has recovered, this is enough time for the next connection attempt to start and
+# succeed (see ``BACKOFF_LIMIT_MIN_US``).
 PEER_WAIT_US: Final = 150_000
 BATCH_NUMBER_MASK: Final = 0xFFFFFFFF
 
@@ -122,16 +122,16 @@ _hint: Final = Struct("<HBB")
 _pack_hint: Final = _hint.pack
 unpack_hint: Final[Unpack[tuple[int, int, int]]] = _hint.unpack_from
 HINT_BYTES: Final = _hint.size
-# The size of the two fields that precede each payload in a response: its length and its reap
-# generation.
+# The size of the two fields that precede each payload in a response: the payload's length, and the
+# partition's reap generation (its latest round of tombstone removal).
 PAYLOAD_HEADER_BYTES: Final = 12
 
 
 def pack_put(key: bytes, copy: bytes, epoch: int, generation: int, op: int = OP_PUT) -> bytes:
     """Encode a put of a stored record as a batch operation.
 
-    The header field for this node's own last write of the key is cleared, because it is private to
-    the store.
+    A stored record has a header field that identifies this node's own last write of the key. That
+    field is cleared, because it is private to this node's store.
     """
     writer = _start_op(op, key, len(copy), epoch, generation)
     write_i32_le(writer, read_i32_le(copy, 0))
@@ -203,8 +203,8 @@ class ReplyHandler(ABC):
     def on_record(self, peer: int, generation: int, record: bytes) -> None:
         """Called with the peer's record, or with its response to a range comparison.
 
-        ``generation`` is the peer's reap generation (its count of tombstone removal rounds) when it
-        read the data.
+        ``generation`` identifies the latest round of tombstone removal that the peer had joined
+        when it read the data.
         """
 
     @abstractmethod
@@ -232,14 +232,17 @@ class ReplyHandler(ABC):
         """Called when the peer's adaptive timeout has expired. The response may still arrive."""
 
     def on_unresponsive(self, peer: int) -> None:
-        """Called after ``UNRESPONSIVE_AFTER_US`` without any response. One may still arrive."""
+        """Called when the peer has not responded for ``UNRESPONSIVE_AFTER_US``.
+
+        The response can still arrive later.
+        """
 
     def on_lost(self, peer: int) -> None:
-        """Called when the connection is lost, so that no response or sync ack will arrive."""
+        """Called when the connection is lost, so no response or disk confirmation will arrive."""
 
 
 class Batch:
-    """A batch that is waiting for its response or for its sync ack."""
+    """A sent batch that awaits its response, or the confirmation that its writes are on disk."""
 
     __slots__ = ("abandoned", "handlers", "hedged", "number", "sent_at", "size", "wants_sync_ack")
 
@@ -313,25 +316,26 @@ class Link:
         self.connected = False
         # The peer has exceeded its adaptive timeout, so other replicas should be tried first.
         self.silent = False
-        # The peer is connected and has not been overdue for ``UNRESPONSIVE_AFTER_US``.
+        # Whether the peer counts as alive: it is connected, and no response has been outstanding
+        # for as long as ``UNRESPONSIVE_AFTER_US``.
         self.alive = False
-        # The connection is opened only when it is needed, so its absence does not mean that the
-        # peer is down.
+        # Whether the connection is opened only when it is needed. If so, a missing connection does
+        # not mean that the peer is down.
         self.on_demand = False
         self.last_response_at = 0  # The time at which the last response arrived.
-        # For each owner: the time until which this peer is sent no hints for that owner. The peer
-        # has refused such hints for lack of space.
+        # For each owner: the time until which this peer is sent no hints for that owner, because
+        # the peer has refused such hints for lack of space.
         self.hints_refused_until: dict[int, int] = {}
         # The maximum size of the current batch, which is the queue limit minus the size of all
         # batches without a response. It is -1 while there is no connection.
         self._capacity = -1
         self.in_flight: deque[Batch] = deque()
         self.awaiting_sync_ack: deque[Batch] = deque()
-        # Handlers whose operations the peer postponed. They retry at the next periodic call of
-        # ``sweep``.
+        # The handlers whose operations the peer postponed. The next periodic call of ``sweep``
+        # tells these handlers to retry.
         self.to_retry: list[ReplyHandler] = []
-        # Handlers that are waiting for the peer to come back, each with the time at which it called
-        # ``wait``.
+        # The handlers that are waiting for the peer to become reachable again, each with the time
+        # at which the handler began to wait.
         self.waiters: deque[tuple[int, ReplyHandler]] = deque()
         # The peer may have missed puts, because the queue was full or the peer was unresponsive.
         self.missed_puts = False
@@ -339,8 +343,8 @@ class Link:
             False  # The peer has refused an operation because it has a newer topology.
         )
         self.ranges = False  # The peer supports ``OP_RANGE`` and ``OP_BULK``.
-        # Batches that were sent before this time are left out of the latency statistics. They were
-        # held up by the same delay as a batch that has already been counted.
+        # Batches that were sent before this time are left out of the latency statistics. One long
+        # delay holds up all batches in flight, and should be counted only once.
         self._late_until = 0
         self._dirty = dirty
         self._in_use = in_use
@@ -401,9 +405,9 @@ class Link:
         return now - max(self.last_response_at, self.in_flight[0].sent_at) >= STALLED_AFTER_US
 
     def check_recovered(self) -> bool:
-        """Return whether a peer that may have missed puts has just become able to accept them.
+        """Return whether a peer that might have missed puts can now accept puts again.
 
-        That is the case when the peer is responding and at least half of the queue is free. Each
+        The peer can accept puts when it is responding and at least half of its queue is free. Each
         recovery is reported only once.
         """
         if (
@@ -449,7 +453,8 @@ class Link:
     def send_op(self, entry: bytes, handler: ReplyHandler) -> bool:
         """Queue an encoded operation. Return False if disconnected or the queue is full.
 
-        Unlike ``send_put_op``, a failure is not remembered as a missed put.
+        Unlike ``send_put_op``, this method does not record a failure as a put that the peer has
+        missed.
         """
         size = self._bytes + len(entry)
         if size > self._capacity:
@@ -458,7 +463,7 @@ class Link:
         return True
 
     def _add(self, entry: bytes, handler: ReplyHandler, size: int) -> None:
-        """Add an operation to the current batch. ``size`` is the batch's size including it."""
+        """Add an operation to the current batch. ``size`` is the new total size of the batch."""
         handlers = self._handlers
         if not handlers:
             self._dirty.append(self)
@@ -488,7 +493,7 @@ class Link:
     def request_connection(self) -> None:
         """Ask the event loop to connect to a peer that has no permanent connection.
 
-        This lets the connection be opened before any operation is queued.
+        Use this method to open the connection before any operation is queued.
         """
         self._dirty.append(self)
 
@@ -583,7 +588,8 @@ class Link:
         handlers = batch.handlers
         position = HEAD_BYTES + len(statuses)
         size = len(payload)
-        # The handlers of successful writes, which may still be told that their write is on disk.
+        # The handlers of the successful writes. They might still be waiting for the confirmation
+        # that their writes are on disk.
         acked: list[ReplyHandler] = []
         index = 0
         for status in statuses:
@@ -618,9 +624,10 @@ class Link:
             )
 
     def _put_back(self, batch: Batch, acked: list[ReplyHandler], first: int) -> None:
-        """Put a batch back in flight after a malformed response.
+        """Put a batch back in the list of batches in flight, after a malformed response.
 
-        ``close`` then notifies the handlers that are still waiting for a response or a sync ack.
+        ``close`` then finds the batch there, and notifies the handlers that are still waiting for a
+        response or a disk confirmation.
         """
         if batch.wants_sync_ack:
             self.awaiting_sync_ack.pop()
@@ -725,7 +732,7 @@ class Link:
         handlers = [handler for batch in batches for handler in batch.handlers] + handlers
         waiting = {handler for _, handler in self.waiters}
         for handler in handlers:
-            # Do not fail a handler that is waiting for the peer to come back. It retries on the
-            # next connection.
+            # Do not report the lost connection to a handler that is waiting for the peer to become
+            # reachable again. That handler retries its operation on the next connection.
             if handler not in waiting:
                 handler.on_lost(self.peer)

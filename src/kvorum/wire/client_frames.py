@@ -37,11 +37,11 @@ TOMBSTONE: Final = 1  # Put flag: the request is a delete.
 FORWARDED: Final = 2
 # Put flag: read the current values and replace them, without a context from the client.
 READ_FIRST: Final = 4
-# Put flag: if the outcome is unknown at one node, the put may be retried at another.
+# Put flag: if the outcome at one node is unknown, the put is allowed to be retried at another node.
 REPEATABLE: Final = 8
-# Put flag: the value is a complete record from a backup, which is to be merged. The flag is sent
-# together with ``TOMBSTONE``. Older nodes, which do not know the flag, thus see an invalid delete
-# and refuse it.
+# Put flag: the value is a complete record from a backup, and must be merged into the stored record.
+# The flag is sent together with ``TOMBSTONE``, so that older nodes, which do not know the flag, see
+# an invalid delete and refuse the request.
 WHOLE_RECORD: Final = 16
 # Put flag: give the existing value a new time to live. The response has no acks if the key had no
 # value. The flag is sent together with ``TOMBSTONE``, ``READ_FIRST`` and the value ``ANY_VALUE``.
@@ -58,7 +58,7 @@ CHANGE: Final = 64
 # fields, and ``r`` is 1 for a reverse scan.
 LEADER_SCAN: Final = 4
 # In a put, the next two flags are in a separate field, at ``RETRY_FLAGS_OFFSET``.
-AGAIN: Final = 1  # The put may have been sent before.
+AGAIN: Final = 1  # Retry flag: the client might have sent this put before.
 RELAYED: Final = 64  # An owner of an atomic table has relayed this put or get to the Raft leader.
 DEFAULT: Final = 255  # The value of ``durability`` or ``sloppy`` that selects the table's setting.
 # Added to ``ttl`` to indicate that it is an absolute expiry time rather than a duration. Older
@@ -213,7 +213,8 @@ class PutRequest:
     # The time at which the client first sent this put, on the monotonic clock that this node
     # reported to the client.
     first_sent: int
-    lowest_open: int  # The client no longer needs responses to its puts with a lower counter.
+    # The client no longer needs responses to those of its puts whose counter is below this value.
+    lowest_open: int
     ttl: int  # The time to live in microseconds.
 
     def __init__(self, payload: bytes) -> None:
@@ -262,7 +263,8 @@ class PutRequest:
         self.reads_first = self.is_touch or (
             self.flags & READ_FIRST != 0 and not self.context_length
         )
-        self.has_waited = False  # Whether the put has already waited for unreachable members.
+        # Whether the put has already waited once for unreachable members to come back.
+        self.has_waited = False
 
     @property
     def table_id(self) -> bytes:
@@ -416,8 +418,8 @@ def coordinator_of(payload: bytes) -> int:
 def get_head(payload: bytes) -> tuple[int, int, int, int, int, int]:
     """Return a get's flags, request number, ``r``, ``sloppy``, and the lengths of its two keys.
 
-    The payload must have at least ``GET_HEAD_BYTES``. Unlike ``unpack_get``, this function
-    allocates nothing when it is compiled.
+    The two keys are the partition key and the sort key. The payload must have at least
+    ``GET_HEAD_BYTES``. Unlike ``unpack_get``, this function allocates nothing when it is compiled.
     """
     key_length, sort_length = payload[2] | payload[3] << 8, payload[10] | payload[11] << 8
     request: int = u32(payload, REQUEST_NUMBER_OFFSET)
@@ -437,7 +439,7 @@ def as_retry(payload: bytes) -> bytes:
 
 def with_first_sent_shifted(payload: bytes, offset_us: int) -> bytes:
     """Return the payload of a put with ``offset_us`` added to the time it was first sent."""
-    # Clamp the result, because clients can send any value.
+    # Clamp the shifted time to the range of the field, because a client can send any value.
     first_sent = min(max(u64(payload, FIRST_SENT_OFFSET) + offset_us, 0), (1 << 64) - 1)
     end = FIRST_SENT_OFFSET + 8
     return payload[:FIRST_SENT_OFFSET] + first_sent.to_bytes(8, "little") + payload[end:]

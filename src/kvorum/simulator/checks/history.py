@@ -46,7 +46,7 @@ class History(OutcomeObserver):
         self.writes: dict[bytes, Write] = {}
         self.keys: dict[bytes, KeyHistory] = {}
         self.dots: dict[bytes, WrittenVersion] = {}
-        # The dots of the live values in each record that has been seen so far.
+        # For each record that has been seen so far: the dots (write ids) of its live values.
         self._records: dict[bytes, tuple[bytes, ...]] = {}
         # When the first node began each round of tombstone removal, by partition and reap
         # generation (the round's number).
@@ -88,7 +88,7 @@ class History(OutcomeObserver):
         if not process.machine.is_declared_lost:
             self._world.checks.on_answer_leaves(process, port, frame)
 
-    # Observing the stores.
+    # Methods that observe the nodes' stores.
 
     @override
     def watch(self, process: "Process") -> None:
@@ -142,8 +142,8 @@ class History(OutcomeObserver):
     def _on_record_removed(self, process: "Process", key: bytes, old: bytes) -> None:
         """Check that a store had a valid reason to remove a record.
 
-        The valid reasons are that its table was dropped, that the replica was stale, or that the
-        record held only tombstones and expired values.
+        The valid reasons are that the record's table was dropped, that the replica was stale, or
+        that the record held only tombstones and expired values.
         """
         history = self.keys.get(key)
         if history is None or not old or process.machine.is_declared_lost:
@@ -181,10 +181,10 @@ class History(OutcomeObserver):
             history.reaped_order = max(history.reaped_order, order_of(old))
 
     def _write_only_on(self, machine: "Machine", history: KeyHistory) -> str:
-        """Describe a write that would be lost with this machine's data, if there is one.
+        """Describe a write that would be lost if this machine lost its data, if there is one.
 
-        Such a write was acknowledged by this machine on its current disk, and no other machine has
-        it.
+        Such a write was acknowledged by this machine on its current disk, and exists on no other
+        machine.
         """
         for write in history.acked:
             left = [copy for copy in write.copies if copy.alive]
@@ -209,8 +209,8 @@ class History(OutcomeObserver):
         stated_after = self._generation_entered_at.get(generation_key, self._world.schedule.now)
         for owner in self._world.owners_of(key):
             machine = self._world.all_machines.get(owner)
-            # Skip a member that has no machine yet. The first member of a region becomes an owner
-            # immediately, possibly before it starts.
+            # Skip a member that has no simulated machine yet. This can happen because the first
+            # member of a region becomes an owner immediately, possibly before it starts.
             if machine is None or machine.role_changed_at.get(partition, -1) >= stated_after:
                 continue
             if machine.has_forgotten(stated_after):
@@ -225,9 +225,10 @@ class History(OutcomeObserver):
     def _on_hint(
         self, process: "Process", key: bytes, old: bytes | None, hint: Hint | None
     ) -> None:
-        """Check a hint that was written, or removed if ``hint`` is None.
+        """Check a hint that was written, or a hint's removal if ``hint`` is None.
 
-        Every owner that the hint no longer names must have received the record.
+        Every owner that is no longer listed as a recipient of the hint must have received the
+        record.
         """
         before = decode_hint(old) if old else None
         if process.machine.is_declared_lost:
@@ -278,9 +279,9 @@ class History(OutcomeObserver):
     def _check_evicted_hint(self, process: "Process", key: bytes, hint: Hint) -> None:
         """Check that a hint was evicted only after enough owners had its record.
 
-        The record must be on as many owners as its write quorum required. The partition may have
-        moved while the fallback node queried the owners. The nodes that responded then still hand
-        over their data to the new owners, so they count too.
+        The record must be on as many owners as its write quorum required. If the partition moved
+        while the fallback node was querying the owners, the former owners that responded also
+        count, because they will hand their data over to the new owners.
         """
         record = record_of(hint.copy)
         write = self.keys[key].mints[0].write
@@ -292,13 +293,13 @@ class History(OutcomeObserver):
             machine = self._world.all_machines[owner]
             running = machine.process
             if running is None or machine.destroyed_at >= 0:
-                # Count this owner, because it may have had the record when the fallback node asked
-                # about it.
+                # Count this owner, because it might still have had the record when the fallback
+                # node queried it.
                 on_owners, on_disk = on_owners + 1, on_disk + 1
                 continue
             if self._missing_at(running, key, record):
-                # Also count an owner without a disk that has restarted since it was asked, because
-                # it may have had the record then.
+                # Also count an in-memory owner that has restarted since the fallback node queried
+                # it, because it might have had the record before the restart.
                 on_owners += machine.volatile and running.began_at > asked_at
                 continue
             on_owners += 1
@@ -391,8 +392,8 @@ class History(OutcomeObserver):
     def is_with_owners(self, process: "Process", mint: WrittenVersion) -> bool:
         """Return whether the partition has moved away from a node and the owners have the write.
 
-        A delayed or repeated response names the replicas that accepted the write at the time, which
-        may no longer hold the partition.
+        This matters for a delayed or repeated response. Such a response lists the replicas that
+        originally accepted the write, and the partition may have moved away from them since.
         """
         ring = process.node.ring
         partition = ring.partition_of_engine_key(mint.write.key)
@@ -425,8 +426,8 @@ class History(OutcomeObserver):
         held = process.dot_positions
         before = self._records.get(old, ())
         for dot in dots:
-            # Record the log position only for writes that are new in this record. The others were
-            # stored earlier, possibly before a restart.
+            # Record the log position only for writes that are new in this record. The record's
+            # other writes were stored earlier, possibly before a restart.
             if dot not in before:
                 held.setdefault(dot, position)
 
@@ -471,8 +472,8 @@ class History(OutcomeObserver):
     def _check_not_resurrected(self, process: "Process", key: bytes, mint: WrittenVersion) -> None:
         """Check that a deleted value does not reappear after its tombstone was removed (reaped).
 
-        A node whose disk was rolled back to before the removal is exempt. It quarantines its stale
-        replica as soon as it learns of the removal.
+        A node whose disk was rolled back to a time before the removal is exempt, because that node
+        quarantines its stale replica as soon as it learns of the removal.
         """
         history = self.keys.get(key)
         value = Value(mint.encoded)
@@ -534,7 +535,8 @@ class History(OutcomeObserver):
         write = mint.write
         if write.read_first:
             # The coordinator read the key before writing, so the client's context does not show
-            # which versions the put replaced. Take them from the new record.
+            # which versions the put replaced. Take the replaced versions from the new record
+            # instead.
             past = history.mask_of(dot_set_of(record)) & ~mint.bit
             for dot in values_by_dot(record):
                 known = self.dots.get(dot)
@@ -558,10 +560,10 @@ class History(OutcomeObserver):
             history.sibling_limit += 1
         history.past_of_client[write.client] = own | mint.bit
 
-    # Tracking the acknowledged copies.
+    # Methods that track which nodes still have each acknowledged write.
 
     def covers(self, record: bytes, mint: WrittenVersion) -> bool:
-        """Return whether a record has seen this dot, even if the value has been superseded."""
+        """Return whether a record has seen this write, even if a later write has replaced it."""
         if record_flags(record, 0) & LWW:
             return order_of(record) >= mint.order
         return dot_set_of(record).covers(mint.dot)
@@ -569,8 +571,8 @@ class History(OutcomeObserver):
     def holds(self, process: "Process", mint: WrittenVersion) -> bool:
         stored = process.stored(mint.write.key)
         if self.keys[mint.write.key].reaped & mint.bit:
-            # The write has been removed with its tombstone, which is only possible after all owners
-            # had seen it.
+            # The write was deleted and its tombstone has been removed. It counts as seen, because a
+            # tombstone is removed only after all owners have seen it.
             return True
         if stored and self.covers(record_of(stored), mint):
             return True
@@ -580,8 +582,9 @@ class History(OutcomeObserver):
     def position_of(self, process: "Process", mint: WrittenVersion) -> int:
         """Return the write-ahead log position at which this node's copy of a write is durable.
 
-        The result is -1 if the node had the write when it started. If the value itself was never
-        stored here, the position is that of the value that superseded it.
+        The result is -1 if the node already had the write when its process started. If the node
+        only ever stored a later value that replaced the write, the result is the position of that
+        later value.
         """
         if mint.dot in process.dot_positions:
             return process.dot_positions[mint.dot]

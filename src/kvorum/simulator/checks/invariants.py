@@ -123,7 +123,7 @@ class InvariantChecker:
         self.dropped_at: dict[str, int] = {}  # When all nodes had confirmed the drop of each table.
         # Tables whose drop has been requested, so that their records may disappear.
         self.drop_begun: dict[str, None] = {}
-        # Tables whose settings no node has any more, because of faults that are allowed to lose
+        # Tables whose settings have been lost on all nodes, through faults that are allowed to lose
         # data.
         self.lost_tables: dict[str, None] = {}
         # By member and partition: when the replica first became ready to serve. A new replica must
@@ -137,7 +137,7 @@ class InvariantChecker:
             if generation >= 0:
                 self._initialized_at.setdefault((member, partition), now)
 
-    # Put responses, checked when the coordinator sends them.
+    # Checks of put responses, which run when the coordinator sends the response.
 
     def on_answer_leaves(
         self, process: "Process", port: "SimulatedInboundConnection", frame: bytes
@@ -148,7 +148,9 @@ class InvariantChecker:
         request = unpack_request_number(frame, FRAME_HEAD + 4)[0]
         put_id = port.puts.pop(request, None)
         if kind != PUT_OK or put_id not in self._history.writes:
-            return  # Puts to atomic tables are not in the history; their own workload checks them.
+            # Skip puts to atomic tables. They are not recorded in this history, because
+            # ``AtomicWorkload`` checks them.
+            return
         payload = frame[FRAME_HEAD:]
         _, _, ack_count, _, coordinator, _, _ = unpack_put_ok(payload, 0)
         if coordinator != process.machine.member:
@@ -178,7 +180,7 @@ class InvariantChecker:
         """Return the version that a put response acknowledges.
 
         The version is identified by the timestamp in the response's context. The coordinator either
-        created it, or found it stored by an earlier attempt of the same put.
+        created that version, or found that an earlier attempt of the same put had stored it.
         """
         clock = context_clock(context)
         matching = [mint for mint in write.mints if mint.order[0] == clock]
@@ -189,7 +191,7 @@ class InvariantChecker:
     def _record_handed_off_copies(
         self, write: Write, mint: WrittenVersion, machine: "Machine"
     ) -> bool:
-        """Record the owners that received a write from a fallback node after it sent its ack."""
+        """Record the owners to which a fallback node delivered a write after acknowledging it."""
         process = machine.process
         if process is not None and self._history.holds(process, mint):
             return False
@@ -197,7 +199,7 @@ class InvariantChecker:
         for owner, record, at in self._history.delivered_hints.get((machine.member, write.key), ()):
             if self._history.covers(record, mint):
                 taken = True
-                # The owner may have lost its disk after the delivery.
+                # Count the owner's copy only if the owner has not lost its disk since the delivery.
                 if owner is not None and owner.destroyed_at < at:
                     self._history.record_owner_copy(mint, owner)
         return taken
@@ -242,8 +244,8 @@ class InvariantChecker:
         position = -1
         if process is not None and self._history.holds(process, mint):
             store = process.store
-            # If the node received only a later value that replaced this write, the write has no log
-            # position of its own. Use the current position.
+            # Use the store's current log position if the write has no position of its own. This
+            # happens if the node received only a later value that replaced the write.
             position = process.dot_positions.get(mint.dot, store.position)
             missing = (
                 level == LEVEL_DISK
@@ -298,7 +300,7 @@ class InvariantChecker:
         machine.copies.append(copy)
         write.copies.append(copy)
 
-    # Responses, checked when the client receives them.
+    # Checks that run when the client receives a response.
 
     def check_put(self, write: Write, stored: Stored) -> None:
         history = self._history.keys.get(write.key)
@@ -350,7 +352,9 @@ class InvariantChecker:
                 f"siblings: {name} has {len(siblings)} siblings, but its concurrent writes "
                 f"explain only {history.sibling_limit}"
             )
-        if not found.fallback_read:  # A fallback node cannot know whether it is missing writes.
+        # Skip this check if the get read a fallback node, because a fallback node cannot know
+        # whether it is missing writes.
+        if not found.fallback_read:
             self._world.wiped_regions.check_get(
                 history, name, found.coordinator, started_at, known | reaped
             )
@@ -375,7 +379,7 @@ class InvariantChecker:
         """Yield the acknowledged copies of writes that a get must have seen.
 
         If the get reports that it may be incomplete, the copies on a new owner are excluded,
-        because that node may still hold them only as hints.
+        because that node might still store those writes as hints rather than as records.
         """
         admitted = found.may_miss_acknowledged or found.fallback_read
         for copy in history.held_before(started_at, found.replicas):
@@ -424,8 +428,8 @@ class InvariantChecker:
         entry = ring.entries[partition]
         filled_from, turned_at = self._world.moved_at.get(partition, (0, 0))
         has_turned = by_present_owners and entry.last_owners and started_at >= turned_at
-        # A partition move can skip a dead owner. That owner may have been part of a write quorum,
-        # so it is counted along with the current owners.
+        # A partition can move without the data of an owner that is dead. That owner might have been
+        # part of a write quorum, so it is counted along with the current owners.
         counted = owners
         if by_present_owners and started_at >= turned_at:
             counted += (entry.passed,)
@@ -433,16 +437,16 @@ class InvariantChecker:
             if write.acked_at > started_at:
                 continue
             for mint in write.mints:
-                # If a retry stored the same put twice, one version may have been acknowledged after
-                # the read began.
+                # A retry can store the same put twice, as two versions. One of them might have been
+                # acknowledged only after the read began.
                 copies = [
                     copy
                     for copy in write.copies
                     if copy.mint is mint and copy.unbroken and copy.taken_at <= started_at
                 ]
                 holders = {c.machine.member for c in copies if c.machine.member in counted}
-                # The previous owners that had this write when the partition's move began. If there
-                # are any, every new owner has fetched the write from them.
+                # The previous owners that had this write when the partition began to move. If this
+                # set is not empty, every new owner has fetched the write during the move.
                 fetched = {
                     copy.machine.member
                     for copy in copies
@@ -549,11 +553,12 @@ class InvariantChecker:
     def _is_refused_while_initializing(
         self, error: KvorumError, key: bytes, started_at: int
     ) -> bool:
-        """Return whether a request began before any of its owners in a region was ready to serve.
+        """Return whether a request began before any of the key's owners in a region was ready.
 
-        A node that is started by hand serves an empty replica only after it has heard from the
-        other regions, because only they may know of earlier tombstone removals. The nodes that
-        started first reach the others only with their next connection attempt.
+        A node that is started by hand does not serve an empty replica until it has heard from the
+        other regions, because those regions might be the only ones that know of earlier tombstone
+        removals. This can take a while: a node that started before its peers reaches them only with
+        its next connection attempt.
         """
         world = self._world
         if not (world.plan.started_by_hand and world.remote_rings and key):
@@ -575,7 +580,7 @@ class InvariantChecker:
         if late > LATE_MARGIN_US:
             self._world.fail(f"late: {what} completed {late} us after its deadline")
 
-    # Background repair, checked while no client is active.
+    # Checks of background repair, which run while no client is active.
 
     def hints(self) -> list[str]:
         """Describe the nodes that still hold hints."""
@@ -657,9 +662,9 @@ class InvariantChecker:
         return not covered
 
     def _was_lost_with_memory(self, copy: AcknowledgedCopy) -> bool:
-        """Return whether a write was lost because it moved to owners without disks.
+        """Return whether a write was lost because its partition moved to in-memory owners.
 
-        This is the case if all of those owners have restarted since the move.
+        The write is lost if all of those owners have restarted since the move.
         """
         world = self._world
         partition = world.ring.partition_of_engine_key(copy.mint.write.key)
@@ -671,7 +676,7 @@ class InvariantChecker:
     def is_corrupt_everywhere(self, name: str) -> bool:
         """Return whether a key's record is corrupt on some owner, and intact on none.
 
-        Such a key cannot be read from all owners until it is written again.
+        A read that needs all owners fails for such a key until the key is written again.
         """
         for history in self._history.keys.values():
             if history.mints[0].write.name == name:

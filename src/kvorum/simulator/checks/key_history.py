@@ -32,7 +32,8 @@ class AcknowledgedCopy:
 
     machine: "Machine"
     mint: "WrittenVersion"
-    # The write's position in the node's write-ahead log, or -1 if the node has restarted since.
+    # The write's position in the node's write-ahead log, or -1 if the node has restarted since the
+    # write.
     position: int
     durable: bool
     taken_at: int
@@ -42,7 +43,7 @@ class AcknowledgedCopy:
 
 
 class WrittenVersion:
-    """A version of a key: the dot that a coordinator created for a put, and its value."""
+    """A version of a key: a put's value, and the dot (write id) that the coordinator gave it."""
 
     __slots__ = ("dot", "encoded", "index", "member", "minted_at", "order", "past", "write")
 
@@ -64,7 +65,7 @@ class WrittenVersion:
 
     @property
     def without_data(self) -> bytes:
-        """The encoded value without its data, as a node may store it after it has expired."""
+        """The encoded value without its data, which is how a node can store an expired value."""
         return as_tombstone(self.encoded) if Value(self.encoded).expiry else self.encoded
 
 
@@ -97,7 +98,7 @@ class Write:
 
 
 class KeyHistory:
-    """All versions that were written under one key, and which of them have been reaped."""
+    """All versions that were written under one key, and which of them were removed for good."""
 
     __slots__ = (
         "_every_reap",
@@ -120,8 +121,8 @@ class KeyHistory:
         self.lww = lww
         self.mints: list[WrittenVersion] = []
         self.acked: list[Write] = []
-        # Bit mask of the writes that a later write has replaced, because they were in its causal
-        # context.
+        # Bit mask of the writes that have been replaced. A write is replaced when it is in the
+        # causal context of a later write.
         self.superseded = 0
         # Upper bound on the number of siblings. It counts each client's first write, and each write
         # whose context lacked an earlier write of the same client.
@@ -139,7 +140,7 @@ class KeyHistory:
         self.reaped_order = (0, b"")
         # Every tombstone removal, as its time and the bit mask of the removed writes.
         self._every_reap: list[tuple[int, int]] = []
-        # The tombstone removals that the disk of some replica still knows of.
+        # The tombstone removals that are still recorded on the disk of at least one replica.
         self._reaps: list[tuple[int, int]] = []
         # The tombstone removals that were undone by data loss, each as a time and the bit mask of
         # the removed writes.
@@ -153,8 +154,8 @@ class KeyHistory:
     def reaped_before(self, moment: int, behind: "Sequence[Machine]" = ()) -> int:
         """Return the bit mask of the writes whose tombstones were removed before ``moment``.
 
-        ``behind`` are the out-of-date replicas that served the request that began at that time. A
-        removal is left out if all of them have lost it with their disks.
+        ``behind`` has the out-of-date replicas that served a request which began at ``moment``. A
+        removal is left out if all of these replicas have lost the disk data that recorded it.
         """
         reaped = 0
         for time, mask in self._reaps:
@@ -168,10 +169,10 @@ class KeyHistory:
         return max((time for time, mask in self._reaps if mask & bit), default=-1)
 
     def reaped_since(self, moment: int) -> int:
-        """Return the bit mask of the writes that a response may lack because they were reaped.
+        """Return the bit mask of the deleted writes that a response is allowed to lack.
 
-        Reaping removes deleted writes for good. The result includes removals that were undone by
-        data loss after ``moment``.
+        These are the writes that were removed for good together with their tombstones. A removal
+        also counts if data loss undid it after ``moment``.
         """
         reaped = self.reaped
         for time, mask in self._undone_reaps:
@@ -181,10 +182,10 @@ class KeyHistory:
 
     @property
     def brought_back(self) -> int:
-        """Bit mask of the removed writes that may exist again after a restore from old backups.
+        """Bit mask of the removed writes that can reappear after a restore from old backups.
 
-        See ``forget_reaps``. Such a value may appear as a sibling of the value that superseded it,
-        because the version vector entry that showed their causal order has been removed.
+        See ``forget_reaps``. Such a value can appear as a sibling of the value that replaced it,
+        because the version vector entry that showed which came first has been removed.
         """
         mask = 0
         for _, taken_back in self._undone_reaps:
@@ -192,12 +193,12 @@ class KeyHistory:
         return mask
 
     def forget_reaps(self, owners: "list[Machine]", others: "list[Machine]", now: int) -> None:
-        """Undo the tombstone removals that no owner's disk knows of any more.
+        """Undo the tombstone removals that are no longer recorded on any owner's disk.
 
         If all owners are restored from backups taken before a removal, the removed values return.
-        Restoring a later backup removes them again. ``others`` are the other nodes that hold the
-        partition during a move. They still know of the removal, but cannot prevent the owners from
-        bringing the values back.
+        Restoring a later backup removes the values again. ``others`` are the additional nodes that
+        hold the partition during a move. Those nodes still know of the removal, but cannot prevent
+        the owners from bringing the values back.
         """
         known = 0
         for time, mask in self._every_reap:

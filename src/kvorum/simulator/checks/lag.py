@@ -27,7 +27,8 @@ if TYPE_CHECKING:
 
 CHECK_INTERVAL_US: Final = SECOND // 10
 NORMAL_LAG_US: Final = 2 * SECOND
-NORMAL_FOR_US: Final = 3 * SECOND  # The lag has recovered when it stays normal for this long.
+# The replication lag counts as recovered when it has stayed normal for this long.
+NORMAL_FOR_US: Final = 3 * SECOND
 RECOVERY_TIMEOUT_US: Final = 60 * SECOND
 
 
@@ -70,7 +71,7 @@ class LagChecker:
                     yield process, ring.region, other, lag.between(ring.region, other)
                     yield process, other, ring.region, lag.between(other, ring.region)
 
-    # The lag is an upper bound.
+    # Checks that the reported replication lag is never smaller than the real lag.
 
     def check_bound(self) -> None:
         """Check that every write older than the reported lag has reached the other regions."""
@@ -91,8 +92,8 @@ class LagChecker:
         ]
         processes = [machine.process for machine in machines if machine.process is not None]
         if len(processes) < len(machines):
-            # Skip the check while a node of the target region is down, because a write may be on
-            # that node's disk.
+            # Skip the check while a node of the target region is down, because a write that seems
+            # to be missing could be on that node's disk.
             return
         checked_with, checked = self._checked.get(target, ([], set()))
         if checked_with != processes:
@@ -106,7 +107,9 @@ class LagChecker:
         for write in self._writes(checked):
             origin = write.origin
             if origin.region == target or origin.is_declared_lost or write.sent_at <= destroyed_at:
-                checked.add(write.put_id)  # The reported lag makes no guarantee about this write.
+                # Skip this write from now on, because the reported replication lag makes no
+                # guarantee about it.
+                checked.add(write.put_id)
                 continue
             if origin.region != source or write.acked_at >= watermark:
                 continue
@@ -156,7 +159,7 @@ class LagChecker:
             return True
         return self._world.atomic.reaped.get(write.key, -1) >= write.index
 
-    # The lag returns to normal.
+    # Checks that the replication lag returns to normal after the faults are healed.
 
     def _abnormal(self) -> str:
         """Describe a reported lag that is unknown or too large, or return an empty string."""

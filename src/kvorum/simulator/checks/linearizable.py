@@ -37,7 +37,8 @@ class HistoryOperation:
     number: int = 0  # The amount that an ``ADD`` adds.
     # The state that a conditional write requires, or None if the write is unconditional.
     condition: tuple[Held] | None = None
-    # Whether the write was refused. If its condition failed, ``seen`` is the state that it found.
+    # Whether the write was refused. If it was refused because its condition failed, ``seen`` is the
+    # state that the key had.
     refused: bool = False
     seen: Held = None  # The state that was read, or the state that an ``ADD`` produced.
 
@@ -77,8 +78,8 @@ def linearizability_error(
         if put_id.strip(b"\0") and put_id in positions:
             return "a put was written twice"
         positions[put_id] = position
-    # For each operation that has been given a position among the writes: its end time and that
-    # position.
+    # For each operation that has been placed in the order of the writes: the operation's end time
+    # and its position in that order.
     ended: list[tuple[int, int]] = []
     for operation in sorted(operations, key=lambda operation: operation.began):
         earliest = max((position for when, position in ended if when < operation.began), default=0)
@@ -90,7 +91,8 @@ def linearizability_error(
                     f"{position}"
                 )
         elif operation.ended == NEVER:
-            # An operation with an unknown outcome that is not among the writes had no effect.
+            # The client does not know this operation's outcome, and the operation is not among the
+            # applied writes. It therefore had no effect and needs no check.
             continue
         else:
             fitting = (at for at in range(earliest, len(states)) if operation.fits(states[at]))

@@ -65,8 +65,9 @@ class LivenessChecker:
         self._half_cut: dict[tuple[int, int], int] = {}
         # When each member was last seen without a running process.
         self._down_at: dict[int, int] = {}
-        # When each member was last seen starting up and waiting for peers to confirm that its
-        # replicas are not stale. It may delay requests during that wait.
+        # For each member: the last time at which it was seen waiting, during startup, for its peers
+        # to confirm that its replicas are not stale. The member is allowed to delay requests during
+        # that wait.
         self._waited_at: dict[int, int] = {}
         self._reported: dict[WorkloadOperation, None] = {}
         self._sample()
@@ -114,7 +115,7 @@ class LivenessChecker:
         world.schedule.after(SAMPLE_INTERVAL_US, self._sample)
 
     def _entitled_since(self, client: "SimulatedClient", needed: int) -> int:
-        """Return since when the client has been connected to a node that can reach a quorum."""
+        """Return the time since which the client has been able to reach a quorum through a node."""
         best = self._entitled.get((client.host, needed))
         if best is None:
             best = self._entitled[client.host, needed] = self._find_entitled_since(client, needed)

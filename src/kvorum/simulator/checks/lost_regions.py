@@ -28,13 +28,14 @@ class LostRegionChecker:
     def __init__(self, world: "World") -> None:
         self._world = world
         self.machines: dict[int, Machine] = {}
-        # The copies that each node had acknowledged when its region was declared lost.
+        # For each node of a lost region: the copies of writes that it had acknowledged when the
+        # region was declared lost.
         self._copies: dict[int, list[AcknowledgedCopy]] = {}
         # The surviving members that know that a region was declared lost.
         self._informed: dict[int, None] = {}
         # When the last surviving member learned that a region was declared lost, or -1.
         self._known_at = -1
-        # Whether a lost region may have had tables that no surviving node knew.
+        # Whether a lost region might have had tables that were unknown to all surviving nodes.
         self.may_have_tables = False
 
     def on_topology(self, before: Topology, topology: Topology) -> None:
@@ -69,7 +70,9 @@ class LostRegionChecker:
             self._known_at = self._world.schedule.now
 
     def _mark_lost(self, machine: "Machine") -> None:
-        """Mark a machine as part of a lost region, whose data the survivors need not have."""
+        """Mark a machine as part of a lost region. The other regions are allowed to
+        lack its data.
+        """
         machine.is_declared_lost = True
         del self._world.machines[machine.member]
         self.machines[machine.member] = machine
@@ -146,7 +149,7 @@ class LostRegionChecker:
 
 
 def _forget_copies(machine: "Machine") -> None:
-    """Stop counting the copies on a machine toward the survival of their writes."""
+    """Stop treating the data on this machine as a reason why a write must survive."""
     for copy in machine.copies:
         if copy in copy.mint.write.copies:
             copy.mint.write.copies.remove(copy)

@@ -26,8 +26,8 @@ if TYPE_CHECKING:
     from kvorum.simulator.runtime.process import Process
 
 MIN_AGE_US: Final = 50_000  # Requests that are younger than this are not checked for being stuck.
-# How far one event loop iteration may exceed the memtable limit, for the node's own metadata (clock
-# leases, tombstone removal state and hint removals).
+# The number of bytes by which one event loop iteration may exceed the memtable limit. This allows
+# for the node's own metadata, such as its clock bound, tombstone removal state and hint removals.
 METADATA_BYTES: Final = 2_000
 TOPOLOGY_BYTES_PER_PARTITION: Final = (
     400  # Upper bound on the size of an encoded topology, per partition.
@@ -44,7 +44,8 @@ def check_memory_bounds(process: "Process", overlay_before: int) -> None:
                 f"but the limit is {link.queue_bytes_max}"
             )
     buffer = process.store.buffer
-    # A topology and a vote on the next topology are written even if the memtable is full.
+    # Allow extra space for a topology and for a vote on the next topology, because a node writes
+    # these even if its memtable is full.
     metadata_bytes = (
         METADATA_BYTES + 2 * TOPOLOGY_BYTES_PER_PARTITION * process.node.ring.partitions
     )
@@ -69,11 +70,11 @@ def check_not_stuck(process: "Process") -> None:
     if oldest is None or env.now - oldest.started_at < MIN_AGE_US:
         return
     if process.node.ring.epoch < process.world.ring.epoch:
-        # The request is not stuck: replicas may have rejected its outdated topology epoch, so it is
-        # waiting for the new topology.
+        # The request is not stuck. Replicas might have rejected it because this node's topology is
+        # outdated, and it is then waiting for the new topology.
         return
     if isinstance(oldest, ReadYourWritesGet) and oldest.is_between_rounds:
-        return  # The request is not stuck, because a timer will start its next round of reads.
+        return  # The request is not stuck, because a timer will make it read the replicas again.
     links = chain(env.links.values(), env.large_links.values())
     if any(_awaits_response(link, oldest) for link in links):
         return

@@ -69,9 +69,10 @@ class RefusedWriteChecker:
         )
 
     def _may_have_lost_commits(self) -> bool:
-        """Return whether a leader may lack committed log entries because of data loss.
+        """Return whether data loss could have left a Raft leader without committed log entries.
 
-        Such a leader can report a conflict for the retry of a put that had been committed.
+        If a client retries a put that had been committed, such a leader can wrongly report a
+        conflict.
         """
         world = self._world
         has_failed_over = bool(world.ring.topology.removals)

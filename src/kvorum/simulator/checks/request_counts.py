@@ -60,7 +60,7 @@ class RequestCounts:
         self._open: dict[SimulatedInboundConnection, dict[int, Series]] = {}
 
     def watch(self, process: "Process") -> None:
-        """Track a new process, so that its counters are checked even if it gets no requests."""
+        """Track a new process, so that its counters are checked even if no request reaches it."""
         self._traffic[process] = Traffic()
 
     def on_request(self, port: "SimulatedInboundConnection", payload: bytes) -> None:

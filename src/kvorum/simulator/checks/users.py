@@ -39,14 +39,17 @@ class UserEdit:
     begun_at: int
     tables: str = ""  # The table name or pattern whose permission is set.
     level: AccessLevel = AccessLevel.NONE
-    serial: int = 0  # The serial number of the key that is revoked or issued.
+    serial: int = 0  # The serial number of the access key that the change revokes or issues.
     # When the change was confirmed, or -1 if it failed or its outcome is unknown.
     answered_at: int = -1
     known_to: tuple[int, ...] = ()  # The members that have confirmed the change.
     refused: bool = False  # Whether the request was refused, and so certainly had no effect.
 
     def revokes(self, login: "UserKey") -> bool:
-        """Return whether this change revokes a key, if the node that made it knew the key."""
+        """Return whether this change revokes an access key.
+
+        This assumes that the node which made the change knew of the key.
+        """
         if self.user != login.user or self.refused:
             return False
         return self.what == "remove" or (self.what == "end" and self.serial >= login.serial)
@@ -56,9 +59,9 @@ class UserEdit:
 
 
 class UserKey(NamedTuple):
-    """A user's key and the change that issued it.
+    """A user's access key, and the change that issued the key.
 
-    ``issue`` is None for a key that never existed.
+    ``issue`` is None for a key that was never issued.
     """
 
     user: str
@@ -106,10 +109,10 @@ class UserChecks:
     def _check_decision(
         self, login: UserKey, witnesses: tuple[int, ...], asked_at: int, admitted: bool, name: str
     ) -> None:
-        """Check that a node was right to accept or refuse a key.
+        """Check that a node was right to accept or refuse an access key.
 
-        Only user changes that at least one of the members in ``witnesses`` certainly knew of are
-        binding.
+        A change to the user counts only if at least one of the members in ``witnesses`` certainly
+        knew of that change.
         """
         if admitted:
             if reason := self._must_refuse(login, witnesses, asked_at):
@@ -118,7 +121,7 @@ class UserChecks:
             self._world.fail(f"locked out: {name} has refused {login.name}, who may read")
 
     def _must_refuse(self, login: UserKey, witnesses: tuple[int, ...], asked_at: int) -> str:
-        """Return why the key must be refused, or an empty string if it may be accepted."""
+        """Return why the access key must be refused, or an empty string if it can be accepted."""
         issue = login.issue
         if issue is None:
             return "who was never added"

@@ -33,7 +33,7 @@ class WipedRegionChecker:
         self._wiped[region] = world.schedule.now, known
 
     def end(self, region: str, since: int) -> None:
-        """Stop checking a region in which a disk was restored from a backup older than the wipe."""
+        """Stop checking a wiped region if one of its disks is restored from an earlier backup."""
         if region in self._wiped and since <= self._wiped[region][0]:
             del self._wiped[region]
 

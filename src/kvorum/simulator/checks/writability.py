@@ -39,8 +39,8 @@ PARTIAL_HEAL_SHARE: Final = (
     0.6
 )
 # The time that nodes are given to learn which members are up, and to catch up on tombstone removal
-# rounds. A node that does not talk to a paused member directly keeps forwarding to it until gossip
-# reports it dead, which takes up to four seconds.
+# rounds. A node without a direct connection to a paused member keeps forwarding requests to that
+# member until gossip reports the member dead, which takes up to four seconds.
 FAILURE_DETECTION_US: Final = 5 * SECOND
 CONNECT_US: Final = SECOND // 2
 TIMEOUT_US: Final = 60 * SECOND
@@ -101,12 +101,12 @@ class WritabilityChecker:
             chosen.setdefault(write.table.name, write)
         self._put_all(self._client or self._connect(), list(chosen.values()), strict=False)
 
-    # Making members unavailable.
+    # Methods that make members unavailable.
 
     def _make_unavailable(self, away: "list[Machine]") -> None:
         world = self._world
-        # Machines that are not meant to run are gone permanently, so they are left out and never
-        # restarted.
+        # Leave out the machines that are not meant to run. They are gone permanently, and must not
+        # be restarted later.
         self._unavailable = [machine for machine in away if machine.should_run]
         names = ", ".join(machine.name for machine in away)
         world.schedule.tell(f"{names} stays unavailable: {self._failure_kind}")
@@ -147,7 +147,7 @@ class WritabilityChecker:
         world.schedule.run_until(world.schedule.now + CONNECT_US)
         return self._client
 
-    # Choosing the keys.
+    # Methods that choose the keys to write.
 
     def _choose(self, away: "list[Machine]") -> list[Write]:
         """Choose keys in each table that must be writable while these members are unavailable."""
@@ -166,15 +166,16 @@ class WritabilityChecker:
     def _may_be_put(self, ring: Ring, key: bytes, table: TablePlan, gone: list[int]) -> bool:
         world = self._world
         if table.doomed or (table.lww and "clock_far_off" in world.faults):
-            # The put may rightly fail: it needs a later timestamp than the stored value's, which
-            # may be hours in the future.
+            # Skip this key, because a put is allowed to fail here. The put would need a later
+            # timestamp than that of the stored value, and that timestamp can be hours in the
+            # future.
             return False
         partition = ring.partition_of_engine_key(key)
         listed = ring.preference_list(partition)
         present = [replica for replica in listed if self._comes_back(replica, gone)]
         if len(present) == 1 and len(listed) > 1 and self._is_new(present[0], partition):
-            # The put may rightly fail: a node with an empty store cannot accept writes until
-            # another replica has told it about past tombstone removals.
+            # Skip this key, because a put is allowed to fail here. A node with an empty store
+            # cannot accept writes until another replica has told it about past tombstone removals.
             return False
         if all(self._is_new(replica, partition) for replica in present) and (
             world.lost_regions.machines
@@ -183,9 +184,9 @@ class WritabilityChecker:
                 for remote_ring in world.remote_rings
             )
         ):
-            # The put may rightly fail: all available replicas in this region are new, and another
-            # region is unavailable. That region may be the only one that knows about past tombstone
-            # removals.
+            # Skip this key, because a put is allowed to fail here. All available replicas in this
+            # region are new, and must first learn about past tombstone removals. The only region
+            # that knows about those removals might be unavailable.
             return False
         owners = ring.owners(partition)
         counting = [member for member in present if member in owners]
@@ -197,7 +198,8 @@ class WritabilityChecker:
         if other_owners and not table.sloppy:
             available = [replica for replica in other_owners if replica in present]
             if not self._are_enough(available, table, len(other_owners)):
-                # While the partition moves, both sets of owners must reach the write quorum.
+                # While the partition moves, a put needs a write quorum among both the old and the
+                # new owners.
                 return False
         return self._are_enough(counting, table, len(owners))
 
@@ -226,7 +228,7 @@ class WritabilityChecker:
             or partition in process.node.partitions.initializing
         )
 
-    # Sending the puts.
+    # Methods that send the puts.
 
     def _put_all(self, client: SimulatedClient, chosen: list[Write], strict: bool) -> None:
         world = self._world
@@ -277,8 +279,8 @@ class WritabilityChecker:
     def _rings_in_use(self, gone: list[int]) -> list[Ring]:
         """Return the rings of the available nodes, if none of them knows the newest topology.
 
-        The newest topology may exist only on a node that is unavailable. The other nodes then
-        rightly use the preference lists that they know.
+        It is possible that only an unavailable node has the newest topology. The available nodes
+        are then right to route requests by the older topologies that they know.
         """
         newest = self._world.ring
         rings = [
@@ -294,8 +296,8 @@ class WritabilityChecker:
         gone = [machine.member for machine in self._unavailable]
         rings = [self._world.ring, *self._rings_in_use(gone)]
         if not all(self._may_be_put(ring, write.key, write.table, gone) for ring in rings):
-            # Do not report the failed put, because the key's owners have changed, or not all nodes
-            # can know of the change.
+            # Do not report the failed put. The key's owners have changed, or some nodes cannot have
+            # learned of an earlier change yet.
             return
         names = ", ".join(machine.name for machine in self._unavailable)
         situation = (

@@ -171,7 +171,8 @@ def decommission(world: "World", machine: Machine) -> str:
 def recover(world: "World") -> None:
     """Recover the topology, as an operator would, if a majority of the voters cannot vote.
 
-    A voter cannot vote if it is down or has lost its disk.
+    The voters are the members that decide on topology changes. A voter cannot vote if it is down or
+    has lost its disk.
     """
     topology = world.ring.topology
     voters = [world.all_machines[voter] for voter in topology.voters if voter in world.all_machines]
@@ -198,7 +199,7 @@ class DeclareLostRequest(MembershipRequest):
     ) -> None:
         """Send the request only to the member ``by``.
 
-        If it were retried on another member, both could apply it.
+        If the request were retried on another member, both members could apply it.
         """
         self._regions = regions
         self._lost = lost
@@ -209,7 +210,8 @@ class DeclareLostRequest(MembershipRequest):
     def send(self) -> None:
         """Send the request, unless an earlier attempt succeeded and only its response was lost.
 
-        Repeating it would be harmful, because nodes may have joined a new region of the same name.
+        Repeating a successful request would be harmful. A new region might have been added under
+        the lost region's name, and would be declared lost too.
         """
         process = self._world.all_machines[self._only].process
         removals = () if process is None else process.node.ring.topology.removals
@@ -250,8 +252,9 @@ class DeclareLostRequest(MembershipRequest):
 def declare_lost(world: "World", by: str, regions: list[str], lost: Sequence[Machine] = ()) -> None:
     """Have an operator in region ``by`` declare other regions lost.
 
-    Only the machines in ``lost`` are really destroyed; the others may still be running. The same
-    request also resumes service in a region that the others have declared lost.
+    Only the machines in ``lost`` are really destroyed, and the other machines of those regions can
+    still be running. If region ``by`` has itself been declared lost, the request also makes it
+    serve clients again.
     """
     members = [
         machine.member

@@ -16,7 +16,7 @@ from kvorum.simulator.plans.plan import PlannedFault
 from kvorum.simulator.simulation import World
 
 Pairs = list[tuple[int, int]]
-# The longest time for which the ``stalls`` fault blocks a network path at once.
+# The maximum duration of each interruption that the ``stalls`` fault causes on a network path.
 STALL_MAX_US: Final = 300_000
 
 

@@ -35,7 +35,7 @@ def _running(world: World, fault: PlannedFault) -> Machine | None:
     return None
 
 
-# Processes and machines.
+# Faults of processes and machines.
 
 
 def _single_node_fault(
@@ -80,7 +80,7 @@ def kill_in_turn(world: World, fault: PlannedFault, random: Random) -> str:
     return machine.name
 
 
-# Clocks.
+# Faults of clocks.
 
 
 def clock_skew(world: World, fault: PlannedFault, random: Random) -> str:
@@ -99,7 +99,7 @@ def clock_step(world: World, fault: PlannedFault, random: Random) -> str:
     return clock_skew(world, fault, random)
 
 
-# Disks.
+# Faults of disks.
 
 
 def slow_disk(world: World, fault: PlannedFault, random: Random) -> str:
@@ -167,7 +167,7 @@ def rolled_back_disk(world: World, fault: PlannedFault, random: Random) -> str:
     """Take a backup of a disk, and restore it later.
 
     If the fault's ``amount`` is not zero, the backup is a disk image of a cleanly stopped node. The
-    restored node is then started ``amount`` times before it contacts any peer.
+    restored node is then started ``amount`` times before it can contact any peer.
     """
     machine = _running(world, fault)
     if machine is None or machine.volatile:
@@ -201,7 +201,10 @@ def rot(world: World, fault: PlannedFault, random: Random) -> str:
 
 
 def flipped_bit(world: World, fault: PlannedFault, random: Random) -> str:
-    """Kill a node and flip a bit in its write-ahead log. If it cannot start, it gets a new disk."""
+    """Kill a node and flip a bit in its write-ahead log.
+
+    If the node then fails to start, it gets a new disk.
+    """
     machine = world.pick(fault.node)
     if machine.volatile:
         return ""

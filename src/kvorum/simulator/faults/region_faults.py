@@ -24,9 +24,13 @@ if TYPE_CHECKING:
 
 
 def _machines(world: "World", fault: PlannedFault) -> "list[Machine]":
-    """Return the machines in the faulty member's region, or none if there is no other region."""
+    """Return the machines in the region that a fault targets.
+
+    The list is empty if that region is the cluster's only one.
+    """
     if len(world.ring.topology.regions) == 1:
-        # No other region remains. There may have been a second one, which has left or is leaving.
+        # Skip the fault, because this is the only remaining region. Any other region has left or is
+        # leaving.
         return []
     region = world.pick(fault.node).region
     machines = [machine for machine in world.machines.values() if machine.region == region]

@@ -71,8 +71,8 @@ class UserWorkload:
         self._names = USERS[: world.plan.users]
         self._logins: list[UserKey] = [STRANGER]
         self.checks = UserChecks(world)
-        # The test clients. Each uses one key and connects to one member, and is stored under that
-        # key name and member id.
+        # The test clients, by access key name and member id. Each client uses one access key and
+        # connects to one member.
         self._clients: dict[tuple[str, int], SimulatedClient] = {}
         self._hosts = FIRST_VISITOR
 
@@ -112,7 +112,7 @@ class UserWorkload:
         known = [member for member in self._world.machines if ring.member(member) is not None]
         return self._random.choice(known)
 
-    # Changing users.
+    # Methods that change users.
 
     def _change_any(self) -> None:
         """Make a random change to a random user. The cluster refuses changes that are invalid."""
@@ -157,7 +157,7 @@ class UserWorkload:
             change.known_to = tuple(
                 member for member in world.all_machines if member not in answer.unreached
             )
-            # The response has no user if a concurrent change has already removed it.
+            # The response lists no user if a concurrent change has already removed the user.
             if answer.key and answer.users:
                 change.serial = answer.users[0].last
                 self._logins.append(UserKey(change.user, change.serial, change))
@@ -167,7 +167,7 @@ class UserWorkload:
             f"{change.serial} at {change.maker}: {ask.error or change.known_to}"
         )
 
-    # Testing access.
+    # Methods that send requests to test the access control.
 
     def _visit(self) -> None:
         world = self._world
@@ -189,8 +189,8 @@ class UserWorkload:
         refused = isinstance(request.error, NotAllowed)
         world.schedule.tell(f"{login.name} at {member}: {request.error or 'served'}")
         if any(contact.rejected for contact in client.session.routes.given):
-            # Discard the rejected client. It would never reconnect, whereas its key may become
-            # valid later and must then be tested with a new client.
+            # Discard the rejected client, because it would never reconnect. Its access key can
+            # still become valid later, and is then tested with a new client.
             if self._clients.get((login.name, member)) is client:
                 del self._clients[login.name, member]
             client.call_session(lambda session: session.close())

@@ -247,9 +247,9 @@ def draw_fault(plan: Plan, random: Random, kind: str) -> PlannedFault:
         "clock_step": (random.randint(-allowed, allowed),),
         "clock_far_off": (random.randint(-FAR_OFF_SKEW_US, FAR_OFF_SKEW_US),),
         "reset": (1, 2, 3, 4),
-        # Never restore the disk image of a cleanly stopped node; only scripted tests do that. Such
-        # an image is detected only by peers that saw the node's later starts, and random faults
-        # could destroy the disks of all those peers.
+        # Random simulations never restore the disk image of a cleanly stopped node, and only
+        # scripted tests do. Such a rollback can be detected only by peers that saw the node's later
+        # starts, and random faults could destroy the disks of all those peers.
         "rolled_back_disk": (0, 0, 0),
         "rot": (1, 2, 3),
         "stalls": (2, 5, 10),

@@ -46,7 +46,8 @@ INSIDE: Final = ("cut_regions", "cut_regions", "cut_regions", "power_loss_of_reg
 ATOMIC_SHARE_ADDED: Final = 0.8
 # The share of simulations with an atomic table, among those that start with both regions.
 ATOMIC_SHARE: Final = 0.15
-# These faults may lose the Raft logs, after which an atomic table's history is not linearizable.
+# These faults can destroy the Raft logs. After such a loss, an atomic table is no longer guaranteed
+# to be linearizable.
 LOG_LOSSES: Final = ("wiped_region", "leave_region", "lose_region", "give_up_region")
 
 
@@ -83,8 +84,9 @@ def draw_regions(seed: int) -> Plan:
         faults.append(draw_fault(plan, random, "leave_region"))
     if random.random() < DECLARED_LOST_SHARE:
         plan.inside = False
-        # The declaration that a region is lost may be stored on only one disk. Leave out the faults
-        # that destroy disks, because the operator would otherwise have to repeat the declaration.
+        # In these simulations, the topology that declares a region lost might be stored on only one
+        # disk. Leave out the faults that destroy disks, because the operator would have to repeat
+        # the declaration if that disk were destroyed.
         if plan.n == 1 or plan.founds_region:
             faults = [item for item in faults if item.kind not in DISK_LOSSES]
         kind = random.choice(("lose_region", "give_up_region", "give_up_region"))

@@ -94,8 +94,9 @@ class Plan:
     regions: tuple[str, ...] = ()
     # Whether the last region starts without members, and is created when nodes join it.
     founds_region: bool = False
-    # The nodes start as with ``kvorum init`` and ``kvorum serve``: one after another, and without
-    # knowing that the cluster is new. Otherwise they start together and know it (``kvorum up``).
+    # Whether the nodes start as with ``kvorum init`` and ``kvorum serve``: one after another, and
+    # without knowing that the cluster is new. If false, they start as with ``kvorum up``: together,
+    # and knowing that the cluster is new.
     started_by_hand: bool = False
     disk_delay: int = 5_000
     clients: int = 0
@@ -113,7 +114,7 @@ class Plan:
     # Whether all delays are constant and data is never split in transit. Tests that compare traces
     # with stored copies need this.
     steady: bool = False
-    # Whether all faults are inside the fault model, so that none of them is allowed to lose data.
+    # Whether the simulation uses only faults that the cluster must survive without losing data.
     inside: bool = True
     # Number of users whose permissions change (``faults/user_changes.py``). With 0, the cluster has
     # no authentication.

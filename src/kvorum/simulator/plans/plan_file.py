@@ -33,7 +33,7 @@ class PlanInvalid(SettingsInvalid):
     """The text is not a plan, or the plan cannot be run."""
 
 
-# Writing.
+# Functions that write plan files.
 
 
 def write_plan(plan: Plan, comments: list[str]) -> str:
@@ -90,7 +90,7 @@ def _inline(thing: Any) -> str:
     return "{" + ", ".join(f"{name} = {_scalar(value)}" for name, value in _differing(thing)) + "}"
 
 
-# Reading.
+# Functions that read plan files.
 
 
 def read_plan(text: str) -> Plan:

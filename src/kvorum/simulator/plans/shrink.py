@@ -66,7 +66,10 @@ class Shrinker:
                 return
 
     def _try(self, candidate: Plan) -> bool:
-        """Run a smaller plan, keep it if it fails in the same way, and return whether it did."""
+        """Run a smaller simulation plan, and keep it if it reproduces the original failure.
+
+        Returns whether the plan was kept.
+        """
         self.trials += 1
         result = run_plan(candidate, until=self.kind)
         if not any(kind_of(failure) == self.kind for failure in result.failures):

@@ -32,7 +32,8 @@ class _Content:
         self.number = number
         self.bytes = bytearray(content)
         self.synced = len(content)  # The number of bytes that are durable.
-        # If the file was truncated and not synced since, this is its last durable content.
+        # If the file was truncated and has not been synced since, this is the content that is still
+        # on disk from before the truncation.
         self.before: bytes | None = None
         # After a failed sync, the offset from which no byte can become durable. Otherwise -1.
         self.doomed = -1
@@ -194,7 +195,7 @@ class Disk(FileSystem):
     def inode(self, name: str) -> int:
         return self._find(name).number if name else self.folder_number
 
-    # Syncs that take time.
+    # Methods that simulate a disk sync which takes time.
 
     def moment(self) -> Moment:
         """Return the state that a sync covers if it begins now."""
@@ -202,7 +203,7 @@ class Disk(FileSystem):
         return Moment(self._forgotten + len(self._history) - 1, sizes)
 
     def as_of(self, moment: Moment, job: Callable[[], None]) -> None:
-        """Run a job whose disk syncs make only the data durable that existed at ``moment``."""
+        """Run a job in which disk syncs cover only the data that existed at ``moment``."""
         self._as_of = moment
         try:
             job()
@@ -247,8 +248,8 @@ class Disk(FileSystem):
                 if garble and size > content.synced and random.random() < 0.3:
                     at = random.randrange(content.synced, size)
                     end = size
-                    # Pages can be written out of order, so the bytes after the gap may have
-                    # survived.
+                    # The bytes after the lost range can survive, because a disk can write pages out
+                    # of order.
                     if content.synced and at % 2:
                         end = min(size, at + 1 + at % LOST_BYTES_MAX)
                     torn = torn[:at] + bytes(end - at) + torn[end:]

@@ -24,8 +24,8 @@ RESTART_PAUSES_US: Final = (
     200_000,
     1_000_000,
 )  # The possible delays before a node that crashed at a fault point is restarted.
-# The maximum number of times that each disruptive fault point triggers, so that the node runs most
-# of the time.
+# Limits on how often the most disruptive fault points (places in the code that inject a fault) can
+# trigger. Without these limits, the node would be down most of the time.
 HITS_MAX: Final = {
     "log.sync_fails": 3, "log.write_refused": 30, "put.before_replicate": 3,
     "reap.before_commit": 3, "reap.before_state": 3,

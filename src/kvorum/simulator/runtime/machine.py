@@ -91,7 +91,7 @@ class Machine:
     def __init__(self, world: "NodeWorld", member: int, volatile: bool, topology: Topology) -> None:
         """Create a machine whose node will be started with ``topology``.
 
-        If the node's store has a newer topology, the node uses that one.
+        If the node's store has a newer topology, the node uses the stored topology instead.
         """
         self.world = world
         self.member = member
@@ -119,10 +119,10 @@ class Machine:
         # By partition: when the member last started or stopped receiving the partition's writes as
         # a replica.
         self.role_changed_at: dict[int, int] = {}
-        # The topologies that this node has applied, each with the time.
+        # The topologies that this node has applied, each with the time at which it was applied.
         self._applied_topologies: list[tuple[int, Topology]] = []
-        # By partition: the topology epoch in which the partition was last taken away from this
-        # member completely.
+        # By partition: the topology version (epoch) in which this member last stopped having any
+        # role for the partition.
         self.released_in_epoch: dict[int, int] = {}
         self.stopped_at = -1  # When the machine's last process ended, or -1.
         self.power_lost_at = -1
@@ -136,7 +136,7 @@ class Machine:
         self._applied_topologies.append((self.world.schedule.now, topology))
 
     def fewest_owners(self, key: bytes, since: int) -> int:
-        """Return the fewest owners that a key has had since the time ``since``.
+        """Return the lowest number of owners that a key has had since the time ``since``.
 
         Only the topologies that this node has applied are considered.
         """
@@ -322,8 +322,8 @@ class Machine:
         self.disk.free_bytes = UNLIMITED_BYTES
         self.engine = SimulatedEngine(self)
         self.engine.commit([], [], sorted(snapshot.records.items()))
-        # Restoring the backup undoes any data loss that happened after it was taken, so reset the
-        # list of losses to that time.
+        # Restoring the backup undoes any data loss that happened after the backup was taken. Reset
+        # the list of losses to the one that was saved with the backup.
         self.losses = snapshot.losses[:]
         self._destroyed(snapshot.taken_at)
         self.world.observer.on_restored(self, snapshot.taken_at)

@@ -65,7 +65,7 @@ class Path:
     slowness: int = 1
     cuts: int = 0  # The number of faults that currently block this path.
     # The connection ends whose data is held up because this path is blocked, each with the time at
-    # which that began.
+    # which its data was first held up.
     waiting: "list[tuple[End, int]]" = field(default_factory=list)
 
     def delay(self) -> int:
@@ -122,8 +122,8 @@ class End:
         """Deliver the queued data whose arrival time has come, unless the path is blocked."""
         path = self.path
         if path.cuts:
-            # Leave ``scheduled`` set. ``Network.heal`` schedules the next delivery when the path is
-            # unblocked.
+            # Leave ``scheduled`` set, so that no further delivery is scheduled while the path is
+            # blocked. ``Network.heal`` schedules the next delivery when it unblocks the path.
             path.waiting.append((self, self.network.schedule.now))
             self.held_up = True
             return
@@ -258,7 +258,7 @@ class Network:
     def power_on(self, host: int) -> None:
         """Power a host on.
 
-        Its connections from before the power loss are reset shortly afterward.
+        The connections that the host had before the power loss are reset shortly afterward.
         """
         self._down.pop(host, None)
         for ends in list(self.connections.values()):

@@ -38,7 +38,7 @@ class NodeWorld(ClientWorld, Reporter, Protocol):
         """Add the counters of a process that has ended to the totals of the run."""
 
     def note_point(self, name: str, machine: str) -> None:
-        """Record that a fault point has triggered."""
+        """Record that a fault point (a place in the node's code) has injected its fault."""
 
     def until_healed(self, duration: int, heal: Callable[[], None]) -> None:
         """Call ``heal`` after ``duration``, or earlier if all faults are healed before then."""

@@ -122,12 +122,12 @@ class Process:
         self.store = store
         self.alive = True
         self.stopping: CleanShutdown | None = None
-        # The write-ahead log position at which this process stored each dot.
+        # The write-ahead log position at which this process stored each write, by dot (write id).
         self.dot_positions: dict[bytes, int] = {}
-        # The node's count of evicted hints when a hint was last removed. An increase shows that the
-        # next removal is an eviction.
+        # The value that the node's eviction counter had when a hint was last removed. If the
+        # counter is higher at the next removal, that removal was an eviction.
         self.hints_shed = 0
-        # Whether a checker is reading the store, during which no fault point may trigger.
+        # Whether a checker is reading the store. No faults are injected into such reads.
         self.is_being_inspected = False
         # The point in the next event loop iteration at which the process will be killed, if any.
         self.dies = ALIVE
@@ -170,7 +170,7 @@ class Process:
             self.accepted.access = Access(self.node, (SECRET,), True)
 
     def stored(self, key: bytes) -> bytes | None:
-        """Read a key from the store on behalf of a checker, without triggering fault points."""
+        """Read a key from the store on behalf of a checker, without injecting any faults."""
         self.is_being_inspected = True
         entry = self.store.get(key)
         self.is_being_inspected = False
@@ -192,8 +192,8 @@ class Process:
         self.world.network.listen(self.machine.member, self._on_accepted)
         self.env.peers = self.peers = SimulatedPeers(self)
         topology = self.node.ring.topology
-        # Report the topology to the simulation now, because the previous process stored it but died
-        # before reporting it.
+        # Report the stored topology to the simulation. The node's previous process stored this
+        # topology, but died before it could report it.
         if topology.epoch > self.world.ring.epoch:
             self.world.on_topology(self.machine, topology)
         self.wake(self.schedule.now)
@@ -264,7 +264,7 @@ class Process:
             self._finish_turn()
 
     def _after(self, delay: int, job: Callable[..., object], *arguments: Any) -> None:
-        """Run a job between two iterations, after ``delay`` or as soon afterward as possible."""
+        """Run a job between two event loop iterations, as soon as possible after ``delay``."""
         self.schedule.after(delay, self._act, job, *arguments)
 
     def _act(self, job: Callable[..., object], *arguments: Any) -> None:

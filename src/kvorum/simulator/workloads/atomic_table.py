@@ -44,8 +44,8 @@ if TYPE_CHECKING:
 TABLE: Final = "seats"
 TABLE_ID: Final = b"seats\0\0\0"
 OPTIONS: Final = PutOptions(retry=True), PutOptions()  # Puts alternate between these options.
-# The number of attempts for a final read. This allows two per node, because the first may time out
-# while a connection to a remote region is being opened.
+# The number of attempts for a final read. It allows two attempts per node, because the first
+# attempt can time out while a connection to a remote region is being opened.
 READ_TRIES: Final = 16
 TIMEOUT_US: Final = 60 * SECOND
 # Maps each kind of operation in the simulation plan to the corresponding operation on an atomic
@@ -69,13 +69,13 @@ def written_by(record: bytes) -> tuple[bytes, Held]:
 
 @dataclass(slots=True, eq=False)
 class PendingOperation:
-    """A client's request, and its operation in the history of the key."""
+    """A client's request, and the entry that represents it in the key's history."""
 
     client: "SimulatedClient"
     key: str
     operation: HistoryOperation
     request: Request[Any]
-    # Whether this read is followed by a conditional put with the context that it returns.
+    # Whether this read is followed by a conditional put that uses the context returned by the read.
     swaps: bool
 
 
@@ -105,7 +105,8 @@ class AtomicWorkload:
         self._applied: dict[tuple[bytes, int], tuple[bytes, str]] = {}
         self._open: dict[PendingOperation, None] = {}
         self._values = 0
-        # By put id: the index of its record, and the first machine to apply it.
+        # By put id: the Raft log index of the put's record, and the first machine that applied the
+        # record.
         self._first_applied: dict[bytes, tuple[int, Machine]] = {}
         self.acknowledged: list[AcknowledgedWrite] = []
         # By engine key: the highest Raft log index of a record that was removed for good after a
@@ -324,10 +325,10 @@ class AtomicWorkload:
 
     @property
     def may_have_lost_commits(self) -> bool:
-        """Whether so many disks have lost data that a committed Raft entry may be lost.
+        """Whether so many disks have lost data that a committed Raft entry could have been lost.
 
-        A rolled-back disk always counts, because a node cannot detect that it was restored from an
-        image taken while it was running.
+        A single rolled-back disk is enough, because a node cannot detect that it was restored from
+        a disk image that was taken while it was running.
         """
         world = self._world
         if "rolled_back_disk" in world.faults:
@@ -357,7 +358,9 @@ class AtomicWorkload:
                 if isinstance(asked.request.error, UnknownTable) and world.may_forget_tables:
                     return
                 if "rot" in world.faults and self.may_have_lost_commits:
-                    continue  # Bit rot may have corrupted every replica of the key.
+                    # Do not report the failed read, because bit rot could have corrupted every
+                    # replica of the key.
+                    continue
                 world.fail(f"unavailable: {name} of the atomic table cannot be read")
         world.schedule.run_until(world.schedule.now + TIMEOUT_US, lambda: not self._busy)
         if self._busy:

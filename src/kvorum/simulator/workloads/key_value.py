@@ -118,7 +118,7 @@ class SimulatedClient(SimulatedIoAdapter):
 
     @property
     def may_move_home(self) -> bool:
-        """Whether the client still uses another region although its own has been added."""
+        """Whether the client still uses another region although its own region now exists."""
         return self.region != self.home and self.home in self.world.ring.topology.regions
 
     def work(self, work: PlannedWork) -> None:
@@ -355,9 +355,9 @@ class SimulatedClient(SimulatedIoAdapter):
                 world.checks.check_get(prefix + sort_key, table, name, operation.started_at, found)
             self.contexts[name] = found.context
         world.schedule.tell(f"{self.name} range {operation.name}: {len(shown)} rows")
-        # The response does not say which replicas were read for an omitted key, so the ring is
-        # needed to find them. Unless all nodes agreed on the topology, former owners with outdated
-        # data may have been read.
+        # The response does not say which replicas were read for a key that it omits, so look them
+        # up in the ring. The lookup is reliable only if all nodes agreed on the topology. Otherwise
+        # the read could have gone to former owners with outdated data.
         ring = self._ring_that_answered(request)
         agreed = world.agrees_since(operation.started_at)
         if ring is None or not agreed:
@@ -367,10 +367,11 @@ class SimulatedClient(SimulatedIoAdapter):
             world.checks.check_omitted_keys(prefix, shown, table, operation.started_at, ring, r)
 
     def _ring_that_answered(self, request: Request[Any]) -> Ring | None:
-        """Return the ring of the region that served a range read, or None if that is uncertain.
+        """Return the ring of the region that served a range read, or None if the region is unknown.
 
-        A range read only has to include the writes of its own region. An empty response names no
-        node, and the session may no longer know which connection it came from.
+        A range read has to include only the writes of the region that served it. The region can be
+        unknown because an empty response names no node, and the session does not always remember
+        which connection the response came from.
         """
         if not self.world.plan.regions:
             return self.world.ring

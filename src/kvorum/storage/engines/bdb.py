@@ -44,7 +44,9 @@ LOG_FILE_BYTES: Final = 16 << 20
 CHECKPOINT_KIB: Final = 32 << 10
 PAGE_BYTES: Final = 8192
 REOPEN_PAUSE_SECONDS: Final = 2.0  # The pause between attempts to reopen the environment.
-LOCKS_MAX: Final = 200_000  # A commit holds one lock for each page that it changes.
+# The maximum number of locks. It is high because a commit holds one lock for each page that it
+# changes.
+LOCKS_MAX: Final = 200_000
 
 _ENVIRONMENT: Final = (
     db.DB_CREATE
@@ -201,7 +203,8 @@ class BdbEngine(Engine):
     def _reopen_if_unusable(self) -> None:
         """Reopen the environment if it has become unusable. The caller must hold the read lock.
 
-        Raises `EngineFull` if it cannot be reopened yet. The first call after a pause tries again.
+        Raises `EngineFull` if the environment cannot be reopened yet. Further attempts are spaced
+        ``REOPEN_PAUSE_SECONDS`` apart.
         """
         if self._usable:
             with suppress(db.DBError):
@@ -277,8 +280,8 @@ class BdbEngine(Engine):
         # transaction log.
         with self._read_lock, suppress(db.DBError):
             self._db.close()
-            # Recovery starts at the second-to-last checkpoint, so two checkpoints leave nothing to
-            # replay.
+            # Run two checkpoints, so that the next start has nothing to replay. Berkeley DB's
+            # recovery starts at the second-to-last checkpoint.
             for _ in range(2):
                 self._env.txn_checkpoint(0, 0, db.DB_FORCE)
             self._env.close()

@@ -61,8 +61,8 @@ _IO_ERRORS: Final = frozenset((
 ))  # fmt: skip
 _PERMANENT: Final = {
     OPEN: _DAMAGE | _MISCONFIGURATION,
-    # Misconfiguration is not a permanent error for reads. A permanent read error marks the record
-    # as damaged, but the record is intact in this case.
+    # For reads, misconfiguration does not count as a permanent error. A permanent read error would
+    # mark the record as damaged, although misconfiguration leaves the record intact.
     READ: _DAMAGE | _IO_ERRORS,
     COMMIT: _DAMAGE | _MISCONFIGURATION | _IO_ERRORS,
 }
@@ -103,7 +103,8 @@ def is_transient_at_start(error: Exception) -> bool:
     if isinstance(error, EngineFull):
         return True
     identifiers = _identifiers(error)
-    # The error was already classified as permanent, but possibly without considering disk problems.
+    # This error has already been classified as permanent. However, the classification might not
+    # have considered that the cause is a temporary disk problem.
     if isinstance(error, StorageError):
         return not identifiers.isdisjoint((*_FULL, "EIO"))
     return identifiers.isdisjoint(_PERMANENT[OPEN])

@@ -129,7 +129,8 @@ def check_pages(path: str) -> None:
                 ) from error
             except OSError as error:
                 # Leave the original error's text out of the message. Errors are classified by their
-                # text, and this one would be mistaken for a transient disk problem.
+                # text, so including it would make this corruption look like a transient disk
+                # problem.
                 raise EngineFailed(
                     f"page {number} of {path} cannot be read. {RECOVERY_ADVICE}"
                 ) from error
@@ -202,8 +203,8 @@ def check_and_fix_length(path: str, read_only: bool = False) -> None:
         try:
             free = _count_free(file, meta, present)
         except (struct_error, ValueError, IndexError, EngineFailed):
-            # Count no page as free, because the list of free pages is damaged or lies in the
-            # missing part of the file.
+            # Assume that none of the missing pages is free, because the list of free pages is
+            # damaged or is itself in the missing part of the file.
             free = 0
         if free < missing:
             raise EngineFailed(

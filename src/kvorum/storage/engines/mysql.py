@@ -49,11 +49,11 @@ URL_FORMAT: Final = (
 # The minimum packet size that the server must accept. `check_record` may raise the requirement.
 RECORD_BYTES: Final = 128 << 20
 LARGEST_PACKET: Final = 1 << 30  # The largest packet size that any server supports.
-# Larger values are sent in pieces. Escaping doubles their size, and building such a large statement
-# would block the event loop.
+# Values larger than this are sent in pieces. Escaping can double a value's size, and building one
+# huge SQL statement would block the event loop.
 PIECE_BYTES: Final = 4 << 20
-# If more than this much of an unneeded result remains, the query is canceled instead of read to the
-# end.
+# If more than this many bytes of an unneeded result remain, the query is canceled rather than read
+# to the end.
 DISCARD_BYTES_MAX: Final = 1 << 20
 CONNECT_SECONDS: Final = 2
 COMMIT_TIMEOUT_SECONDS: Final = 30
@@ -72,8 +72,8 @@ _TABLE: Final = (
     "ENGINE=InnoDB ROW_FORMAT=DYNAMIC"
 )
 # The settings of each connection. Lock timeouts are short, because a failed operation is retried
-# later. MySQL's cache of table statistics is disabled, because it would keep them for a day.
-# MariaDB lacks that setting, and reads it as a comment.
+# later. MySQL's cache of table statistics is disabled, because the cached statistics could be a day
+# old. MariaDB has no such setting, and treats that part of the statement as a comment.
 _SESSION: Final = (
     "SET lock_wait_timeout = 1, innodb_lock_wait_timeout = 1 "
     "/*!80000 , information_schema_stats_expiry = 0 */"
@@ -196,7 +196,8 @@ class MysqlEngine(Engine):
                 with self._reader.cursor() as cursor:
                     cursor.execute("SELECT k FROM kvorum_records LIMIT 1")
             except Exception as error:
-                # Catch everything, because only this thread can make the engine available again.
+                # Record any exception and keep retrying. This thread must not die, because no other
+                # thread can make the engine available again.
                 self.away = str(failure(NAME, READ, error))
             else:
                 self.away = ""
@@ -305,8 +306,8 @@ class MysqlEngine(Engine):
     def _make_ready(self) -> None:
         """Ensure that the commit connection is open and that the server's settings are safe.
 
-        Raises `EngineFull` if the settings are unsafe. That is a transient error, because an
-        administrator can change them at any time, and the write-ahead log keeps all uncommitted
+        Raises `EngineFull` (a transient error) if the settings are unsafe. An administrator can
+        correct the settings at any time, and until then the write-ahead log keeps all uncommitted
         writes.
         """
         try:
@@ -317,8 +318,8 @@ class MysqlEngine(Engine):
             self._writer = _connected(self._writer_template)
             settings_error = self._settings_error()
         if settings_error:
-            # Close the connection, because only a new one will see the server's settings once they
-            # are corrected.
+            # Close the connection. If an administrator corrects the server's settings, only a new
+            # connection will see the change.
             _close(self._writer)
             raise EngineFull(f"{settings_error}. Until then, no writes are flushed to the server")
 

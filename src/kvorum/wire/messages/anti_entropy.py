@@ -18,13 +18,14 @@ class AntiEntropyMessage(Message):
 
 
 class AntiEntropyDigest(AntiEntropyMessage, tag=50):
-    """Begins a round with a hash of the partitions that the sender shares with the receiver.
+    """Begins anti-entropy with a hash of the partitions that the sender and receiver share.
 
-    If the two nodes have the same data, this is the only message of the round. Otherwise the
-    receiver starts a Merkle diff.
+    If the two nodes have the same data, no further message is needed. Otherwise the receiver starts
+    comparing the two nodes' Merkle trees.
     """
 
-    # The sender's topology epoch. In another epoch, the set of shared partitions may differ.
+    # The version (epoch) of the sender's topology. Nodes with different versions might disagree
+    # about which partitions they share.
     epoch: int
     digest: int  # One hash over the Merkle tree leaves of all partitions that both nodes own.
     # False if the sender is still rebuilding its Merkle trees, in which case ``digest`` is
@@ -35,15 +36,16 @@ class AntiEntropyDigest(AntiEntropyMessage, tag=50):
 
 
 class CompleteReplicas(AntiEntropyMessage, tag=59):
-    """Reports for which partitions the sender has all data.
+    """Reports the partitions for which the sender has all data.
 
-    In a cluster with several regions, this message precedes a requested digest. A replica that has
-    never had all data must run anti-entropy with one that does.
+    In a cluster with several regions, a node sends this message before an ``AntiEntropyDigest``
+    that the peer has requested. A replica that has never had all data must run anti-entropy with a
+    replica that has all data.
     """
 
     complete: bytes  # Bitmap of the partitions for which the sender has all data.
-    # Bitmap of the partitions for which the sender has all data of its own region. Data that only
-    # other regions have may be missing.
+    # Bitmap of the partitions for which the sender has all data that exists in its own region. The
+    # sender might lack data that exists only in other regions.
     locally_complete: bytes
 
 

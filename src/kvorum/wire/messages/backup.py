@@ -32,7 +32,8 @@ class HashesAnswer(Message, tag=95):
     request: int
     partitions: list[int]  # The requested partitions whose hashes the node knows.
     hashes: bytes  # The hash of each leaf of these partitions, as eight little-endian bytes.
-    behind: list[int]  # The listed partitions in which the node may lack acknowledged writes.
+    # Those of the listed partitions in which the node might lack acknowledged writes.
+    behind: list[int]
     wall: int = 0  # The node's clock in microseconds since 1970; 0 from earlier releases.
 
 

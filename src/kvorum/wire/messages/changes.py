@@ -28,10 +28,10 @@ Change = tuple[int, int, int, bool, bytes, bytes]
 
 
 class ChangesQuery(Message, tag=152):
-    """Requests the changes after a position. The response is ``ChangesAnswer``.
+    """Requests the changes after a change feed position. The response is ``ChangesAnswer``.
 
-    A client can send this to any node. That node queries the owners of the partitions that it does
-    not have itself.
+    A client can send this request to any node. For partitions that it does not store itself, the
+    node queries their owners.
     """
 
     request: int
@@ -50,7 +50,8 @@ class ChangesAnswer(Message, tag=153):
     ahead: list[int] = []
     # For each change, its log index, and the previous stored record if the log entry includes it.
     details: list[tuple[int, bytes]] = []
-    # Partitions whose log was not read to its end, because of a size limit or an absent owner.
+    # The partitions whose log was not read to the end, because a size limit was reached or an owner
+    # was unavailable.
     unread: list[int] = []
 
     def all_details(self) -> list[tuple[int, bytes]]:

@@ -26,7 +26,7 @@ class GossipPayload(msgspec.Struct, array_like=True, gc=False):
     """The gossip that is piggybacked on a message: the sender's state and some recent updates."""
 
     sender_status: MemberStatus  # The sender's own membership status.
-    topology_epoch: int  # The epoch of the newest topology that the sender knows.
+    topology_epoch: int  # The version (epoch) of the newest topology that the sender knows.
     tables_version: int  # A hash of all table settings, users, access rights and rate limits.
     statuses: list[MemberStatus] = []  # Updates to the status of members.
     tables: list[TableSettings] = []  # Updates to table settings.
@@ -40,7 +40,8 @@ class Probe(GossipMessage, tag=40):
     """
 
     number: int
-    # The sender's monotonic clock. The ack returns it, so that the round trip can be measured.
+    # The time of sending, on the sender's monotonic clock. The ack repeats this time, so that the
+    # sender can measure the round trip.
     sent_at: int
     gossip: GossipPayload
 
@@ -85,9 +86,9 @@ class ProbeNack(GossipMessage, tag=44):
 class PushPull(GossipMessage, tag=45):
     """Sends the status of all members as the sender knows it, and requests the receiver's view.
 
-    A node sends this to the first members that it reaches after starting, to a random member at
-    long intervals, and to a member whose versions differ from its own. The response is
-    ``PushPullResponse``.
+    A node sends this message to the first members that it reaches after starting, and to a random
+    member at long intervals. It also sends it to a member whose gossip shows different versions of
+    the shared state, such as the table settings. The response is ``PushPullResponse``.
     """
 
     number: int
@@ -115,8 +116,9 @@ class TopologyDelta(GossipMessage, tag=48):
     topology to which the changes apply, it responds with ``TopologyPull``.
     """
 
-    since: int  # The receiver can apply the changes if its topology has at least this epoch.
-    epoch: int  # The epoch of the newer topology.
+    # The receiver can apply the changes if its topology has at least this version (epoch).
+    since: int
+    epoch: int  # The version (epoch) of the newer topology.
     hash: bytes  # The hash of the newer topology's document.
     previous: bytes  # This field and the next three are copied from the newer topology.
     planner: int
@@ -144,12 +146,13 @@ class PushPullResponse(GossipMessage, tag=46):
     # Contains the status of every member, and all tables if the two nodes' versions differ.
     gossip: GossipPayload
     document: bytes = b""  # The newest topology, if the requester has an older one.
-    # The newest topology as a delta, if that is sufficient.
+    # The newest topology as a list of changes, if the requester can apply such a list to its own
+    # topology.
     change: TopologyDelta | PromotionDelta | None = None
 
 
 class TopologyPush(GossipMessage, tag=47):
-    """Sends a complete topology to a member whose gossip showed an older epoch."""
+    """Sends a complete topology to a member whose gossip showed that it has an older one."""
 
     document: bytes
 
@@ -160,7 +163,9 @@ class TopologyPull(GossipMessage, tag=49):
     The response is ``TopologyPush`` or ``TopologyDelta``.
     """
 
-    epoch: int  # The epoch of the sender's newest topology, or 0 if it needs the complete document.
+    # The version (epoch) of the sender's newest topology, or 0 if the sender needs the complete
+    # document.
+    epoch: int
 
 
 AnyGossipMessage = (

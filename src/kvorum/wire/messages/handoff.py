@@ -25,11 +25,11 @@ class HandoffCredit(Message, tag=61):
 
 
 class CoverageQuery(Message, tag=62):
-    """Asks an owner whether it already has the versions in some hints, or newer ones.
+    """Asks an owner whether it already has the versions in some hints, or newer versions.
 
-    A node sends this when it is running out of space for hints, because it may evict hints that
-    enough owners already cover (``protocol/hints/eviction.py``). The response is
-    ``CoverageResponse``.
+    A node sends this query when it is running out of space for hints. The node is allowed to evict
+    a hint if enough owners already have its version (``protocol/hints/eviction.py``). The response
+    is ``CoverageResponse``.
     """
 
     number: int  # Chosen by the sender and repeated in the response.

@@ -32,8 +32,8 @@ class TargetState(msgspec.Struct, array_like=True, gc=False):
     lag: int | None
     revoked: bool  # The target region may have lost data, so earlier values of ``lag`` are void.
     step: int  # A value of ``Step``.
-    # Identifies this execution of the step, so that reports about an earlier one are not mistaken
-    # for it.
+    # Identifies this execution of the step, so that late reports about an earlier execution can be
+    # recognized.
     task: int
 
 
@@ -44,7 +44,7 @@ class LagProbe(Message, tag=64):
     """
 
     sent_at: int  # The time at which the probe was sent, on the sender's monotonic clock.
-    epoch: int  # The epoch of the sender's topology.
+    epoch: int  # The version (epoch) of the sender's topology.
     source: str  # The sender's region, whose writes are being tracked.
     # The nonce from the receiver's last ``LagReport``, or empty if there was none. The field
     # ``reported_at`` is copied from the same report.
@@ -69,7 +69,7 @@ class LagReport(Message, tag=65):
     """The response to ``LagProbe``."""
 
     probe_sent_at: int
-    epoch: int  # The epoch of the member's topology.
+    epoch: int  # The version (epoch) of the member's topology.
     nonce: bytes  # Identifies the member's process.
     reported_at: int  # The time at which the report was sent, on the member's monotonic clock.
     losses: int  # The number of times that the process has detected a possible loss of records.

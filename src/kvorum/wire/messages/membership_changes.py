@@ -21,7 +21,7 @@ class MoveProgressReport(Message, tag=102):
 class MoveProgressQuery(Message, tag=103):
     """Asks a voter (a member that decides on topology changes) for its rebalancing progress.
 
-    A member that has left sends this before it stops.
+    A member that has left the cluster sends this query before it shuts down.
     """
 
 
@@ -85,7 +85,7 @@ class MemberChanged(Message, tag=107):
     """The response to ``MemberChange``, which confirms that the change has been agreed on."""
 
     request: int
-    epoch: int  # The epoch of the topology that contains the change.
+    epoch: int  # The version (epoch) of the topology that contains the change.
 
 
 MembershipMessage = (

@@ -13,7 +13,7 @@ class RequestVote(Message, tag=140):
     """
 
     partition: int
-    epoch: int  # The partition's topology epoch.
+    epoch: int  # The topology version (epoch) in which the partition's assignment last changed.
     term: int
     last_term: int  # The term of the candidate's last log entry.
     last_index: int  # The index of the candidate's last log entry.
@@ -39,9 +39,9 @@ class RequestVoteResponse(Message, tag=141):
 class RaftWakeUp(Message, tag=142):
     """Asks a leader for a heartbeat, or transfers leadership.
 
-    When a follower sends this to its leader, the leader sends its latest entries to all owners,
-    which shows them that it is still alive. When a leader sends this, it transfers its leadership
-    to the receiver, like Raft's TimeoutNow.
+    When a follower sends this message to its leader, the leader sends its latest entries to all
+    owners, to show that it is still alive. When a leader sends this message, the receiver is asked
+    to take over the leadership, as with Raft's TimeoutNow.
     """
 
     partition: int

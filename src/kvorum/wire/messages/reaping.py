@@ -25,7 +25,7 @@ from kvorum.wire.messages import Message
 
 NonNegative = Annotated[
     int, msgspec.Meta(ge=0)
-]  # The decoder rejects a negative number as malformed.
+]  # A counter or id that cannot be negative. The decoder rejects a negative number as malformed.
 
 
 class GenerationStates(Message, tag=70):
@@ -41,13 +41,14 @@ class GenerationStates(Message, tag=70):
     # tombstone removal), and the last generation that removed data. Partitions that are not listed
     # are in the first generation.
     entered: list[tuple[NonNegative, NonNegative, NonNegative]]
-    # Bitmap of the partitions whose replica on the sender is new, and has not learned the current
-    # reap generation yet.
+    # Bitmap of the partitions for which the sender has a new replica that has not learned about
+    # past tombstone removals yet.
     unadopted: bytes = b""
     # The sender has a partition that it cannot serve until other nodes have told it about past
     # tombstone removals.
     wants_response: bool = False
-    # The epoch of the sender's topology, if the cluster itself agreed on that topology.
+    # The version (epoch) of the sender's topology. It is set only if the members agreed on that
+    # topology, rather than reading it from the initial file.
     epoch: int = 0
 
 
@@ -89,7 +90,8 @@ class ReapPrepare(Message, tag=73):
     generation: NonNegative  # Identifies the new round of tombstone removal.
     # Identifies the last round of tombstone removal that actually removed data.
     dropped: NonNegative
-    # The partition's topology epoch. Nodes with a different epoch do not participate.
+    # The topology version (epoch) in which the partition's assignment last changed. A node that has
+    # a different version does not participate in the tombstone removal.
     epoch: NonNegative
     keys: list[bytes]  # The engine keys of the records to remove.
 
@@ -101,8 +103,8 @@ class KeyReport(msgspec.Struct, array_like=True, gc=False):
     is_reapable: bool = (
         False  # The record contains only tombstones and values that expired long ago.
     )
-    # The id under which this node would write the key again. Its version vector entry must not be
-    # removed.
+    # The writer id (actor) that this node would use for its next write of the key. That id must not
+    # be removed from the record's version vector.
     local_actor: bytes = b""
     # The node has a hint for the key, so the key's tombstone cannot be removed yet.
     has_hint: bool = False
@@ -113,7 +115,9 @@ class ReapPrepareResponse(Message, tag=74):
 
     partition: NonNegative
     generation: NonNegative
-    epoch: NonNegative  # The partition's topology epoch on the sender.
+    # The topology version (epoch) in which the partition's assignment last changed, according to
+    # the sender.
+    epoch: NonNegative
     keys: list[KeyReport]
 
 
@@ -136,7 +140,7 @@ class ReapCommitted(Message, tag=76):
 
 
 class ReapedKey(msgspec.Struct, array_like=True, gc=False):
-    """A key whose deleted record, or some obsolete version vector entries, are to be removed."""
+    """A key whose deleted record is to be removed, or whose version vector is to be pruned."""
 
     key: bytes
     version: bytes  # The digest of the record that all owners reported.
@@ -153,7 +157,8 @@ class ReapDrop(Message, tag=77):
 
     partition: NonNegative
     generation: NonNegative
-    # The partition's topology epoch. Owners with a different epoch ignore the message.
+    # The topology version (epoch) in which the partition's assignment last changed. An owner that
+    # has a different version ignores the message.
     epoch: NonNegative
     reaped: list[ReapedKey]
 

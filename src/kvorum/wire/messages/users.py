@@ -36,7 +36,7 @@ class UserAnswer(Message, tag=132):
     request: int
     users: list[AclRegister]  # Each user is followed by its access rights.
     unreached: list[int] = []  # Members that have not confirmed the change yet.
-    key: str = ""  # The newest key, if the request added a user or a key.
+    key: str = ""  # The user's newest access key, if the request added a user or an access key.
     # The CA certificates (DER) with which clients verify the cluster. They are sent along with
     # ``key``.
     ca: bytes = b""
