@@ -37,14 +37,14 @@ from kvorum.protocol.shared_state import SharedState
 
 # Maximum amount of background work in one event loop iteration. One unit is about one microsecond.
 STEP_UNITS_MAX: Final = 400
-# The scheduler does not wake up for less background work than this many units (about one
+# The scheduler waits until the budget allows at least this many units of background work (about one
 # microsecond each).
 STEP_UNITS_MIN: Final = 50
 PAUSE_MIN_US: Final = 500  # Minimum pause between two runs of background work.
 # If the event loop runs late, the budget that accrued during the delay may be spent at once. At
-# most this much of the delay is counted.
+# most this many microseconds of the delay earn budget.
 DELAY_CREDIT_MAX_US: Final = 100_000
-# How often the share of the node's time that background work may use is adjusted.
+# Interval between adjustments of the share of the node's time that background work may use.
 ADJUST_INTERVAL_US: Final = 500_000
 SAMPLES_MIN: Final = 50  # Number of latency samples needed to estimate the 99th percentile.
 SAMPLE_WINDOW_US: Final = (
@@ -56,25 +56,29 @@ SAMPLE_WINDOW_US: Final = (
 # nothing about the effect of the new work.
 IDLE_RESET_US: Final = 2 * ADJUST_INTERVAL_US
 STEPS_PER_ITERATION_MAX: Final = (
-    64  # Maximum number of task steps in one iteration, however cheap they are.
+    # Maximum number of background task steps in one event loop iteration, however cheap the steps
+    # are.
+    64
 )
 # The share of a node's time that background work may use is expressed in thousandths, so this value
 # means 100%.
 FULL_SHARE: Final = 1_000
-# If request latency is well below its target, the background share grows by 1/4 (a right shift by
-# 2).
+# If request latency is well below its target, the share of time for background work grows by 1/4 (a
+# right shift by 2).
 FAST_GROWTH_SHIFT: Final = 2
-# If request latency is just below its target, the background share grows by 1/16 (a right shift by
-# 4).
+# If request latency is just below its target, the share of time for background work grows by 1/16
+# (a right shift by 4).
 SLOW_GROWTH_SHIFT: Final = 4
 
 # Estimated costs of background work, in units of about one microsecond.
-RECORD_READ: Final = 3  # Look up, verify and hash one record.
-RECORD_SENT: Final = 20  # Encode one record and process the response.
-RECORD_RECEIVED: Final = 20  # Decode one record, merge it and respond.
-RUN_SENT: Final = 4  # Send one record as part of a bulk transfer.
-RUN_RECEIVED: Final = 12  # Decode, verify and log one record of a bulk transfer.
-BYTES_SHIFT: Final = 9  # Every 512 bytes read or written cost one unit.
+RECORD_READ: Final = 3  # The cost of looking up, verifying and hashing one record.
+RECORD_SENT: Final = 20  # The cost of encoding one record and processing the response.
+RECORD_RECEIVED: Final = 20  # The cost of decoding one record, merging it and responding.
+RUN_SENT: Final = 4  # The cost of sending one record as part of a bulk transfer.
+# The cost of decoding, verifying and logging one record of a bulk transfer.
+RUN_RECEIVED: Final = 12
+# Every 512 (2**9) bytes that are read or written cost one unit of background work.
+BYTES_SHIFT: Final = 9
 
 
 class Task(ABC):
@@ -127,17 +131,19 @@ class BackgroundScheduler:
         self._adjusted_at = env.now
         self._gathered_since = env.now
         self.share = self._share_max  # The current budget, in thousandths of the node's time.
-        # The 99th percentile latency at the last adjustment, or -1 if there were too few requests.
+        # The 99th percentile request latency when the budget was last adjusted, or -1 if there were
+        # too few requests.
         self.p99 = -1
         # Total background work that tasks have done themselves, in units of about one microsecond.
         self.spent = 0
         # Total work that tasks have caused indirectly, for example by requesting records from peers
         # (see ``charge``).
         self._charged = 0
-        self._used_at_adjustment = 0  # Total units spent and charged at the last adjustment.
+        # The sum of ``spent`` and ``_charged`` when the background budget was last adjusted.
+        self._used_at_adjustment = 0
 
     def wake(self, task: Task) -> None:
-        """The sum of ``spent`` and ``_charged`` when the background share was last adjusted."""
+        """Schedule a task that has work to do."""
         if task in self._active:
             return
         self._active.append(task)
@@ -227,14 +233,16 @@ class BackgroundScheduler:
         if len(samples) >= SAMPLES_MIN or now - self._gathered_since >= SAMPLE_WINDOW_US:
             self.p99 = p99
         elif p99 > target:
-            # With so few samples, the slow request may be an outlier. Wait for more samples.
+            # There are too few latency samples to tell whether a slow request is an outlier, so
+            # wait for more.
             return
         latencies.clear()
         self._gathered_since = now
         if p99 > target:
             self.share = max(min(self.share // 2, self.share * target // p99), self._floor)
         elif used_since * 2 >= earned:
-            # Give background work more time only if it has used most of its current share.
-            # Otherwise the low latency does not show that the current share is harmless.
+            # Give background work more time only if it has used most of its current share. If it
+            # has not, low request latency is no evidence that using the full share would be
+            # harmless.
             rise = self.share >> (FAST_GROWTH_SHIFT if p99 * 2 <= target else SLOW_GROWTH_SHIFT)
             self.share = min(self.share + max(rise, 1), self._share_max)

@@ -23,7 +23,7 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class _Broadcast:
-    """A member state, table definition or user change that other members may not know yet."""
+    """A member state, table definition or user change that has not finished spreading."""
 
     __slots__ = ("size", "update")
 
@@ -59,9 +59,9 @@ class BroadcastQueue:
         queue_index = self._queue_of.get(key)
         if queue_index is not None:
             del self._queues[queue_index][key]
-        # An update that suspects a member of having failed is sent half as often, and after other
-        # updates. This lets wrongly suspected members spread their refutations faster than the
-        # suspicions spread.
+        # An update that reports a member as suspected of failure is sent half as often as other
+        # updates, and after them. A wrongly suspected member's denial then spreads faster than the
+        # suspicion.
         start = 0
         if type(update) is MemberStatus and update.state is MemberState.SUSPECT:
             start = len(self._queues) // 2
@@ -69,7 +69,7 @@ class BroadcastQueue:
         self._queue_of[key] = start
 
     def piggyback(self, news: GossipPayload, target: int) -> None:
-        """Add as many updates to an outgoing message as fit, least often sent first."""
+        """Fill an outgoing message with updates, starting with those that were sent least often."""
         if not self._queue_of:
             return
         bytes_left = self._bytes_max
@@ -85,7 +85,7 @@ class BroadcastQueue:
                     break
                 if type(update) is MemberStatus:
                     if update.member == target and update.by == 0:
-                        continue  # Do not send a member a state that it announced itself.
+                        continue  # Do not send a member's own announcement back to that member.
                     if not preexisting or update not in news.statuses[:preexisting]:
                         news.statuses.append(update)
                 elif isinstance(update, AclRegister):

@@ -49,9 +49,12 @@ class PeerClocks:
         # For each member: its wall clock minus this node's monotonic clock, and the time of the
         # report.
         self._reports: dict[int, tuple[int, int]] = {}
-        self._was_skewed = False  # Result of the last ``check_skew``.
-        self._is_outdated = False  # Whether a new report has arrived since the last check.
-        self._wall_base = env.wall - env.now  # Wall clock minus monotonic clock at the last check.
+        # Whether the last call of ``check_skew`` found this node's clock to be skewed.
+        self._was_skewed = False
+        # Whether a peer has reported its clock since the last check for clock skew.
+        self._is_outdated = False
+        # The wall clock minus the monotonic clock at the last check for clock skew.
+        self._wall_base = env.wall - env.now
 
     def on_response(self, member: int, asked_at: int, wall: int) -> None:
         """Record the clock in a peer's response to a request that was sent at ``asked_at``.
@@ -99,7 +102,9 @@ class PeerClocks:
 
     @property
     def offsets(self) -> dict[int, int]:
-        """How many microseconds each recently reported clock is ahead of ours, by member."""
+        """For each member with a recent report, how many microseconds its clock is
+        ahead of ours.
+        """
         oldest = self._env.now - CLOCK_REPORT_LIFETIME_US
         shift = self._env.now - self._env.wall
         return {
@@ -110,7 +115,7 @@ class PeerClocks:
 
     @property
     def offset(self) -> int:
-        """Microseconds that the median of the peers' clocks is ahead of this node's."""
+        """How many microseconds the median of the peers' clocks is ahead of this node's clock."""
         return median_offset(list(self.offsets.values()))
 
     @property
@@ -123,7 +128,7 @@ class PeerClocks:
 
     @property
     def wall(self) -> int:
-        """The wall clock for expiry checks, or 0 while it is skewed, so that nothing expires."""
+        """The wall time for expiry checks, or 0 if the clock is skewed, so that nothing expires."""
         return 0 if self.ours_is_skewed else self._env.wall
 
     @property
@@ -171,7 +176,7 @@ class ClockLease:
         self._pending = 0
 
     def renew(self) -> None:
-        """Store a higher bound for timestamps if the clock is about to reach the current one.
+        """Raise the stored upper bound for timestamps if the clock is about to reach that bound.
 
         This does nothing if no table resolves conflicts by timestamp, or if the wall clock is
         skewed.

@@ -224,7 +224,7 @@ class Environment(ABC):
         return Link(member, self.dirty, self.in_use, *limits)
 
     def links_in_use(self, links: dict[int, Link]) -> list[Link]:
-        """Return the request queues (links) that might have unanswered requests, by member id."""
+        """Return the request queues (links) that might have unanswered requests, in id order."""
         return [links[member] for member in sorted(self.in_use) if member in links]
 
     def forget_idle_links(self) -> None:

@@ -18,9 +18,9 @@ if TYPE_CHECKING:
 
 
 class RequiredRight(NamedTuple):
-    """A right that a request needs: an access level, and what it applies to.
+    """A right that a request needs: an access level and a scope.
 
-    That is a table, or one of the cluster-wide scopes ``MONITOR`` and ``EVERYTHING``.
+    The scope is a table, or one of the cluster-wide scopes ``MONITOR`` and ``EVERYTHING``.
     """
 
     level: AccessLevel
@@ -47,12 +47,12 @@ def owners(shared: "SharedState", request: Any) -> list[RequiredRight]:
 
 
 def readers(shared: "SharedState", request: Any) -> list[RequiredRight]:
-    """Require the right to read the table that the request's ``table_id`` names."""
+    """Require the right to read the table with the request's ``table_id``."""
     return [right_for_table(shared, AccessLevel.READ, request.table_id)]
 
 
 def writers(shared: "SharedState", request: Any) -> list[RequiredRight]:
-    """Require the right to write the table that the request's ``table_id`` names."""
+    """Require the right to write to the table with the request's ``table_id``."""
     return [right_for_table(shared, AccessLevel.WRITE, request.table_id)]
 
 
@@ -82,9 +82,10 @@ def right_to_create(shared: "SharedState", name: str) -> RequiredRight:
 class RequestHandler(NamedTuple):
     """The function that handles one type of control request, and the checks that precede it."""
 
-    handle: Callable[[ClientChannel, Any], None]  # Handles the request. It may raise ``Refused``.
+    # The function that handles the request. It can raise ``Refused``.
+    handle: Callable[[ClientChannel, Any], None]
     needs: RightsFunction = owners
     # Whether the request counts against the rate limits of users and tables.
     is_counted: bool = False
-    # Whether the request changes the cluster, in which case its sender is logged.
+    # Whether the request changes the cluster. If so, the user who sent it is logged.
     is_change: bool = False

@@ -36,7 +36,8 @@ F = TypeVar("F", bound=Feature)
 class SharedState:
     """The state of one node that belongs to no single component."""
 
-    # The hybrid logical clock. ``Node`` sets it from the store before it constructs any component.
+    # The hybrid logical clock. ``Node`` initializes this clock from the store before constructing
+    # any component.
     clock: HybridClock
 
     def __init__(
@@ -53,7 +54,7 @@ class SharedState:
         # The topology file that this process was started with.
         self.initial_topology = given or ring.topology
         self.store = store
-        self.ring = ring  # Only ``Partitions`` modifies the ring.
+        self.ring = ring  # The consistent hashing ring. Only ``Partitions`` modifies it.
         self.config = config
         self.me = me
         member = ring.member(me)
@@ -61,8 +62,8 @@ class SharedState:
         self.name = member.name
         self.software = software
         self.started_at = env.now
-        # The following state is read by many components, but each attribute is modified by only
-        # one.
+        # Many components read the following attributes, but each attribute is modified by only one
+        # component.
         topology = ring.topology
         default = default_table(topology.default_r, topology.default_w, topology.default_durability)
         # The settings of all tables. Only the table service (``Tables``) modifies them.
@@ -96,7 +97,9 @@ class SharedState:
         return None if table is None else self.kinds.get(table.resolution)
 
     def features_are_ready(self, partition: int) -> bool:
-        """Return whether every feature has received its state for a partition that moves here."""
+        """Return whether every feature has received its state for a partition
+        moving to this node.
+        """
         return all(feature.is_ready(partition) for feature in self.features)
 
     def feature(self, kind: type[F]) -> F:
@@ -104,7 +107,7 @@ class SharedState:
         return next(feature for feature in self.features if isinstance(feature, kind))
 
     def schedule_sweep(self) -> None:
-        """Make sure that the timeout sweep is scheduled, because requests may be in flight."""
+        """Schedule the check for timed-out requests, unless it is already scheduled."""
 
     def disconnect_all(self) -> None:
         """Close all connections, so that their handshakes are repeated.

@@ -42,9 +42,11 @@ from kvorum.wire.messages.stale_copies import (
     StaleCopyRequest,
 )
 
-# Maximum size of one page of a listing. A page always has at least one record.
+# Maximum size in bytes of one page in a listing of quarantined records. A page always has at least
+# one record.
 PAGE_BYTES_MAX: Final = 256 << 10
-# Pause before the next attempt after a failure of the disk or the engine.
+# If the disk or the storage engine fails while records are being quarantined, the work is retried
+# after this pause.
 RETRY_PAUSE_US: Final = 100_000
 
 
@@ -62,10 +64,11 @@ class StaleCopies(Task):
         # How much work the current step may do, in units of the background budget (about one
         # microsecond each).
         self._allowance = 0
-        # True from a failure of the disk or engine until the retry timer fires.
+        # Whether the work is paused after a failure of the disk or the storage engine. A timer ends
+        # the pause.
         self._is_paused = False
-        # Number of records and hints that were quarantined (set aside) because their replica was
-        # stale, including those from before this start.
+        # Number of records and hints that were quarantined because their replica was stale,
+        # including those from before the last restart.
         self.count = int.from_bytes(core.store.get(KEY_ASIDE) or b"", "big")
 
     # Quarantining the records of stale replicas.
@@ -83,7 +86,7 @@ class StaleCopies(Task):
         core.background.wake(self)
 
     def _start_over(self, partition: int) -> None:
-        """Tell the other components that this replica's previous contents no longer count."""
+        """Tell the other components to disregard the previous contents of a stale replica."""
         self._core.catch_up.clear_complete_flag(partition)
         self._core.requests.on_stale_copy(partition)
         for feature in self._core.features:
@@ -113,12 +116,13 @@ class StaleCopies(Task):
             self._store.drop_range(*bounds)
         del self._moving[partition]
         core.env.counters.partitions_set_aside += 1
-        self._start_over(partition)  # The replica is now empty, so it must catch up from scratch.
+        # The replica is now empty, so it must fetch all records from the other owners.
+        self._start_over(partition)
         core.generations.enter(partition, generation, dropped)
         yield 1
 
     def _read(self, scanner: Scanner) -> list[tuple[bytes, bytes]] | None:
-        """Return the next rows, or None while the disk or the engine fails."""
+        """Return the next rows, or None if the disk or the storage engine is failing."""
         if self._store.writable:
             with suppress(EngineFailed):
                 return scanner.read(min(self._allowance // RECORD_RECEIVED + 1, ROWS_MAX))

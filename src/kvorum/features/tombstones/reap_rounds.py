@@ -61,23 +61,23 @@ from kvorum.wire.messages.reaping import (
     ReapPrepareResponse,
 )
 
-# Maximum number of keys in one round of tombstone removal. It is small because each node reads all
-# of them in one event loop iteration.
+# Maximum number of keys in one round of tombstone removal. The limit is low because each node reads
+# all keys of a round in one event loop iteration.
 KEYS_MAX: Final = 64
-# Maximum number of bytes that are read for one round of tombstone removal. The last record may
-# exceed it.
+# No more keys are added to a round of tombstone removal once this many bytes have been read for it.
 BYTES_MAX: Final = 1 << 20
 # Maximum number of tombstone removal rounds that this node coordinates at the same time.
 ROUNDS_MAX: Final = 16
 # A round of tombstone removal is aborted if it takes longer than this.
 ROUND_TIMEOUT_US: Final = 5_000_000
-# Owners take turns so that their removal rounds do not collide. Before it starts a round, an owner
-# waits this long for each reachable owner that precedes it in the preference list.
+# Owners take turns, so that their rounds of tombstone removal do not collide. Before starting a
+# round, an owner waits this long for each reachable owner that is ahead of it in the preference
+# list.
 OWNER_RANK_DELAY_US: Final = 4_000_000
 # The cost, in background work units, of examining a partition without reading any record.
 EXAMINE_COST: Final = 2
-# If a partition's rounds keep removing nothing, it is retried after at most this many times
-# ``reap_interval_ms``.
+# If tombstone removal in a partition keeps removing nothing, the pause between attempts grows to at
+# most this many times ``reap_interval_ms``.
 BACKOFF_INTERVALS_MAX: Final = 64
 
 
@@ -119,10 +119,13 @@ class ReapRound:
         self.others = others  # All other nodes that are assigned to the partition.
         self.started_at = started_at
         self.phase = QUERYING
-        # The reap generation of this round, or 0 until it has been chosen. Nodes that have entered
-        # it refuse records that were read under an older generation.
+        # The reap generation of this round, or 0 until one is chosen. This is a number that
+        # increases before each tombstone removal. Nodes that have adopted it refuse records that
+        # were read under a lower number.
         self.generation = 0
-        self.highest = 0  # The highest generation that any participant has reported.
+        # The highest reap generation (the number that increases before each tombstone removal) that
+        # any participant has reported.
+        self.highest = 0
         # The participants that have not responded in the current phase.
         self.awaited = dict.fromkeys(others)
         # Each participant's report on the keys, in the order of ``keys``.
@@ -156,8 +159,9 @@ class ReapRound:
                 self.reaped.append(ReapedKey(key, version))
                 continue
             if record_digest(record) != version:
-                # Skip the key, because the local record has changed since it was reported. Only the
-                # reported version shows which version vector entries can be removed.
+                # Skip the key, because the local record has changed since this node reported it to
+                # the round. Without the reported version, it is unknown which version vector
+                # entries can be removed.
                 continue
             active_actors = {
                 statement.local_actor: None for statement in statements if statement.local_actor
@@ -204,20 +208,23 @@ class ReapRounds(Task):
         ] = {}  # The rounds that this node coordinates, by partition.
         # The partitions that may have removable records and have not been examined yet.
         self._to_examine: dict[int, None] = {}
-        # For each partition, the time since which it has had records that may be removable.
+        # For each partition, the time since which the partition has had candidates for removal.
         self._noticed_at: dict[int, int] = {}
-        # The latest backoff of each partition. A backoff is kept after it has expired, because the
-        # length of the next one depends on it.
+        # For each partition, the latest delay that was imposed after a round removed nothing. An
+        # entry is kept after the delay has passed, because the next delay is computed from it.
         self._backoffs: dict[int, ReapBackoff] = {}
         # For each partition, the unresponsive members that blocked its last tombstone removal
         # round.
         self._blocked: dict[int, list[int]] = {}
         core.timers.at(core.env.now + self._interval_us, self.on_timer)
 
-    # The coordinator's first two phases: collect the nodes' generations, and reserve a higher one.
+    # The coordinator's first two phases: collect the nodes' reap generations, and reserve a higher
+    # one.
 
     def on_timer(self) -> None:
-        """Abort overdue rounds, and queue the partitions that may have removable records."""
+        """Abort overdue tombstone removals, and queue the partitions with
+        candidates for removal.
+        """
         core = self._core
         core.timers.at(core.env.now + self._interval_us, self.on_timer)
         for round_ in list(self._rounds.values()):
@@ -244,7 +251,7 @@ class ReapRounds(Task):
         return EXAMINE_COST + RECORD_READ * self._begin(partition)
 
     def _is_due(self, partition: int) -> bool:
-        """Return whether this node should start a round for the partition now.
+        """Return whether this node should start removing the partition's tombstones now.
 
         The first owner in the preference list starts at once. The others start only if no earlier
         owner does.
@@ -252,8 +259,8 @@ class ReapRounds(Task):
         core = self._core
         now = core.env.now
         if core.partitions.owned[partition] < 0 or not core.ring.is_settled_everywhere(partition):
-            # Either this node is not a serving owner, or the partition is moving and its
-            # participants may change.
+            # Either this node does not serve the partition as an owner, or the partition is moving,
+            # so that the nodes that must agree to a removal could change.
             return False
         since = self._noticed_at.setdefault(partition, now)
         if partition in self._backoffs and now < self._backoffs[partition].until:
@@ -263,7 +270,10 @@ class ReapRounds(Task):
         return now - since >= earlier_owners * OWNER_RANK_DELAY_US
 
     def _begin(self, partition: int) -> int:
-        """Start a round if all participants are reachable. Return the number of records read."""
+        """Start a tombstone removal if all participants are reachable.
+
+        Return the number of records that were read.
+        """
         core = self._core
         others = [each for each in core.ring.all_holders(partition) if each != self.me]
         missing = [each for each in others if not core.env.links[each].connected]
@@ -317,7 +327,8 @@ class ReapRounds(Task):
             del candidates[key]
             record = self._record(key)
             if record is None:
-                # The engine is unavailable, so keep the key until its record can be read.
+                # The storage engine is unavailable, so keep the key as a candidate until its record
+                # can be read.
                 if core.store.buffer.unavailable_reason:
                     waiting.append(key)
                 continue
@@ -325,7 +336,8 @@ class ReapRounds(Task):
             if notes is core.records.unreaped and not core.records.is_reapable(
                 key, record, expired_by
             ):
-                # The record cannot be removed yet. Schedule a scan that finds it again when it can.
+                # The record cannot be removed yet. Schedule a scan for the time when it becomes
+                # removable.
                 core.records.schedule_expiry_scan(key, record)
                 continue
             (keys if self._kind_allows_reaping(key, record) else waiting).append(key)
@@ -336,7 +348,7 @@ class ReapRounds(Task):
 
     @property
     def blockers(self) -> dict[int, int]:
-        """For each member, the number of partitions whose last round it has blocked."""
+        """For each member, the number of partitions whose last tombstone removal it blocked."""
         counts: dict[int, int] = {}
         for members in self._blocked.values():
             for member in members:
@@ -344,7 +356,7 @@ class ReapRounds(Task):
         return counts
 
     def _kind_allows_reaping(self, key: bytes, record: bytes) -> bool:
-        """Return whether the record's table allows its removal. Atomic tables may delay it."""
+        """Return whether the record's table allows removing it now. Atomic tables can refuse."""
         kind = self._core.kind_of(key)
         return kind is None or kind.may_reap(key, record)
 
@@ -373,7 +385,7 @@ class ReapRounds(Task):
             self._end(round_, proven=False)
 
     def _reserve(self, round_: ReapRound) -> None:
-        """Pick the round's generation and store it, because it must never be used again."""
+        """Pick the round's reap generation, and store it so that it is never used again."""
         core = self._core
         partition = round_.partition
         if core.partitions.current[partition] < 0 or not core.store.writable:
@@ -388,7 +400,7 @@ class ReapRounds(Task):
         core.when_durable.then(partial(self._on_reserved, round_))
 
     def _on_reserved(self, round_: ReapRound) -> None:
-        """Enter the round's generation, which is now on disk, and ask the others to prepare."""
+        """Adopt the round's reap generation, now on disk, and ask the other nodes to prepare."""
         core = self._core
         partition, generation = round_.partition, round_.generation
         if self._rounds.get(partition) is not round_:
@@ -445,8 +457,8 @@ class ReapRounds(Task):
         if prepare.generation <= generations.known(partition):
             return generations.state_of(partition)
         if generations.known(partition) < prepare.dropped:
-            # This replica has missed an earlier tombstone removal, so it may contain deleted
-            # values. ``learn`` marks it as stale and quarantines its records.
+            # This replica has missed an earlier tombstone removal, so it might contain deleted
+            # values. ``learn`` marks the replica as stale and quarantines its records.
             generations.learn(partition, prepare.generation, prepare.dropped)
             return None
         own = self._rounds.get(partition)
@@ -478,7 +490,7 @@ class ReapRounds(Task):
         self._respond(raiser, statement)
 
     def _statement_of(self, key: bytes, is_owner: bool, expired_by: int) -> KeyReport:
-        """Return this node's report on one key."""
+        """Return this node's report on one key for a round of tombstone removal."""
         core = self._core
         stray = core.hints.holds(key)
         stored = core.records.get(key) if is_owner else None
@@ -494,7 +506,7 @@ class ReapRounds(Task):
         return KeyReport(record_digest(record), is_reapable, own_actor, stray)
 
     def on_statement(self, member: int, statement: ReapPrepareResponse) -> None:
-        """Handle a participant's report. After the last one, commit whatever can be removed."""
+        """Handle a participant's report. Once all have reported, commit the possible removals."""
         round_ = self._rounds.get(statement.partition)
         if (
             round_ is None
@@ -536,9 +548,9 @@ class ReapRounds(Task):
             self._respond(member, answer)
 
     def on_committed(self, member: int, committed: ReapCommitted) -> None:
-        """Handle a participant's commit ack.
+        """Handle a participant's acknowledgment of the commit.
 
-        After the last one, tell all owners to remove the data.
+        Once all participants have acknowledged, tell all owners to remove the data.
         """
         round_ = self._rounds.get(committed.partition)
         if (
@@ -623,13 +635,14 @@ class ReapRounds(Task):
         partition = round_.partition
         self._rounds.pop(partition, None)
         if self._to_examine:
-            core.background.wake(self)  # Another round can start now.
+            # Wake the background task, because another round of tombstone removal can start now.
+            core.background.wake(self)
         if proven or (len(round_.statements) > len(round_.others) and not round_.reaped):
             self._blocked.pop(partition, None)
             many_actors = core.records.many_actors.get(partition, {})
             for key in round_.keys:
                 # Stop tracking the key, because none of its version vector entries can be removed
-                # now. The next write to the key makes it a candidate again.
+                # now. The next write makes the key a candidate for removal again.
                 many_actors.pop(key, None)
         if proven:
             self._backoffs.pop(partition, None)

@@ -34,8 +34,9 @@ FREE_CANDIDATES_MIN: Final = 64
 SCAN_PAUSE_MIN_US: Final = (
     5_000_000  # Minimum pause between two scans of a partition for expired values.
 )
-# After a scan, the same partition is not scanned again for: the scan's cost * this factor * the
-# number of owned partitions. This limits scanning to about 2% of the node's time.
+# After a scan, the same partition is not scanned again for a while. The pause is the scan's cost,
+# times this factor, times the number of owned partitions. This limits scanning to about 2% of the
+# node's time.
 SCAN_PAUSE_FACTOR: Final = 50
 
 
@@ -48,11 +49,13 @@ class ReapScan(Task):
         self._core = core
         self.scanners: dict[int, Scanner] = {}  # The scans in progress, by partition.
         self._costs: dict[int, int] = {}  # The cost so far of each scan in progress.
-        # For each partition, the earliest time for its next scan for expired values.
+        # For each partition, the earliest time at which it may next be scanned for expired values.
         self._paused_until: dict[int, int] = {}
 
     def start_due_scans(self) -> None:
-        """Start the scans that are due, and resume those that paused on a full candidate list."""
+        """Start the scans that are due, and resume those that waited for room for
+        more candidates.
+        """
         core = self._core
         due = core.records.due
         expired_by = core.clocks.expired_by
@@ -120,8 +123,8 @@ class ReapScan(Task):
         records, scanner = core.records, self.scanners[partition]
         if core.partitions.owned[partition] < 0:
             self._end(partition)
-            # This node no longer serves the partition. Mark the scan as due, so that it restarts if
-            # the node serves the partition again.
+            # This node no longer serves the partition. Mark the scan as due, so that the scan
+            # restarts if this node serves the partition again.
             records.due[partition] = records.data_due[partition] = NOW
             return 1
         drops = self.awaits_region(partition)
@@ -146,9 +149,9 @@ class ReapScan(Task):
                     kind.on_expired(key, copy)
                     ends = reapable_at(record_of(copy), 0)
                     if ends > expired_by:
-                        # Scan again when the value expires. Atomic tables delete expired values
-                        # through their own Raft log, so the scan need not be delayed while another
-                        # region is down.
+                        # Scan again when the value expires. No extra delay is needed while another
+                        # region is down, because atomic tables delete expired values through their
+                        # Raft log.
                         records.schedule_scan(key, ends)
         core.env.counters.records_scanned += len(rows)
         self._costs[partition] += cost

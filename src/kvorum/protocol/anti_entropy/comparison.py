@@ -14,7 +14,7 @@ class Comparison:
     __slots__ = ("_peers",)
 
     def __init__(self, peers: dict[int, tuple[int, ...]]) -> None:
-        """``peers`` maps each partition to members. A comparison with any one of them is enough."""
+        """``peers`` lists members for each partition. Comparing with any one of them is enough."""
         self._peers = peers
 
     def partitions_for(self, member: int) -> list[int]:

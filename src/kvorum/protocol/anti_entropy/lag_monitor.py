@@ -24,7 +24,7 @@ PROBE_INTERVAL_PER_MEMBER_US: Final = 2_000
 def monitor_of(topology: Topology, region: str) -> int:
     """Return the member that measures the replication lag for a region.
 
-    No other member takes over when that member is down. Nothing would be gained, because
+    No other member takes over when that member is down. A takeover would not help, because
     replication cannot be confirmed while any member of the region is down.
     """
     return min(
@@ -70,8 +70,9 @@ class LagMonitor:
         for member, region in self._region_of.items():
             members[region][member] = None
         sources = members.pop(ring.region)
-        # A region that was removed may have sent some writes to this region but not to the other
-        # regions. Replication to those regions must then be verified again.
+        # A removed region might have sent some writes to this region but not to the remaining
+        # regions. It must then be verified again that those regions have all of this region's
+        # writes.
         has_lost_region = any(region not in topology.regions for region in before.values())
         previous, self._watermarks = self._watermarks, {}
         for region, targets in members.items():
@@ -128,8 +129,8 @@ class LagMonitor:
             return
         self._reports[member] = report, now
         if report.epoch != self._shared.ring.epoch:
-            # Ignore a report that was made under a different topology, in which the member may
-            # replicate to other regions or own other partitions.
+            # Ignore a report that was made under a different topology, because the set of regions
+            # or the member's partitions could differ in that topology.
             return
         for progress in report.targets:
             watermark = self._watermarks.get(progress.region)

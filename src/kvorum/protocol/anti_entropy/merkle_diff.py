@@ -66,39 +66,42 @@ from kvorum.wire.messages.anti_entropy import (
 # Merkle leaves are first compared in blocks of 64 (2**6). If a partition has fewer leaves, all of
 # them form one block.
 BLOCK_SHIFT: Final = 6
-# Maximum number of blocks in one query of normal size. ``LEAVES_MAX`` and ``KEYS_MAX`` limit its
-# leaves and keys.
+# Maximum number of blocks of Merkle leaves in one query of normal size. ``LEAVES_MAX`` and
+# ``KEYS_MAX`` are the corresponding limits for single leaves and for keys.
 BLOCKS_MAX: Final = 128
 LEAVES_MAX: Final = 512
 KEYS_MAX: Final = 64
 # Limits for bulk transfers, in which a peer packs many records into each message.
 BULK_RECORDS_MAX: Final = 4096  # Maximum number of records that are sent in response to one query.
 BULK_LEAVES_ACCEPTED_MAX: Final = (
-    8192  # Maximum number of leaves that the responder accepts in a key query.
+    # Maximum number of Merkle leaves that the responding node accepts in one query that compares
+    # keys.
+    8192
 )
 # Maximum number of Merkle leaves that this node lists in a query that asks for records in bulk.
 # Listing more would block the event loop for milliseconds.
 BULK_LEAVES_SENT_MAX: Final = 1024
-# The size of a bulk transfer is limited to the background work that the node may do in this time,
-# or in one round trip if that is longer.
+# A bulk transfer of records is limited to the amount of background work that the node's budget
+# allows in this time. If one round trip takes longer, the round-trip time is used.
 BULK_BUDGET_US: Final = 20_000
 # If responses are slow, because of the network or a busy machine, a few large queries are faster
 # than many small ones.
-SIZE_FACTOR_MAX: Final = 8  # Maximum factor by which the limits on leaves and keys are multiplied.
+# Maximum factor by which a query's limits on Merkle leaves and keys are multiplied.
+SIZE_FACTOR_MAX: Final = 8
 # Queries grow with the round-trip time. Their size limits are multiplied by the measured round-trip
 # time divided by this value.
 BASE_ROUND_TRIP_US: Final = 20_000
 # A Merkle leaf with many records is compared in subranges of at most ``KEYS_MAX`` records. This is
 # the maximum number of subranges in one query.
 SUBRANGES_MAX: Final = 256
-# No more subranges are added to a query once building it has cost this many units of background
-# work (about one microsecond each).
+# A large Merkle leaf is compared in subranges of keys. No more subranges are added to a query once
+# building the query has cost this many units of background work (about one microsecond each).
 SUBRANGES_COST_MAX: Final = 50_000
-# A Merkle leaf that differs is compared again after this delay, because the difference may be only
-# a write in flight.
+# If a Merkle leaf differs between two replicas, it is compared again after this delay, because the
+# difference might be caused by a write that is still in flight.
 RECHECK_DELAY_US: Final = 400_000
-# A Merkle leaf that keeps changing during the comparison is left for the next diff. After this many
-# diffs, it is compared key by key anyway.
+# A Merkle leaf that keeps changing during a comparison is skipped until the next comparison. After
+# being skipped this many times, the leaf is compared key by key anyway.
 BUSY_ROUNDS_MAX: Final = 6
 QUERY_COST: Final = 30
 # A query that compares keys may always spend this many units of background work on reading records,
@@ -191,8 +194,8 @@ class ReplicaReader:
         leaves, all_known = self.trees.leaves, not self.trees.stale_count
         for first, last in spans:
             if all_known and last - first == 1 and not leaves[first]:
-                # Skip an empty leaf, because seeking to it would cost more than reading ten
-                # records.
+                # Skip an empty Merkle leaf, because seeking to its position would cost more than
+                # reading ten records.
                 continue
             lo = max(start, leaf_start(first))
             hi = min(end, leaf_start(last))
@@ -209,24 +212,25 @@ class ReplicaReader:
         return rows, end, cost
 
     def add_to_batch(self, batch: RepairBatch, key: bytes, stored: bytes | None) -> int:
-        """Add a local record to a repair batch if it may be sent, and return the cost."""
+        """Add a local record to a repair batch, unless it must not be sent. Return the cost."""
         partition = self.partition_of(leaf_of(key))
         if batch.peer in self.shared.ring.keepers(partition):
-            # Skip the record if the peer is a former owner that is only handing over its data,
-            # because such a peer accepts no more records.
+            # Skip the record if the peer is a former owner that is handing over its data, because
+            # such a peer accepts no more records.
             return 1
         generation = self.partitions.synced[partition]
         if generation < 0:
             batch.failed += 1
         if generation < 0 or not stored:
-            # The partition cannot be synced now, or the record has since been removed or damaged.
+            # The partition cannot be synced now, or the record was removed or damaged after it was
+            # compared.
             return 1
         if self.shared.ring.remote_entries:
-            # If the value expired long ago, drop its data before sending the record, because the
-            # peer may have done so already.
+            # If the value expired long ago, discard its data before sending the record, because the
+            # peer might already have discarded that data.
             stored = self.records.drop_data(key, stored)
-        # If this record is a tombstone, the peer may lack it because the peer has already removed
-        # it. Make it a candidate for removal here too.
+        # If this record is a tombstone, the peer might have removed its own copy already. Make the
+        # tombstone a candidate for removal on this node too.
         self.records.track_for_reaping(key, stored)
         size = batch.add(key, stored, generation)
         self.env.counters.exchange_sent += 1
@@ -244,9 +248,9 @@ class ReplicaReader:
     def charge_received(
         self, records: int, records_max: int = 2 * KEYS_MAX, units: int = RECORD_RECEIVED
     ) -> None:
-        """Charge the background budget for storing the records that a peer sends in a diff."""
-        # The count comes from a peer. Cap it, so that a wrong value cannot stall this node's
-        # background work.
+        """Charge the background budget for storing the records that a peer sends as repairs."""
+        # The record count comes from a peer. Cap the count, so that a wrong value cannot stall this
+        # node's background work.
         self.background.charge(min(max(records, 0), records_max) * units)
 
 
@@ -330,8 +334,8 @@ class MerkleDiff:
         self.pause_until = 0
         # The partitions that could not be compared completely.
         self.uncertain: dict[int, None] = {}
-        # How far the diff has progressed: it has finished with every partition for which
-        # ``position`` returns a lower value.
+        # How far the comparison has progressed. A partition is finished if the method ``position``
+        # returns a lower value than this for it.
         self.reached = 0
         # Whether the peer can compare a large Merkle leaf in parts (``SubrangesQuery``).
         self._supports_subranges = False
@@ -413,7 +417,8 @@ class MerkleDiff:
         """Compare these leaf ranges block by block, and repair the records that differ."""
         reader = self._reader
         shift = reader.block_shift
-        blocks = sorted(  # In reverse order, because blocks are popped from the end.
+        # Sort the blocks in reverse order, because they are popped from the end of the list.
+        blocks = sorted(
             [block for begin, end in spans for block in range(begin >> shift, end >> shift)],
             key=lambda block: (self.position(reader.partition_of(block << shift)), block),
             reverse=True,
@@ -525,10 +530,11 @@ class MerkleDiff:
     def _repair_leaves(self, leaves: list[int]) -> Work[None]:
         """Compare the records in these leaves, and repair those that differ."""
         reader = self._reader
-        start = leaf_start(leaves[0])  # All keys before this one have been compared.
+        start = leaf_start(leaves[0])  # The keys before ``start`` have already been compared.
         # Stack of the key ranges that remain to be compared.
         ranges = [(start, leaf_start(LEAVES))]
-        large_leaf = -1  # A leaf with more records than one query can list, or -1.
+        # A Merkle leaf that has more records than one query can list, or -1 if there is none.
+        large_leaf = -1
         while True:
             while len(ranges) > 1 and start >= ranges[-1][1]:
                 ranges.pop()
@@ -588,7 +594,7 @@ class MerkleDiff:
         """
         end = leaf_start(leaf + 1)
         bounds = [start]
-        hashes: list[int] = []  # One hash per subrange.
+        hashes: list[int] = []  # One hash for each subrange of keys.
         spent = 0
         while bounds[-1] < end and spent < SUBRANGES_COST_MAX and len(hashes) < SUBRANGES_MAX:
             self.progress_at = self._reader.env.now

@@ -28,15 +28,15 @@ from kvorum.wire.messages.lag import LagProbe, LagReport, Step, TargetProgress, 
 if TYPE_CHECKING:
     from kvorum.protocol.anti_entropy.sessions import AntiEntropy
 
-# If the replication lag is at most this long, writes are assumed to reach the other region as they
-# happen, without help from anti-entropy.
+# If the replication lag is at most this long, each write is assumed to be sent to the other region
+# as it happens, without help from anti-entropy.
 CURRENT_LAG_US: Final = 2_000_000
 
 Route = tuple[str, str]  # A source region and a target region.
 
 
 class _LocalWatermark(NamedTuple):
-    """The time up to which a region has all of another region's writes, on this node's clock."""
+    """The time up to which one region has all writes of another, in this node's clock."""
 
     watermark: int
     heard_at: int  # When this node last received a lag probe from the source region.
@@ -122,7 +122,7 @@ class ReplicationLag:
         return None if known is None else self._shared.env.now - known.watermark
 
     def last_heard(self, source: str) -> int | None:
-        """Return the lag from ``source`` to this region when ``source`` was last heard from."""
+        """Return the lag from ``source`` to this region at the last contact with ``source``."""
         known = self._watermarks.get((source, self._shared.ring.region))
         return None if known is None else known.heard_at - known.watermark
 
@@ -207,7 +207,8 @@ class ReplicationLag:
             task = self._tasks[route] = self._begin(target)
         finished = task.number if task.is_done() else 0
         stream = self._streams.get(target.region)
-        # This node sends no writes to the target region, because it is in that region itself.
+        # This node is itself in the target region, so it has no cross-region writes to that region
+        # to report.
         if stream is None:
             return TargetProgress(target.region, 0, 0, finished)
         stream.expire(now)
@@ -230,11 +231,14 @@ class ReplicationLag:
             return self._compare(target.task, self._local_owners())
         elif target.step == Step.COMPARE:
             return self._compare(target.task, self._remote_owners(target.region))
-        # This node has nothing to do in this step, which other members carry out.
+        # This node has nothing to do, because other members carry out this step of verifying the
+        # replication lag.
         return _Task(target.task, lambda: False)
 
     def _drain(self, number: int) -> _Task:
-        """Return a task that waits until the current hints and Raft entries have become records."""
+        """Return a task that waits until the current hints and Raft entries are
+        stored as records.
+        """
         hints = self._hints
         pending = [feature.drain_writes() for feature in self._shared.features]
         pending.append(lambda: hints.loaded and hints.count == 0)
@@ -246,7 +250,9 @@ class ReplicationLag:
         return _Task(number, is_done)
 
     def _local_owners(self) -> dict[int, tuple[int, ...]]:
-        """Return the owners of each moving partition that this node stores but does not own."""
+        """Return the owners of each moving partition that this node stores without
+        being an owner.
+        """
         return {
             partition.number: partition.owners
             for partition in self._partitions.held()

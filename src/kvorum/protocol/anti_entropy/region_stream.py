@@ -16,7 +16,7 @@ class RegionStream:
     __slots__ = ("_in_flight", "missed")
 
     def __init__(self) -> None:
-        # Maps a send time to the number of unconfirmed writes that were sent then, oldest first.
+        # The number of unconfirmed writes for each time of sending, oldest first.
         self._in_flight: dict[int, int] = {}
         self.missed = 0
 

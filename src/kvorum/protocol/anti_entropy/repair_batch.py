@@ -15,8 +15,8 @@ from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.batch_client import OK, STALE_GENERATION, ReplyHandler
 from kvorum.wire.record_runs import pack_run
 
-# Records for a peer that lacks many of them are packed into one message, called a run. The run is
-# sent when it reaches this size.
+# If a peer lacks many records, they are packed into bulk messages, called runs. A run is sent when
+# it reaches this many bytes.
 RUN_BYTES: Final = 32 << 10
 
 
@@ -55,7 +55,7 @@ class RepairBatch:
         self.failed = 0  # Number of records that were refused or lost.
 
     def add(self, key: bytes, stored: bytes, generation: int) -> int:
-        """Send a record, or buffer it to be sent in bulk. Returns its size in bytes."""
+        """Send a record, or buffer it to be sent in bulk. Returns the record's size in bytes."""
         self.pending += 1
         stored = with_local_dot(stored, NO_LOCAL_DOT)
         size = len(key) + len(stored)
@@ -144,9 +144,9 @@ class _RunDelivery(ReplyHandler):
     @override
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
         if status == STALE_GENERATION:
-            # The peer refused the records because it has a higher reap generation (it may have
-            # removed tombstones since). This call makes this node adopt that generation. Its result
-            # is not needed.
+            # The peer refused the records because it might have removed tombstones since they were
+            # read, which its higher reap generation indicates. Call ``read_again`` only to make
+            # this node adopt that generation. The returned record is not needed.
             self._batch.generations.read_again(self._key, payload, hinted=False)
         self._batch.finish(False, self._count)
 

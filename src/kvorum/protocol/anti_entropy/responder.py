@@ -41,12 +41,13 @@ from kvorum.wire.messages.anti_entropy import (
 )
 
 DiffQuery = BlocksQuery | LeavesQuery | RecordsQuery | SubrangesQuery
-# The budget of each step is divided by this number to get the part for reading records. The rest is
-# spent on sending them.
+# Each step spends 1 / ``READ_SHARE`` of its budget on reading records, and the rest on sending
+# them.
 READ_SHARE: Final = 3
-# After this time, the responder stops and responds with what it has compared so far.
+# After working on a query for this long, this node stops and responds with the results so far.
 RESPONSE_DEADLINE_US: Final = 1_000_000
-# A peer's Merkle diff is assumed to be still running for this long after its last query.
+# A peer's Merkle tree comparison is assumed to be still running for this long after the peer's last
+# query.
 PEER_DIFF_ACTIVE_US: Final = 2_000_000
 
 
@@ -66,7 +67,7 @@ class AntiEntropyResponder:
         # How much work the current step may do, in units of the background budget (about one
         # microsecond each).
         self._allowance = 0
-        # For each member, when its query was last received or worked on.
+        # For each member, when this node last received or worked on that member's query.
         self._active_at: dict[int, int] = {}
 
     def queue_query(self, member: int, query: DiffQuery) -> None:
@@ -77,7 +78,7 @@ class AntiEntropyResponder:
         self._active_at[member] = self.reader.env.now
 
     def is_serving(self, member: int) -> bool:
-        """Return whether this peer is currently running a diff against this node."""
+        """Return whether a peer is currently comparing its Merkle trees with this node's."""
         asked_at = self._active_at.get(member)
         return asked_at is not None and self.reader.env.now - asked_at < PEER_DIFF_ACTIVE_US
 
@@ -109,7 +110,8 @@ class AntiEntropyResponder:
                 self._work = None
             except EngineFailed:
                 self._work = None
-                return QUERY_COST  # The peer gets no response, and its diff will time out.
+                # Send no response. The peer's Merkle tree comparison will time out.
+                return QUERY_COST
         return 0
 
     def _process(self, query: DiffQuery) -> Work[None]:
@@ -151,7 +153,8 @@ class AntiEntropyResponder:
 
     def _compare_leaves(self, query: LeavesQuery) -> int:
         reader = self.reader
-        differing: dict[int, int] = {}  # This node's value for each leaf that differs.
+        # This node's hash for each Merkle leaf that differs from the peer's.
+        differing: dict[int, int] = {}
         unknown: list[int] = []
         leaves = query.leaves[: LEAVES_MAX * SIZE_FACTOR_MAX]
         for leaf, peer_value in zip(leaves, unpack_hashes(query.values), strict=False):
@@ -180,8 +183,9 @@ class AntiEntropyResponder:
                 self._active_at[self._member] = reader.env.now
                 if not (0 <= query.leaf < LEAVES and reader.can_compare(leaves)):
                     # The local replica cannot be compared now, for example because it is stale.
-                    # This response has no way to report an error, so report every range as
-                    # different. The peer then queries the keys, and that query reports the error.
+                    # This type of response cannot carry an error, so report every range as
+                    # different. The peer then sends a query for the keys, and the response to that
+                    # query carries the error.
                     return [*range(len(hashes))]
                 rows, at, cost = reader.read_records(leaves, at, end, self._allowance)
                 total ^= xor_of_hashes(rows)
@@ -201,11 +205,12 @@ class AntiEntropyResponder:
         theirs = dict(
             zip(query.keys[: KEYS_MAX * SIZE_FACTOR_MAX], unpack_hashes(query.hashes), strict=False)
         )
-        # Number of records that may still be compared.
+        # Number of further records that can be compared for this query.
         remaining = min(max(query.bulk_records_max, KEYS_MAX), BULK_RECORDS_MAX)
         # Keys of the records that this node lacks or has in a different version.
         wanted: list[bytes] = []
-        # Hashes of this node's versions, for the keys in ``wanted`` that it has.
+        # The hashes of this node's records for the keys in ``wanted``, omitting keys for which this
+        # node has no record.
         hashes: list[int] = []
         batch = RepairBatch(
             reader.shared, reader.generations, member, in_runs=query.bulk_records_max > 0
@@ -246,8 +251,8 @@ class AntiEntropyResponder:
     def _finish(
         self, member: int, query: RecordsQuery, response: RecordsResponse, batch: RepairBatch
     ) -> None:
-        """Respond to a query about keys, once all records sent for it are
-        acknowledged or failed.
+        """Respond to a key query, once every record sent for it has been acknowledged or has
+        failed.
         """
         if self._open.get(member) is query:
             del self._open[member]

@@ -56,26 +56,27 @@ EARLY_ROUND_DELAY_US: Final = (
     100_000
 )
 VERIFY_DELAY_US: Final = (
-    # After a Merkle diff has ended, the digests are compared again after this delay to check that
-    # the replicas are now equal.
+    # After a Merkle tree comparison has ended, the two nodes wait this long and then compare their
+    # digests (one hash over all shared records), to check that the replicas are now equal.
     500_000
 )
-DIFF_TIMEOUT_US: Final = 10_000_000  # A diff is abandoned if it makes no progress for this long.
-# The timeout doubles after each consecutive failure, up to this many times, because the peer may
-# just be slow.
+# A Merkle tree comparison is abandoned if it makes no progress for this long.
+DIFF_TIMEOUT_US: Final = 10_000_000
+# The timeout of a Merkle tree comparison doubles after each consecutive failure, because the peer
+# might just be slow. This is the maximum number of doublings.
 TIMEOUT_DOUBLINGS_MAX: Final = 3
 # A Merkle diff that repairs at most this many records is considered normal under load. More repairs
 # suggest that the replicas were separated by a network partition.
 NORMAL_REPAIRS_MAX: Final = 100
-# Peers in different regions first compare only the partitions in which both are the first owner.
-# After this many Merkle diffs, they compare all shared partitions, even if many records still
-# differ.
+# Two peers in different regions begin by comparing just the partitions for which each is the first
+# owner in its region. After this many Merkle tree comparisons, they compare all shared partitions,
+# even if many records still differ.
 FIRST_OWNED_DIFFS_MAX: Final = 4
 NO_COMPLETENESS_REPORT: Final = CompleteReplicas(b"", b"")
 
 
 class AntiEntropySession:
-    """The anti-entropy state for one peer. It persists across connections."""
+    """The anti-entropy state for one peer, which is kept across reconnections."""
 
     __slots__ = (
         "_anti_entropy",
@@ -108,33 +109,36 @@ class AntiEntropySession:
         # owner in their region. This keeps several pairs of owners from sending the same records
         # between regions.
         self.first_owned_only = is_remote
-        # Number of diffs by either side since ``first_owned_only`` was set.
+        # Number of Merkle tree comparisons that either node has started since ``first_owned_only``
+        # was set.
         self.first_owned_diffs = 0
-        # Whether the last Merkle diff with this remote peer was skipped. Under load, every second
-        # diff is skipped (see ``AntiEntropy._defers``).
+        # Whether the last Merkle tree comparison with this peer in another region was skipped.
+        # Under load, every second comparison is skipped (see ``AntiEntropy._defers``).
         self.has_deferred = False
-        self.peer_diff_number = -1  # The sequence number of the peer's latest diff.
+        # The sequence number of the latest Merkle tree comparison that the peer has started.
+        self.peer_diff_number = -1
         self.compared: list[int] = []  # The partitions that the current diff compares.
-        # The requests for a complete comparison, made to verify the replication lag, that the
-        # current Merkle diff will satisfy.
+        # To verify the replication lag, a node can request a complete comparison with a peer. These
+        # are the requests that the current Merkle diff will satisfy.
         self.comparisons: list[Comparison] = []
-        # The peer's latest report of the partitions for which it has all records.
+        # The peer's latest report of which partitions it has all records for.
         self.peer_completeness = NO_COMPLETENESS_REPORT
-        # The partitions that both nodes hold. Change them only through ``share``.
+        # The partitions that both nodes store. Always use the method ``share`` to change this set.
         self.shared: dict[int, None] = {}
         # The cached result of the ``partitions`` property, or empty if it must be recomputed.
         self._partitions: list[int] = []
         # The cached result of the ``spans`` property, or empty if it must be recomputed.
         self._spans: list[tuple[int, int]] = []
         self.diff: MerkleDiff | None = None
-        # For each Merkle leaf, the number of diffs that skipped it because it was being written to.
+        # For each Merkle leaf, the number of comparisons that skipped the leaf because it was
+        # receiving writes.
         self.busy_leaves: dict[int, int] = {}
-        # How many times this node had lost records (``CatchUp.losses``) when the current Merkle
-        # diff began. A later loss means that the diff must be repeated.
+        # This node's count of data loss events (``CatchUp.losses``) when the current Merkle diff
+        # began. If the count rises during the diff, the diff must be repeated.
         self.losses = 0
-        self.epoch = 0  # The topology epoch when the current diff began.
-        # The time since which the two nodes' digests have always been equal. It is ``UNEQUAL`` if
-        # they differ, and ``NOT_COMPARED`` before the first comparison.
+        self.epoch = 0  # The topology version (epoch) at the start of the current Merkle diff.
+        # The time since which every comparison has found the two nodes' records equal. The value is
+        # ``UNEQUAL`` if the records differ, and ``NOT_COMPARED`` before the first comparison.
         self.equal_since = NOT_COMPARED
         self.failures = 0  # Number of consecutive diffs that failed.
         # When the next anti-entropy round with this peer starts, or -1 if none is scheduled.
@@ -185,17 +189,17 @@ class AntiEntropySession:
             self.first_owned_only = False
 
     def schedule(self, time: int) -> None:
-        """Schedule the next round for ``time``."""
+        """Schedule the next anti-entropy round with this peer for ``time``."""
         self._due_at = time
         self._anti_entropy.timers.at(time, self.on_timer)
 
     def schedule_by(self, time: int) -> None:
-        """Schedule the next round for ``time``, unless it is already scheduled earlier."""
+        """Schedule the next anti-entropy round for ``time``, unless one is scheduled earlier."""
         if self._due_at < 0 or time < self._due_at:
             self.schedule(time)
 
     def on_timer(self) -> None:
-        """Start the next round, unless it has been rescheduled."""
+        """Start the next anti-entropy round, unless that round has been rescheduled."""
         if 0 <= self._due_at <= self._anti_entropy.env.now:
             self._due_at = -1
             self._anti_entropy.on_due(self)
@@ -245,7 +249,7 @@ class AntiEntropy(Task):
         self._responder = AntiEntropyResponder(self._reader)
         self.sessions: dict[int, AntiEntropySession] = {}
         self.lag = ReplicationLag(shared, partitions, catch_up, hints, self)
-        # For each partition, the members with which this node compares it.
+        # For each partition, the members with which this node runs anti-entropy.
         self._sync_peers: dict[int, tuple[int, ...]] = {}
         self.shift = shared.ring.shift
         self.on_topology(range(shared.ring.partitions))
@@ -341,9 +345,7 @@ class AntiEntropy(Task):
                 session.schedule_by(self.env.now + self._jitter(EARLY_ROUND_DELAY_US))
 
     def _requested(self, session: AntiEntropySession) -> list[int]:
-        """Return the sorted partitions for which a complete comparison with a peer
-        was requested.
-        """
+        """Return the partitions that still need a requested comparison with a peer, sorted."""
         return sorted(
             {
                 partition
@@ -355,8 +357,9 @@ class AntiEntropy(Task):
     # Rounds.
 
     def on_open(self, member: int) -> None:
-        """Schedule early anti-entropy with a reconnected member, as either may have
-        missed writes.
+        """Schedule early anti-entropy with a member that has reconnected.
+
+        Either node might have missed writes while they were disconnected.
         """
         session = self.sessions.get(member)
         if session is not None:
@@ -386,7 +389,10 @@ class AntiEntropy(Task):
             self._responder.forget(member)
 
     def on_due(self, session: AntiEntropySession) -> None:
-        """Start a round, unless a diff is running. A diff that has timed out is abandoned first."""
+        """Start an anti-entropy round, unless a Merkle diff is still running.
+
+        A diff that has timed out is abandoned first.
+        """
         env = self.env
         if self.sessions.get(session.member) is not session:
             return  # This node no longer shares any partition with the member.
@@ -405,10 +411,10 @@ class AntiEntropy(Task):
         message = AntiEntropyDigest(self._shared.ring.epoch, digest or 0, digest is not None, asks)
         if env.send(member, message):
             env.counters.exchange_rounds += 1
-        # The two nodes take turns starting rounds, one interval apart, so this node normally waits
-        # two intervals. Wait less if this node needs a completed comparison, because this round may
-        # not provide one. For example, digests are not compared while one node has an older
-        # topology.
+        # The two nodes take turns starting anti-entropy rounds, one interval apart, so this node
+        # normally waits two intervals. Retry sooner if this node is waiting for a comparison to
+        # complete, because the current round might not complete one. For example, nothing is
+        # compared while one node has an older topology.
         retry_soon = is_requested or (
             is_catching_up and (digest is None or bool(self._partitions.with_unsynced_owners))
         )
@@ -417,15 +423,13 @@ class AntiEntropy(Task):
         )
 
     def _jitter(self, time: int) -> int:
-        """Add up to 12.5% of jitter to ``time``, so that the rounds of different pairs do not
-        coincide.
+        """Add up to 12.5% of jitter to ``time``, to spread out the rounds of
+        different node pairs.
         """
         return time - time // 8 + self.env.random.randrange(time // 4 + 1)
 
     def _digest(self, session: AntiEntropySession) -> int | None:
-        """Return the hash over all partitions shared with the peer, or None if it
-        is not known yet.
-        """
+        """Return the hash over all partitions shared with the peer, or None if not yet known."""
         trees = self._reader.trees
         if trees.stale_count and any(
             trees.first_stale(first, end) >= 0 for first, end in session.spans
@@ -481,8 +485,8 @@ class AntiEntropy(Task):
                 env.send(session.member, self._completeness_report(session))
             env.send(session.member, AntiEntropyDigest(epoch, digest or 0, digest is not None))
         if theirs.is_valid and theirs.digest == digest:
-            # The digests are equal, so abandon any running Merkle diff. Such a diff may be stuck
-            # waiting for a response that was lost.
+            # The two nodes have identical records, so abandon any running Merkle diff. The diff
+            # might be stuck waiting for a response that was lost.
             session.diff = None
             env.counters.exchange_equal += 1
             if session.equal_since < 0:
@@ -499,8 +503,8 @@ class AntiEntropy(Task):
             return
         if theirs.is_valid and digest is not None:
             session.equal_since = UNEQUAL
-        # Start a Merkle diff, unless the peer has asked for this node's digest. In that case the
-        # peer starts the diff itself.
+        # Start a Merkle diff, unless the peer has asked for this node's digest (the hash over all
+        # shared records). In that case the peer starts the diff itself.
         if not theirs.wants_digest:
             self._begin_diff(session)
 
@@ -522,7 +526,9 @@ class AntiEntropy(Task):
     # Merkle diffs.
 
     def _begin_diff(self, session: AntiEntropySession) -> None:
-        """Start a diff, unless the peer is already running one or it can wait for a later round."""
+        """Start a Merkle diff, unless the peer is already running one or the diff
+        can be deferred.
+        """
         env = self.env
         is_catching_up = self._catch_up.waits_for(session.member)
         requested = [] if session.first_owned_only else self._requested(session)
@@ -572,15 +578,16 @@ class AntiEntropy(Task):
         return session.has_deferred
 
     def _first_partition(self, session: AntiEntropySession) -> int:
-        """Return the partition at which to start a diff while this node is catching up.
+        """Return the partition at which to start a Merkle diff when this node lacks records.
 
-        Each peer gets a different starting point, so that no two peers send the same records.
+        The diff with each peer starts at a different partition, so that no two peers send the same
+        records.
         """
         index = list(self.sessions).index(session.member)
         return session.partitions[len(session.partitions) * index // len(self.sessions)]
 
     def resume(self, diff: MerkleDiff) -> None:
-        """Queue the next step of a diff, after its pause if it has one."""
+        """Queue the next step of a Merkle diff, after any pause that the diff has requested."""
         session = self.sessions.get(diff.member)
         if session is None or session.diff is not diff:
             return

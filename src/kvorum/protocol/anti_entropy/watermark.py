@@ -35,7 +35,9 @@ class _Reported:
 
     @property
     def streamed_until(self) -> int:
-        """The time before which none of the member's writes to the region is still in flight."""
+        """The time before which all of the member's writes to the target region
+        have left flight.
+        """
         return self.report.probe_sent_at - self.progress.in_flight_for
 
 
@@ -57,8 +59,8 @@ class Watermark:
         self._joining: set[int] = set()
         self._has_gap = True
         self._verifying_since = 0
-        # Whether a write may have been missed since the running verification began. If so, another
-        # verification is needed after it.
+        # Whether the target region might have missed a write since the current verification of its
+        # data began. If so, another verification must follow.
         self._has_newer_gap = False
         self.time: int | None = None
         self.is_revoked = False
@@ -88,7 +90,7 @@ class Watermark:
         self._has_gap = self._has_newer_gap = True
 
     def on_report(self, member: int, report: LagReport, progress: TargetProgress) -> None:
-        """Handle a member's lag report, which was made under the same topology as this node's."""
+        """Handle a member's lag report. The member and this node must have the same topology."""
         before = self._reported.get(member)
         self._reported[member] = _Reported(report, progress)
         is_target = member in self._targets
@@ -116,7 +118,7 @@ class Watermark:
         self._begin(Step.NONE)
 
     def advance(self, now: int) -> None:
-        """Advance the verification and the watermark as far as the reports allow."""
+        """Use the members' reports to advance the verification and the replicated-up-to time."""
         if self.step == Step.NONE:
             if self._has_gap and self._can_verify():
                 self._verifying_since = now
@@ -156,9 +158,9 @@ class Watermark:
         if any(member not in reported for member in self._sources):
             return
         streamed_until = min(reported[member].streamed_until for member in self._sources)
-        # The watermark must not pass the time of the target region's latest report. A region that
-        # has stopped responding may have lost its data, or may have added members that this node
-        # does not know about.
+        # Do not claim that the target region has all writes beyond the time of its latest report. A
+        # region that has stopped responding might have lost its data, or might have added members
+        # that this node does not know about.
         answered_at = [
             reported[member].report.probe_sent_at for member in self._targets if member in reported
         ]

@@ -57,11 +57,15 @@ WRONG_LOGIN: Final = (
 
 
 class Caller(NamedTuple):
-    """An authenticated user and key. The key is checked again later, because it can be revoked."""
+    """An authenticated user and access key.
+
+    The key is checked again for later requests, because it can be revoked.
+    """
 
     user: str
     serial: int
-    secret: int = 0  # The number of the cluster secret from which the key was derived.
+    # The number of the cluster secret from which the user's access key was derived.
+    secret: int = 0
 
 
 class Access:
@@ -96,16 +100,16 @@ class Access:
         self._secrets = dict(enumerate(secrets))  # The secrets by number. Numbers are never reused.
         self._next_secret = len(secrets)
         self._newest = 0
-        # The users that have been logged during the current minute for using a key derived from an
-        # old cluster secret.
+        # The users for whom the use of an outdated access key has already been logged in the
+        # current minute. Such a key was derived from an old cluster secret.
         self._reported_old_keys: dict[Caller, None] = {}
         self._minute = 0
         self._accounts = Accounts(node.tables, secrets[0], ca)
         self._limits = node.limits
         self._tables = node.registry
         self._users = node.tables.users
-        # Cache of the gets and puts that were allowed for users without a rate limit. It is cleared
-        # whenever users, rights or secrets change.
+        # Cache of positive authorization decisions for gets and puts, kept only for users without a
+        # rate limit. The cache is cleared whenever users, rights or secrets change.
         self._allowed_cache: dict[tuple[Caller, int, str], None] = {}
         # The user registry's change counter when ``_allowed_cache`` was last cleared. The cache is
         # outdated if the counter has moved on.
@@ -113,7 +117,9 @@ class Access:
         self.is_required = is_required
 
     def renew(self, secrets: tuple[bytes, ...], ca: bytes) -> None:
-        """Replace the secrets. This also affects clients that have already authenticated."""
+        """Replace the cluster secrets. This also affects clients that have already
+        authenticated.
+        """
         numbers = {secret: number for number, secret in self._secrets.items()}
         for secret in secrets:
             if secret not in numbers:
@@ -125,8 +131,9 @@ class Access:
         self._allowed_cache.clear()
 
     def log_in(self, name: str, key: str, peer: str) -> Caller | None:
-        """Authenticate a user name and key. On failure, log the address ``peer``
-        and return None.
+        """Authenticate a user by name and access key.
+
+        On failure, log the client's address ``peer`` and return None.
         """
         presented = key.encode()
         return self.authenticate(
@@ -148,7 +155,8 @@ class Access:
             return caller
         env = self._node.env
         env.counters.logins_refused += 1
-        # Do not log the user name, because a client may have sent its key in that field by mistake.
+        # Do not log the user name, because a client might have sent its access key in that field by
+        # mistake.
         env.report("login_refused", peer=peer)
         return None
 
@@ -161,9 +169,7 @@ class Access:
         return user is not None and user.first <= caller.serial <= user.last
 
     def refusal(self, caller: Caller, need: RequiredRight) -> str:
-        """Return an error message if the caller lacks the required right, or else
-        an empty string.
-        """
+        """Return an error message if the caller lacks the required right, and otherwise ""."""
         if not self._is_valid(caller):
             return WRONG_LOGIN
         if caller.user == OWNER:
@@ -196,7 +202,7 @@ class Access:
         )
 
     def _report_old_key(self, caller: Caller) -> None:
-        """Log, at most once a minute, that a user's key was derived from an old cluster secret.
+        """Log, at most once a minute, that a user's access key comes from an old cluster secret.
 
         Such a key stops working when the old secret is removed.
         """
@@ -231,7 +237,7 @@ class Access:
         return "" if settings is None else settings.name
 
     def allowed(self, client: ClientChannel, caller: Caller, payloads: list[bytes]) -> list[bytes]:
-        """Return the requests that the caller may make, and send refusals for the others."""
+        """Return the requests that the caller is authorized to make, and refuse the others."""
         allowed = []
         for payload in payloads:
             if self._check_request(client, caller, payload):
@@ -248,8 +254,8 @@ class Access:
             )
         table = table_in(payload)
         if not table:
-            # Let the malformed frame through, because the node rejects it when it decodes the
-            # request.
+            # Let the malformed frame through, because the node will reject the frame while decoding
+            # it.
             return True
         if kind == PUT:
             kind += frame_flags(payload) & WHOLE_RECORD
@@ -274,8 +280,8 @@ class Access:
         if not any(self._users.limit(caller.user, limit) for limit in LIMITS):
             if len(self._allowed_cache) > ALLOWED_CACHE_MAX:
                 self._allowed_cache.clear()
-            # Cache the decision only for a key derived from the newest cluster secret. Uses of
-            # older keys must keep reaching the code that logs them.
+            # Cache the decision only if the access key was derived from the newest cluster secret.
+            # Uses of older keys are logged, and a cached decision would skip that logging.
             if caller.secret == self._newest:
                 self._allowed_cache[request] = None
             return True
@@ -288,8 +294,8 @@ class Access:
         needs = self.required_rights(message)
         for need in needs:
             if text := self.refusal(caller, need):
-                # A client may have sent a message type that is meant for members, and those types
-                # have no request number.
+                # The request number can be missing, because a client could send a type of message
+                # that is meant only for members, and those types have no such field.
                 number = getattr(message, "request", 0)
                 client.refuse(number, NotAllowed(text))
                 return False

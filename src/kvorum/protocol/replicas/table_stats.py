@@ -27,7 +27,8 @@ from kvorum.protocol.replicas.table_positions import (
 )
 
 FIRST_KEY: Final = SPACE_RECORDS + b"\0\0"
-SEEK_ROWS: Final = 8  # Number of records that can be read in the time of one seek.
+# Number of records that can be read sequentially in the time that one seek takes.
+SEEK_ROWS: Final = 8
 
 # The saved statistics of one table: its id, record count, size in bytes, and the two parts of
 # ``TablePositions.encoded``.
@@ -101,11 +102,13 @@ class TableStatsIndex:
                 stats.bytes -= len(held)
                 self._entries -= 1
             if is_damaged(held):
-                # The old record was damaged, so it is unknown how it had been counted.
+                # The old record was damaged, so its contribution to the statistics is unknown and
+                # cannot be subtracted.
                 self.is_estimate = True
         if not held and copy is not None:
-            # Track the position of a new record. Do so also if it replaces a damaged record,
-            # because a scan may have skipped that one.
+            # Track the ring position of a new record. This includes a record that replaces a
+            # damaged one, because a scan might have skipped the damaged record and not tracked its
+            # position.
             stats.positions.add(key)
 
     def scanned(self, rows: list[tuple[bytes, bytes]], start: bytes, end: bytes) -> int:
@@ -168,15 +171,16 @@ class TableStatsIndex:
         return (0, 0) if stats is None else (max(0, stats.records), max(0, stats.bytes))
 
     def agrees_with(self, other: "TableStatsIndex") -> bool:
-        """Return whether two indexes have the same counts. Inexact counts agree with anything."""
+        """Return whether two indexes have the same counts, or True if either has only estimates."""
         if any(index.is_estimate or index.is_partial for index in (self, other)):
             return True
         tables = dict.fromkeys((*self._tables, *other._tables))
         return all(self.of(table_id) == other.of(table_id) for table_id in tables)
 
     def sizes(self) -> list[tuple[bytes, int, int]] | None:
-        """Return the id, record count and size of each non-empty table, or None
-        during a rebuild.
+        """Return the id, record count and size of each non-empty table.
+
+        The result is None while the statistics are being rebuilt.
         """
         if self.is_partial:
             return None
@@ -209,8 +213,8 @@ class TableStatsIndex:
         until = min(end, self.found_to)
         ranges: list[tuple[bytes, bytes]] = []
         if stats is not None:
-            # The count can be negative after the removal of a damaged record that was never
-            # counted.
+            # Clamp the record count, because it can be negative after the removal of a damaged
+            # record that was never counted.
             gap = SEEK_ROWS * PREFIXES // (max(self._entries, 0) + 1)
             for first, last in stats.positions.runs(prefix_of_bound(at), gap, most):
                 low, high = max(at, key_at(first)), min(until, key_at(last))
@@ -247,9 +251,7 @@ class TableStatsIndex:
 
 
 def _has_value(copy: bytes) -> bool:
-    """Return whether a stored record holds a value, even an expired one, and not
-    only tombstones.
-    """
+    """Return whether a stored record holds a value, expired or not, and not just tombstones."""
     if not copy:
         return False
     offset = record_offset(copy)

@@ -108,8 +108,8 @@ COUNTER: Final = Resolution.COUNTER
 VERSION_VECTOR_SIZE_MAX: Final = 16_384
 CONTEXT_BYTES_USUAL: Final = 4_096
 CONTEXT_BYTES_MIN: Final = CONTEXT_HEAD_BYTES + CHECKSUM_BYTES
-# A completed put is remembered so that retries are recognized. Its record is kept in memory with it
-# only if the record has at most this many bytes.
+# A completed put is remembered, so that retries are recognized. The record that the put wrote is
+# kept in memory too, but only if the record has at most this many bytes.
 RETAINED_RECORD_BYTES_MAX: Final = 1024
 HASH_COLLISION: Final = "this key cannot be stored, because a different key has the same hash"
 
@@ -127,7 +127,7 @@ class NotWritten(Exception):
 
 @mypyc_attr(acyclic=True, free_list_len=1)
 class CreatedVersion:
-    """The version that a put has created. It is kept for as long as retries are deduplicated."""
+    """The version that a put has created, kept in memory while the put can still be retried."""
 
     __slots__ = ("_created", "_response", "_write", "clock", "copy", "dot")
 
@@ -135,12 +135,12 @@ class CreatedVersion:
         """``clock`` is the new value's timestamp, and ``copy`` is the key's whole stored record."""
         self.dot = dot
         self.clock = clock
-        # The record to send to the other replicas. It is read from the store again if a peer
-        # refuses it as outdated, or if ``release`` has freed it.
+        # The record to send to the other replicas. The record is read from the store again if a
+        # peer refuses it as outdated, or if the method ``release`` has freed it.
         self.copy = copy
         self._created = copy
-        # The cached result of ``response``. It and a summary of the write remain available after
-        # ``release`` has freed the record.
+        # The cached result of the method ``response``. This result and a summary of the write
+        # remain available after ``release`` has freed the record.
         self._response = (b"", 0)
         self._write = (False, b"", b"")
 
@@ -165,8 +165,9 @@ class CreatedVersion:
         return context_of_dots(key, seen, self.clock), count_siblings(record, self.dot, wall)
 
     def release(self, key: bytes, wall: int) -> None:
-        """Free the record of a completed put. It is read from the store if it must
-        be sent again.
+        """Free the memory of a completed put's record.
+
+        If the record must be sent again, it is read from the store.
         """
         self._response = self.response(key, wall)
         self._write = self._written()
@@ -182,12 +183,10 @@ class CreatedVersion:
         self._write = (put.is_delete, put.content_type, xxh3_128_digest(put.value))
 
     def is_same_write(self, put: PutRequest) -> bool:
-        """Return whether ``put`` is the same write as this one, with the same kind,
-        type and value.
-        """
+        """Return whether ``put`` has the same operation, content type and value as this write."""
         if put.is_record or put.is_touch:
-            # Writes of a whole record and changes of only the expiry time are idempotent, so they
-            # need not be compared. Repeating them is harmless.
+            # Skip the comparison for a write of a whole record, and for a write that changes only
+            # the expiry time. Both are idempotent, so repeating them is harmless.
             return True
         return self._written() == (put.is_delete, put.content_type, xxh3_128_digest(put.value))
 
@@ -224,18 +223,18 @@ class VersionWriter:
         self._store = shared.store
         self._records = records
         self.clock = clock
-        # The clock for tables that keep siblings, where timestamps do not resolve conflicts. It is
-        # separate from ``clock``, which last-write-wins tables use, so that writes to sibling
-        # tables cannot push that clock ahead while the wall clock is wrong.
+        # The clock for tables that keep siblings, where timestamps do not resolve conflicts.
+        # Last-write-wins tables use the separate ``clock``, so that writes to other tables cannot
+        # push their timestamps ahead while the wall clock is wrong.
         self.plain_clock = HybridClock(clock.last, clock.max_clock_skew)
-        # Whether the id of this data store, under which it creates versions, is known to be unique.
-        # An id that was generated at this start is unique, but a copy of the disk may be using an
-        # older id too.
+        # Whether the id of this data store is known to be unique. The id is part of every version
+        # that the store creates. An id that was generated at this startup is unique, but an id from
+        # an earlier startup might also be in use on a copy of the disk.
         self.confirmed = not shared.store.clean_start
-        # Peers cannot receive a larger record.
+        # The maximum size of a record in bytes. Peers cannot receive a larger record.
         self._record_bytes_max = shared.config.record_bytes_max
-        # If not empty, this data store needs a new id before it creates another version, and this
-        # is the reason.
+        # The reason why this data store needs a new id before it creates another version, or an
+        # empty string if it needs none.
         self._renewal_reason = ""
 
     def create_version(
@@ -287,9 +286,10 @@ class VersionWriter:
     def _put_with_new_actor(
         self, held: bytes, context: bytes, clock: int, expiry: int, put: PutRequest
     ) -> bytes | None:
-        """Apply a plain put to a record that this node has no actor for yet, and create one.
+        """Apply a plain put to a record that this node has no writer id for yet.
 
-        An actor is the writer id under which this node appears in the record's version vector.
+        This creates the writer id (actor) under which this node appears in the record's version
+        vector.
         """
         store = self._store
         if not store.upcoming_stamp:
@@ -430,7 +430,7 @@ class VersionWriter:
                 highest_clock(record) if record else 0, context_clock(context) if context else 0
             )
             # If this put copies the value of an earlier write, ``put.after`` is that write's
-            # timestamp. Use the next timestamp after it, so that any write that happened later
+            # timestamp. Add just 1 to that timestamp, so that any write that followed the original
             # still wins.
             clock = put.after + 1 if put.after else self.clock.last
         else:
@@ -527,9 +527,7 @@ class VersionWriter:
         raise NotWritten(TOO_LARGE, text)
 
     def _check_bounded(self, record: bytes, context: bytes) -> None:
-        """Raise ``NotWritten`` if a context would take the record's version vector
-        over its limit.
-        """
+        """Raise ``NotWritten`` if a causal context would make the version vector too large."""
         known = 0
         if record:
             if has_same_dots(context, record):
@@ -566,8 +564,9 @@ class VersionWriter:
                 "the clocks of all nodes are synchronized"
             )
             raise NotWritten(BAD_CONTEXT, text)
-        # The clock may not pass the upper bound that is stored on disk (the lease). Check the wall
-        # time before using it, because a wall time beyond that bound may be wrong by hours.
+        # Timestamps must not exceed the upper bound that is stored on disk (the lease). Check the
+        # wall time against that bound before advancing the clock, because a wall time beyond the
+        # bound could be wrong by hours.
         if wall > clock.lease or clock.tick_above(wall, floor) > clock.lease:
             raise NotWritten(
                 OVERLOADED,
@@ -597,8 +596,8 @@ class VersionWriter:
             stamp = store.next_stamp()
         except OSError as error:
             raise _no_new_id(error) from error
-        # Read ``store_id`` only after ``stamp`` has been allocated, because allocating a stamp can
-        # give the store a new id.
+        # Read ``store_id`` only after ``stamp`` has been allocated, because the allocation can
+        # change the id of the data store.
         return make_dot(make_actor(store.store_id, stamp), 1)
 
     def _is_ahead(self, actor: bytes, counter: int, record: bytes, context: bytes) -> bool:
@@ -699,7 +698,7 @@ class VersionWriter:
         self.confirmed = not self._renewal_reason
 
     def _renew_unconfirmed_id(self) -> None:
-        """Give the data store a new id, because the current one may not be safe to write under.
+        """Give the data store a new id, because writing under the current id might be unsafe.
 
         Raises ``NotWritten``.
         """

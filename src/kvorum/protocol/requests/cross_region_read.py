@@ -60,7 +60,7 @@ class RemoteRegionRead(ReplyHandler):
 
     @override
     def on_later(self, peer: int) -> None:
-        """Retry an owner that is busy. Giving up could return a result that lacks its records."""
+        """Retry the read on a busy owner, because the result could otherwise lack its records."""
         owner = self._owner
         if owner is None or owner.member != peer or self.get.answered:
             return
@@ -78,8 +78,8 @@ class RemoteRegionRead(ReplyHandler):
         ):
             return
         if status == STALE_GENERATION:
-            # Stop waiting for this owner. It may have removed tombstones since the read began, so
-            # the whole read starts again under its higher reap generation.
+            # Stop waiting for this owner. The owner might have removed tombstones since the read
+            # began, so the records read so far could be outdated, and the whole read starts again.
             self._owner = None
             self.get.on_refusal(peer, status, payload)
             return

@@ -17,9 +17,10 @@ from kvorum.protocol.replicas.record_sender import LOST, RecordSender
 from kvorum.protocol.requests.replica_set import RemoteReplica
 from kvorum.wire.batch_client import OK, OP_CROSS_REGION_PUT, STALE_GENERATION, pack_put
 
-OWNERS_TRIED_MAX: Final = 3  # Maximum number of owners that are tried for one write.
-# Maximum number of retries of one write when the remote owner responds that it is temporarily
-# unable to accept it (``LATER``).
+# Maximum number of owners in another region that are tried for one write.
+OWNERS_TRIED_MAX: Final = 3
+# How often a write is retried if the remote owner responds that it is temporarily unable to accept
+# the write (``LATER``).
 RETRIES_MAX: Final = 3
 
 
@@ -65,8 +66,9 @@ class CrossRegionWrite(RecordSender):
             if owner.is_responsive and self.send(copy, generation):
                 return
         if not self._was_sent:
-            # No owner is responsive, so try a slow one. If the write were not sent at all, the
-            # reported replication lag would grow until anti-entropy had compared the regions.
+            # No owner in the other region is responding in time, so try a slow one. If the write
+            # were not sent at all, the reported replication lag would grow until anti-entropy had
+            # compared the regions.
             for owner in self._owners:
                 self.peer = owner.member
                 if owner.link.alive and self.send(copy, generation):
@@ -75,7 +77,7 @@ class CrossRegionWrite(RecordSender):
 
     @override
     def send(self, copy: bytes, generation: int) -> bool:
-        """Send the record to the current owner. Return whether it could be queued."""
+        """Send the record to the current owner. Return whether the record could be queued."""
         env = self._shared.env
         self.copy, self._generation = copy, generation
         links = env.large_links if len(copy) > env.large_bytes else env.links
@@ -106,9 +108,9 @@ class CrossRegionWrite(RecordSender):
     @override
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
         if status == STALE_GENERATION:
-            # The owner has a higher reap generation, so read the record again and resend it. If the
-            # record is not found here, the write counts as undelivered, because it may exist only
-            # in a hint.
+            # The owner might have removed tombstones since the record was read, so read the record
+            # again and resend it. If this node no longer finds the record, the write counts as
+            # undelivered, because the record could exist only in a hint.
             stored, generation = self._generations.read_again(self.key, payload, False)
             if stored and not self._ended and self.send(stored, generation):
                 return
@@ -116,9 +118,9 @@ class CrossRegionWrite(RecordSender):
 
     @override
     def on_later(self, peer: int) -> None:
-        """Retry the same owner, which could not accept the record yet.
+        """Retry the same owner, which was not ready to accept the record.
 
-        It may have been waiting to learn the partition's new reap generation.
+        For example, the owner can be waiting to learn the partition's new reap generation.
         """
         self._retries += 1
         if self._ended or self._retries > RETRIES_MAX or not self.send(self.copy, self._generation):

@@ -11,16 +11,16 @@ from collections import OrderedDict
 from typing import Final
 
 # One periodic sweep for expired puts examines up to this many clients and puts, or 1/128 of all
-# remembered puts if that is more. Fewer puts than that arrive between two sweeps, so the sweep
-# keeps up.
+# remembered puts if that is more. This exceeds the number of puts that arrive between two sweeps,
+# so no backlog builds up.
 SWEEP_STEPS: Final = 1000
 SWEEP_SHIFT: Final = 7
-# When a client confirms that it has the responses to its earlier puts, one call forgets at most
-# this many of them. Later calls forget the rest.
+# Puts are forgotten once their client confirms that it has received the responses. One call forgets
+# at most this many puts, and later calls forget the rest.
 SETTLED_PER_CALL_MAX: Final = 1000
 
 # Values that ``recall`` can return instead of a put.
-SETTLED: Final = object()  # The client has already received the response.
+SETTLED: Final = object()  # The client has already received the response to the put.
 PUT_FORWARDED: Final = object()  # This node has forwarded the put to another owner.
 
 
@@ -35,11 +35,11 @@ class _ClientPuts:
     def __init__(self) -> None:
         self.latest = 0  # The sequence number that the client gave its latest put.
         self.added_at = 0  # The time at which the latest put was added.
-        # The latest put, or None if the client has confirmed its response or the put is too old to
-        # be retried.
+        # The client's latest put, or None if the client has confirmed receiving the response or if
+        # the put is too old to be retried.
         self.put: object | None = None
-        # The client has confirmed that it needs no response to any put with a lower sequence
-        # number, so those puts are forgotten.
+        # The lowest sequence number for which the client still needs a response. Puts with lower
+        # numbers are forgotten.
         self.lowest = 0
         # The puts before the latest one, oldest first, as a map from sequence number to (time
         # added, put). An ``OrderedDict`` finds its first entry in constant time, whereas a plain
@@ -48,7 +48,7 @@ class _ClientPuts:
 
 
 class PutIds:
-    """The puts that clients may still retry on this node.
+    """Remembers the puts that clients can still retry on this node.
 
     A client that has received all its responses is still remembered for twice the retry window, so
     that a delayed duplicate of one of its puts is recognized.
@@ -126,8 +126,9 @@ class PutIds:
         return SETTLED if counter < client_puts.lowest else None
 
     def _settle_earlier(self, puts: OrderedDict[int, tuple[int, object]], lowest_open: int) -> None:
-        # Remove confirmed puts only from the front, because puts arrive almost in the order of
-        # their counters. The periodic sweep removes the few that arrived out of order.
+        # Look for confirmed puts only at the front of the dictionary, because puts arrive almost in
+        # the order of their sequence numbers. The periodic sweep removes the few that arrived out
+        # of order.
         for _ in range(min(len(puts), SETTLED_PER_CALL_MAX)):
             if next(iter(puts)) >= lowest_open:
                 break

@@ -44,12 +44,12 @@ from kvorum.wire.batch_client import (
 if TYPE_CHECKING:
     from kvorum.protocol.requests.admission import Requests
 
-# How long a fallback node that has no space for an owner's hints is skipped.
+# How long to avoid a fallback node after it has reported that it has no space for an owner's hints.
 HINT_BACKOFF_US: Final = 1_000_000
 # Refusals after which the record is sent to a fallback node.
 FALLBACK_STATUSES: Final = (OVERLOADED, UNWRITABLE, NOT_READY)
-# A substitute for the payload of a ``STALE_GENERATION`` refusal. It is used to read a record again
-# when no peer has refused it.
+# An all-zero stand-in for the payload of a ``STALE_GENERATION`` refusal. The code that rereads a
+# record expects such a payload, and is given this one if no peer has refused the record.
 NO_STALE_REPORT: Final = bytes(16)
 
 
@@ -71,7 +71,7 @@ class PutFallbacks:
         # Bit mask of the owners for which a fallback node is already standing in.
         self._replaced = 0
         # If this node coordinates the put as a fallback node, its own hint stands in for the first
-        # owner that fails. This is true until that has happened.
+        # owner that fails. This flag is True while the hint has not been assigned to an owner yet.
         self._local_hint_unassigned = bool(replicas.my_bit & replicas.fallback_mask)
         # The mask of fallback nodes that were skipped because they could not accept the hint.
         self.skipped = 0
@@ -123,20 +123,18 @@ class PutFallbacks:
         ]
         for fallback, owner in self.absent_owner.items():
             # Readdress the hint to a current owner, because the fallback node would refuse a hint
-            # for a former one.
+            # for a former owner.
             if owner not in write_replicas:
                 self.absent_owner[fallback] = write_replicas[0]
 
     def restart(self, acked: int) -> None:
-        """For a retried put, make the fallback nodes available again, unless they
-        have the write.
-        """
+        """When a put is retried, allow reuse of the fallback nodes that do not have the write."""
         bits = self._replicas.bits
         self.assigned &= acked
         self.skipped = 0
         self._replaced = 0
-        # Do not clear ``absent_owner``, which maps each fallback node to its owner, because
-        # responses to the hints that were already sent may still arrive.
+        # Keep ``absent_owner``, which maps each fallback node to the owner that it stands in for.
+        # Responses to the hints that were already sent can still arrive.
         for fallback, owner in self.absent_owner.items():
             if bits[fallback] & acked:
                 self._replaced |= bits[owner]
@@ -175,8 +173,8 @@ class PutReplication(ReplyHandler):
     disk_needed: int  # How many of the ``w`` replicas must have the record on disk.
     sloppy: bool
     version: CreatedVersion
-    # The partition's reap generation when the record in ``version`` was read. A replica that has
-    # since moved to a higher generation, to remove tombstones, refuses the record.
+    # The partition's reap generation (a number that increases before each tombstone removal) when
+    # the record in ``version`` was read. A replica with a higher generation refuses the record.
     generation: int
     acked: int
     on_disk_mask: int
@@ -216,7 +214,7 @@ class PutReplication(ReplyHandler):
             return False
         copy = self.version.copy
         if self.answered and len(copy) > RETAINED_RECORD_BYTES_MAX:
-            # Release the large record, which was reread only for this message.
+            # Free the large record, which was read from the store just to send this message.
             self.version.copy = b""
         link = owner.large_link if len(copy) > self.env.large_bytes else owner.link
         epoch = self.replicas.epoch
@@ -226,8 +224,8 @@ class PutReplication(ReplyHandler):
                 # This is a former owner that is not acting as a fallback, so it does not need the
                 # record.
                 return True
-            # Clear the fallback node's failure bit, which is set if it was skipped earlier because
-            # it had no room for another owner's hints.
+            # Clear the fallback node's failure bit. The bit is set if the node was skipped earlier
+            # because it had no room for another owner's hints.
             self.failed &= ~owner.bit
             absent_owner = put_fallbacks.absent_owner[owner.member]
             entry = pack_hint(
@@ -287,7 +285,7 @@ class PutReplication(ReplyHandler):
                     self._send_to_fallback(owner.member)
 
     def resend_to(self, member: int) -> None:
-        """Send the record to a member that has reconnected, if it may have missed it."""
+        """Send the record to a member that has reconnected, if the member might have missed it."""
         owner = self.replicas.by_member.get(member)
         if owner is None:
             return
@@ -336,15 +334,15 @@ class PutReplication(ReplyHandler):
         finished = self.failed | self.acked
         pending = replicas.write_mask & ~finished  # Nodes that may still accept the write.
         if self.sloppy:
-            # Count the fallback nodes as possible replicas as long as any owner has not responded,
-            # because that owner may still time out and be replaced by one.
+            # As long as any owner has not responded, count the fallback nodes as possible replicas,
+            # because that owner can still time out and be replaced by a fallback node.
             if pending:
                 pending |= replicas.fallback_mask & ~finished
             elif self.put_fallbacks is not None:
                 pending = self.put_fallbacks.assigned & ~finished
         # These nodes will never confirm that the write is on disk: in-memory nodes, and nodes that
-        # have refused it, even after an earlier ack. Disconnected owners are not included, because
-        # they may return before the deadline.
+        # have refused the write, even after first acknowledging it. Disconnected owners are not
+        # included, because they could reconnect before the deadline.
         no_disk = replicas.volatile | self.failed
         if not replicas.sets:
             return put_verdict(
@@ -375,7 +373,7 @@ class PutReplication(ReplyHandler):
 
     @override
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
-        """Resend a record that was out of date. Otherwise count a failure and try a fallback."""
+        """Resend the record if it was refused as outdated. Otherwise try a fallback node."""
         owner = self.replicas.by_member.get(peer)
         if owner is None:
             return  # The peer has left the cluster.
@@ -383,9 +381,9 @@ class PutReplication(ReplyHandler):
             self._send_to(owner)
             return
         if status == OTHER_EPOCH:
-            # The peer refused the record because it was sent under another topology. If this node
-            # has the peer's topology by now, resend at once. Otherwise this node fetches that
-            # topology, and ``on_topology`` then resends the record.
+            # The peer refused the record because this node sent it under an outdated topology. If
+            # this node has since learned the peer's topology, resend at once. Otherwise this node
+            # fetches that topology, and ``on_topology`` then resends the record.
             if int.from_bytes(payload, "little") <= self.replicas.epoch:
                 self._send_to(owner)
             else:
@@ -421,8 +419,8 @@ class PutReplication(ReplyHandler):
 
     @override
     def on_lost(self, peer: int) -> None:
-        # Mark the peer as needing the record again even if the put has finished, because the client
-        # may retry the put.
+        # Note that the record must be sent to the peer again. Do so even if the put has finished,
+        # because the client could retry the put.
         bit = self.replicas.bits[peer]
         if not self.acked & self.on_disk_mask & bit:
             self.lost |= bit

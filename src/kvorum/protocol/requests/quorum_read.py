@@ -58,7 +58,8 @@ from kvorum.wire.client_frames import LWW as ANSWER_LWW
 SIBLINGS: Final = Resolution.SIBLINGS
 RESPONSE_FLAGS: Final = [0] * (max(Resolution) + 1)
 RESPONSE_FLAGS[Resolution.LWW] = ANSWER_LWW
-# For atomic tables, only range reads use these flags. Their gets are served by the Raft leader.
+# For atomic tables, only range reads use these response flags, because gets on atomic tables are
+# served by the Raft leader.
 RESPONSE_FLAGS[Resolution.ATOMIC] = Resolution.ATOMIC << RESOLUTION_SHIFT
 RESPONSE_FLAGS[Resolution.SET] = Resolution.SET << RESOLUTION_SHIFT
 RESPONSE_FLAGS[Resolution.MAP] = Resolution.MAP << RESOLUTION_SHIFT
@@ -74,8 +75,8 @@ class LocalState(Enum):
 
     # The local replica counts toward the quorum, whether or not it has a record for the key.
     COMPLETE = 0
-    # The local replica may lack acknowledged writes, so it counts toward the quorum only as a last
-    # resort.
+    # The local replica might lack acknowledged writes, so it counts toward the quorum only as a
+    # last resort.
     CATCHING_UP = 1
     # The local record is damaged or unreadable, or this node does not store the partition.
     UNUSABLE = 2
@@ -144,10 +145,13 @@ class QuorumRead(ReplyHandler):
         self.local_state = LocalState.UNUSABLE
         self.remote_state = RemoteState.NOT_STARTED
         self.queried = 0
-        self.counted = 0  # Replicas whose responses count toward ``r``.
-        self.catching_up = 0  # Owners that have responded, but may lack acknowledged writes.
+        # Bit mask of the replicas whose responses count toward the read quorum ``r``.
+        self.counted = 0
+        # Bit mask of the owners that have responded but might lack acknowledged writes.
+        self.catching_up = 0
         self.failed = 0
-        # The failed replicas that responded with a refusal, as opposed to being unreachable.
+        # Bit mask of the replicas that refused the read. It excludes replicas that failed because
+        # they were unreachable.
         self.refused = 0
         # The owners that have not been queried yet, with the best candidate last.
         self.unqueried_owners = NO_OWNERS
@@ -224,8 +228,8 @@ class QuorumRead(ReplyHandler):
     def _start_as_non_owner(self) -> None:
         """Start the read on a node that is not an owner of the key.
 
-        This node's record counts only if too few owners respond. It may also have no local data at
-        all, if it stopped being an owner after the request arrived.
+        This node's record counts only if too few owners respond. The node can also have no local
+        data at all, if it stopped being an owner after the request arrived.
         """
         replicas = self.replicas
         local_bit = replicas.my_bit & replicas.substitute_mask
@@ -315,7 +319,7 @@ class QuorumRead(ReplyHandler):
     # Responses and timeouts.
 
     def count_response(self, bit: int) -> None:
-        """Count the response of an up-to-date replica, and finish the read if it makes a quorum."""
+        """Count an up-to-date replica's response, and finish the read if the quorum is reached."""
         self.counted |= bit
         if self.answered:
             return
@@ -345,7 +349,8 @@ class QuorumRead(ReplyHandler):
                 self.on_stale_generation(payload)
             return
         if status == OTHER_EPOCH and int.from_bytes(payload, "little") > self.replicas.epoch:
-            # The peer has a newer topology. This node will fetch it, and then restart this read.
+            # The peer has a newer topology. This node will fetch that topology and then restart
+            # this read.
             return
         if status == RECORD_DAMAGED:
             self.on_damaged(peer)
@@ -448,7 +453,10 @@ class QuorumRead(ReplyHandler):
             self.on_quorum()
 
     def on_remote_read_failed(self) -> None:
-        """Finish without a remote response, or refuse if only other regions may have the data."""
+        """Finish the read although no other region has responded.
+
+        The read is refused if the data might exist only in other regions.
+        """
         self.remote_state = RemoteState.FINISHED
         if self.answered:
             return
@@ -469,7 +477,7 @@ class QuorumRead(ReplyHandler):
 
     @property
     def has_r_responses(self) -> bool:
-        """Whether there are ``r`` responses, including those of owners that are catching up."""
+        """Whether there are ``r`` responses, counting those of owners that might lack writes."""
         return (self.counted | self.catching_up).bit_count() >= self.r
 
     @property
@@ -497,7 +505,9 @@ class QuorumRead(ReplyHandler):
     # Describing the outcome.
 
     def response_flags(self) -> int:
-        """Return the response flags: the table's resolution, and how reliable the quorum is."""
+        """Return the response flags: the table's conflict resolution mode and the
+        quorum's quality.
+        """
         replicas = self.replicas
         flags = 0 if self.table.resolution is SIBLINGS else RESPONSE_FLAGS[self.table.resolution]
         if (
@@ -527,8 +537,8 @@ class QuorumRead(ReplyHandler):
     def repair_local(self, key: bytes, record: bytes) -> None:
         """Hook: merge a record into the local replica."""
         if self.replicas.hinted:
-            # Do not repair the local record, because it is only a hint. It is sent to the owners
-            # and removed when they return.
+            # Do not repair the local record, because it is only a hint. The hint is handed to the
+            # owners and removed when they are available again.
             return
         self.env.counters.own_repairs += 1
         copy = encode_stored_record(NO_LOCAL_DOT, self.partition_key, record)

@@ -69,8 +69,7 @@ class ChunkReader:
         self._inventory = inventory
         self._forward = Scanner(store)
         self._backward = Scanner(store, reverse=True)
-        # The time of the event loop iteration for which ``_served`` counts the chunks served to
-        # peers.
+        # The start time of the event loop iteration to which the count in ``_served`` applies.
         self._counted_at = -1
         self._served = 0
 
@@ -102,7 +101,7 @@ class ChunkReader:
         return RangeChunk(start, walk.at, dict(rows), damaged)
 
     def admit_peer_chunk(self) -> bool:
-        """Count a peer's request for a chunk. Return False if this iteration has served enough."""
+        """Count a peer's chunk request. Return False if the limit per loop iteration is reached."""
         now = self._env.now
         if now != self._counted_at:
             self._counted_at = now

@@ -58,8 +58,8 @@ from kvorum.wire.batch_server import BatchHandler
 from kvorum.wire.messages.ranges import RangeChunkInvalid, decode_chunk_query, encode_chunk_message
 from kvorum.wire.record_runs import unpack_run
 
-# A reason for refusing writes that lasts only for the current batch. The coordinator is told to
-# send them again.
+# A reason for refusing writes that applies to the current batch only. The coordinator is told to
+# send the writes again.
 RETRY_LATER: Final = "ask again"
 
 
@@ -97,19 +97,23 @@ class ReplicaHandler(BatchHandler):
         hints: Hints,
     ) -> None:
         super().__init__(durable=not shared.store.volatile)
-        # By partition: 1 if the replica is catching up, and so may lack acknowledged writes.
+        # For each partition, 1 if the local replica might still lack acknowledged writes, and
+        # otherwise 0.
         self.behind = partitions.behind
         self._shared = shared
         self._env = shared.env
         self._records = records
         self._generations = generations
-        # For each partition whose puts this node accepts, its reap generation, which a put must
-        # match. The other partitions have a negative number.
+        # For each partition, the reap generation (a number that increases before each tombstone
+        # removal) that a put must carry. The item is negative if this node accepts no puts for the
+        # partition.
         self._taken = partitions.writable
-        # For each partition that this node serves in any role, including as a fallback node, its
-        # reap generation. The other partitions have a negative number.
+        # For each partition, the reap generation (a number that increases before each tombstone
+        # removal). The item is negative unless this node serves the partition in some role, for
+        # example as a fallback node.
         self._current = partitions.current
-        # By partition: the topology epoch in which its assignment last changed.
+        # For each partition, the topology version (epoch) in which the partition's assignment last
+        # changed.
         self._epochs = partitions.epochs
         # Whether an operation has arrived from a coordinator with a newer topology.
         self.saw_newer_topology = False
@@ -167,9 +171,9 @@ class ReplicaHandler(BatchHandler):
             self.payload = str(error).encode()
             return MALFORMED
         if local_dot_of(copy) != NO_LOCAL_DOT:
-            # The record still contains the sender's private writer id (its local actor). Refuse it,
-            # because two nodes that write under the same id could give different writes the same
-            # version.
+            # The record still contains the sender's private writer id (its local actor). Refuse the
+            # record, because two nodes that write under the same id could give different writes the
+            # same version.
             counters.replica_refusals += 1
             self.payload = b"a record must be sent without the sender's local actor"
             return MALFORMED
@@ -267,7 +271,7 @@ class ReplicaHandler(BatchHandler):
         return MALFORMED
 
     def _holds_any(self, first: bytes, last: bytes) -> bool:
-        """Return whether a record, even a damaged one, may exist from ``first`` to ``last``."""
+        """Return whether any record, even a damaged one, might exist from ``first`` to ``last``."""
         try:
             rows = self._buffer.scan(first, last + b"\0", 1)
         except EngineFailed:
@@ -333,13 +337,13 @@ class ReplicaHandler(BatchHandler):
             return self._on_generation_mismatch(partition, local_generation, generation)
         if not as_fallback and self._generations.is_verifying(partition):
             self.payload = b""
-            # This node has just restarted, and is checking that its replica is not stale. That
-            # takes at most a second, so ask the coordinator to retry. A refusal could fail the put
-            # permanently.
+            # This node has just restarted, and is checking that its replica is not stale. The check
+            # takes at most a second, so ask the coordinator to retry. A refusal could make the put
+            # fail permanently.
             return LATER
         if epoch > self._ring.partition_epoch(partition):
-            # The coordinator has a newer topology, which may assign the partition to this node.
-            # Note that, so that this node fetches it.
+            # The coordinator has a newer topology, which might assign the partition to this node.
+            # Set a flag, so that this node fetches that topology.
             self.saw_newer_topology = True
             self.payload = b""
             return LATER
@@ -471,7 +475,8 @@ class ReplicaHandler(BatchHandler):
         return RANGE_CHUNK
 
     def _refuse_get(self, key: bytes, generation: int, epoch: int) -> int:
-        # Ignore the reason why writes are refused, because it does not apply to reads.
+        # Temporarily clear the reason for refusing writes, because that reason does not apply to
+        # reads.
         refusal, self._refusal = self._refusal, ""
         status = self._refuse(key, generation, epoch, True)
         self._refusal = refusal

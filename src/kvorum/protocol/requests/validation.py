@@ -71,7 +71,7 @@ def time_left(ttl: int, wall: int) -> int:
 
 
 def is_late(put: PutRequest) -> bool:
-    """Return whether a put that is older than the request timeout is a delayed first attempt.
+    """Return whether a put is a delayed first attempt, given that it is older than the timeout.
 
     A node receives such puts after it has been paused. No client is waiting for them anymore, and
     applying them could overwrite newer writes. A retry never counts as late, however long ago the
@@ -199,7 +199,10 @@ def _check_add(put: PutRequest, table: TableSettings) -> None:
 
 
 def plain_put_error(table: TableSettings) -> str:
-    """Return the error text for a plain put, or a change of the wrong type, to a CRDT table."""
+    """Return the error text for a put that does not fit the data type of a CRDT table.
+
+    Such a put is either a plain put, or a change that is meant for another CRDT type.
+    """
     kind = table.resolution.name.lower()
     elements = {Resolution.MAP: "NAME=VALUE", Resolution.COUNTER: "NUMBER"}
     element = elements.get(table.resolution, "ELEMENT")

@@ -84,10 +84,10 @@ class DropCleanup(Task):
         self._scanners.append(Scanner(shared.store, SPACE_HINTS, BEYOND_HINTS))
 
     def _end(self) -> None:
-        """Finish the cleanup of the scanned tables, and record that they have no records left."""
+        """Finish the cleanup, and note that the scanned tables have no records left."""
         shared, table_ids = self._shared, self._in_progress
-        # Also remove the damaged records of the dropped tables. The scans did not return them, but
-        # have put them on the store's list of quarantined keys.
+        # Also remove the damaged records of the dropped tables. A scan does not return a damaged
+        # record, but adds its key to the store's list of quarantined keys.
         for key in shared.store.buffer.quarantined():
             if key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET] in table_ids:
                 self._forget(key, b"")

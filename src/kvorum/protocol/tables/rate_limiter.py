@@ -35,7 +35,7 @@ Gate = Callable[[ClientChannel, bytes], ClientChannel | None]
 
 
 def table_in(payload: bytes) -> bytes:
-    """Return the table id in a get or put, or empty bytes for any other or a truncated frame."""
+    """Return the table id in a get or put frame, or ``b""`` for other or truncated frames."""
     if payload[0] == GET and len(payload) >= GET_HEAD_BYTES:
         return payload[TABLE_IN_GET : TABLE_IN_GET + TABLE_ID_BYTES]
     if payload[0] == PUT and len(payload) >= PUT_HEAD_BYTES:
@@ -44,14 +44,14 @@ def table_in(payload: bytes) -> bytes:
 
 
 class MeteredChannel(ClientChannel):
-    """Counts the bytes of one response against a table's limit, and passes it on to the client."""
+    """Counts a response's bytes against a table's rate limit, then sends it to the client."""
 
     __slots__ = ("_client", "_limits", "_subject")
 
     def __init__(self, limits: "RateLimiter", client: ClientChannel, subject: str) -> None:
         super().__init__()
-        # Copy the client's number of requests in flight to this wrapper, so that the limit on that
-        # number still applies.
+        # Copy the client's number of requests in flight to this wrapper, so that the limit on
+        # concurrent requests still applies.
         self.in_flight = client.in_flight
         client.begin_request()
         self._client = client
@@ -76,10 +76,10 @@ class RateLimiter:
     def __init__(self, shared: SharedState, tables: Tables) -> None:
         self._shared = shared
         self._tables = tables
-        # Keyed by subject (a user or a table) and kind of limit.
+        # The token buckets, keyed by subject (a user or a table) and kind of limit.
         self._buckets: dict[tuple[str, str], TokenBucket] = {}
         self._gate: Gate | None = None
-        # The tables that have a limit. While this is empty, callers can skip ``admit``.
+        # The tables that have a rate limit. If there are none, callers can skip ``admit``.
         self.limited_tables = tables.users.limited_tables
 
     def count(self, subject: str, name: str) -> Throttled | None:
@@ -110,8 +110,9 @@ class RateLimiter:
     def try_admit(
         self, client: ClientChannel, request: int, size: int, subject: str, name: str
     ) -> bool:
-        """Count a request of ``size`` bytes. If it is throttled, send a refusal and
-        return False.
+        """Count a request of ``size`` bytes against the rate limits.
+
+        If the request is throttled, send a refusal and return False.
         """
         throttled = self.count(subject, name)
         if throttled is not None:

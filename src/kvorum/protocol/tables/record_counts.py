@@ -15,7 +15,8 @@ from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages import TablesUpdate, TablesUpdated
 
-RESPONSE_TIMEOUT_US: Final = 1_000_000  # How long to wait for the other members.
+# How long to wait for the other members to report their record counts.
+RESPONSE_TIMEOUT_US: Final = 1_000_000
 # How long a completed count is reused for callers that cannot wait for a new one.
 CACHE_LIFETIME_US: Final = 10_000_000
 
@@ -56,9 +57,9 @@ class RecordCounter:
         self._reports: dict[int, list[tuple[bytes, int, int]]] = {}
         # The callbacks to run when the count in progress has finished.
         self._waiting: list[Callable[[], None]] = []
-        # The callbacks of requests that arrived while a count was already in progress. That count
-        # may miss writes that the clients made just before asking, so these requests wait for the
-        # next count.
+        # The callbacks of requests that arrived while a count was already in progress. These
+        # requests wait for the next count, because the current one could miss writes that their
+        # clients had just made.
         self._waiting_for_next: list[Callable[[], None]] = []
 
     @property
@@ -92,9 +93,10 @@ class RecordCounter:
             self._finish()
 
     def on_response(self, member: int, response: TablesUpdated) -> None:
-        """Record a member's table sizes.
+        """Store the table sizes that a member has reported.
 
-        A member sends none if it runs an older release or has not finished counting its records.
+        A member reports no sizes if it runs an older release or has not finished counting its
+        records.
         """
         if member in self._awaited:
             del self._awaited[member]
@@ -161,16 +163,15 @@ class RecordCounter:
         )
 
     def sizes_of(self, tables: Sequence[TableSettings]) -> list[tuple[bytes, int, int]]:
-        """Return the id, record count and size of tables, as far as they are known
-        without waiting.
-        """
+        """Return each table's id, record count and size, using only figures that are at hand."""
         if self._is_fresh:
             return [(table.id, *self._sizes.get(table.id, (0, 0))) for table in tables]
         return self._estimated(tables)
 
     def size_of(self, table: TableSettings) -> tuple[int, int]:
-        """Return a table's approximate record count and size, and start a recount if they are
-        stale.
+        """Return a table's approximate record count and size.
+
+        If these figures are outdated, a new count is started.
         """
         if not self._is_fresh and not self._waiting:
             self.count(_do_nothing)

@@ -58,9 +58,10 @@ from kvorum.wire.messages import (
 )
 
 BEYOND_IDS: Final = b"\xff" * 9  # Sorts after every table id and every user name.
-CONFIRM_TIMEOUT_US: Final = 1_000_000  # How long to wait for the other members.
-# After a start, a node waits for at most this many members to send their tables and users. It must
-# not wait for more, because gossip fetches the full state from only this many members.
+# How long to wait for the other members to confirm a change to tables or users.
+CONFIRM_TIMEOUT_US: Final = 1_000_000
+# After starting, a node waits for at most this many members to send their tables and users. Waiting
+# for more would be pointless, because gossip fetches the full state from only this many members.
 INITIAL_SYNCS_MAX: Final = 3
 TABLES_MAX: Final = 10_000  # Maximum number of tables in a cluster. Dropped tables do not count.
 RESERVED_PATH_SEGMENTS: Final = (".", "..")  # Names that cannot be used as a segment of a URL path.
@@ -85,7 +86,8 @@ class _PendingChange:
     ) -> None:
         self.client = client
         self.update = update  # The message that is sent to the other members.
-        # Builds the response from the list of members that did not confirm in time.
+        # A function that builds the client's response, given the members that did not confirm the
+        # change in time.
         self.respond = respond
         self.waiting = waiting  # The members that have not confirmed yet.
         self.on_disk = False  # Whether the change is on this node's disk.
@@ -135,8 +137,8 @@ class Tables:
         store, ring = shared.store, shared.ring
         self._number = 0
         self._changes: dict[int, _PendingChange] = {}
-        # How many members must send their tables and users after this node's start, or 0 once the
-        # node has stopped waiting for them.
+        # How many members must send their tables and users after this node starts. The value is 0
+        # once the node has stopped waiting for them.
         self._syncs_needed = min(len(ring.member_ids) // 2, INITIAL_SYNCS_MAX)
         self._synced_members: dict[int, None] = {}
         self._awaiting: list[Callable[[], None]] = []
@@ -192,9 +194,7 @@ class Tables:
         return self._registry.version ^ self.users.version
 
     def live(self, table_id: bytes) -> TableSettings:
-        """Return a table's settings. Raises ``UnknownTable`` if it does not exist
-        or was dropped.
-        """
+        """Return a table's settings. Raises ``UnknownTable`` for a missing or dropped table."""
         settings = self._registry.live(table_id)
         if settings is None:
             raise UnknownTable(no_table(table_id))
@@ -205,9 +205,7 @@ class Tables:
         return self._registry.all_settings(), self.users.all()
 
     def next_version(self, current: TableSettings | AclRegister | None) -> tuple[int, int]:
-        """Return a version for a change by this node that is higher than the version of
-        ``current``.
-        """
+        """Return the version for a change by this node, higher than the version of ``current``."""
         shared = self._shared
         clock = self._version_writer.plain_clock.tick(shared.env.wall)
         return max(clock, current.version[0] + 1 if current is not None else 0), shared.me
@@ -232,7 +230,7 @@ class Tables:
     # Messages from members.
 
     def on_open(self, member: int) -> None:
-        """Send a newly connected member the changes that it has not confirmed."""
+        """Send a newly connected member the changes that the member has not confirmed yet."""
         for change in self._changes.values():
             if member in change.waiting:
                 self._shared.env.send(member, change.update)
@@ -397,9 +395,7 @@ class Tables:
         self._change(client, create.request, settings, limits)
 
     def _unreachable_primary(self) -> str:
-        """Return the primary region's name if it is remote and unreachable, or else an empty
-        string.
-        """
+        """Return the primary region's name if it is remote and unreachable, and otherwise ""."""
         shared = self._shared
         topology = shared.ring.topology
         primary = primary_region_of(topology.members, topology.voters)
@@ -457,7 +453,7 @@ class Tables:
         return atomic
 
     def _create_late(self, client: ClientChannel, create: TableCreate) -> None:
-        """Handle a create request that waited for this node to fetch the tables after its start."""
+        """Handle a request to create a table that was delayed until the table list was fetched."""
         client.end_request()
         if client.closed:
             return
@@ -511,8 +507,8 @@ class Tables:
         if current.name == DEFAULT_TABLE:
             text = f"the built-in table {DEFAULT_TABLE!r} cannot be dropped"
             raise BadRequest(text)
-        # Reset the dropped table's conflict resolution mode, so that members with an older release,
-        # which may not know that mode, can decode its settings.
+        # Reset the dropped table's conflict resolution mode. Members with an older release might
+        # not know that mode, and could then not decode the table's settings.
         settings = msgspec.structs.replace(
             current,
             dropped=True,
@@ -560,8 +556,8 @@ class Tables:
         problem = settings_error(settings, self._shared.ring.n)
         current = self._registry.by_id(settings.id)
         wanted = settings.max_record_bytes
-        # Always accept the table's current record size limit, even if it is above this node's
-        # maximum. It may have been set through a node that allows larger records.
+        # Always accept the table's current record size limit, even if the limit is above this
+        # node's maximum. The limit might have been set through a node that allows larger records.
         current_max = 0 if current is None else current.max_record_bytes
         allowed = self._shared.config.record_bytes_max
         if wanted > max(allowed, RECORD_BYTES, current_max):
@@ -579,8 +575,8 @@ class Tables:
             and current is not None
             and current == msgspec.structs.replace(settings, version=current.version)
         ):
-            # Only the rate limits change, so do not create a new version of the table's settings.
-            # That version could overwrite concurrent changes by other clients.
+            # Only the rate limits change, so do not create a new version of the table's settings. A
+            # new version could overwrite other clients' concurrent changes to the settings.
             settings, changed = current, []
         else:
             self._adopt(settings)
@@ -601,8 +597,7 @@ class Tables:
         users: Sequence[AclRegister],
         respond: Callable[[list[int]], Message],
     ) -> None:
-        """Send a local change to all members, and respond to the client once they have confirmed
-        it.
+        """Send a local change to all members, and respond to the client once they confirm it.
 
         ``respond`` builds the response from the list of members that did not confirm.
         """
@@ -640,7 +635,7 @@ class Tables:
         return link is not None and link.connected
 
     def finish(self, change: _PendingChange) -> None:
-        """Respond to the client of a change, unless it already has its response."""
+        """Respond to the client that requested a change, unless it already has its response."""
         if self._changes.pop(change.update.number, None) is None:
             return
         unreached = [
@@ -659,9 +654,7 @@ def _read_space(store: Store, space: bytes) -> list[tuple[bytes, bytes]]:
 
 
 def _check_fixed(table: TableSettings, wanted: TableSettings, specified: Container[str]) -> None:
-    """Raise ``BadRequest`` if the client tries to change a setting that is fixed
-    for atomic tables.
-    """
+    """Raise ``BadRequest`` if the client tries to change a fixed setting of an atomic table."""
     fixed = [name for name in FIXED_FOR_ATOMIC if name in specified]
     differences = [name for name in fixed if getattr(table, name) != getattr(wanted, name)]
     if differences:
@@ -669,9 +662,7 @@ def _check_fixed(table: TableSettings, wanted: TableSettings, specified: Contain
 
 
 def _name_error(name: str) -> str:
-    """Return an error if a new table cannot have this otherwise valid name, or else an empty
-    string.
-    """
+    """Return an error if this well-formed name is not allowed for a new table, or else ""."""
     if name in RESERVED_PATH_SEGMENTS:
         return (
             f"{name!r} cannot be used as a table name, because it has a special meaning in "

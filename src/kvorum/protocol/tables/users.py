@@ -55,7 +55,7 @@ class Accounts:
 
     def __init__(self, tables: Tables, secret: bytes, ca: bytes) -> None:
         self._tables = tables
-        self.secret = secret  # The cluster secret from which users' keys are derived.
+        self.secret = secret  # The cluster secret from which users' access keys are derived.
         self.ca = ca  # The CA certificates with which clients verify the cluster.
 
     def on_request(self, client: ClientChannel, message: UserList | UserChange) -> None:
@@ -85,11 +85,11 @@ class Accounts:
     ) -> UserAnswer:
         """Return a response with the user's current state, and the access key just created."""
         records = self._described([changed.user])
-        # Concurrent requests may have created newer access keys for this user. The response must
-        # still name the key that this request has created as the last one.
+        # Concurrent requests might have created newer access keys for this user. The response must
+        # nevertheless report the key from this request as the user's latest key.
         if key and records and records[0].last > changed.last:
             if records[0].first > changed.last:
-                key = ""  # The new key has already been revoked.
+                key = ""  # Return no access key, because the new key has already been revoked.
             else:
                 records[0] = msgspec.structs.replace(records[0], last=changed.last)
         return UserAnswer(request, records, unreached, key, ca)

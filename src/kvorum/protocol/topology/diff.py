@@ -31,8 +31,8 @@ from kvorum.model.cluster.topology_history import NOTES_MAX
 from kvorum.model.placement.legacy_fallbacks import entries_with_fallbacks
 from kvorum.wire.messages.gossip import AssignmentDelta, PromotionDelta, TopologyDelta
 
-# Cache of the latest results of ``apply_change``. It helps when several nodes run in one process,
-# because they all apply the same diff to the same topology.
+# Cache of the latest results of ``apply_change``. The cache helps when several nodes run in one
+# process, because they all apply the same diff to the same topology.
 _APPLIED: Final[deque[tuple[Topology, bytes, Topology]]] = deque(maxlen=2)
 
 
@@ -121,7 +121,7 @@ def _changed(before: Topology, change: TopologyDelta) -> Topology:
                 raise TopologyInvalid(f"there is no partition {number}")
             entries[number] = entry
     # Derive the list of removed regions, assuming that the new topology directly follows
-    # ``before``. If that assumption is wrong, the hash check below rejects the result.
+    # ``before``. If that assumption is wrong, the result has the wrong hash and is rejected.
     removals = removals_after(before, new_members)
     notes = change.history
     home_change = change.home_change if isinstance(change, PromotionDelta) else None

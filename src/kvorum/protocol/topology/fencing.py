@@ -36,8 +36,8 @@ from kvorum.wire.framing import CONTROL
 from kvorum.wire.messages import StatusQuery, TableList, TableQuery, TopologyQuery
 from kvorum.wire.messages.membership_changes import RecoverQuery
 
-# The requests that a node still serves after it has been fenced because its region was declared
-# lost. Clients use ``TableQuery`` to check that a node is up.
+# When a node's region is declared lost, the node is fenced: it refuses all requests except these.
+# Clients use ``TableQuery`` to check that a node is up.
 SERVED_WHILE_FENCED: Final = (TopologyQuery, StatusQuery, TableQuery, TableList)
 
 
@@ -50,7 +50,10 @@ class Fencing:
     __slots__ = ("_core", "by")
 
     def __init__(self, core: Core) -> None:
-        """Load whether this node was fenced. A newer topology that includes it lifts the fence."""
+        """Load whether this node was fenced because its region was declared lost.
+
+        A newer topology that includes this node lifts the fence.
+        """
         self._core = core
         self.by: Topology | None = None
         stored = core.store.get(KEY_FENCED_BY)
@@ -109,7 +112,9 @@ class Fencing:
         core.env.report("goes_on_again")
 
     def _admit(self, client: ClientChannel, payload: bytes) -> ClientChannel | None:
-        """Return the client if a fenced node serves its request. Otherwise, refuse the request."""
+        """Return ``client`` if its request is one that a fenced node serves.
+        Otherwise refuse it.
+        """
         core = self._core
         assert self.by is not None
         text = fenced_text(self.by, core.ring.topology, core.me)

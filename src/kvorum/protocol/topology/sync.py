@@ -36,7 +36,8 @@ from kvorum.protocol.topology.diff import apply_change, make_change
 from kvorum.storage.store import Store
 from kvorum.wire.messages.gossip import TopologyDelta, TopologyPull, TopologyPush
 
-DIFF_BASES_MAX: Final = 16  # Number of recent topologies from which a diff can be computed.
+# Number of recent topologies from which a diff to the newest topology can be computed.
+DIFF_BASES_MAX: Final = 16
 # Number of neighbors to which a node in a large cluster immediately pushes a new topology.
 PUSH_FANOUT: Final = 4
 
@@ -65,18 +66,22 @@ def newest_topology(store: Store, given: Topology) -> Topology:
 
 
 class TopologySync:
-    """Tracks the newest topology that this node knows, and the epoch that each member knows."""
+    """Tracks the newest topology that this node knows, and each member's topology version."""
 
     __slots__ = ("_changes", "_core", "_members", "_random", "epochs", "is_new", "newest")
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self.epochs: dict[int, int] = {}  # The newest epoch that each member has reported.
-        # The newest known topology. ``Reconfiguration`` applies it, unless that requires a restart.
+        # The newest topology version (epoch) that each member has reported.
+        self.epochs: dict[int, int] = {}
+        # The newest known topology. ``Reconfiguration`` applies it, unless applying it requires a
+        # restart.
         self.newest = core.ring.topology
         self.is_new = False  # Whether ``Reconfiguration`` has yet to process ``newest``.
-        self._members: dict[int, tuple[Member, ...]] = {}  # The members of each recent epoch.
-        # Cache of the diffs to ``newest``, keyed by base epoch.
+        # The member list of each recent topology, by topology version (epoch).
+        self._members: dict[int, tuple[Member, ...]] = {}
+        # Cache of the diffs that lead to ``newest``, keyed by the topology version (epoch) from
+        # which each diff starts.
         self._changes: dict[int, TopologyDelta] = {}
         self._random = core.env.random_of("topology")
 
@@ -111,9 +116,10 @@ class TopologySync:
         try:
             self._adopt(apply_change(self.newest, change))
         except TopologyInvalid:
-            # The diff does not apply. If it starts after this node's epoch, ask for the changes
-            # since that epoch. Otherwise the two nodes have different topologies for the same
-            # epoch, so ask for the complete topology.
+            # The diff does not apply to this node's topology. If the diff starts from a later
+            # version (epoch) than this node has, ask for the changes since this node's version.
+            # Otherwise the two nodes have different topologies with the same version, so ask for
+            # the complete topology.
             return TopologyPull(self.newest.epoch if change.since > self.newest.epoch else 0)
         self._push_to_neighbors()
         return None
@@ -149,12 +155,13 @@ class TopologySync:
                 return
             if not is_active(topology, core.me):
                 if all(member.id != core.me for member in newest.members):
-                    # This node had already left the topology when a region was declared lost. Shut
-                    # down now, because the voters that would confirm its departure may no longer
-                    # respond.
+                    # This node had already been removed from the topology when a region was
+                    # declared lost. Shut down now, because the voters that would confirm the node's
+                    # departure might never respond.
                     core.env.leave("it has left the cluster")
-                # If this node was still a member, it was declared lost individually, not with its
-                # region. It stops once the other members reject its handshakes.
+                # If this node was still a member, it was declared lost individually, and not
+                # together with its region. The node will stop once the other members reject its
+                # handshakes.
                 return
             if core.fencing.by is not None:
                 core.fencing.end()

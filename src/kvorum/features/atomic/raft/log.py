@@ -209,8 +209,8 @@ class RaftLog:
         self._bytes_since_point = 0  # The bytes appended since the last compaction point.
         self._last_index_seen = 0  # The value of ``last_index`` when ``compact`` was last called.
         self._first_stored_time = 0  # The time of the oldest entry on disk, or 0 if it is unknown.
-        # Puts that were first sent before this time may be missing from ``index_by_put_id``, so
-        # their retries cannot be recognized.
+        # Puts that were first sent before this time can be missing from ``index_by_put_id``, so
+        # their retries might not be recognized.
         self.put_ids_since = 0
         # The member id of the leader of the current term, if it is known.
         self.leader_id = NO_LEADER_ID
