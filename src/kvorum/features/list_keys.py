@@ -173,8 +173,9 @@ class KeyListing(Task, Feature):
         return ring.partition_range(partition)[1]
 
     def _ask_for_page(self, page: _Page, partition: int, owner: int, caught_up_only: bool) -> bool:
-        """Ask an owner for the page's next key range. Return False if the owner is
-        not connected.
+        """Ask an owner for the page's next key range.
+
+        Return False if the owner is not connected.
         """
         core = self._core
         query = page.query

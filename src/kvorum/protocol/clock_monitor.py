@@ -102,9 +102,7 @@ class PeerClocks:
 
     @property
     def offsets(self) -> dict[int, int]:
-        """For each member with a recent report, how many microseconds its clock is
-        ahead of ours.
-        """
+        """How far each member's recently reported clock is ahead of ours, in microseconds."""
         oldest = self._env.now - CLOCK_REPORT_LIFETIME_US
         shift = self._env.now - self._env.wall
         return {

@@ -121,9 +121,7 @@ class PeerNetwork(ABC):
 
     @abstractmethod
     def call(self, target: int) -> None:
-        """Open the missing connections to a member at once, because the member is
-        known to be up.
-        """
+        """Immediately open the missing connections to a member that is known to be up."""
 
     @abstractmethod
     def drop(self, target: int) -> None:
@@ -268,8 +266,9 @@ class Environment(ABC):
 
     @abstractmethod
     def leave(self, reason: str) -> None:
-        """Shut down cleanly after this event loop iteration, because the node has
-        left the cluster.
+        """Shut down cleanly after this event loop iteration.
+
+        This is called when the node has left the cluster.
         """
 
     @abstractmethod

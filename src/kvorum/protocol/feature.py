@@ -120,9 +120,7 @@ class Feature:
     # Shutdown and status.
 
     def on_checkpoint(self) -> None:
-        """Called during a clean shutdown, to store the state that the node needs
-        when it restarts.
-        """
+        """Called during a clean shutdown, to store the state that is needed after a restart."""
 
     @property
     def has_pending_requests(self) -> bool:
@@ -150,9 +148,7 @@ class TableKind(ABC):
         """Handle a get or a put from a client or from a forwarding node."""
 
     def repair(self, key: bytes) -> None:
-        """Called when a record in this kind of table is found to be damaged and
-        must be rewritten.
-        """
+        """Called when a record in this kind of table is damaged and must be rewritten."""
 
     def on_expired(self, key: bytes, copy: bytes) -> None:
         """Called when a scan finds a record whose value may have expired."""

@@ -97,9 +97,7 @@ class SharedState:
         return None if table is None else self.kinds.get(table.resolution)
 
     def features_are_ready(self, partition: int) -> bool:
-        """Return whether every feature has received its state for a partition
-        moving to this node.
-        """
+        """Return whether every feature has received its state for an incoming partition."""
         return all(feature.is_ready(partition) for feature in self.features)
 
     def feature(self, kind: type[F]) -> F:

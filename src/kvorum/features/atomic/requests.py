@@ -753,9 +753,7 @@ class AtomicRequests(TableKind):
         self._fail(request, QUORUM_NOT_MET, text)
 
     def _fail(self, request: AtomicRequest, code: int, text: str) -> None:
-        """Refuse a request, or report an unknown outcome if it is a put that may
-        have been written.
-        """
+        """Refuse a request, or report an unknown outcome if a put might have been written."""
         self.finish(request, refused_frame(request.number, code, text))
 
 

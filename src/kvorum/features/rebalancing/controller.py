@@ -289,9 +289,7 @@ class RebalanceController:
         self.wake()
 
     def liveness_report(self) -> Word:
-        """Return a progress report that lists no partitions and merely shows that this node is
-        alive.
-        """
+        """Return an empty progress report, which merely shows that this node is alive."""
         return Word(self.stored, [], [], self.paxos.disk)
 
     # Planning.
@@ -526,8 +524,9 @@ class RebalanceController:
         self.wake()
 
     def _poll_voters(self, recovery: Recovery) -> None:
-        """Before members are declared lost, ask each voter whether it is alive and which disk it
-        has.
+        """Ask each voter whether it is alive and which disk it has.
+
+        This is done before members are declared lost.
         """
         core = self._core
         recovery.client.begin_request()
@@ -613,8 +612,9 @@ class RebalanceController:
         ]
 
     def incoming_logs(self) -> list[int]:
-        """Return the partitions whose Raft logs this node is receiving as its region becomes
-        primary.
+        """Return the partitions whose Raft logs this node is receiving.
+
+        A node receives these logs while its region is being promoted to primary.
         """
         core = self._core
         change = core.ring.topology.home_change
@@ -623,9 +623,7 @@ class RebalanceController:
         return core.ring.partitions_of(core.me)
 
     def draining_partitions(self) -> list[int]:
-        """Return the partitions that this node keeps until it has sent its data to
-        the new owners.
-        """
+        """Return the partitions whose data this node is still sending to their new owners."""
         core = self._core
         return [
             number

@@ -106,9 +106,7 @@ class EditedFile:
             self._remember()
 
     def successor(self) -> Topology | None:
-        """Return the next topology, which includes each edited address that has
-        proved reachable.
-        """
+        """Return the next topology, with each edited address that has proved reachable."""
         core = self._core
         topology = core.ring.topology
         for member in topology.members:

@@ -101,9 +101,7 @@ class MoveTransitions:
         return entry if result == entry else msgspec.structs.replace(result, epoch=epoch)
 
     def _must_drain(self, number: int, entry: PartitionEntry, member: int) -> bool:
-        """Return whether a member that is being removed from a partition must first
-        hand over data.
-        """
+        """Return whether a member must hand over its data before it leaves a partition."""
         if member in self._lost:
             return False
         return member not in entry.keepers or not self._is_ready(number, entry, member)

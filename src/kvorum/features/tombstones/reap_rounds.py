@@ -222,9 +222,7 @@ class ReapRounds(Task):
     # one.
 
     def on_timer(self) -> None:
-        """Abort overdue tombstone removals, and queue the partitions with
-        candidates for removal.
-        """
+        """Abort overdue tombstone removals, and queue the partitions that need one."""
         core = self._core
         core.timers.at(core.env.now + self._interval_us, self.on_timer)
         for round_ in list(self._rounds.values()):

@@ -53,8 +53,9 @@ class ReapScan(Task):
         self._paused_until: dict[int, int] = {}
 
     def start_due_scans(self) -> None:
-        """Start the scans that are due, and resume those that waited for room for
-        more candidates.
+        """Start the scans that are due, and resume the paused ones.
+
+        A scan pauses when the partition's list of candidates for removal is full.
         """
         core = self._core
         due = core.records.due

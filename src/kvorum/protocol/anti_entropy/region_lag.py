@@ -236,9 +236,7 @@ class ReplicationLag:
         return _Task(target.task, lambda: False)
 
     def _drain(self, number: int) -> _Task:
-        """Return a task that waits until the current hints and Raft entries are
-        stored as records.
-        """
+        """Return a task that waits until the current hints and Raft entries are applied."""
         hints = self._hints
         pending = [feature.drain_writes() for feature in self._shared.features]
         pending.append(lambda: hints.loaded and hints.count == 0)
@@ -250,9 +248,7 @@ class ReplicationLag:
         return _Task(number, is_done)
 
     def _local_owners(self) -> dict[int, tuple[int, ...]]:
-        """Return the owners of each moving partition that this node stores without
-        being an owner.
-        """
+        """Return the owners of each moving partition that this node stores but does not own."""
         return {
             partition.number: partition.owners
             for partition in self._partitions.held()

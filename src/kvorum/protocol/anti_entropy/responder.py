@@ -251,9 +251,7 @@ class AntiEntropyResponder:
     def _finish(
         self, member: int, query: RecordsQuery, response: RecordsResponse, batch: RepairBatch
     ) -> None:
-        """Respond to a key query, once every record sent for it has been acknowledged or has
-        failed.
-        """
+        """Respond to a key query once each record sent for it is acknowledged or has failed."""
         if self._open.get(member) is query:
             del self._open[member]
             self._active_at[member] = self.reader.env.now

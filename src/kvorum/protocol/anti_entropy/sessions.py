@@ -423,9 +423,7 @@ class AntiEntropy(Task):
         )
 
     def _jitter(self, time: int) -> int:
-        """Add up to 12.5% of jitter to ``time``, to spread out the rounds of
-        different node pairs.
-        """
+        """Add up to 12.5% of jitter to ``time``, to spread out the anti-entropy rounds."""
         return time - time // 8 + self.env.random.randrange(time // 4 + 1)
 
     def _digest(self, session: AntiEntropySession) -> int | None:
@@ -526,9 +524,7 @@ class AntiEntropy(Task):
     # Merkle diffs.
 
     def _begin_diff(self, session: AntiEntropySession) -> None:
-        """Start a Merkle diff, unless the peer is already running one or the diff
-        can be deferred.
-        """
+        """Start a Merkle diff, unless the peer is running one or the diff can be deferred."""
         env = self.env
         is_catching_up = self._catch_up.waits_for(session.member)
         requested = [] if session.first_owned_only else self._requested(session)

@@ -35,8 +35,9 @@ class _Reported:
 
     @property
     def streamed_until(self) -> int:
-        """The time before which all of the member's writes to the target region
-        have left flight.
+        """The time at which the member sent its oldest unconfirmed write to the target region.
+
+        If no write was in flight, this is the time of the probe that the member answered.
         """
         return self.report.probe_sent_at - self.progress.in_flight_for
 

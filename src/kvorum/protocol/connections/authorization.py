@@ -117,9 +117,7 @@ class Access:
         self.is_required = is_required
 
     def renew(self, secrets: tuple[bytes, ...], ca: bytes) -> None:
-        """Replace the cluster secrets. This also affects clients that have already
-        authenticated.
-        """
+        """Replace the cluster secrets, including for clients that are already authenticated."""
         numbers = {secret: number for number, secret in self._secrets.items()}
         for secret in secrets:
             if secret not in numbers:

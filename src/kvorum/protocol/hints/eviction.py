@@ -200,8 +200,9 @@ class Eviction:
             self.evict_if_needed()
 
     def _evict_covered(self) -> None:
-        """Evict each hint whose write is on enough owners, unless the hint changed
-        since the query.
+        """Evict each hint whose write is on enough owners.
+
+        A hint is kept if it has changed since the owners were queried.
         """
         shared = self._shared
         queried, self._queried = self._queried, {}

@@ -171,8 +171,9 @@ class Hints:
     # Reading.
 
     def read(self, key: bytes, partition_key: bytes) -> bytes | None:
-        """Return the record in a key's hint, None if there is no hint, or ``b""`` for a damaged
-        hint.
+        """Return the record in a key's hint.
+
+        The result is None if there is no hint, and ``b""`` if the hint is damaged.
         """
         stored = self._records.get_hinted(key)
         if not stored:

@@ -400,10 +400,9 @@ class FailureDetector:
 
     @property
     def _confirmations_wanted(self) -> int:
-        """The number of confirmations from other members that give a suspicion its shortest
-        timeout.
+        """The number of confirmations that reduce a suspicion's timeout to its minimum.
 
-        The result is 0 if the cluster is too small to provide them.
+        The result is 0 if the cluster has too few members to provide them.
         """
         return CONFIRMATIONS if len(self._members) - 1 >= CONFIRMATIONS else 0
 

@@ -124,9 +124,7 @@ class CatchUp:
             self.await_all()
 
     def await_all(self) -> None:
-        """Require anti-entropy for every partition, because any of them might be
-        missing records.
-        """
+        """Require anti-entropy for all partitions, because any of them might lack records."""
         self.losses += 1
         self._lost_all = self.losses
         for partition in self._partitions.held():

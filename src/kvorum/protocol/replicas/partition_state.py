@@ -267,8 +267,9 @@ class Partitions:
         ]
 
     def entered(self) -> Iterable[Partition]:
-        """Return the partitions, assigned to this node or not, whose reap generation was ever
-        raised.
+        """Return the partitions whose reap generation was ever raised to remove tombstones.
+
+        This includes partitions that are not assigned to this node.
         """
         return [partition for partition in self._all.values() if partition.generation]
 

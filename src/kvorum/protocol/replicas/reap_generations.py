@@ -152,9 +152,7 @@ class ReapGenerations:
             shared.timers.at(shared.env.now, self._ask_again)
 
     def known(self, partition: int) -> int:
-        """Return this node's reap generation for a partition, even for one that it
-        does not serve.
-        """
+        """Return a partition's local reap generation, even if the partition is not served."""
         return self._partitions.get(partition).generation
 
     def dropped(self, partition: int) -> int:
@@ -175,9 +173,7 @@ class ReapGenerations:
         self._partitions.enter(self._partitions.get(partition), generation, dropped)
 
     def record_drop(self, partition: int, generation: int) -> None:
-        """Note that records are about to be removed in ``generation``, the current
-        reap generation.
-        """
+        """Note that records are about to be removed in the current reap generation."""
         self._partitions.record_drop(self._partitions.get(partition), generation)
 
     def learn(self, partition: int, generation: int, dropped: int) -> bool:

@@ -93,9 +93,7 @@ class RecordSender(ReplyHandler):
 
     @override
     def on_record(self, peer: int, generation: int, record: bytes) -> None:
-        """Treat a response with a record as a refusal, because it is not a valid
-        response to a put.
-        """
+        """Treat a record as a refusal, because a record is not a valid response to a put."""
         self.end(LATER)
 
     @override

@@ -275,9 +275,7 @@ class RecordStore:
         return copy
 
     def recheck_in_next_round(self, key: bytes) -> None:
-        """Queue a record for the next tombstone removal, because another owner's
-        version differs.
-        """
+        """Queue a record for the next tombstone removal, as another owner's version differs."""
         self._add_candidate(self.many_actors, key)
 
     def candidate_capacity(self, partition: int) -> int:

@@ -56,9 +56,7 @@ class Scrub(Task):
         leaves: bytes,
         inventory: list[EncodedTableStats] | None,
     ) -> None:
-        """Load the Merkle leaves and table statistics from the checkpoint, or start rebuilding
-        them.
-        """
+        """Load the Merkle leaves and table statistics from the checkpoint, or rebuild them."""
         self._shared = shared
         self._records = records
         self._background = background

@@ -505,8 +505,9 @@ class QuorumRead(ReplyHandler):
     # Describing the outcome.
 
     def response_flags(self) -> int:
-        """Return the response flags: the table's conflict resolution mode and the
-        quorum's quality.
+        """Return the flags for the response.
+
+        They give the table's conflict resolution mode, and say how reliable the quorum is.
         """
         replicas = self.replicas
         flags = 0 if self.table.resolution is SIBLINGS else RESPONSE_FLAGS[self.table.resolution]

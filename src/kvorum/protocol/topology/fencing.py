@@ -112,9 +112,7 @@ class Fencing:
         core.env.report("goes_on_again")
 
     def _admit(self, client: ClientChannel, payload: bytes) -> ClientChannel | None:
-        """Return ``client`` if its request is one that a fenced node serves.
-        Otherwise refuse it.
-        """
+        """Return ``client`` if a fenced node serves this request, or else refuse the request."""
         core = self._core
         assert self.by is not None
         text = fenced_text(self.by, core.ring.topology, core.me)

@@ -794,9 +794,7 @@ class RaftGroups:
         )
 
     def _transfer_leadership(self) -> None:
-        """Hand the leadership of at most one partition to that partition's first
-        reachable owner.
-        """
+        """Hand at most one partition's leadership to its first reachable owner."""
         for partition, leader in self.leaders.items():
             first_owner = self.primary_region.preferred_leader(partition)
             if first_owner != self.me and leader.can_transfer_to(first_owner):

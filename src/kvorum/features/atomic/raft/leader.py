@@ -530,9 +530,7 @@ class RaftLeader:
         self.send_entries(followers)
 
     def can_transfer_to(self, member: int) -> bool:
-        """Return whether a member may vote and has the entire log on disk, so it
-        can lead at once.
-        """
+        """Return whether a member can lead at once: it may vote and has the whole log on disk."""
         last = self.log.last_index
         return any(
             follower.member == member and follower.is_voting and follower.match_index == last
