@@ -36,7 +36,7 @@ class Plan(NamedTuple):
     counts: tuple[int, ...] = (4, 5, 10, 30, 100)
     partitions: int = 1024
     large: tuple[int, int] = (1000, 16_384)  # members and partitions of the largest plan
-    ways: partitioning_strategies.Plan = partitioning_strategies.Plan()
+    ways: partitioning_strategies.ComparisonSizes = partitioning_strategies.ComparisonSizes()
 
 
 def some_members(count: int, zones: Sequence[str], weights: Sequence[int]) -> list[Member]:

@@ -36,7 +36,7 @@ SHARED_LIBRARY: Final = "kvorum__mypyc"
 SUFFIX: Final = EXTENSION_SUFFIXES[0]  # The suffix identifies the Python version and the platform.
 
 
-class Manifest(NamedTuple):
+class BuildManifest(NamedTuple):
     """Lists the compiled extension modules, and the source files that they were built from.
 
     The manifest is written last, so its existence proves that the compilation finished.
@@ -71,15 +71,15 @@ def checksum(path: str) -> int:
         return crc32(file.read())
 
 
-def parse_manifest(directory: str) -> Manifest:
+def parse_manifest(directory: str) -> BuildManifest:
     """Read the manifest in a directory of compiled extension modules, without verifying it."""
     import json  # Imported here, so that the pure build starts without it.
 
     with open(os.path.join(directory, MANIFEST), "rb") as file:
-        return Manifest(**json.load(file))
+        return BuildManifest(**json.load(file))
 
 
-def read_manifest(package: str) -> Manifest | None:
+def read_manifest(package: str) -> BuildManifest | None:
     """Return the manifest of a package's compiled extension modules, or None if it has none.
 
     Raises ``UnusableLibraries`` if they are incomplete, or do not match the source or this Python.

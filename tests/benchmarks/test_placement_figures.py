@@ -11,7 +11,7 @@ from kvorum.evaluate import partitioning_strategies
 
 
 def test_placement_moves_little_data_and_balances_better_than_the_paper(tmp_path: Path):
-    ways = partitioning_strategies.Plan((3, 12), (8,), draws=3)
+    ways = partitioning_strategies.ComparisonSizes((3, 12), (8,), draws=3)
     plan = Plan((4, 9), partitions=128, large=(40, 256), ways=ways)
 
     rows = run(plan, Console(quiet=True), tmp_path)

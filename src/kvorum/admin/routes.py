@@ -89,7 +89,7 @@ _READ_ERRORS: Final = (404, 413, 429, *_CLUSTER_ERRORS)
 _WRITE_ERRORS: Final = (*_READ_ERRORS, 409, 412)
 
 
-class Operation(NamedTuple):
+class AdminOperation(NamedTuple):
     """The handler and the documentation for one HTTP method of a path."""
 
     name: str
@@ -102,7 +102,7 @@ class Operation(NamedTuple):
     media_types: tuple[str, ...] = (JSON,)
 
 
-def _page(file: str, media_type: str) -> Operation:
+def _page(file: str, media_type: str) -> AdminOperation:
     """Return an operation that serves a static file of the admin page."""
     folder = files("kvorum.admin") / "web"
     sources = [(folder / name).read_bytes() for name in (*SCRIPT_PARTS.get(file, ()), file)]
@@ -112,7 +112,7 @@ def _page(file: str, media_type: str) -> Operation:
         return response
 
     name, kind = file.replace(".", "_"), media_type.partition(";")[0]
-    return Operation(name, f"The file {file}", str, show, media_types=(kind,))
+    return AdminOperation(name, f"The file {file}", str, show, media_types=(kind,))
 
 
 async def _openapi(api: Api, request: Request) -> HttpResponse:
@@ -158,15 +158,17 @@ _RECORDS: Final = (
     ),
 )
 
-ROUTES: Final[dict[str, dict[str, Operation]]] = {
+ROUTES: Final[dict[str, dict[str, AdminOperation]]] = {
     **{path: {"GET": _page(*page)} for path, page in PAGES.items()},
-    "/health": {"GET": Operation("health", "Check liveness and readiness", Health, Api.health)},
-    "/health/live": {"GET": Operation("live", "Check that the node is alive", Live, Api.live)},
+    "/health": {
+        "GET": AdminOperation("health", "Check liveness and readiness", Health, Api.health)
+    },
+    "/health/live": {"GET": AdminOperation("live", "Check that the node is alive", Live, Api.live)},
     "/health/ready": {
-        "GET": Operation("ready", "Check that the node can serve requests", Ready, Api.ready)
+        "GET": AdminOperation("ready", "Check that the node can serve requests", Ready, Api.ready)
     },
     "/metrics": {
-        "GET": Operation(
+        "GET": AdminOperation(
             "metrics",
             "Get the node's metrics for Prometheus",
             str,
@@ -174,15 +176,19 @@ ROUTES: Final[dict[str, dict[str, Operation]]] = {
             media_types=("text/plain", "application/openmetrics-text"),
         )
     },
-    "/openapi.json": {"GET": Operation("openapi", "Get this OpenAPI document", dict, _openapi)},
-    "/api/about": {"GET": Operation("about", "Get the node's name and version", About, Api.about)},
+    "/openapi.json": {
+        "GET": AdminOperation("openapi", "Get this OpenAPI document", dict, _openapi)
+    },
+    "/api/about": {
+        "GET": AdminOperation("about", "Get the node's name and version", About, Api.about)
+    },
     "/api/topology": {
-        "GET": Operation(
+        "GET": AdminOperation(
             "topology", "Get the members and the owners of each partition", Ring, Api.topology
         )
     },
     "/api/events": {
-        "GET": Operation(
+        "GET": AdminOperation(
             "events",
             "List the node's recent log events",
             list[ShownEvent],
@@ -191,7 +197,7 @@ ROUTES: Final[dict[str, dict[str, Operation]]] = {
         )
     },
     "/api/status": {
-        "GET": Operation(
+        "GET": AdminOperation(
             "status",
             "Get the full status of all nodes",
             Status,
@@ -201,7 +207,7 @@ ROUTES: Final[dict[str, dict[str, Operation]]] = {
         )
     },
     "/api/overview": {
-        "GET": Operation(
+        "GET": AdminOperation(
             "overview",
             "Get a summary of the state of all nodes",
             Overview,
@@ -211,7 +217,7 @@ ROUTES: Final[dict[str, dict[str, Operation]]] = {
         )
     },
     "/api/history": {
-        "GET": Operation(
+        "GET": AdminOperation(
             "history",
             "Get request counts and latencies for the last hour",
             History,
@@ -221,7 +227,7 @@ ROUTES: Final[dict[str, dict[str, Operation]]] = {
         )
     },
     "/api/repairs": {
-        "GET": Operation(
+        "GET": AdminOperation(
             "repairs",
             "Get pending repairs and repair counters",
             Repairs,
@@ -231,7 +237,7 @@ ROUTES: Final[dict[str, dict[str, Operation]]] = {
         )
     },
     "/api/tables": {
-        "GET": Operation(
+        "GET": AdminOperation(
             "tables",
             "List the tables",
             list[Table],
@@ -241,10 +247,12 @@ ROUTES: Final[dict[str, dict[str, Operation]]] = {
         )
     },
     "/api/keys": {
-        "GET": Operation("keys", "List the keys of a table", Keys, show_keys, _KEYS, _READ_ERRORS)
+        "GET": AdminOperation(
+            "keys", "List the keys of a table", Keys, show_keys, _KEYS, _READ_ERRORS
+        )
     },
     "/api/records": {
-        "GET": Operation(
+        "GET": AdminOperation(
             "records",
             "List the records of a partition key",
             Records,
@@ -254,7 +262,7 @@ ROUTES: Final[dict[str, dict[str, Operation]]] = {
         )
     },
     "/api/delete": {
-        "POST": Operation(
+        "POST": AdminOperation(
             "delete",
             "Delete the versions of a key that an earlier read returned",
             Stored,
@@ -265,7 +273,7 @@ ROUTES: Final[dict[str, dict[str, Operation]]] = {
         )
     },
     "/api/elements": {
-        "POST": Operation(
+        "POST": AdminOperation(
             "change",
             "Change the elements of a map, set or counter",
             Stored,
@@ -276,8 +284,8 @@ ROUTES: Final[dict[str, dict[str, Operation]]] = {
         )
     },
     "/api/key": {
-        "GET": Operation("key", "Read a key", Found, Api.key, _ONE_KEY, _READ_ERRORS),
-        "POST": Operation(
+        "GET": AdminOperation("key", "Read a key", Found, Api.key, _ONE_KEY, _READ_ERRORS),
+        "POST": AdminOperation(
             "put_key",
             "Write a value, replacing the versions that an earlier read returned",
             Stored,
@@ -288,7 +296,7 @@ ROUTES: Final[dict[str, dict[str, Operation]]] = {
         ),
     },
     "/api/explain": {
-        "GET": Operation(
+        "GET": AdminOperation(
             "explain",
             "Compare the replicas of a key",
             Explained,
@@ -300,7 +308,7 @@ ROUTES: Final[dict[str, dict[str, Operation]]] = {
 }
 
 
-def query_of(path: str, operation: Operation, query: bytes) -> dict[str, str]:
+def query_of(path: str, operation: AdminOperation, query: bytes) -> dict[str, str]:
     """Parse the query parameters. Raises ``HttpProblem`` if one is unknown or invalid."""
     if not path.startswith("/api/"):
         # Ignore the query string, because health checkers, metrics scrapers and browsers can add
@@ -346,7 +354,7 @@ def openapi(software: str) -> Document:
     }
 
 
-def _operation_document(route: Operation) -> Document:
+def _operation_document(route: AdminOperation) -> Document:
     error_response = problem(Problem, "An error. Its code is stable across releases.")
     responses = {"200": answer(route.shows, *route.media_types)}
     responses |= {

@@ -22,7 +22,7 @@ from kvorum.admin.origin_check import (
     refuse_other_sites,
     required_right,
 )
-from kvorum.admin.routes import ROUTES, Operation, query_of
+from kvorum.admin.routes import ROUTES, AdminOperation, query_of
 from kvorum.admin.schemas import BODY_BYTES_MAX, Request, answer_problem, body_of, problem_of
 from kvorum.client.net.addresses import Address
 from kvorum.errors import KvorumError
@@ -161,7 +161,9 @@ class AdminPort(HttpServer):
             self._with_security_headers(HttpResponse(204, b"Allow: %b\r\n" % allowed.encode())),
         )
 
-    async def _answer(self, operation: Operation, request: Request, body: bytes) -> HttpResponse:
+    async def _answer(
+        self, operation: AdminOperation, request: Request, body: bytes
+    ) -> HttpResponse:
         try:
             if operation.takes is not None:
                 request = request._replace(body=body_of(request.headers, body, operation.takes))

@@ -22,7 +22,7 @@ from mypyc.build import mypycify
 from setuptools.errors import CCompilerError, CompileError
 
 from kvorum.compiler.modules import compiled_modules, source_checksums
-from kvorum.libraries import DIRECTORY, MANIFEST, SHARED_LIBRARY, SUFFIX, Manifest
+from kvorum.libraries import DIRECTORY, MANIFEST, SHARED_LIBRARY, SUFFIX, BuildManifest
 
 PACKAGE: Final = Path("kvorum")
 GENERATED: Final = Path("c")
@@ -182,7 +182,7 @@ def build(jobs: int) -> None:
             group_name="kvorum",
         )
     build_shared_library(toolchain, shared, jobs)
-    manifest = Manifest(SUFFIX, build_shims(toolchain, shims), source_checksums(PACKAGE))
+    manifest = BuildManifest(SUFFIX, build_shims(toolchain, shims), source_checksums(PACKAGE))
     (PACKAGE / DIRECTORY / MANIFEST).write_text(json.dumps(manifest._asdict()))
 
 

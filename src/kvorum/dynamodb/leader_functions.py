@@ -22,7 +22,7 @@ from kvorum.dynamodb.errors import Failure, condition_failed, invalid
 from kvorum.dynamodb.expressions import legacy_parameters
 from kvorum.dynamodb.expressions.conditions import Condition, parse_condition
 from kvorum.dynamodb.expressions.placeholders import Placeholders
-from kvorum.dynamodb.expressions.updates import Update, parse_update
+from kvorum.dynamodb.expressions.updates import ItemUpdate, parse_update
 from kvorum.dynamodb.schema.attribute_values import Item, has_many_values, size_of
 from kvorum.dynamodb.schema.incremental_json import decode_item as decode_json
 from kvorum.dynamodb.schema.request_types import DeleteItem, PutItem, UpdateItem, Write
@@ -200,7 +200,7 @@ def condition_of(write: Write, places: Placeholders) -> Condition | None:
     return None
 
 
-def update_of(update: UpdateItem, places: Placeholders) -> Update | None:
+def update_of(update: UpdateItem, places: Placeholders) -> ItemUpdate | None:
     """Parse the update actions of an UpdateItem, if any. Raises ``Failure`` if they are invalid."""
     if update.update_expression is not None:
         return parse_update(update.update_expression, places)

@@ -66,7 +66,9 @@ def evaluate_load_balance(seed: int, effort: float) -> Section:
 
 
 def evaluate_strategies(seed: int, effort: float) -> Section:
-    plan = partitioning_strategies.Plan((10, 30, 100), (4, 16, 64), max(1, round(5 * effort)), seed)
+    plan = partitioning_strategies.ComparisonSizes(
+        (10, 30, 100), (4, 16, 64), max(1, round(5 * effort)), seed
+    )
     rows = partitioning_strategies.measure(plan)
     largest = [row for row in rows if row["members"] == NODES][-1]
     paper_ranks = ("", "the worst", "the best", "")

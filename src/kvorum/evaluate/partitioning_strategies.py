@@ -41,7 +41,7 @@ SIZES: Final = (
 FIGURE: Final = "the paper's strategies"
 
 
-class Plan(NamedTuple):
+class ComparisonSizes(NamedTuple):
     """The cluster sizes and ring sizes to compare."""
 
     counts: tuple[int, ...] = (3, 10, 30, 100)  # The numbers of members to compare.
@@ -114,7 +114,7 @@ def by_plan(members: int, partitions: int) -> float:
     return efficiency(loads)
 
 
-def measure(plan: Plan) -> list[dict[str, Any]]:
+def measure(plan: ComparisonSizes) -> list[dict[str, Any]]:
     """Return a row for each cluster size and ring size, with the efficiency of each strategy."""
     # The two token-based strategies use the same seeds, so that they get the same tokens.
     draws = [f"{plan.seed}/{draw}" for draw in range(plan.draws)]

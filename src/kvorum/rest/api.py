@@ -25,7 +25,7 @@ from kvorum.model.users import AccessLevel
 from kvorum.overrides import override
 from kvorum.protocol.request_handlers import NO_RIGHT
 from kvorum.rest.headers import SINGLE_HEADERS
-from kvorum.rest.put_ids import PutIds
+from kvorum.rest.put_ids import PutIdGenerator
 from kvorum.rest.responses import NodeNames, answer_problem
 from kvorum.rest.routes import ROUTES, allowed, need_of, openapi
 from kvorum.rest.tables import JSON_FIELDS
@@ -52,7 +52,7 @@ class RestApi(HttpServer):
         self.single_headers = (
             SINGLE_HEADERS if self.access is None else (*SINGLE_HEADERS, b"authorization")
         )
-        self.put_ids = PutIds(turns.env.entropy)
+        self.put_ids = PutIdGenerator(turns.env.entropy)
         self.names = NodeNames(self._name_of)
         index = {"kvorum": turns.node.software, "node": turns.node.name, "api": "/openapi.json"}
         self.fixed = {  # Responses that never change, by route.

@@ -60,7 +60,7 @@ GET_WINDOW: Final = 8
 LARGE_RESPONSE_BYTES: Final = 65_536
 
 
-class Batch(NodeRequest):
+class BatchRequest(NodeRequest):
     """A batch request in progress."""
 
     __slots__ = (

@@ -97,7 +97,7 @@ def decode_position(text: bytes) -> list[int]:
         raise HttpProblem("bad_header", detail) from None
 
 
-class TableChanges(NodeRequest):
+class ChangeFeedRequest(NodeRequest):
     """One request for the change feed of a table."""
 
     __slots__ = ("_has_restarted", "_last_id", "_position", "_until")

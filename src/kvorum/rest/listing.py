@@ -38,7 +38,7 @@ FIELDS: Final = b"Content-Type: application/json\r\nCache-Control: no-cache\r\n"
 GZIP_WINDOW: Final = 31  # The ``wbits`` value that makes zlib write the gzip format.
 
 
-class KeyListing(NodeRequest):
+class ListingRequest(NodeRequest):
     """A listing request. It writes its response to the connection page by page."""
 
     __slots__ = (

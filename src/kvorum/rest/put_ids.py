@@ -34,7 +34,9 @@ class SentPut:
 
     __slots__ = ("_ids", "_open", "put_id")
 
-    def __init__(self, ids: "PutIds", put_id: PutId, open_ids: dict[int, None] | None) -> None:
+    def __init__(
+        self, ids: "PutIdGenerator", put_id: PutId, open_ids: dict[int, None] | None
+    ) -> None:
         self._ids = ids
         # Each generated put id is a client id plus a counter. These are the counters, under this
         # put's client id, of the puts that can still be retried. None if the HTTP client supplied
@@ -106,7 +108,7 @@ class SentPut:
             self._ids.retire_client_id(open_ids)
 
 
-class PutIds:
+class PutIdGenerator:
     """Generates put ids for one REST API server."""
 
     __slots__ = ("_client", "_entropy", "_last", "_open")

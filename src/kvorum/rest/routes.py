@@ -29,11 +29,11 @@ from kvorum.model.tables import OPTION_TYPES
 from kvorum.model.users import MONITOR, AccessLevel
 from kvorum.protocol.request_handlers import NO_RIGHT, RequiredRight
 from kvorum.rest import request_schemas
-from kvorum.rest.batch import Batch
-from kvorum.rest.change_stream import Changed, TableChanges
+from kvorum.rest.batch import BatchRequest
+from kvorum.rest.change_stream import Changed, ChangeFeedRequest
 from kvorum.rest.crdt_updates import Change, KeyChange
 from kvorum.rest.keys import KeyGet, KeyPut
-from kvorum.rest.listing import LIMIT_DEFAULT, LIMIT_MAX, KeyListing
+from kvorum.rest.listing import LIMIT_DEFAULT, LIMIT_MAX, ListingRequest
 from kvorum.rest.long_poll import WaitingGet
 from kvorum.rest.request_schemas import Context, PutIdText
 from kvorum.rest.response_schemas import KINDS, Keys, Problem, Results, Siblings, Table, Tables
@@ -492,7 +492,7 @@ ROUTES: Final = {
     KEYS: Route(
         {
             b"GET": RestOperation(
-                KeyListing,
+                ListingRequest,
                 _described(
                     "list_keys",
                     "List the keys of a table in hash order, or the records of one key",
@@ -560,7 +560,7 @@ ROUTES: Final = {
     BATCH: Route(
         {
             b"POST": RestOperation(
-                Batch,
+                BatchRequest,
                 _described(
                     "batch",
                     "Run several independent reads and writes in one request",
@@ -583,7 +583,7 @@ ROUTES: Final = {
     CHANGES: Route(
         {
             b"GET": RestOperation(
-                TableChanges,
+                ChangeFeedRequest,
                 _described(
                     "changes",
                     "Read the change feed of an atomic table as server-sent events",

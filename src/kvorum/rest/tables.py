@@ -42,7 +42,7 @@ def json_answer(status: int, document: object) -> HttpResponse:
     return HttpResponse(status, JSON_FIELDS, body, compressible=True)
 
 
-class TableRequest(NodeRequest):
+class TableManagementRequest(NodeRequest):
     """The base class of requests that manage tables."""
 
     __slots__ = ("name",)
@@ -70,7 +70,7 @@ class TableRequest(NodeRequest):
         return [table_document(table, self.api.names.of) for table in describe_tables(message)]
 
 
-class GetTableRequest(TableRequest):
+class GetTableRequest(TableManagementRequest):
     """``GET /tables/NAME``. If two tables have the name, shows the one that serves requests."""
 
     __slots__ = ()
@@ -98,7 +98,7 @@ class ListTablesRequest(GetTableRequest):
         return json_answer(200, Tables(self.documents(message)))
 
 
-class TableChange(TableRequest):
+class TableChange(TableManagementRequest):
     """``PUT /tables/NAME`` creates a table, and ``PATCH`` changes its settings."""
 
     __slots__ = ("_creates", "_existed")
@@ -140,7 +140,7 @@ class TableChange(TableRequest):
         return json_answer(201 if created else 200, self.documents(message)[0])
 
 
-class DropTableRequest(TableRequest):
+class DropTableRequest(TableManagementRequest):
     """``DELETE /tables/NAME``. If two tables have the name, the parameter ``id`` selects one."""
 
     __slots__ = ("_table_id",)

@@ -112,7 +112,7 @@ def configure_logs(node: str, as_json: bool) -> None:
     _capture_other_output()
 
 
-class LogFile:
+class RedirectedStderr:
     """The file to which standard error is redirected, if any. Supports log rotation."""
 
     def __init__(self) -> None:

@@ -20,7 +20,7 @@ from typing import Any, Final, Self
 
 import structlog
 
-from kvorum.server.logging_setup import LogFile
+from kvorum.server.logging_setup import RedirectedStderr
 
 EXIT_INTERRUPTED: Final = 130
 # The kernel may detach a closed terminal shortly after it sends SIGHUP, so wait this long before
@@ -63,7 +63,7 @@ class Signals:
     def __init__(self, has_parent: bool = False) -> None:
         """With ``has_parent``, the parent process is responsible for handling a closed terminal."""
         self._terminal = Terminal(not has_parent)
-        self._log_file = LogFile()
+        self._log_file = RedirectedStderr()
         self._hung_up = False
         self._stopped_early = False
         self._stops = 0

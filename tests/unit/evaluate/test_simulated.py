@@ -24,7 +24,7 @@ def test_simulated_shoppers_create_siblings_only_when_they_share_a_cart() -> Non
 
 def test_partitioning_strategies_have_the_expected_efficiency() -> None:
     (row,) = partitioning_strategies.measure(
-        partitioning_strategies.Plan((30,), (4,), draws=2, seed=1)
+        partitioning_strategies.ComparisonSizes((30,), (4,), draws=2, seed=1)
     )
     assert [round(row[way], 3) for way in partitioning_strategies.WAYS] == [
         0.517,

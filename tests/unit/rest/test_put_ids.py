@@ -2,12 +2,12 @@
 
 from itertools import count
 
-from kvorum.rest.put_ids import PutIds
+from kvorum.rest.put_ids import PutIdGenerator
 
 
-def some_put_ids() -> PutIds:
+def some_put_ids() -> PutIdGenerator:
     drawn = count(1)
-    return PutIds(lambda size: next(drawn).to_bytes(size, "big"))
+    return PutIdGenerator(lambda size: next(drawn).to_bytes(size, "big"))
 
 
 def test_put_ids_can_be_released_out_of_order() -> None:

@@ -3,7 +3,12 @@
 from typing import Final
 
 from kvorum.dynamodb.expressions.document_paths import format_path, value_at
-from kvorum.dynamodb.expressions.parser import Call, ExpressionInvalid, Operand, read_condition
+from kvorum.dynamodb.expressions.parser import (
+    ExpressionInvalid,
+    Operand,
+    OperatorCall,
+    read_condition,
+)
 from kvorum.dynamodb.expressions.placeholders import (
     Placeholders,
     check_counts,
@@ -27,7 +32,7 @@ class Condition:
 
     __slots__ = ("calls", "root")
 
-    def __init__(self, root: Call, calls: list[Call]) -> None:
+    def __init__(self, root: OperatorCall, calls: list[OperatorCall]) -> None:
         self.root = root
         self.calls = calls
 
@@ -52,15 +57,15 @@ def parse_condition(
         raise invalid_expression(parameter, error) from error
 
 
-def bound_condition(tree: Operand, places: Placeholders) -> tuple[Call, list[Call]]:
+def bound_condition(tree: Operand, places: Placeholders) -> tuple[OperatorCall, list[OperatorCall]]:
     """Resolve a condition's placeholders, and validate the condition.
 
     Return the root of the expression tree, and all operators and functions in the tree. Raises
     ``ExpressionInvalid``.
     """
-    calls: list[Call] = []
+    calls: list[OperatorCall] = []
     root = places.operand(tree, calls)
-    assert isinstance(root, Call)
+    assert isinstance(root, OperatorCall)
     check_counts(calls)
     for call in calls:
         _check_distinct(call)
@@ -69,7 +74,7 @@ def bound_condition(tree: Operand, places: Placeholders) -> tuple[Call, list[Cal
     return root, calls
 
 
-def _check_distinct(call: Call) -> None:
+def _check_distinct(call: OperatorCall) -> None:
     first = call.operands[0]
     if call.name in _DISTINCT and isinstance(first, tuple) and first in call.operands[1:]:
         raise ExpressionInvalid(
@@ -78,7 +83,7 @@ def _check_distinct(call: Call) -> None:
         )
 
 
-def _check_types(call: Call) -> None:
+def _check_types(call: OperatorCall) -> None:
     """Reject a call whose constant operands are invalid for its operator or function."""
     name = call.name
     kinds = [_known_type(operand) for operand in call.operands]
@@ -96,7 +101,7 @@ def _check_types(call: Call) -> None:
         _check_bounds(call.operands[1], call.operands[2])
 
 
-def check_order(call: Call) -> None:
+def check_order(call: OperatorCall) -> None:
     """Reject operands whose type cannot be ordered, or cannot be used with ``begins_with``."""
     name = call.name
     if name not in _ORDERING and name != "begins_with":
@@ -109,7 +114,7 @@ def check_order(call: Call) -> None:
 
 
 def _known_type(operand: Operand) -> str:
-    if isinstance(operand, Call):
+    if isinstance(operand, OperatorCall):
         return "N" if operand.name == "size" else ""
     return type_of(operand) if isinstance(operand, dict) else ""
 
@@ -149,7 +154,7 @@ def _format_value(value: Value) -> str:
 
 
 def _holds(call: Operand, item: Item) -> bool:
-    assert isinstance(call, Call)
+    assert isinstance(call, OperatorCall)
     name, operands = call.name, call.operands
     if name in ("AND", "OR"):
         for operand in operands:
@@ -166,7 +171,7 @@ def _value(operand: Operand, item: Item) -> Value | None:
         return operand
     if isinstance(operand, tuple):
         return value_at(item, operand)
-    assert isinstance(operand, Call)
+    assert isinstance(operand, OperatorCall)
     return comparisons.size(_value(operand.operands[0], item))
 
 

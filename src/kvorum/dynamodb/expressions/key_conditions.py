@@ -5,7 +5,12 @@ from typing import Final, NamedTuple
 
 from kvorum.dynamodb.errors import invalid, invalid_parameter
 from kvorum.dynamodb.expressions.conditions import bound_condition, meets
-from kvorum.dynamodb.expressions.parser import Call, ExpressionInvalid, Operand, read_condition
+from kvorum.dynamodb.expressions.parser import (
+    ExpressionInvalid,
+    Operand,
+    OperatorCall,
+    read_condition,
+)
 from kvorum.dynamodb.expressions.placeholders import Placeholders, invalid_expression
 from kvorum.dynamodb.schema.attribute_values import Item, Value, type_of
 from kvorum.dynamodb.schema.key_encoding import KeySchema, key_bytes
@@ -143,27 +148,27 @@ class KeyCondition:
         return all(meets(test.operator, [value, *test.values]) for value, test in tests)
 
 
-def joined_by(operator: str, test: Operand) -> list[Call]:
+def joined_by(operator: str, test: Operand) -> list[OperatorCall]:
     """Flatten nested uses of ``operator`` into a list of the conditions that they join."""
-    assert isinstance(test, Call)
+    assert isinstance(test, OperatorCall)
     if test.name != operator:
         return [test]
     return [condition for operand in test.operands for condition in joined_by(operator, operand)]
 
 
-def parse_key_condition(text: str, places: Placeholders) -> Call:
+def parse_key_condition(text: str, places: Placeholders) -> OperatorCall:
     """Parse a KeyConditionExpression into a tree. Raises ``Failure`` if it is invalid."""
     try:
         # Each part is validated separately, so that the first error in the text is the one
         # reported.
         parts = joined_by("AND", read_condition(text))
         tests = [bound_condition(part, places)[0] for part in parts]
-        return tests[0] if len(tests) == 1 else Call("AND", tuple(tests))
+        return tests[0] if len(tests) == 1 else OperatorCall("AND", tuple(tests))
     except ExpressionInvalid as error:
         raise invalid_expression("KeyConditionExpression", error) from error
 
 
-def key_condition(root: Call) -> KeyCondition:
+def key_condition(root: OperatorCall) -> KeyCondition:
     """Convert a parsed expression to conditions by key attribute. Raises ``Failure``."""
     tests: dict[str, KeyTest] = {}
     try:
@@ -179,7 +184,7 @@ def key_condition(root: Call) -> KeyCondition:
     return KeyCondition(tests)
 
 
-def _test(call: Call) -> tuple[str, KeyTest]:
+def _test(call: OperatorCall) -> tuple[str, KeyTest]:
     """Return the name of the attribute in a comparison, and the condition on that attribute."""
     if call.name not in _MIRRORED and call.name not in ("BETWEEN", "begins_with"):
         raise invalid(f"Invalid operator used in KeyConditionExpression: {call.name}")
@@ -188,7 +193,7 @@ def _test(call: Call) -> tuple[str, KeyTest]:
         raise ExpressionInvalid(
             "KeyConditionExpressions cannot have conditions on nested attributes"
         )
-    if any(isinstance(operand, Call) for operand in call.operands):
+    if any(isinstance(operand, OperatorCall) for operand in call.operands):
         raise ExpressionInvalid("KeyConditionExpressions cannot contain nested operations")
     if len(paths) != 1:
         fault = (

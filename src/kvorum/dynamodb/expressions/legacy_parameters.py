@@ -10,8 +10,8 @@ from kvorum.dynamodb.errors import INVALID_PARAMETER, Failure, invalid, invalid_
 from kvorum.dynamodb.expressions.conditions import Condition
 from kvorum.dynamodb.expressions.document_paths import Projection
 from kvorum.dynamodb.expressions.key_conditions import KeyCondition, KeyTest
-from kvorum.dynamodb.expressions.parser import Call
-from kvorum.dynamodb.expressions.updates import Update, UpdateAction
+from kvorum.dynamodb.expressions.parser import OperatorCall
+from kvorum.dynamodb.expressions.updates import ItemUpdate, UpdateAction
 from kvorum.dynamodb.schema import comparisons
 from kvorum.dynamodb.schema.attribute_values import SETS, Value, check_name, checked, type_of
 
@@ -40,18 +40,20 @@ def expected_condition(expected: dict[str, Any], operator: str | None) -> Condit
     )
 
 
-def _joined(tests: list[Call], operator: str | None) -> Condition:
+def _joined(tests: list[OperatorCall], operator: str | None) -> Condition:
     if operator and len(tests) < 2:
         raise malformed(
             "ConditionalOperator can only be used when Filter or Expected has two or more elements"
             if tests
             else "ConditionalOperator cannot be used without Filter or Expected"
         )
-    inner = [operand for test in tests for operand in test.operands if isinstance(operand, Call)]
-    return Condition(Call(operator or "AND", tuple(tests)), [*tests, *inner])
+    inner = [
+        operand for test in tests for operand in test.operands if isinstance(operand, OperatorCall)
+    ]
+    return Condition(OperatorCall(operator or "AND", tuple(tests)), [*tests, *inner])
 
 
-def _expected_test(name: str, expected: dict[str, Any]) -> Call:
+def _expected_test(name: str, expected: dict[str, Any]) -> OperatorCall:
     """Convert one entry of Expected, which uses either a ComparisonOperator or Value and Exists."""
     check_name(name)
     comparison, values = expected.get("ComparisonOperator"), expected.get("AttributeValueList")
@@ -74,23 +76,25 @@ def _expected_test(name: str, expected: dict[str, Any]) -> Call:
         fault = "AttributeValueList can only be used with a ComparisonOperator"
     elif exists is False:
         if value is None:
-            return Call("attribute_not_exists", ((name,),))
+            return OperatorCall("attribute_not_exists", ((name,),))
         fault = "Value cannot be used when Exists is false"
     elif value is not None:
-        return Call("=", ((name,), checked(value)))
+        return OperatorCall("=", ((name,), checked(value)))
     else:
         fault = f"Value must be provided when Exists is {'true' if exists else 'null'}"
     raise _malformed_parameter(f"{fault} for Attribute: {name}")
 
 
-def _test(name: str, condition: dict[str, Any]) -> Call:
+def _test(name: str, condition: dict[str, Any]) -> OperatorCall:
     """Convert a legacy condition on one attribute to an expression tree."""
     check_name(name)
     operator, values = _checked_condition(condition)
-    test = Call(_EXPRESSION_OPERATORS[operator], ((name,), *values))
+    test = OperatorCall(_EXPRESSION_OPERATORS[operator], ((name,), *values))
     if operator != "NOT_CONTAINS":
         return test
-    return Call("AND", (Call("attribute_exists", ((name,),)), Call("NOT", (test,))))
+    return OperatorCall(
+        "AND", (OperatorCall("attribute_exists", ((name,),)), OperatorCall("NOT", (test,)))
+    )
 
 
 def _checked_condition(condition: dict[str, Any]) -> tuple[str, list[Value]]:
@@ -127,9 +131,9 @@ def key_condition(conditions: dict[str, Any]) -> KeyCondition:
     return KeyCondition(tests)
 
 
-def attribute_updates(updates: dict[str, Any]) -> Update:
+def attribute_updates(updates: dict[str, Any]) -> ItemUpdate:
     """Convert the AttributeUpdates parameter to an update."""
-    return Update(
+    return ItemUpdate(
         [_change(name, update) for name, update in updates.items()],
         mismatch="Type mismatch for attribute to update",
     )

@@ -1,6 +1,6 @@
 """Parses expressions into trees of operators, document paths and placeholders.
 
-Each operator or function becomes a ``Call``. An operand is another call, a document path (a tuple
+Each operator or function becomes a ``OperatorCall``. An operand is another call, a document path (a tuple
 of names and indexes), or a value placeholder such as ``":v"``. A name placeholder starts with "#"
 and is an element of a path. ``Placeholders`` later substitutes the actual names and values.
 
@@ -38,7 +38,7 @@ class ExpressionInvalid(Exception):
     """An invalid expression. The message uses DynamoDB's wording."""
 
 
-class Call:
+class OperatorCall:
     """An operator or function with its operands."""
 
     __slots__ = ("name", "operands")
@@ -48,7 +48,7 @@ class Call:
         self.operands = operands
 
 
-Operand: TypeAlias = Call | Path | str | Value
+Operand: TypeAlias = OperatorCall | Path | str | Value
 
 
 class Action(NamedTuple):
@@ -227,7 +227,7 @@ class _OperandReader(_Reader, ABC):
         self.depth += 1
         self.at += 1
 
-    def _function(self) -> Call:
+    def _function(self) -> OperatorCall:
         name = self.tokens[self.at]
         if name in _KEYWORDS or name[0] not in ascii_letters:
             raise self.unexpected()
@@ -239,7 +239,9 @@ class _OperandReader(_Reader, ABC):
         self.enter()
         operands = self.operands()
         self.depth -= 1
-        if name == "list_append" and any(type(e) is Call and e.name == name for e in operands):
+        if name == "list_append" and any(
+            type(e) is OperatorCall and e.name == name for e in operands
+        ):
             self.misused(name)
         return self.call(name, operands)
 
@@ -252,14 +254,14 @@ class _OperandReader(_Reader, ABC):
         self.expect_token(")")
         return tuple(operands)
 
-    def call(self, name: str, operands: tuple[Operand, ...]) -> Call:
-        """Create a ``Call``, and count it toward the limit on operators."""
+    def call(self, name: str, operands: tuple[Operand, ...]) -> OperatorCall:
+        """Create a ``OperatorCall``, and count it toward the limit on operators."""
         self.operators += 1
-        return Call(name, operands)
+        return OperatorCall(name, operands)
 
     def value_of(self, operand: Operand) -> Operand:
         """Return a parsed operand, after checking that it is a value and not a condition."""
-        if type(operand) is Call:
+        if type(operand) is OperatorCall:
             if operand.name in _PRECEDENCE or operand.name == "NOT":
                 raise self.unexpected()
             if operand.name in _TESTS:
@@ -299,7 +301,7 @@ class _ConditionReader(_OperandReader):
             self.condition_of(left)
             self.at += 1
             right = self.condition_of(self.expression(precedence + 1))
-            if type(left) is Call and left.name == operator:
+            if type(left) is OperatorCall and left.name == operator:
                 # Flatten chains of the same operator, so that they do not become deep trees.
                 left = self.call(operator, (*left.operands, right))
             else:
@@ -319,7 +321,7 @@ class _ConditionReader(_OperandReader):
 
     def condition_of(self, operand: Operand) -> Operand:
         """Return a parsed operand, after checking that it is a condition and not a value."""
-        if type(operand) is not Call:
+        if type(operand) is not OperatorCall:
             raise self.unexpected()
         if operand.name == "size":
             self.misused("size")

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from kvorum.dynamodb.errors import Failure, invalid, malformed
-from kvorum.dynamodb.expressions.parser import Call, ExpressionInvalid, Operand, Path
+from kvorum.dynamodb.expressions.parser import ExpressionInvalid, Operand, OperatorCall, Path
 from kvorum.dynamodb.schema.attribute_values import Value, check_name, checked, size_of
 
 _NAME: Final = re.compile(r"#[A-Za-z0-9_]+")
@@ -59,7 +59,7 @@ class Placeholders:
         self.unused_names.pop(placeholder, None)
         return name
 
-    def operand(self, operand: Operand, calls: list[Call]) -> Operand:
+    def operand(self, operand: Operand, calls: list[OperatorCall]) -> Operand:
         """Substitute all placeholders in an operand.
 
         The operand's operators and functions are appended to ``calls``. Raises
@@ -76,11 +76,11 @@ class Placeholders:
                 )
             self.unused_values.pop(operand, None)
             return value
-        if isinstance(operand, Call):
+        if isinstance(operand, OperatorCall):
             operands = []
             for child in operand.operands:
                 operands.append(self.operand(child, calls))
-            operand = Call(operand.name, tuple(operands))
+            operand = OperatorCall(operand.name, tuple(operands))
             calls.append(operand)
         return operand
 
@@ -170,7 +170,7 @@ def check_parameters(
         )
 
 
-def check_counts(calls: Iterable[Call]) -> None:
+def check_counts(calls: Iterable[OperatorCall]) -> None:
     """Raise ``ExpressionInvalid`` if a function has the wrong number or kind of operands."""
     for call in calls:
         if len(call.operands) != _OPERAND_COUNTS.get(call.name, len(call.operands)):

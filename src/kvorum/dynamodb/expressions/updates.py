@@ -10,7 +10,13 @@ from typing import Any, Final, NamedTuple
 
 from kvorum.dynamodb.errors import Failure, invalid
 from kvorum.dynamodb.expressions.document_paths import Projection, Tree, member, value_at
-from kvorum.dynamodb.expressions.parser import Call, ExpressionInvalid, Operand, Path, read_update
+from kvorum.dynamodb.expressions.parser import (
+    ExpressionInvalid,
+    Operand,
+    OperatorCall,
+    Path,
+    read_update,
+)
 from kvorum.dynamodb.expressions.placeholders import (
     Placeholders,
     check_counts,
@@ -47,7 +53,7 @@ class UpdateAction(NamedTuple):
     operand: Operand | None
 
 
-class Update:
+class ItemUpdate:
     """The changes that a request makes to an item.
 
     ``mismatch`` is the error message to use if ADD or DELETE finds a value of a different type.
@@ -68,7 +74,7 @@ class Update:
         known: Item = {}
         for change in self.changes:
             operand = change.operand
-            if isinstance(operand, Call) and operand.name != "if_not_exists":
+            if isinstance(operand, OperatorCall) and operand.name != "if_not_exists":
                 operand = {"L": []} if operand.name == "list_append" else {"N": "0"}
             if len(change.path) == 1 and change.clause != "DELETE" and isinstance(operand, dict):
                 known[str(change.path[0])] = operand
@@ -109,7 +115,11 @@ class Update:
         # anything traverses the whole result.
         size_bound = size * self.parts
         if size_bound > ITEM_BYTES_MAX:
-            calls = [change.operand for change in self.changes if isinstance(change.operand, Call)]
+            calls = [
+                change.operand
+                for change in self.changes
+                if isinstance(change.operand, OperatorCall)
+            ]
             is_large = size_of(result, ITEM_BYTES_MAX) > ITEM_BYTES_MAX
             if is_large or any(map(_has_large_value, calls)):
                 raise _too_large()
@@ -147,7 +157,7 @@ def _value(operand: Operand, item: Item) -> Value:
                 "The provided expression refers to an attribute that does not exist in the item"
             )
         return value
-    assert isinstance(operand, Call)
+    assert isinstance(operand, OperatorCall)
     first, second = operand.operands
     if operand.name == "if_not_exists":
         assert isinstance(first, tuple)
@@ -164,11 +174,11 @@ def _value(operand: Operand, item: Item) -> Value:
     return {"N": numbers.total(one["N"], other["N"], minus=operand.name == "-")}
 
 
-def _has_large_value(call: Call) -> bool:
+def _has_large_value(call: OperatorCall) -> bool:
     """Return whether any constant operand, even an unused one, exceeds the item size limit."""
     return any(
         _has_large_value(operand)
-        if isinstance(operand, Call)
+        if isinstance(operand, OperatorCall)
         else isinstance(operand, dict) and size_of_value(operand, ITEM_BYTES_MAX) > ITEM_BYTES_MAX
         for operand in call.operands
     )
@@ -228,11 +238,11 @@ def _too_large() -> Failure:
     return invalid("Item size to update has exceeded the maximum allowed size")
 
 
-def parse_update(text: str, places: Placeholders) -> Update:
+def parse_update(text: str, places: Placeholders) -> ItemUpdate:
     """Parse and validate an UpdateExpression. Raises ``Failure``."""
-    calls: list[Call] = []
+    calls: list[OperatorCall] = []
     try:
-        update = Update(
+        update = ItemUpdate(
             [
                 UpdateAction(
                     action.clause,
@@ -253,7 +263,7 @@ def parse_update(text: str, places: Placeholders) -> Update:
         raise invalid_expression("UpdateExpression", error) from error
 
 
-def _check_types(call: Call) -> None:
+def _check_types(call: OperatorCall) -> None:
     if call.name == "if_not_exists":
         return
     expected_type = "L" if call.name == "list_append" else "N"

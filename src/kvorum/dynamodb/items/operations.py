@@ -20,7 +20,7 @@ from kvorum.dynamodb.expressions.placeholders import (
     check_parameters,
     check_placeholders,
 )
-from kvorum.dynamodb.expressions.updates import Update
+from kvorum.dynamodb.expressions.updates import ItemUpdate
 from kvorum.dynamodb.leader_functions import (
     DELETE_ITEM,
     PUT_ITEM,
@@ -187,7 +187,7 @@ def _checked(
 class WriteExpressions(NamedTuple):
     """The parts of a write's expressions that must still be checked against the table's keys."""
 
-    update: Update | None = None
+    update: ItemUpdate | None = None
     # The top-level attributes that the expressions use as maps or lists, such as "a" in "a.b".
     nested: Collection[str] = ()
 

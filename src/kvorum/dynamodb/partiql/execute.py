@@ -10,7 +10,7 @@ import msgspec
 
 from kvorum.dynamodb.api_call import ApiCall, Operation, Steps
 from kvorum.dynamodb.errors import Failure, invalid
-from kvorum.dynamodb.expressions.parser import Call as Test
+from kvorum.dynamodb.expressions.parser import OperatorCall as Test
 from kvorum.dynamodb.items import operations as items
 from kvorum.dynamodb.items import query, transactions
 from kvorum.dynamodb.items.batch import DUPLICATES

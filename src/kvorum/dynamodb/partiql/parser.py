@@ -6,7 +6,7 @@ from typing import Final, NoReturn, TypeVar
 
 from kvorum.dynamodb.errors import invalid
 from kvorum.dynamodb.expressions.conditions import OPERANDS_OF_IN_MAX, Condition, check_order
-from kvorum.dynamodb.expressions.parser import Call, ExpressionInvalid, Operand, Path
+from kvorum.dynamodb.expressions.parser import ExpressionInvalid, Operand, OperatorCall, Path
 from kvorum.dynamodb.expressions.updates import UpdateAction
 from kvorum.dynamodb.partiql.translate import Statement
 from kvorum.dynamodb.schema import numbers
@@ -82,7 +82,7 @@ class _StatementParser:
         self.depth = 0
         self.parameters = parameters
         self.parameters_used = 0
-        self.calls: list[Call] = []
+        self.calls: list[OperatorCall] = []
 
     def accept(self, word: str) -> bool:
         """Consume the next token if it is this keyword or symbol. Return True if it
@@ -136,8 +136,8 @@ class _StatementParser:
             else:
                 return tuple(parts)
 
-    def call(self, name: str, *operands: Operand) -> Call:
-        call = Call(name, operands)
+    def call(self, name: str, *operands: Operand) -> OperatorCall:
+        call = OperatorCall(name, operands)
         self.calls.append(call)
         return call
 
@@ -219,14 +219,14 @@ class _StatementParser:
 
     # Conditions
 
-    def condition(self, operator: str = "OR") -> Call:
+    def condition(self, operator: str = "OR") -> OperatorCall:
         """Parse conditions joined by ``operator`` or by operators of higher precedence."""
         tests = [self._negated() if operator == "AND" else self.condition("AND")]
         while self.accept(operator):
             tests.append(self._negated() if operator == "AND" else self.condition("AND"))
         return tests[0] if len(tests) == 1 else self.call(operator, *tests)
 
-    def _negated(self) -> Call:
+    def _negated(self) -> OperatorCall:
         if self.accept("NOT"):
             return self.call("NOT", self.deeper(self._negated))
         if self.accept("("):
@@ -235,7 +235,7 @@ class _StatementParser:
             return inner
         return self._test()
 
-    def _test(self) -> Call:
+    def _test(self) -> OperatorCall:
         kind, word = self.tokens[self.at]
         if kind == "word" and self.tokens[self.at + 1] == ("sign", "(") and word.lower() != "size":
             if word.lower() not in _TESTS:
@@ -273,7 +273,7 @@ class _StatementParser:
             test = self.call("IN", left, *values)
         return self.call("NOT", test) if negated else test
 
-    def _truth_of(self, test: Call) -> Call:
+    def _truth_of(self, test: OperatorCall) -> OperatorCall:
         """Parse an optional comparison of ``test`` with TRUE or FALSE, and return the result."""
         operator = _COMPARISONS.get(self.marks[self.at])
         if operator not in ("=", "<>"):
@@ -285,7 +285,7 @@ class _StatementParser:
         self.at += 1
         return test if (word == "TRUE") == (operator == "=") else self.call("NOT", test)
 
-    def _kind_test(self, left: Operand) -> Call:
+    def _kind_test(self, left: Operand) -> OperatorCall:
         negated = self.accept("NOT")
         if self.accept("MISSING"):
             return self.call("attribute_exists" if negated else "attribute_not_exists", left)

@@ -11,7 +11,7 @@ from kvorum.dynamodb.errors import invalid
 from kvorum.dynamodb.expressions.conditions import Condition
 from kvorum.dynamodb.expressions.document_paths import value_at
 from kvorum.dynamodb.expressions.key_conditions import joined_by
-from kvorum.dynamodb.expressions.parser import Call, Operand, Path
+from kvorum.dynamodb.expressions.parser import Operand, OperatorCall, Path
 from kvorum.dynamodb.expressions.updates import UpdateAction
 from kvorum.dynamodb.schema.attribute_values import Item, Value
 
@@ -61,7 +61,7 @@ class Statement(NamedTuple):
             )
         return {name: equal[name] for name in names}
 
-    def partitions(self, partition_key: str, sort_key: str | None) -> list[Call] | None:
+    def partitions(self, partition_key: str, sort_key: str | None) -> list[OperatorCall] | None:
         """Return a key condition for each partition key that WHERE allows, or None for all keys.
 
         The items that these conditions select must still be filtered by the WHERE clause.
@@ -71,9 +71,12 @@ class Statement(NamedTuple):
         if values is None:
             return None
         narrower = [test for test in tests if _is_range_of(sort_key, test)][:1]
-        return [Call("AND", (Call("=", ((partition_key,), value)), *narrower)) for value in values]
+        return [
+            OperatorCall("AND", (OperatorCall("=", ((partition_key,), value)), *narrower))
+            for value in values
+        ]
 
-    def _tests(self) -> list[Call]:
+    def _tests(self) -> list[OperatorCall]:
         return [] if self.where is None else joined_by("AND", self.where.root)
 
 
@@ -104,7 +107,7 @@ class Expressions:
             placeholder = f":{len(self.values)}"
             self.values[placeholder] = operand
             return placeholder
-        assert isinstance(operand, Call)
+        assert isinstance(operand, OperatorCall)
         name, operands = operand.name, operand.operands
         if len(operands) == 1 and name in ("AND", "OR"):
             return self.text(operands[0])
@@ -121,7 +124,7 @@ class Expressions:
         """Format an operand, in parentheses if its precedence is lower than that of ``around``."""
         text = self.text(operand)
         looser = ("OR",) if around == "AND" else ("AND", "OR") if around == "NOT" else ()
-        return f"({text})" if isinstance(operand, Call) and operand.name in looser else text
+        return f"({text})" if isinstance(operand, OperatorCall) and operand.name in looser else text
 
     def _name(self, name: str) -> str:
         placeholder = self._known.get(name)
@@ -136,7 +139,7 @@ def _column(path: Path) -> str:
     return str(path[last]) + "".join(f"[{index}]" for index in path[last + 1 :])
 
 
-def _values_of(name: str, test: Call) -> list[Value]:
+def _values_of(name: str, test: OperatorCall) -> list[Value]:
     """Return the values that a condition allows for an attribute, or [] if it lists none."""
     values: list[Value] = []
     for alternative in joined_by("OR", test):
@@ -152,7 +155,7 @@ def _values_of(name: str, test: Call) -> list[Value]:
     return values
 
 
-def _is_range_of(name: str | None, test: Call) -> bool:
+def _is_range_of(name: str | None, test: OperatorCall) -> bool:
     """Return whether a condition confines a sort key to a range."""
     return (
         test.operands[0] == (name,)

@@ -42,7 +42,7 @@ CHECKPOINT_GAP_US: Final = 600_000_000
 Run = tuple[int, int, int]
 
 
-class Page(msgspec.Struct, array_like=True):
+class OrderPage(msgspec.Struct, array_like=True):
     """The stored order of a batch of changes."""
 
     # An offset for sequence numbers. The first field of each sequence number in this batch of
@@ -67,12 +67,12 @@ class StoredPage(NamedTuple):
     """A page, together with the index of the Raft entry that wrote it."""
 
     log_index: int
-    page: Page
+    page: OrderPage
     stored: bytes | None
 
 
-NO_PAGE: Final = StoredPage(0, Page(0, 0, 0, 0, []), None)
-_decode: Final = msgspec.json.Decoder(Page).decode
+NO_PAGE: Final = StoredPage(0, OrderPage(0, 0, 0, 0, []), None)
+_decode: Final = msgspec.json.Decoder(OrderPage).decode
 
 
 class ShardOrder:
@@ -121,7 +121,7 @@ class ShardOrder:
         is_checkpoint = (
             before.since + 1 >= CHECKPOINT_EVERY or time - before.time > CHECKPOINT_GAP_US
         )
-        page = Page(
+        page = OrderPage(
             # Base the sequence numbers on a time one day in the future. They must exceed the
             # sequence numbers of earlier releases, which begin with a timestamp from a node whose
             # clock may have been fast.
@@ -201,7 +201,7 @@ class ShardOrder:
 
         Return None if a page between the previous checkpoint and ``target`` has been trimmed.
         """
-        pages: list[Page] = []
+        pages: list[OrderPage] = []
         current: StoredPage | None = target
         while current is not None and current.log_index:
             pages.append(current.page)

@@ -28,7 +28,7 @@ def messages_in(payload: bytes) -> int:
     return 1
 
 
-class Connection(SessionConnection, Receiver):
+class SimulatedConnection(SessionConnection, Receiver):
     """The process's side of one connection."""
 
     __slots__ = ("gone", "output", "process", "session", "socket")
@@ -174,7 +174,7 @@ class Connection(SessionConnection, Receiver):
         return "" if self.socket is None else f"host {self.socket.other.host}"
 
 
-class SimulatedOutboundConnection(Connection):
+class SimulatedOutboundConnection(SimulatedConnection):
     """A connection that this process opens to another member."""
 
     __slots__ = ("attempt", "connector")
@@ -226,7 +226,7 @@ class SimulatedPeers(PeerConnections):
         return SimulatedOutboundConnection(self._process, connector)
 
 
-class SimulatedInboundConnection(Connection):
+class SimulatedInboundConnection(SimulatedConnection):
     """A connection that a member or client has opened to this process.
 
     ``puts`` maps request numbers to put ids, so that the observer can check the responses.

@@ -6,7 +6,7 @@ possibly with zeros at the end or in the middle. The directory has its state at 
 ``kvorum.storage.filesystem`` guarantees.
 
 A sync takes time, and covers only the data that had been written when it began. To model this, the
-caller takes a ``Moment`` at the start, and later runs the sync ``as_of`` that moment. Bytes whose
+caller takes a ``SyncSnapshot`` at the start, and later runs the sync ``as_of`` that moment. Bytes whose
 sync has failed can still be read but never become durable, which is how the kernel treats pages
 that it could not write.
 """
@@ -59,14 +59,14 @@ class _Content:
         del self.bytes[size:]
 
 
-class Moment(NamedTuple):
+class SyncSnapshot(NamedTuple):
     """The state of a disk when a sync begins, which determines what the sync covers."""
 
     changes: int  # The number of directory changes so far.
     sizes: dict[int, int]  # The size of each file, by inode number.
 
 
-class DiskFile(LogFile):
+class SimulatedFile(LogFile):
     """One open file."""
 
     def __init__(self, system: "Disk", content: _Content) -> None:
@@ -120,7 +120,7 @@ class Disk(FileSystem):
         self._history: list[dict[str, _Content]] = [{}]
         # The number of directory changes that happened before the first state in ``_history``.
         self._forgotten = 0
-        self._as_of: Moment | None = None
+        self._as_of: SyncSnapshot | None = None
 
     def take_space(self, wanted: int) -> int:
         granted = min(wanted, max(self.free_bytes, 0))
@@ -145,11 +145,11 @@ class Disk(FileSystem):
             raise FileExistsError(errno.EEXIST, "File exists", name)
         self._names[name] = content = self._new_content()
         self._changed()
-        return DiskFile(self, content)
+        return SimulatedFile(self, content)
 
     @override
     def open(self, name: str) -> LogFile:
-        return DiskFile(self, self._find(name))
+        return SimulatedFile(self, self._find(name))
 
     @override
     def read(self, name: str) -> bytes:
@@ -197,12 +197,12 @@ class Disk(FileSystem):
 
     # Methods that simulate a disk sync which takes time.
 
-    def moment(self) -> Moment:
+    def moment(self) -> SyncSnapshot:
         """Return the state that a sync covers if it begins now."""
         sizes = {content.number: len(content.bytes) for content in self._names.values()}
-        return Moment(self._forgotten + len(self._history) - 1, sizes)
+        return SyncSnapshot(self._forgotten + len(self._history) - 1, sizes)
 
-    def as_of(self, moment: Moment, job: Callable[[], None]) -> None:
+    def as_of(self, moment: SyncSnapshot, job: Callable[[], None]) -> None:
         """Run a job in which disk syncs cover only the data that existed at ``moment``."""
         self._as_of = moment
         try:

@@ -30,12 +30,12 @@ from kvorum.protocol.node import Node
 from kvorum.protocol.topology.sync import newest_topology
 from kvorum.simulator.plans.plan import SECRET
 from kvorum.simulator.runtime.connections import (
-    Connection,
+    SimulatedConnection,
     SimulatedInboundConnection,
     SimulatedOutboundConnection,
     SimulatedPeers,
 )
-from kvorum.simulator.runtime.disk import Moment
+from kvorum.simulator.runtime.disk import SyncSnapshot
 from kvorum.simulator.runtime.network import End
 from kvorum.storage.engine import EngineFull
 from kvorum.storage.flush import MemtableFlush
@@ -132,11 +132,11 @@ class Process:
         # The point in the next event loop iteration at which the process will be killed, if any.
         self.dies = ALIVE
         self.peers: SimulatedPeers  # The connections to other members. Set by ``begin``.
-        self.unsent: list[Connection] = []
+        self.unsent: list[SimulatedConnection] = []
         # Connections whose remaining input is deferred until all new input has been handled.
-        self.put_off: dict[Connection, None] = {}
-        self.close_after_turn: list[Connection] = []
-        self._inbox: list[tuple[Connection, Callable[[bytes], None], bytes]] = []
+        self.put_off: dict[SimulatedConnection, None] = {}
+        self.close_after_turn: list[SimulatedConnection] = []
+        self._inbox: list[tuple[SimulatedConnection, Callable[[bytes], None], bytes]] = []
         self._turn_at = -1
         self._syncing: WalSyncTicket | None = None
         self._sync_is_slow = False  # Whether the sync in progress began while the disk was slow.
@@ -203,7 +203,9 @@ class Process:
     def _on_accepted(self, end: End) -> None:
         SimulatedInboundConnection(self, end).session.begin()
 
-    def arrived(self, connection: Connection, job: Callable[[bytes], None], data: bytes) -> None:
+    def arrived(
+        self, connection: SimulatedConnection, job: Callable[[bytes], None], data: bytes
+    ) -> None:
         """Queue input for the next event loop iteration.
 
         The input is skipped if the connection has closed by then.
@@ -363,7 +365,7 @@ class Process:
         """Whether a sync is in progress that began while the disk was slow."""
         return self._syncing is not None and self._sync_is_slow
 
-    def _sync_ends(self, ticket: WalSyncTicket, moment: Moment) -> None:
+    def _sync_ends(self, ticket: WalSyncTicket, moment: SyncSnapshot) -> None:
         if self._syncing is not ticket:
             return
         self._syncing = None
@@ -438,7 +440,7 @@ class Process:
         clean = self.store.close_clean(self.node.clock.last, self.node.checkpoint())
         if clean:
             for connection in self.peers.connections:
-                assert isinstance(connection, Connection)
+                assert isinstance(connection, SimulatedConnection)
                 connection.flush()
         self.leave(power=False)
         return clean
@@ -449,7 +451,7 @@ class Process:
         self.world.network.listen(self.machine.member, None)
         open_here = [session.connection for session in self.accepted.open]
         for connection in (*open_here, *self.peers.connections, *self.close_after_turn):
-            assert isinstance(connection, Connection)
+            assert isinstance(connection, SimulatedConnection)
             connection.closed = connection.gone = True
             if isinstance(connection, SimulatedOutboundConnection):
                 connection.attempt.abandoned = True

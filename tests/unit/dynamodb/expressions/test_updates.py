@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from kvorum.dynamodb.expressions.placeholders import Placeholders
-from kvorum.dynamodb.expressions.updates import Update, parse_update
+from kvorum.dynamodb.expressions.updates import ItemUpdate, parse_update
 from tests.support.fakes.dynamodb import refusal
 
 ONE, TWO, FIVE = ({"N": number} for number in "125")
@@ -35,7 +35,7 @@ CHANGES: dict[str, dict[str, Any]] = {
 }
 
 
-def parsed(text: str) -> Update:
+def parsed(text: str) -> ItemUpdate:
     return parse_update(text, Placeholders({"#n": "n"}, VALUES))
 
 

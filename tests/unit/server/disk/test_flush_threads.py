@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from kvorum.server.disk.flush_threads import FlushThreads
-from kvorum.simulator.runtime.disk import Disk, DiskFile
+from kvorum.simulator.runtime.disk import Disk, SimulatedFile
 from kvorum.storage.engine import Capabilities, EngineFailed, EngineFull, Ranges, Rows
 from kvorum.storage.engines.memory import DurableMemoryEngine, MemoryEngine
 from kvorum.storage.filesystem import LogFile
@@ -37,7 +37,7 @@ class SlowEngine(DurableMemoryEngine):
         super().commit(drops, deletes, puts)
 
 
-class GatedFile(DiskFile):
+class GatedFile(SimulatedFile):
     def sync(self) -> None:
         system = self._system
         assert isinstance(system, GatedFiles)
