@@ -87,7 +87,7 @@ def test_anti_entropy_steps_stay_within_budget_whichever_node_sends(
 
 
 @pytest.mark.parametrize("lacking", [1, 2])
-def test_received_records_are_charged_to_the_receivers_budget(
+def test_receiving_records_uses_up_the_receivers_background_work_budget(
     monkeypatch: pytest.MonkeyPatch, lacking: int
 ) -> None:
     world = cluster_with_an_empty_replica(lacking)

@@ -21,7 +21,7 @@ from kvorum.simulator.simulation import World
 from tests.support.scripts import Stage
 
 
-def test_partial_network_repair_does_not_resume_a_node_that_must_stay_down() -> None:
+def test_partial_network_repair_does_not_resume_a_paused_node() -> None:
     stage = Stage()
     stage.do("cluster a b c n=3 r=2 w=2")
     world = stage.world
@@ -89,7 +89,7 @@ def remove_tombstone_everywhere(reaped: bool) -> tuple[Stage, bytes, Process, Hi
 
 
 @pytest.mark.parametrize("reaped", [True, False])
-def test_hint_for_a_tombstone_may_be_evicted_only_after_the_tombstone_is_removed(
+def test_checker_allows_evicting_a_tombstone_hint_once_the_tombstone_is_purged(
     reaped: bool,
 ) -> None:
     """After a valid reap, no node needs to keep the tombstone."""
@@ -99,7 +99,7 @@ def test_hint_for_a_tombstone_may_be_evicted_only_after_the_tombstone_is_removed
     assert stage.failed_checkers == shed
 
 
-def test_hint_of_a_dropped_table_may_be_evicted() -> None:
+def test_checker_allows_evicting_a_hint_for_a_dropped_table() -> None:
     """The owners may drop the table after they have confirmed that they have the record."""
     stage, key, fallback, hint = remove_tombstone_everywhere(reaped=False)
     stage.world.checks.drop_begun["default"] = None
@@ -108,7 +108,7 @@ def test_hint_of_a_dropped_table_may_be_evicted() -> None:
 
 
 @pytest.mark.parametrize("now", ["last_owners", "keepers", "fallbacks"])
-def test_hint_may_be_evicted_while_a_previous_owner_still_holds_the_record(now: str) -> None:
+def test_checker_allows_hint_eviction_if_a_previous_owner_holds_the_record(now: str) -> None:
     """The partition may move between an owner's confirmation and the eviction of the hint."""
     stage, key, _, deleted = deleted_everywhere()
     ring = stage.world.ring = stage.world.ring.copy(0)
@@ -125,7 +125,9 @@ def test_hint_may_be_evicted_while_a_previous_owner_still_holds_the_record(now: 
 
 
 @pytest.mark.parametrize("since", [True, False])
-def test_in_memory_owner_may_lose_a_record_after_its_hint_was_evicted(since: bool) -> None:
+def test_checker_tolerates_record_loss_on_an_in_memory_node_after_hint_eviction(
+    since: bool,
+) -> None:
     """A volatile owner loses all data when it restarts, which may happen before the eviction."""
     stage, key, fallback, original_hint = remove_tombstone_everywhere(reaped=False)
     hint = Hint(2, 0, 0, original_hint.owners, original_hint.copy)
@@ -172,7 +174,7 @@ def test_only_a_rolled_back_node_may_store_a_deleted_value_again(rolled_back: bo
     assert stage.failed_checkers == undead
 
 
-def test_version_that_was_never_stored_is_as_durable_as_its_successor() -> None:
+def test_checker_does_not_assume_that_a_superseded_version_reached_disk() -> None:
     """A version that arrived already superseded must not be assumed to be on disk from an earlier
     run.
     """
@@ -206,7 +208,7 @@ def test_rewritten_hint_is_not_mistaken_for_an_evicted_hint() -> None:
 
 
 @pytest.mark.parametrize("rolled_back", [True, False])
-def test_tombstone_removal_is_valid_if_the_owner_that_lacks_it_was_rolled_back(
+def test_checker_accepts_tombstone_removal_that_a_rolled_back_replica_missed(
     rolled_back: bool,
 ) -> None:
     """The tombstone may be reaped while another owner runs on data restored from a backup."""
@@ -223,7 +225,7 @@ def test_tombstone_removal_is_valid_if_the_owner_that_lacks_it_was_rolled_back(
     assert stage.failed_checkers == unproven
 
 
-def test_get_may_omit_a_deleted_version_that_a_backup_restores_later() -> None:
+def test_checker_lets_reads_omit_deleted_versions_that_a_backup_later_restores() -> None:
     stage, key, _, _ = deleted_everywhere()
     history = stage.world.history.keys[key]
     machines = list(stage.world.machines.values())
@@ -307,7 +309,7 @@ def test_wiped_region_may_refuse_puts_until_the_other_region_is_declared_lost() 
     assert not checker._choose([])
 
 
-def test_writability_checker_expects_no_put_from_a_destroyed_region() -> None:
+def test_checker_does_not_expect_a_destroyed_region_to_accept_writes() -> None:
     stage = Stage()
     stage.play("cluster a b c d n=2 r=2 w=2 regions=eu,us", "put a k=1", "pass 1s")
     checker = WritabilityChecker(stage.world)

@@ -40,14 +40,14 @@ QUICK_GENERATORS = (draw_afters, draw_cuts, draw_ranges, draw_users)
         for proof in REGISTERED_MISTAKES
     ],
 )
-def test_deliberate_mistake_is_caught_by_the_expected_checker(
+def test_each_injected_bug_is_caught_by_the_expected_checker(
     mistake: Mistake, checker: str, first: int, draw: PlanGenerator, monkeypatch: Patch
 ) -> None:
     mistake(monkeypatch)
     assert_checker_catches(draw, checker, first)
 
 
-def test_every_registered_mistake_can_be_applied() -> None:
+def test_every_registered_bug_can_be_injected() -> None:
     """Detects a patch of a renamed attribute quickly, without running any seeds."""
     for mistake, *_ in REGISTERED_MISTAKES:
         with pytest.MonkeyPatch.context() as patch:
@@ -55,7 +55,9 @@ def test_every_registered_mistake_can_be_applied() -> None:
 
 
 @pytest.mark.parametrize("is_correct", [True, False])
-def test_checker_catches_an_unbounded_link_queue(is_correct: bool, monkeypatch: Patch) -> None:
+def test_checker_catches_an_unbounded_send_queue_between_nodes(
+    is_correct: bool, monkeypatch: Patch
+) -> None:
     """The real limit must fit the largest records and no seed comes near it, so it
     is lowered here.
     """
@@ -84,7 +86,7 @@ def test_checker_catches_a_partition_move_that_ignores_progress_reports(monkeypa
     pytest.fail("no write was lost")
 
 
-def test_every_checker_has_a_mistake_that_it_catches() -> None:
+def test_every_checker_catches_at_least_one_injected_bug() -> None:
     named = set(re.findall(r"``([a-z][a-z ]+)``", invariants.__doc__))
     by_seeds = {checker for _, checker, *_ in REGISTERED_MISTAKES}
     assert by_seeds <= named

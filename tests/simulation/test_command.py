@@ -163,7 +163,7 @@ def test_large_simulation_must_reach_all_fault_points_by_default(
     assert "nowhere.at_all" in capsys.readouterr().err
 
 
-def test_counters_that_stay_zero_fail_a_very_large_simulation(
+def test_very_large_simulation_fails_if_a_counter_stays_at_zero(
     two_seeds: list[str], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(

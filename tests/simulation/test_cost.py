@@ -102,7 +102,7 @@ def test_request_that_arrives_during_a_busy_iteration_waits_for_the_next(usual: 
     assert node.latency_of(node.clients[1]) == usual + 2 * COST_US - later + node.world.plan.gather
 
 
-def test_other_wakeups_do_not_shorten_a_busy_iteration(usual: int) -> None:
+def test_simulated_node_stays_busy_for_the_full_cost_of_a_request(usual: int) -> None:
     node = SingleNode(message_cost=COST_US)
     begins = node.world.schedule.now + node.world.plan.delay + node.world.plan.gather
     node.process.wake(begins)

@@ -50,17 +50,17 @@ def test_stored_simulation_plan_violates_no_invariant(file: Path) -> None:
     assert run_plan(read_plan(text)).failures == []
 
 
-def test_stored_plans_are_discovered() -> None:
+def test_stored_simulation_plans_are_discovered() -> None:
     assert STORED_PLANS
 
 
 @pytest.mark.parametrize("seed", range(0, 300, 7))
-def test_plan_round_trips_through_toml(seed: int) -> None:
+def test_simulation_plan_round_trips_through_toml(seed: int) -> None:
     plan = draw_plan(seed)
     assert read_plan(write_plan(plan, ["as drawn"])) == plan
 
 
-def test_plan_read_from_a_file_produces_the_same_trace() -> None:
+def test_simulation_plan_read_from_a_file_produces_the_same_trace() -> None:
     plan = small_plan(faults=(PlannedFault(SECOND, "kill", 2, duration=SECOND),))
     assert run_plan(read_plan(write_plan(plan, []))).digest == run_plan(plan).digest
 
@@ -106,13 +106,15 @@ TEXT = write_plan(small_plan(faults=(PlannedFault(1, "kill", 2),)), [])
         ),
     ],
 )
-def test_invalid_plan_file_is_rejected_with_a_reason(old: str, new: str, reason: str) -> None:
+def test_invalid_simulation_plan_file_is_rejected_with_a_reason(
+    old: str, new: str, reason: str
+) -> None:
     assert old in TEXT
     with pytest.raises(PlanInvalid, match=reason):
         read_plan(TEXT.replace(old, new))
 
 
-def test_generated_plans_cover_every_fault_and_cluster_size() -> None:
+def test_generated_simulation_plans_cover_every_fault_and_cluster_size() -> None:
     plans = [draw_plan(seed) for seed in range(400)]
     assert {plan.members for plan in plans} == {*range(1, 10), *LARGE_CLUSTER_SIZES}
     cuts = {fault.kind for seed in range(20) for fault in draw_cuts(seed).faults}
@@ -172,7 +174,7 @@ def writes_of(plan: Plan) -> dict[int, tuple[str, int, int]]:
     }
 
 
-def test_removing_plan_entries_does_not_change_the_remaining_operations() -> None:
+def test_shrinking_a_simulation_plan_leaves_the_remaining_operations_unchanged() -> None:
     """Each entry has its own random seed. Otherwise shrinking a plan would change
     the rest of it.
     """
@@ -185,7 +187,7 @@ def test_removing_plan_entries_does_not_change_the_remaining_operations() -> Non
     assert len({w for _, w, _ in all_writes.values()}) == 3, "some override w"
 
 
-def test_distances_between_zones_are_added_to_every_delay() -> None:
+def test_simulated_network_delay_includes_the_distance_between_zones() -> None:
     zones = ("north", "south")
     near = small_plan(zones=zones, steady=True)
     far = replace(near, distances=(Distance(*zones, 40 * MILLISECOND),))

@@ -74,7 +74,7 @@ def test_guarantees_hold_for_many_seeds() -> None:
         (draw_regions, 20),
     ],
 )
-def test_guarantees_hold_for_each_specialized_plan_generator(
+def test_guarantees_hold_for_each_specialized_kind_of_simulation(
     draw: PlanGenerator, seeds: int
 ) -> None:
     assert_seeds_pass(draw, seeds)

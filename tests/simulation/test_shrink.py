@@ -13,7 +13,7 @@ from kvorum.simulator.plans.shrink import kind_of
 from tests.simulation.mistakes.core import responds_at_the_first_ack
 
 
-def test_failing_plan_shrinks_to_a_few_entries_and_still_fails(
+def test_failing_simulation_plan_shrinks_to_a_small_plan_that_still_fails(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = tmp_path / "found.toml"
@@ -41,14 +41,16 @@ def test_failure_caused_by_an_exception_is_classified_by_exception_type() -> Non
     assert kind_of("lost: client1 put 3 was acknowledged") == "lost"
 
 
-def test_passing_plan_is_not_shrunk(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_passing_simulation_plan_is_not_shrunk(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     file = tmp_path / "good.toml"
     assert run(["simulate", "--seed", "3", "--shrink", "--output", str(file)]) == OK
     assert "nothing to shrink" in capsys.readouterr().err
     assert read_plan(file.read_text()) == draw_plan(3)
 
 
-def test_invalid_or_missing_plan_is_a_usage_error(
+def test_invalid_or_missing_simulation_plan_is_a_usage_error(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = tmp_path / "bad.toml"

@@ -289,7 +289,7 @@ def test_background_work_slows_down_under_load_and_recovers_afterwards() -> None
     assert cluster.shares == [cluster.share_max] * 3
 
 
-def test_a_node_is_refilled_on_a_machine_that_is_busy_with_other_things() -> None:
+def test_empty_node_recovers_its_data_even_on_a_busy_machine() -> None:
     """Every loop iteration starts 100 ms late, which must not be blamed on background work."""
     cluster = LoadedCluster(RECORDS, 20)
     cluster.add_scheduling_delay(SECOND // 10)

@@ -175,7 +175,7 @@ def test_lag_checker_catches_each_deliberate_mistake(
     assert checker in stage.failed_checkers
 
 
-def test_surviving_region_keeps_the_last_known_lag() -> None:
+def test_surviving_region_remembers_the_last_known_replication_lag() -> None:
     stage = Stage()
     begin(stage, SIX)
     stage.play("kill a", "kill c", "kill e", "pass 30s")
@@ -259,7 +259,7 @@ def test_every_second_merkle_comparison_is_skipped_while_replication_is_healthy(
     assert skipped[:4] == [True, False, True, False]
 
 
-def test_follower_retries_entries_that_it_could_not_apply_at_first(monkeypatch: Patch) -> None:
+def test_raft_follower_retries_log_entries_that_it_failed_to_apply(monkeypatch: Patch) -> None:
     """The idle leader does not repeat its commit index, so the follower must ask for it."""
     stage = Stage()
     begin(stage, SIX)

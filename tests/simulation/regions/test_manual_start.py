@@ -15,13 +15,13 @@ def early_requests():
     return plan
 
 
-def test_refusal_is_accepted_while_the_owners_are_initializing():
+def test_checker_tolerates_refused_requests_while_replicas_are_initializing():
     result = run_plan(early_requests(), keep_trace=True)
     assert NO_OWNER_REACHABLE in result.text
     assert not result.failures
 
 
-def test_refusal_is_reported_if_the_request_began_after_initialization(monkeypatch):
+def test_checker_reports_refused_requests_once_replicas_have_initialized(monkeypatch):
     check_error = InvariantChecker.check_error
 
     def judge_as_begun_later(checks, what, error, key, started_at):

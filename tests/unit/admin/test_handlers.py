@@ -145,7 +145,7 @@ def test_topology_lists_partition_owners_by_member_id() -> None:
     assert sorted(document["partitions"][0]) == [1, 2, 3]
 
 
-def test_events_can_be_filtered_with_the_after_parameter() -> None:
+def test_events_endpoint_can_return_only_events_newer_than_a_given_one() -> None:
     events = tuple(
         Event(number, WALL, number == 2, "peer_lost", {"member": number, "id": b"\1"})
         for number in (1, 2, 3)

@@ -86,7 +86,7 @@ def test_changing_data_requires_write_access(path: str) -> None:
     assert required_right("POST", path, {}) == RequiredRight(AccessLevel.WRITE, EVERYTHING)
 
 
-def test_other_pages_require_monitoring_access() -> None:
+def test_pages_that_do_not_touch_data_require_monitoring_access() -> None:
     assert (
         required_right("GET", "/browse", {})
         == required_right("GET", "/", {})

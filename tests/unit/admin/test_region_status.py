@@ -114,7 +114,7 @@ def test_unreachable_region_does_not_count_as_missing_replicas(
     assert margin_of(TWO_REGIONS, [PLAIN], [1, 3, 4, 6]).text.startswith("Region eu: All tables")
 
 
-def test_report_takes_lag_and_tombstone_growth_from_the_other_regions(answer: StatusAnswer) -> None:
+def test_region_report_shows_replication_lag_and_tombstone_growth(answer: StatusAnswer) -> None:
     def of_us(behind: int, kept: int = 0) -> Statuses:
         statuses = statuses_of(TWO_REGIONS, answer)
         region_statuses = [RegionStatus("us", behind, kept)]

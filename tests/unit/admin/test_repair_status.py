@@ -78,7 +78,7 @@ def test_report_lists_pending_work_and_diverged_replicas() -> None:
     assert list(document["to_do"]) == ["a", "b"]
 
 
-def test_counters_are_summed_across_nodes_and_may_be_missing_on_older_ones() -> None:
+def test_repair_report_sums_counters_even_if_older_nodes_lack_some() -> None:
     first, second = status(), status()
     first.counters["hints_handed"] = 5
     second.counters = {"hints_handed": 2}

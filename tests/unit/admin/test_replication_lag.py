@@ -21,7 +21,9 @@ def answers(**regions: RegionStatus):
 
 
 @pytest.mark.parametrize(("lag_at_c", "expected"), [(900, 900), (LAG_UNKNOWN, LAG_UNKNOWN)])
-def test_lag_is_the_maximum_that_the_source_region_reports(lag_at_c: int, expected: int) -> None:
+def test_replication_lag_is_the_largest_lag_that_any_source_node_reports(
+    lag_at_c: int, expected: int
+) -> None:
     statuses = answers(a=RegionStatus("us", 300), c=RegionStatus("us", lag_at_c))
     assert lag_into(TWO_REGIONS, statuses, "us") == expected
 

@@ -142,7 +142,7 @@ def test_permanent_error_fails_the_backup_immediately(
 
 
 @pytest.mark.parametrize("rounds", [1, 1000])
-def test_partition_written_during_backup_is_recopied_until_stable(
+def test_backup_copies_a_partition_again_if_it_changed_during_the_copy(
     cluster: Cluster, client: kvorum.Client, tmp_path: Path, rounds: int
 ) -> None:
     """The backup copies a partition again if it changed, and reports one that keeps changing."""

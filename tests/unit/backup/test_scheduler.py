@@ -56,7 +56,7 @@ def test_scheduler_makes_one_backup_per_interval(tmp_path: Path) -> None:
     assert Timeline(5 * HOUR).run(tmp_path) == [0, 1, 2, 3, 4]
 
 
-def test_backups_missed_during_a_suspend_are_not_made_up(tmp_path: Path) -> None:
+def test_scheduler_skips_backups_missed_while_the_machine_was_suspended(tmp_path: Path) -> None:
     timeline = Timeline(10 * HOUR)
 
     def sleep() -> None:

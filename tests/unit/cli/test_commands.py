@@ -230,7 +230,9 @@ def test_table_create_reports_unreachable_nodes(terminal: Terminal, cluster: Clu
     assert terminal.document()["unreached"] == ["b", "c"]
 
 
-def test_write_reports_why_the_read_before_it_failed(terminal: Terminal, cluster: Cluster) -> None:
+def test_write_command_explains_why_its_preliminary_read_failed(
+    terminal: Terminal, cluster: Cluster
+) -> None:
     cluster.kill("bc")
     at_a = ("--nodes", cluster.address("a"))
     for command in (["put", "k", "v"], ["trace", "put", "k", "v"]):

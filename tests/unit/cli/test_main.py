@@ -125,7 +125,7 @@ def test_command_summary_in_the_registry_matches_the_help_text(
 
 
 @pytest.mark.parametrize("word", registry.SUGGESTIONS)
-def test_error_suggests_equivalents_for_a_command_of_another_database(word: str) -> None:
+def test_typing_a_command_of_another_database_suggests_kvorum_equivalents(word: str) -> None:
     assert registry.find_command(word.split())[0] != word
     code, _, output = kvorum(*word.split())
     names = registry.SUGGESTIONS[word].split(", ")

@@ -97,9 +97,7 @@ def test_slow_consumer_saves_its_position_in_the_middle_of_a_batch(cluster, jobs
     assert drain(jobs) == [3, 4]
 
 
-def test_garbage_collected_feed_sends_no_request_and_the_next_feed_saves_its_position(
-    cluster, jobs
-):
+def test_next_feed_saves_the_position_of_a_garbage_collected_feed(cluster, jobs):
     fill(jobs)
     cycle = [jobs.changes("worker")]
     cycle.append(cycle)

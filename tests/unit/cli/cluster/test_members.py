@@ -17,7 +17,7 @@ def on_disks(*disks: str) -> Topology:
     return replace(topology, members=tuple(members))
 
 
-def test_last_node_with_a_disk_can_leave_only_with_the_fewer_copies_flag() -> None:
+def test_removing_the_last_durable_node_requires_the_fewer_copies_flag() -> None:
     topology = on_disks("12ab", "~34cd", "~56ef")
     name, other = topology.members[0].name, topology.members[1].name
     with pytest.raises(BadRequest, match=r"only in memory.*--fewer-copies"):

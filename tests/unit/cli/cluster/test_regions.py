@@ -200,7 +200,7 @@ def test_fenced_region_cannot_remove_the_surviving_regions(
 
 
 @pytest.mark.parametrize("is_applied", [True, False])
-def test_refusal_is_reported_only_if_failover_was_not_applied(
+def test_failover_command_reports_failure_only_when_the_failover_did_not_happen(
     start_cluster: StartCluster, monkeypatch: pytest.MonkeyPatch, is_applied: bool
 ) -> None:
     start_cluster("eu", "us").kill("abc")

@@ -15,7 +15,7 @@ from tests.support.fakes.recording import OneNode
     ("equal_for", "text"),
     [(UNEQUAL, "not"), (NOT_COMPARED, "unknown"), (0, "0 s"), (90_000_000, "1 min 30 s")],
 )
-def test_diverged_replicas_are_distinguished_from_uncompared_ones(
+def test_status_distinguishes_diverged_replicas_from_replicas_not_yet_compared(
     equal_for: int, text: str
 ) -> None:
     assert _equality_text(equal_for) == text
@@ -27,7 +27,7 @@ def test_only_a_node_that_reports_pure_python_counts_as_not_compiled():
     assert not is_pure("kvorum 0.1.0.dev0")
 
 
-def test_software_is_listed_per_node_only_if_nodes_differ() -> None:
+def test_status_lists_versions_per_node_only_when_they_differ() -> None:
     answer = OneNode().connect().node.status(0)
     old = msgspec.structs.replace(answer, software="kvorum 1", engine="lmdb")
     new = msgspec.structs.replace(answer, software="kvorum 2", engine="memory", volatile=True)

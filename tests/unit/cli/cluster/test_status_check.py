@@ -35,7 +35,7 @@ def reasons() -> list[str]:
 
 
 @pytest.mark.parametrize("node", ["a", "e"])
-def test_check_fails_from_a_crash_until_the_node_has_recovered(regions: Cluster, node: str) -> None:
+def test_status_check_fails_until_a_crashed_node_has_recovered(regions: Cluster, node: str) -> None:
     regions.lose_power(node)
     assert reasons()[0].startswith(f"node {node} is unreachable")
     regions.start(node, at_once=True)
@@ -57,7 +57,7 @@ def test_waiting_check_times_out_during_a_network_partition_and_passes_afterward
     assert kvorum("status", "--check", "--wait", "2min") == SAFE
 
 
-def test_unreachable_cluster_is_not_safe() -> None:
+def test_status_check_reports_an_unreachable_cluster_as_unsafe_to_restart() -> None:
     [reason] = reasons()
     assert reason.startswith("the state of the cluster is unknown: ")
 

@@ -91,7 +91,7 @@ def test_folder_still_belongs_to_its_cluster_if_the_marker_file_is_missing(
     assert len(backups_in(tmp_path)) == 2
 
 
-def test_backup_service_recreates_its_deleted_claim_file(back_up, tmp_path):
+def test_backup_service_reclaims_its_folder_if_its_claim_file_is_deleted(back_up, tmp_path):
     back_up(-1)
 
     def attempt():
@@ -141,7 +141,7 @@ def test_pruning_many_backups_needs_few_open_files(terminal, back_up, tmp_path):
     assert len(backups_in(tmp_path)) == 1
 
 
-def test_reader_finds_contents_that_pruning_moves_to_another_file(
+def test_open_backup_stays_readable_when_pruning_moves_its_data(
     terminal, back_up, tmp_path, monkeypatch
 ):
     for number in range(8):

@@ -23,7 +23,7 @@ def test_backup_service_discovers_new_members_between_backups(cluster, monkeypat
         assert client.status("b").name == "b"
 
 
-def test_credentials_are_kept_for_the_new_addresses(cluster, monkeypatch):
+def test_backup_service_keeps_its_credentials_when_node_addresses_change(cluster, monkeypatch):
     tried = []
 
     def connect_to(nodes):
@@ -42,7 +42,7 @@ def test_credentials_are_kept_for_the_new_addresses(cluster, monkeypatch):
     assert tried[-1][1:] == (True, b"\x30\x00", "backup.1", KEY)
 
 
-def test_another_cluster_at_the_old_addresses_is_not_backed_up(cluster, monkeypatch):
+def test_backup_service_refuses_a_different_cluster_at_the_same_addresses(cluster, monkeypatch):
     tracker = ClusterTracker(cluster.address("a"))
     tracker.connect().close()
     with Cluster(seed=2) as other:

@@ -43,7 +43,7 @@ def test_backup_reads_an_unreplicated_write_from_the_region_that_accepted_it(clu
     assert b"order" in records_in(tmp_path)
 
 
-def test_region_is_reported_missing_if_it_lists_records_but_does_not_send_them(cluster, tmp_path):
+def test_backup_reports_a_region_as_missing_if_it_fails_to_send_records(cluster, tmp_path):
     client = cluster.client("a")
     client.table("default").set("order", b"placed", w=3)
     write_only_in_us(cluster)
@@ -59,7 +59,7 @@ def test_region_is_reported_missing_if_it_lists_records_but_does_not_send_them(c
 
 
 @pytest.mark.parametrize(("dead", "missing"), [("d", []), ("de", ["us"])])
-def test_region_is_reported_missing_only_if_its_dead_nodes_could_hold_a_write(
+def test_backup_reports_a_missing_region_only_when_writes_might_be_missing(
     cluster, tmp_path, dead, missing
 ):
     cluster.kill(dead)
@@ -127,7 +127,7 @@ def test_node_learns_of_the_last_backup_even_if_it_missed_the_report(cluster, tm
     assert (status.backup_ended, status.backup_due) == (ended, ended + 7200)
 
 
-def test_backup_dated_in_the_future_does_not_silence_the_alert(cluster, tmp_path):
+def test_future_dated_backup_does_not_silence_the_overdue_backup_alert(cluster, tmp_path):
     client = cluster.client("a")
     now = datetime.now(UTC)
     _, manifest = make_backup(client, tmp_path, "test", now=lambda: now + timedelta(days=365))

@@ -67,7 +67,7 @@ def test_restore_selects_the_newest_backup_that_ended_before_the_given_time(
         ("0001-01-01", "2026-12-20 10:14"),
     ],
 )
-def test_restore_rejects_a_time_that_selects_no_backup_unambiguously(
+def test_restore_rejects_a_time_that_is_ambiguous_or_matches_no_backup(
     terminal: Terminal, folder: Path, at: str, text: str
 ) -> None:
     assert terminal.run("restore", str(folder), "--at", at, "--table", "default") == 2

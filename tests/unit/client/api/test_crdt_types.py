@@ -99,7 +99,7 @@ def test_map_expires_as_a_whole_and_old_fields_do_not_return(cluster: Cluster) -
         assert session == {"theme": "light"}
 
 
-def test_ttl_of_a_change_overrides_the_table_ttl(cluster: Cluster) -> None:
+def test_ttl_given_with_a_map_update_overrides_the_table_ttl(cluster: Cluster) -> None:
     async def use() -> None:
         async with kvorum.aconnect() as client:
             await client.sets("tags")["dave"].change({"new"}, ttl_seconds=100)

@@ -28,7 +28,7 @@ def put_after_idle_period(world: ScriptedIoAdapter) -> Put:
     return world.put()
 
 
-def test_put_on_an_idle_connection_waits_for_a_probe_response(alone: ScriptedIoAdapter) -> None:
+def test_client_probes_an_idle_connection_before_sending_a_put(alone: ScriptedIoAdapter) -> None:
     first, second = put_after_idle_period(alone), alone.put()
     (probe,) = alone.questions(1)
     assert isinstance(probe, LocalQuery)
@@ -82,7 +82,7 @@ def test_get_on_an_idle_connection_is_sent_at_once_and_resent_after_reconnect(
     assert get.outcome().value == b"x"
 
 
-def test_put_goes_to_another_owner_while_the_first_ignores_the_probe(
+def test_put_goes_to_another_replica_if_an_idle_connection_is_unresponsive(
     world: ScriptedIoAdapter,
 ) -> None:
     put = put_after_idle_period(world)
@@ -132,7 +132,7 @@ def test_client_connects_to_the_new_address_of_a_moved_member() -> None:
 
 
 @pytest.mark.parametrize("is_reachable", [True, False])
-def test_request_for_a_member_waits_for_a_seed_node_that_is_not_in_the_topology(
+def test_request_for_a_specific_node_waits_for_pending_seed_connections(
     is_reachable: bool,
 ) -> None:
     """The member has just moved or its port is mapped, and another node completes its handshake

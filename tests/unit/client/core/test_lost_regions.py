@@ -58,7 +58,7 @@ def test_client_stops_using_a_region_that_was_declared_lost() -> None:
     ] == [1, 3]
 
 
-def test_late_handshake_is_not_mistaken_for_an_outdated_one() -> None:
+def test_slow_handshake_stays_valid_when_a_region_is_declared_lost_meanwhile() -> None:
     """The client sent its Hello before it knew that a region was declared lost."""
     world = ScriptedIoAdapter(3)
     world.topology = without("us")

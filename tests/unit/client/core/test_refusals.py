@@ -30,7 +30,7 @@ def test_refused_put_goes_to_the_next_owner_with_a_new_send_time(world: Scripted
     assert put.outcome().context == b"context"
 
 
-def test_node_without_quorum_is_tried_last_for_one_second(
+def test_client_tries_a_node_last_for_one_second_after_a_quorum_failure(
     world: ScriptedIoAdapter,
 ) -> None:
     """Otherwise, during a network partition, every request would wait at that node
@@ -166,7 +166,7 @@ def test_only_puts_that_never_reached_the_node_are_resent(
     assert resent_counters == [2, 3]
 
 
-def test_put_outcome_stays_unknown_if_an_abandoned_request_was_sent_after_it(
+def test_abandoning_a_later_request_does_not_make_an_unconfirmed_put_look_unsent(
     world: ScriptedIoAdapter,
 ) -> None:
     put, later = world.put(), world.put()

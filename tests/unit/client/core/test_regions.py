@@ -174,7 +174,7 @@ def test_client_fails_over_when_its_region_stops_responding() -> None:
     assert get.outcome().value == b"x"
 
 
-def test_topology_response_can_close_the_connection_that_delivered_it() -> None:
+def test_client_handles_a_topology_update_that_invalidates_its_own_connection() -> None:
     """The first response declares a region lost, which invalidates the connection's handshake."""
     world = in_two_regions(given=1)
     requests = [make_topology_request(), make_topology_request()]

@@ -88,7 +88,7 @@ def test_put_is_resent_after_a_new_handshake_when_clocks_have_drifted(
     assert put.outcome()
 
 
-def test_connect_timeout_excludes_time_in_which_the_session_did_not_run() -> None:
+def test_connect_timeout_excludes_time_when_the_client_was_stalled() -> None:
     world = ScriptedIoAdapter()
     world.connect_all()
     world.lose(1)
@@ -129,7 +129,7 @@ def test_constantly_stalled_client_still_times_out(world: ScriptedIoAdapter, lat
     assert world.now - started_at < 5 * REQUEST_TIMEOUT_US
 
 
-def test_first_send_time_is_converted_to_the_clock_of_the_coordinator() -> None:
+def test_put_send_time_is_converted_to_the_coordinators_clock() -> None:
     world = ScriptedIoAdapter()
     world.connect_all()
     for member in (1, 2, 3):

@@ -119,7 +119,7 @@ def test_update_rejects_zero_attempts(world: ScriptedIoAdapter) -> None:
         UpdateDriver(world, attempts=0)
 
 
-def test_update_outcome_stays_unknown_if_the_second_put_is_refused(
+def test_update_outcome_stays_unknown_if_its_retry_is_refused(
     world: ScriptedIoAdapter,
 ) -> None:
     """The first put may still be applied, so the client cannot claim that nothing was written."""
@@ -140,7 +140,9 @@ def test_update_outcome_stays_unknown_if_the_second_put_is_refused(
     assert caught.value.put_id == put_id
 
 
-def test_update_recognizes_any_of_its_earlier_puts(world: ScriptedIoAdapter) -> None:
+def test_update_is_not_applied_twice_when_an_earlier_attempt_lands_late(
+    world: ScriptedIoAdapter,
+) -> None:
     """The first put appears while the second is also in doubt, and must not be merged again."""
     driver = UpdateDriver(world)
     first = driver.time_out_first_put()
