@@ -133,7 +133,7 @@ def test_retried_update_applies_once_although_its_node_was_frozen(
     assert balances(node) == balances(node, IndexName="by-n") == {"payer": "90", "payee": "100"}
 
 
-def test_request_that_waited_unread_during_a_freeze_is_not_applied(node: DynamoNode) -> None:
+def test_request_that_went_stale_while_the_node_was_frozen_is_not_applied(node: DynamoNode) -> None:
     node.boto3().transact_write_items(**PAYMENT)
     freeze(node, 12)
     node.api.stalls.start()

@@ -81,7 +81,7 @@ def test_indexed_writes_and_transactions_do_not_inflate_the_failure_metric(
     assert sum(counter.refused + counter.unknown for counter in counts) == 0
 
 
-def test_duration_covers_the_whole_operation(node: DynamoNode) -> None:
+def test_request_duration_metric_covers_the_whole_operation(node: DynamoNode) -> None:
     client, waiting = suspended(node, 1, "GetItem", KEY)
     node.pass_time(300_000)
     waiting.pop()._run_next_step()

@@ -34,7 +34,7 @@ def test_partitioning_strategies_have_the_expected_efficiency() -> None:
     ]
 
 
-def test_fewer_nodes_are_out_of_balance_at_high_load() -> None:
+def test_fewer_nodes_are_out_of_balance_at_high_load_than_at_low_load() -> None:
     low, high = (count_unbalanced(Random(1), load, windows=2) for load in (1 / 8, 1))
     assert 0 < high < low / 2 < 0.2
 

@@ -66,7 +66,7 @@ def read_context(harness: OneNode, key: bytes) -> bytes:
     return harness.client.found().context
 
 
-def test_page_ends_at_the_limit_of_examined_records() -> None:
+def test_listing_page_ends_after_scanning_the_maximum_number_of_records() -> None:
     harness = node_with_keys(EXAMINED_MAX + ROWS_MAX)
     response = read_page(harness, query(prefix=b"none"), 10_000_000)
     assert response.keys == []

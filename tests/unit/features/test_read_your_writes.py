@@ -153,7 +153,7 @@ def test_waiting_get_ends_on_client_disconnect_or_node_shutdown() -> None:
     assert harness.client.in_flight == 0
 
 
-def test_get_waits_for_a_removed_tombstone_only_while_an_owner_is_unavailable() -> None:
+def test_get_waits_for_a_purged_delete_only_while_a_replica_is_unavailable() -> None:
     cluster = Cluster()
     harness = cluster[1]
     harness.put(KEY, w=3, durability=0)
@@ -285,7 +285,7 @@ def node_reading_remote_region(*connected: int) -> OneNode:
     return harness
 
 
-def test_remote_regions_are_contacted_last() -> None:
+def test_read_your_writes_get_contacts_remote_regions_last() -> None:
     harness = node_reading_remote_region(2, 3, 4)
     harness.answers(2, a_record(BOOK))
     assert harness.client.found().values == (b"book",)

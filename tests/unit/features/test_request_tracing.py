@@ -258,7 +258,7 @@ def test_invalid_trace_query_is_rejected(query: TraceQuery, text: str) -> None:
     assert harness.node.feature(Tracer).open == {}
 
 
-def test_tracing_does_not_change_how_a_get_counts_an_owner_that_is_catching_up() -> None:
+def test_traced_get_still_warns_that_a_lagging_replica_may_miss_writes() -> None:
     other = OneNode().connect(2)
     other.put(w=1, durability=0)
     record = record_of(other.store.get(other.key()) or b"")

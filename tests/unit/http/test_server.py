@@ -37,7 +37,7 @@ def echo() -> Client:
     return http.client()
 
 
-def test_subclass_defines_its_own_responses_and_error_format() -> None:
+def test_http_server_subclass_can_define_its_own_responses_and_error_format() -> None:
     client = echo()
     reply = client.ask("GET", "/any/path")
     assert (reply.status, reply.headers["x-echo"], reply.body) == (200, "1", b"/any/path")

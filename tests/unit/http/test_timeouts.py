@@ -189,7 +189,7 @@ def test_connection_limit_does_not_evict_new_connection() -> None:
 
 
 @pytest.mark.parametrize("other", ["dawdles", "does not read"])
-def test_connection_that_awaits_a_response_is_evicted_last_at_the_limit(other: str) -> None:
+def test_connection_limit_evicts_connections_with_pending_requests_last(other: str) -> None:
     one = OneNode(durable=False, config=NodeConfig(clients_max=2)).connect()
     http = HttpNode(one)
     waiting = http.client().send(request("GET", GET))

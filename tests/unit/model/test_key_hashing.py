@@ -38,7 +38,7 @@ def test_engine_key_fields_are_at_their_declared_offsets() -> None:
     assert key[hashing.SORT_KEY_OFFSET :] == b"sort"
 
 
-def test_locator_cache_returns_correct_keys_despite_evictions(
+def test_key_hash_cache_returns_correct_keys_despite_evictions(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(hashing, "SLOTS", 2)
@@ -48,7 +48,7 @@ def test_locator_cache_returns_correct_keys_despite_evictions(
             assert locator.engine_key(*key) == hashing.engine_key(HASH_KEY, *key)
 
 
-def test_locator_does_not_cache_a_failed_lookup() -> None:
+def test_key_hash_cache_does_not_store_a_failed_lookup() -> None:
     locator = hashing.Locator(HASH_KEY)
     with pytest.raises(ValueError, match="person"):
         locator.engine_key(TABLE + b"not of an id", b"", b"")

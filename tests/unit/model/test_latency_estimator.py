@@ -18,7 +18,7 @@ def estimator_after(*samples: int) -> LatencyEstimator:
     return latency
 
 
-def test_new_peer_starts_with_the_initial_estimate() -> None:
+def test_new_peer_starts_with_the_default_latency_estimate() -> None:
     latency = LatencyEstimator()
     assert latency.mean == INITIAL_LATENCY_US
     assert TIMEOUT_MIN_US <= latency.timeout <= TIMEOUT_MAX_US
@@ -52,7 +52,7 @@ def test_about_five_percent_of_samples_exceed_the_p95_estimate() -> None:
     assert 700 < above < 1_300
 
 
-def test_batch_is_weighted_by_its_number_of_requests() -> None:
+def test_latency_estimate_weights_each_batch_by_its_number_of_requests() -> None:
     """Only one batch in 20 is slow, but that batch contains most of the requests."""
     latency = LatencyEstimator()
     for number in range(2_000):

@@ -46,7 +46,7 @@ def registry_of(*registers: AclRegister) -> UserRegistry:
 
 
 @given(st.lists(users | rights | limits, min_size=1, max_size=4))
-def test_registry_is_independent_of_merge_order_and_duplicates(
+def test_user_registries_converge_regardless_of_merge_order_and_duplicates(
     registers: list[AclRegister],
 ) -> None:
     expected = registry_of(*registers)

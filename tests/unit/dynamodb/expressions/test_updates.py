@@ -120,7 +120,7 @@ def test_update_that_exceeds_nesting_limit_is_rejected() -> None:
     assert refusal(update.apply, ITEM).startswith("Nesting Levels have exceeded supported limits")
 
 
-def test_oversized_operand_is_rejected_even_if_unused() -> None:
+def test_update_rejects_an_oversized_operand_even_if_it_is_unused() -> None:
     long = {"S": "x" * 409_601}
     update = parse_update("SET n = if_not_exists(n, :long)", Placeholders(None, {":long": long}))
     assert refusal(update.apply, ITEM, 500_000).startswith("Item size to update has exceeded")

@@ -125,7 +125,7 @@ def test_transactional_read_of_large_items_stays_within_the_output_limit(node: D
     assert len(response.json()["Responses"]) == len(keys)
 
 
-def test_batch_yields_to_event_loop_after_each_slow_internal_request(
+def test_slow_batch_does_not_block_the_event_loop(
     node: DynamoNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(api_call, "perf_counter", count(step=0.01).__next__)

@@ -171,7 +171,7 @@ def test_local_index_entries_count_toward_item_size_limit(client: Any) -> None:
         )
 
 
-def test_item_fetched_through_a_local_index_adds_4_kb_to_the_page_size(client: Any) -> None:
+def test_local_index_query_counts_4_kb_extra_per_item_fetched_from_the_table(client: Any) -> None:
     items = [order(number, "many", number) | {"id": {"S": "carol"}} for number in range(260)]
     for first in range(0, len(items), 20):
         writes = [{"PutRequest": {"Item": item}} for item in items[first : first + 20]]
@@ -336,7 +336,7 @@ def test_backfill_skips_item_with_oversized_index_key(keys: str, most: int) -> N
     assert item["id"] == {"S": "short"}
 
 
-def test_retried_call_can_backfill_different_items_than_first_attempt(
+def test_retried_request_succeeds_even_if_it_backfills_different_items(
     node: DynamoNode, client: Any
 ) -> None:
     client.create_table(**table("later", "id at"))

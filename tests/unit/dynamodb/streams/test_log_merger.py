@@ -157,7 +157,7 @@ def encoded(first: int, end: int, content: bytes = b"") -> bytes:
     return msgspec.msgpack.encode(LeaderScanResult(log_key(0, first), log_key(0, end), rows))
 
 
-def test_reader_reads_fewer_logs_concurrently_when_entries_are_large() -> None:
+def test_stream_reader_reads_fewer_raft_logs_at_once_when_entries_are_large() -> None:
     responses = [encoded(1, 2)]
     reader = reader_of(responses)
     for _ in range(9):
@@ -168,7 +168,7 @@ def test_reader_reads_fewer_logs_concurrently_when_entries_are_large() -> None:
     assert reader.at_once == FEW_LOGS < LOGS_AT_ONCE
 
 
-def test_entries_missing_on_leader_are_read_from_another_owner() -> None:
+def test_stream_reads_another_replica_when_the_leader_lacks_log_entries() -> None:
     leader, lagging, complete = encoded(15, 20), encoded(8, 8), encoded(10, 20)
     for owners, first in (([lagging, complete], 10), ([lagging, lagging], 15)):
         (read,) = read_by(reader_of([leader, *owners]), (0, 10, 20))

@@ -218,7 +218,7 @@ def test_stream_of_deleted_table_includes_writes_up_to_the_deletion(
     assert records == [("INSERT", "1"), ("INSERT", "2")][: 2 - fails]
 
 
-def test_the_stream_of_a_table_that_could_not_be_deleted_is_listed_once(
+def test_stream_is_listed_only_once_after_a_failed_table_deletion(
     table: StreamedTable, monkeypatch: pytest.MonkeyPatch
 ) -> None:
 

@@ -182,7 +182,7 @@ def test_stream_of_restored_table_contains_only_writes_after_restore(
         assert event_names_and_keys(table.follow([position])) == [("INSERT", "2")]
 
 
-def test_iterator_of_type_latest_does_not_wait_for_the_backlog_to_be_ordered(
+def test_latest_iterator_works_without_waiting_for_the_stream_backlog(
     table: StreamedTable, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for number in range(400):
@@ -209,7 +209,7 @@ def test_iterator_of_type_latest_does_not_wait_for_the_backlog_to_be_ordered(
         )
 
 
-def test_timestamp_iterator_skips_much_older_pages(
+def test_timestamp_iterator_does_not_read_through_much_older_records(
     table: StreamedTable, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for number in range(40):
@@ -245,7 +245,7 @@ def test_caught_up_consumer_can_resume_after_whole_log_is_trimmed(table: Streame
 
 
 @pytest.mark.parametrize("is_deleted", [False, True])
-def test_stored_shard_order_expires_after_stream_ends(
+def test_stream_ordering_metadata_expires_after_the_stream_ends(
     table: StreamedTable, is_deleted: bool
 ) -> None:
     table.put(1)

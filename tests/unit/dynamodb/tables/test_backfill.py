@@ -156,7 +156,7 @@ def restore(node: DynamoNode) -> None:
 
 @pytest.mark.usefixtures("large")
 class TestLargeTable:
-    def test_index_is_filled_without_any_request(self) -> None:
+    def test_index_backfill_finishes_without_any_client_requests(self) -> None:
         node = node_with_items(indexed=False)
         node.api.maintenance.start()
         add_index(node)
@@ -187,7 +187,7 @@ class TestLargeTable:
         node.pass_time(3_600_000_000)
         assert ids(node) == [99]
 
-    def test_another_node_continues_from_the_saved_position(self) -> None:
+    def test_another_node_resumes_an_index_backfill_from_its_saved_position(self) -> None:
         node = node_with_items(indexed=False)
         node.api.maintenance.start()
         add_index(node)
@@ -201,7 +201,9 @@ class TestLargeTable:
         assert ids(node, IndexName="by-g") == [*range(ITEMS)]
 
     @pytest.mark.parametrize("operation", ["UpdateTable", "DeleteTable"])
-    def test_saving_progress_does_not_fail_a_concurrent_request(self, operation: str) -> None:
+    def test_saving_backfill_progress_does_not_fail_a_concurrent_request(
+        self, operation: str
+    ) -> None:
         node = node_with_items(indexed=False)
         node.api.maintenance.start()
         add_index(node)
@@ -274,7 +276,7 @@ def test_first_index_read_after_a_failover_waits_for_the_index_repair(
     assert ids(node, IndexName="by-g") == [*range(ITEMS)]
 
 
-def test_backup_of_an_earlier_release_is_repaired() -> None:
+def test_index_is_repaired_after_restoring_a_backup_from_an_earlier_release() -> None:
     node = node_with_items(indexed=True)
     lose_writes(node, entries=[3], items=[])
     store_description(node, lineage=None, created=description(node).created - 60)
@@ -352,7 +354,7 @@ def test_internal_table_is_not_recreated_empty_during_a_restore() -> None:
     assert node.one.node.registry.by_name(name) is None
 
 
-def test_second_of_two_concurrent_table_creations_is_told_that_the_table_exists() -> None:
+def test_loser_of_a_table_creation_race_is_told_that_the_table_exists() -> None:
     node = node_with_items(indexed=False)
     responses = node.call_twice("CreateTable", json.dumps(table("raced", "id")).encode())
     (loser,) = [response.json() for response in responses if response.status != 200]

@@ -47,7 +47,7 @@ def rejection_text(harness: OneNode, query: CopyQuery, code: int = OVERLOADED) -
     return refused.text
 
 
-def test_records_are_paged_and_match_the_reported_leaf_hashes() -> None:
+def test_backup_pages_match_the_reported_merkle_hashes() -> None:
     harness = node_with_records(PAGE_ROWS_MAX + 100)
     response = read_page(harness, ALL_LEAVES)
     assert len(response.rows) >= PAGE_ROWS_MAX
@@ -67,7 +67,7 @@ def test_records_are_paged_and_match_the_reported_leaf_hashes() -> None:
     )
 
 
-def test_only_requested_leaves_are_read() -> None:
+def test_backup_reads_only_the_requested_merkle_leaves() -> None:
     harness = node_with_records(200)
     leaves = sorted({leaf_of(key) for key, _ in read_page(harness, ALL_LEAVES).rows})[::5]
     spent = harness.node.background.spent
@@ -76,13 +76,13 @@ def test_only_requested_leaves_are_read() -> None:
 
 
 @pytest.mark.parametrize("leaves", [[], [5, 4], [LEAVES], [-1]])
-def test_invalid_leaf_list_is_rejected(leaves: list[int]) -> None:
+def test_backup_request_with_invalid_merkle_leaves_is_rejected(leaves: list[int]) -> None:
     assert rejection_text(node_with_records(1), CopyQuery(5, leaves), BAD_REQUEST).startswith(
         "the backup client sent an invalid request (the list of key ranges"
     )
 
 
-def test_node_offers_only_owned_partitions_with_current_merkle_hashes_for_backup() -> None:
+def test_node_offers_only_its_up_to_date_partitions_for_backup() -> None:
     harness = OneNode(count=5)
     foreign = next(number for number in PARTITIONS if 1 not in harness.ring.owners(number))
     owned = [number for number in PARTITIONS if 1 in harness.ring.owners(number)]
@@ -95,7 +95,9 @@ def test_node_offers_only_owned_partitions_with_current_merkle_hashes_for_backup
     assert text == "this node does not serve partition 0 at the moment"
 
 
-def test_page_request_is_rejected_when_the_engine_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_backup_read_is_rejected_when_the_storage_engine_fails(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     harness = node_with_records(1)
 
     def fail(*_: object) -> None:
@@ -105,7 +107,7 @@ def test_page_request_is_rejected_when_the_engine_fails(monkeypatch: pytest.Monk
     assert rejection_text(harness, CopyQuery(5, ALL_LEAVES)) == "the disk is gone"
 
 
-def test_concurrent_pages_are_limited_and_dropped_when_the_client_disconnects() -> None:
+def test_concurrent_backup_reads_are_limited_and_canceled_on_disconnect() -> None:
     harness = node_with_records(1)
     disconnected = RecordingPort()
     for _ in range(PAGES_MAX):

@@ -355,7 +355,7 @@ def test_malformed_peer_response_does_not_count_toward_the_quorum(wrong: str) ->
     assert sort_keys(pending.page()) == [b"d", b"m"]
 
 
-def test_range_read_is_retried_if_a_peer_has_removed_tombstones_since_it_began() -> None:
+def test_range_read_restarts_if_a_peer_purges_tombstones_during_the_read() -> None:
     pending = PendingRangeRead()
     generation = make_generation(2, 2)
     payload = pack("<QQ", generation, 0)

@@ -143,7 +143,7 @@ def test_join_response_waits_until_all_members_have_the_new_topology() -> None:
 
 
 @pytest.mark.parametrize("visits", [1, 3])
-def test_large_rebalance_is_split_into_several_topology_versions(
+def test_large_rebalance_is_split_into_several_topology_changes(
     monkeypatch: pytest.MonkeyPatch, visits: int
 ) -> None:
     monkeypatch.setattr(next_topology, "CHANGES_PER_EPOCH_MIN", 2)
@@ -287,7 +287,7 @@ def test_no_moves_are_planned_while_a_member_runs_an_older_version() -> None:
     assert topology_at(cluster).epoch == before
 
 
-def test_plan_that_fails_validation_is_not_executed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_invalid_rebalancing_plan_is_not_executed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(next_topology, "check_plan", lambda *_: "it moves too much")
     harness = OneNode(count=4)
     present = next_epoch(harness.topology)

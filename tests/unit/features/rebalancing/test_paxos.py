@@ -275,7 +275,7 @@ def deliver(world: PaxosCluster, kind: type[PaxosMessage], sender: int = 0) -> N
         node.store.sync()
 
 
-def test_voter_with_new_disk_votes_only_after_a_topology_records_the_disk() -> None:
+def test_voter_with_a_replaced_disk_cannot_vote_until_the_disk_is_registered() -> None:
     world = bootstrapped_cluster(3)
     world.replace_disk(1)
     world.gossip(2, 1)

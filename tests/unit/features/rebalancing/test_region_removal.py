@@ -65,7 +65,7 @@ def test_region_removal_is_proposed_to_the_voters_as_a_valid_transition() -> Non
     )
 
 
-def test_repeated_region_removal_does_not_remove_a_member_that_is_still_joining() -> None:
+def test_retried_region_removal_spares_a_node_that_is_still_joining() -> None:
     edit = recovery("us")
     named = [replace(member, disk=f"{member.id:02}") for member in TWO.members]
     topology = edit.proposal(successor_of(TWO, 1, named), 1)

@@ -48,7 +48,7 @@ def test_node_proposes_its_own_new_address_and_those_of_reachable_peers() -> Non
     assert moved_members(harness.store, from_file, harness.node.ring.topology, 1) == {}
 
 
-def test_unchanged_file_does_not_revert_a_later_address_change() -> None:
+def test_unchanged_topology_file_does_not_revert_a_later_address_change() -> None:
     harness = OneNode()
     harness.learn(next_epoch(harness.topology))
     harness.learn(

@@ -79,7 +79,7 @@ def test_transition_that_could_lose_writes_is_rejected(
     assert reason in transition_error(before, proposed)
 
 
-def test_partition_entry_cannot_change_without_a_new_epoch() -> None:
+def test_partition_assignment_cannot_change_without_a_new_epoch() -> None:
     (entry,) = SETTLED.partitions
     proposed = successor_of(SETTLED, 1, partitions=(change(entry, fallbacks=(5, 4)),))
     assert "without a new epoch" in transition_error(SETTLED, proposed)
@@ -124,7 +124,9 @@ def step(topology: Topology, reports: dict[int, Word], *dead: int) -> PartitionE
 
 
 @pytest.mark.parametrize("ready", ["", "4", "14", "12"])
-def test_cutover_waits_until_all_next_owners_have_synced_with_all_owners(ready: str) -> None:
+def test_cutover_waits_until_every_new_owner_has_synced_with_every_current_owner(
+    ready: str,
+) -> None:
     """This includes owners that stay, because any owner may hold the only replica of a write."""
     (entry,) = TRANSFERRING.partitions
     assert step(TRANSFERRING, progress_reports(TRANSFERRING, ready)) == entry
@@ -314,7 +316,7 @@ def test_excluding_members_never_leaves_fewer_replicas_than_allowed(
     assert gone_members(change(SETTLED, n=n, members=tuple(members)), dead) == gone
 
 
-def test_recovery_jumps_past_any_epoch_that_lost_voters_may_have_chosen() -> None:
+def test_recovery_picks_an_epoch_higher_than_any_the_lost_voters_might_have_used() -> None:
     members = [change(member, state="lost" if member.id < 3 else "") for member in SETTLED.members]
     proposed = recovered(SETTLED, 3, members)
     assert proposed.epoch == SETTLED.epoch + RECOVERY_EPOCH_JUMP + 3

@@ -85,7 +85,7 @@ def write_with_many_actors(cluster: Cluster, harness: OneNode) -> bytes:
     return record
 
 
-def test_aborted_tombstone_removal_keeps_its_candidates_for_the_next_round() -> None:
+def test_aborted_tombstone_removal_leaves_the_tombstones_queued_for_a_retry() -> None:
     cluster = Cluster()
     harness = cluster[1]
     write_with_many_actors(cluster, harness)
@@ -150,7 +150,7 @@ def test_later_phases_of_tombstone_removal_must_match_the_prepare_phase() -> Non
     assert harness.store.get(harness.key()) is None
 
 
-def test_record_modified_after_the_prepare_phase_is_not_removed() -> None:
+def test_record_written_during_tombstone_removal_is_not_removed() -> None:
     harness, partition = node_with_tombstone()
     record = record_of(harness.store.get(harness.key()) or b"")
     send_prepare(harness, FIRST_GENERATION_OF_MEMBER_2)
@@ -222,7 +222,7 @@ def test_tombstone_stays_queued_for_removal_while_the_engine_is_unavailable(
     assert harness.env.counters.reap_rounds == 1
 
 
-def test_partition_is_scanned_if_the_engine_was_unavailable_at_startup(
+def test_tombstone_scan_is_scheduled_if_storage_was_unavailable_at_startup(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     harness, partition = node_with_tombstone()
@@ -296,7 +296,7 @@ def test_tombstone_removal_is_aborted_if_a_participant_refuses_or_times_out(
     assert harness.node.feature(TombstoneReaper).reaping.blockers == {3: 1}
 
 
-def test_retiring_a_writer_id_clears_the_id_of_its_local_write() -> None:
+def test_pruning_a_version_vector_entry_also_clears_the_matching_local_dot() -> None:
     harness, partition = node_with_tombstone()
     retired, alive = dot(1, 5), dot(2, 1)
     record = record_of_dots([retired, alive], [alive])
@@ -312,7 +312,7 @@ def test_retiring_a_writer_id_clears_the_id_of_its_local_write() -> None:
     )
 
 
-def test_owner_postpones_tombstone_removal_while_a_higher_ranked_owner_runs_it() -> None:
+def test_replicas_do_not_run_competing_tombstone_removal_rounds() -> None:
     """Otherwise each owner would raise the generation before the other's drop reached all nodes."""
     first, *_, last = OneNode().ring.owners_of_engine_key(OneNode().key())
     harness = OneNode(last).connect()
@@ -333,7 +333,7 @@ def test_owner_postpones_tombstone_removal_while_a_higher_ranked_owner_runs_it()
 # What a round may conclude from the participants' reports.
 
 
-def test_writer_id_is_not_retired_if_the_record_changed_in_the_meantime() -> None:
+def test_version_vector_entry_is_not_pruned_if_the_record_changed_concurrently() -> None:
     """The actor to be retired may still have a live value in the reported version."""
     reported = record_of_dots([dot(1, 1), dot(2, 1)], [dot(2, 1)])
     later = record_of_dots([dot(1, 2), dot(2, 1)], [dot(1, 2)])

@@ -112,7 +112,7 @@ def test_expiry_scans_pause_between_runs() -> None:
     assert record_counts(cluster) == [0] * 3
 
 
-def test_scan_schedule_survives_a_clean_restart() -> None:
+def test_tombstone_scan_schedule_survives_a_clean_restart() -> None:
     harness = OneNode(count=1, n=1)
     for number in range(MANY):
         harness.put(b"alice", b"", sort_key=sort_key(number), flags=TOMBSTONE)
@@ -149,7 +149,7 @@ def make_room(harness: OneNode, partition: int) -> None:
     harness.advance(2 * SECOND)
 
 
-def test_paused_scan_resumes_from_its_position() -> None:
+def test_paused_tombstone_scan_resumes_where_it_stopped() -> None:
     harness, partition = node_with_paused_scan()
     position = harness.node.feature(TombstoneReaper).scan.scanners[partition].at
     make_room(harness, partition)
@@ -169,7 +169,7 @@ def lose_partition(harness: OneNode, partition: int) -> None:
 
 
 @pytest.mark.parametrize("trouble", [break_engine, lose_partition])
-def test_failed_scan_is_restarted_later(
+def test_failed_tombstone_scan_is_restarted_later(
     trouble: Callable[[OneNode, int], None],
 ) -> None:
     harness, partition = node_with_paused_scan()

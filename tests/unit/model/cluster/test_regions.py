@@ -33,7 +33,7 @@ def in_state(topology: Topology, state: str, region: str) -> list[Member]:
     ]
 
 
-def test_each_region_has_an_entry_for_each_partition() -> None:
+def test_each_region_has_owners_for_every_partition() -> None:
     assert TWO.format == REGIONS_FORMAT
     assert (TWO.regions, TWO.ring_size, len(TWO.partitions)) == (("eu", "us"), 8, 16)
     for region, region_members in (("eu", {1, 3, 5}), ("us", {2, 4, 6})):
@@ -63,7 +63,7 @@ def test_view_of_a_region_is_a_valid_single_region_topology() -> None:
     assert [member.id for member in view.members] == [2, 4, 6]
 
 
-def test_entry_with_owners_from_another_region_is_rejected() -> None:
+def test_region_cannot_assign_a_partition_to_nodes_of_another_region() -> None:
     eu, us = TWO.partitions[:8], TWO.partitions[8:]
     with pytest.raises(TopologyInvalid, match="partition 0: unknown owner"):
         check_topology(msgspec.structs.replace(TWO, partitions=us + eu))

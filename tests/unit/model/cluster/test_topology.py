@@ -43,7 +43,7 @@ def test_decoding_equal_documents_returns_the_same_object() -> None:
     assert decode_topology(document) is decode_topology(bytes(bytearray(document)))
 
 
-def test_next_owners_and_epochs_round_trip() -> None:
+def test_pending_partition_moves_survive_topology_encoding() -> None:
     document = edited(
         lambda d: d.update(
             epoch=4, partitions=[{"owners": [1, 2], "next_owners": [3, 2], "epoch": 4}]

@@ -33,7 +33,7 @@ def test_history_describes_each_membership_change() -> None:
     assert reason(first, lost) == "recovered without most voters; c is given up as lost"
 
 
-def test_rebalancing_steps_extend_the_history_item_of_their_change() -> None:
+def test_topology_history_groups_rebalancing_steps_under_the_change_that_caused_them() -> None:
     assert with_note(SETTLED, TRANSFERRING, 4).history == (), "no change was requested"
     joined = EpochNote(SETTLED.epoch, 5, "a", "d joins at 127.0.0.1:7404")
     topology = with_note(change(SETTLED, history=(joined,)), TRANSFERRING, 6)
@@ -43,7 +43,7 @@ def test_rebalancing_steps_extend_the_history_item_of_their_change() -> None:
     )
 
 
-def test_removal_of_a_member_completes_the_history_item_of_its_leave() -> None:
+def test_topology_history_records_when_a_leaving_node_has_finished_leaving() -> None:
     first = some_topology(3)
     leaving = successor_of(
         first, 1, (*first.members[:2], change(first.members[2], state="leaving"))

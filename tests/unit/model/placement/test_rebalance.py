@@ -111,14 +111,14 @@ def change_first(owners: tuple[int, ...], fallbacks: tuple[int, ...]) -> Mistake
         (lambda planned: [planned[0]] * PARTITIONS, "would own"),
     ],
 )
-def test_plan_validation_catches_invalid_plans(mistake: Mistake, error: str) -> None:
+def test_rebalancing_plan_validation_catches_invalid_plans(mistake: Mistake, error: str) -> None:
     members = some_members(7, ("x", "y", "z"))
     present = first_placement(members, 3, PARTITIONS)
     planned = rebalance(members, 3, present, gone=(5,))
     assert error in check_plan(members, 3, present, mistake(planned), gone=(5,))
 
 
-def test_plan_validation_catches_unnecessary_moves() -> None:
+def test_rebalancing_plan_validation_catches_unnecessary_moves() -> None:
     members = some_members(7)
     present = first_placement(members, 3, PARTITIONS)
     assert "replicas would move, but 0 moves" in check_plan(members, 3, present, present[::-1])

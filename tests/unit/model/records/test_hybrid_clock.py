@@ -11,7 +11,7 @@ def test_timestamp_beyond_the_maximum_skew_is_detected() -> None:
     assert clock.is_ahead(5 * SECOND + 1, 4 * SECOND)
 
 
-def test_no_timestamp_is_reserved_before_the_first_clock_lease_is_on_disk() -> None:
+def test_hybrid_clock_issues_no_timestamp_until_its_upper_bound_is_on_disk() -> None:
     clock = HybridClock(floor=1000, max_clock_skew=SECOND)
     assert clock.tick(500) > clock.lease
     assert clock.needs_lease(500) == 500 + clock.lease_span
@@ -19,14 +19,14 @@ def test_no_timestamp_is_reserved_before_the_first_clock_lease_is_on_disk() -> N
     assert clock.tick(500) <= clock.lease
 
 
-def test_clock_lease_reserves_timestamps_only_up_to_its_end() -> None:
+def test_hybrid_clock_lease_covers_only_timestamps_up_to_its_upper_bound() -> None:
     clock = HybridClock(floor=0, max_clock_skew=SECOND, lease_span=10)
     clock.extend_lease(10)
     assert clock.tick(10) <= clock.lease
     assert clock.tick(5) > clock.lease
 
 
-def test_lease_is_renewed_when_half_of_it_is_used() -> None:
+def test_hybrid_clock_lease_is_renewed_when_half_of_it_is_used() -> None:
     clock = HybridClock(floor=0, max_clock_skew=SECOND, lease_span=100)
     clock.extend_lease(100)
     assert clock.needs_lease(49) == 0
@@ -53,7 +53,7 @@ def test_extending_a_clock_lease_never_shortens_it() -> None:
     assert clock.lease == 100
 
 
-def test_unused_lease_from_a_clock_that_was_far_ahead_is_lowered() -> None:
+def test_unused_clock_lease_is_lowered_once_a_fast_clock_is_corrected() -> None:
     clock = HybridClock(floor=0, max_clock_skew=SECOND, lease_span=100)
     clock.extend_lease(9_100)
     assert clock.needs_lease(8_900) == 0
@@ -73,12 +73,12 @@ def test_median_of_an_even_count_is_the_middle_value_closest_to_zero() -> None:
     assert median_offset([-20, 10]) == 0
 
 
-def test_clock_is_not_skewed_without_peer_readings() -> None:
+def test_clock_is_not_considered_skewed_without_readings_from_peers() -> None:
     assert median_offset([]) == 0
     assert not is_skewed([], 0)
 
 
-def test_clock_is_skewed_beyond_the_limit_in_either_direction() -> None:
+def test_clock_counts_as_skewed_when_too_far_ahead_or_behind() -> None:
     assert not is_skewed([SECOND], SECOND)
     assert is_skewed([SECOND + 1], SECOND)
     assert is_skewed([-SECOND - 1], SECOND)

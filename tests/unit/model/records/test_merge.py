@@ -69,7 +69,9 @@ def test_different_writes_with_the_same_put_id_are_all_visible() -> None:
     assert len(split_values(encode_visible(record, 100))) == 5
 
 
-def test_single_value_is_not_checked_for_duplicates(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reading_a_record_without_siblings_skips_the_costly_duplicate_check(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Comparing would hash all bytes of an expiring value on every get."""
     monkeypatch.setattr(Value, "write", property(lambda value: pytest.fail("looked at")))
     record = first_record(value(dot(1, 1), b"book", expiry=100))

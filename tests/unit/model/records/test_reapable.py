@@ -59,12 +59,12 @@ def test_last_write_wins_tombstone_removal_allows_for_clock_skew() -> None:
     assert not is_reapable(record, fast - 1 - SKEW, SKEW)
 
 
-def test_last_write_wins_record_has_no_writer_ids_to_retire() -> None:
+def test_last_write_wins_record_has_no_version_vector_entries_to_prune() -> None:
     """An LWW record holds a single write, regardless of which actors wrote the key before."""
     assert retired_actors(lww_record(value()), {}) == []
 
 
-def test_writer_id_with_a_live_value_is_never_removed() -> None:
+def test_version_vector_entry_of_a_live_value_is_never_pruned() -> None:
     """A peer's message must not be able to crash a node."""
     record = record_of_dots([dot(1, 1), dot(2, 1)], [dot(2, 1)])
     remaining = without_actors(record, [dot(1, 1)[:12], dot(2, 1)[:12]])

@@ -66,7 +66,7 @@ HEAD, ENTRY, RUN = VALID[:8], VALID[8:24], VALID[24:44]
 FIRST, SECOND = split_values(VALID)
 
 
-def test_unmodified_fixture_pieces_form_a_valid_record() -> None:
+def test_uncorrupted_test_fixture_is_a_valid_record() -> None:
     check_record(HEAD + ENTRY + RUN + FIRST + SECOND)
     check_layout(b"before" + VALID, 6)
 

@@ -123,23 +123,23 @@ def as_replicated(record: bytes) -> bytes:
 
 
 class TestPlainSuccessor:
-    def test_next_write_by_a_known_writer_is_stored_unchanged(self):
+    def test_merge_fast_path_accepts_the_next_write_of_a_known_writer(self):
         received = as_replicated(by_both(3))
         assert plain_successor(as_replicated(by_both(2)), received) == received
 
-    def test_fast_path_preserves_the_local_write_id(self):
+    def test_merge_fast_path_preserves_the_local_write_id(self):
         local_dot = make_dot(TWO, 1)
         stored = encode_stored_record(local_dot, KEY_BYTES, by_both(2))
         expected = encode_stored_record(local_dot, KEY_BYTES, by_both(3))
         assert plain_successor(stored, as_replicated(by_both(3))) == expected
 
-    def test_newer_write_by_the_local_writer_takes_the_slow_path(self):
+    def test_newer_write_by_the_local_writer_needs_a_full_merge(self):
         stored = encode_stored_record(make_dot(ONE, 2), KEY_BYTES, by_both(2))
         assert plain_successor(stored, as_replicated(by_both(3))) is None
 
     @pytest.mark.parametrize("joins", [FIRST, BETWEEN, LAST], ids=["first", "between", "last"])
     @pytest.mark.parametrize("counter", [1, 2])
-    def test_write_by_one_new_writer_is_stored_unchanged(self, joins: bytes, counter: int):
+    def test_merge_fast_path_accepts_a_write_by_one_new_writer(self, joins: bytes, counter: int):
         received = as_replicated(by_one_more(joins, counter))
         assert plain_successor(as_replicated(by_both(2)), received) == received
         local_dot = make_dot(TWO, 1)
@@ -176,16 +176,16 @@ class TestPlainSuccessor:
             "a counter of nought",
         ],
     )  # fmt: skip
-    def test_irregular_write_by_a_new_writer_takes_the_slow_path(
+    def test_irregular_write_by_a_new_writer_needs_a_full_merge(
         self, stored: bytes, received: bytes
     ):
         assert plain_successor(as_replicated(stored), as_replicated(received)) is None
 
-    def test_different_partition_key_takes_the_slow_path(self):
+    def test_record_with_a_different_partition_key_bypasses_the_merge_fast_path(self):
         received = encode_stored_record(NO_LOCAL_DOT, b"bobby", by_one_more(LAST, 1))
         assert plain_successor(as_replicated(by_both(2)), received) is None
 
-    def test_write_under_another_writer_id_of_this_node_takes_the_slow_path(self):
+    def test_write_under_another_writer_id_of_this_node_needs_a_full_merge(self):
         stored = encode_stored_record(make_dot(ONE, 2), KEY_BYTES, by_both(2))
         other = make_actor(b"node-one", 8)
         assert plain_successor(stored, as_replicated(by_one_more(other, 1))) is None
@@ -213,12 +213,12 @@ class TestPlainSuccessor:
             "a length beyond its end", "nothing",
         ],
     )  # fmt: skip
-    def test_record_that_does_not_simply_replace_the_stored_one_takes_the_slow_path(
+    def test_record_that_does_not_simply_supersede_the_stored_one_needs_a_full_merge(
         self, received: bytes
     ):
         assert plain_successor(as_replicated(by_both(2)), received) is None
 
-    def test_tombstone_on_either_side_takes_the_slow_path(self):
+    def test_stored_or_incoming_tombstone_needs_a_full_merge(self):
         by_delete = update(by_both(2), dot_set_of(by_both(2)), deleted(ONE, 3))
         assert plain_successor(as_replicated(by_both(2)), as_replicated(by_delete)) is None
         deleted_again = update(by_delete, dot_set_of(by_delete), deleted(ONE, 4))
@@ -226,7 +226,7 @@ class TestPlainSuccessor:
         rewritten = update(by_delete, dot_set_of(by_delete), written(ONE, 4))
         assert plain_successor(as_replicated(by_delete), as_replicated(rewritten)) is None
 
-    def test_records_with_siblings_or_last_write_wins_take_the_slow_path(self):
+    def test_records_with_siblings_or_last_write_wins_need_a_full_merge(self):
         siblings = update(by_both(2), None, written(TWO, 2))
         assert plain_successor(as_replicated(siblings), as_replicated(by_both(3))) is None
         winner = as_replicated(lww_record(written(ONE, 2)))
@@ -234,7 +234,7 @@ class TestPlainSuccessor:
 
 
 class TestFastOverwriteWithNewActor:
-    def test_first_write_by_a_node_gives_the_same_record_as_the_slow_path(self):
+    def test_fast_and_general_write_paths_agree_on_a_nodes_first_write(self):
         stored, value = by_both(2), written(LAST, 1)
         vector = stored[8:40]
         result = fast_overwrite_with_new_actor(as_replicated(stored), KEY_BYTES, vector, 0, value)
@@ -242,7 +242,7 @@ class TestFastOverwriteWithNewActor:
             value[:16], KEY_BYTES, update(stored, dot_set_of(stored), value)
         )
 
-    def test_writer_that_already_wrote_the_key_takes_the_slow_path(self):
+    def test_first_write_fast_path_is_skipped_if_the_node_already_wrote_the_key(self):
         stored = by_both(2)
         assert (
             fast_overwrite_with_new_actor(

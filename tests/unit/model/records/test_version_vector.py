@@ -38,7 +38,7 @@ def test_encoding_lists_sorted_vector_entries_and_then_sorted_counter_ranges() -
     assert body[52:] == actor(1) + b"\0\0\0\x07" * 2
 
 
-def test_entry_lookup_matches_only_at_entry_boundaries() -> None:
+def test_version_vector_lookup_ignores_byte_matches_that_span_two_entries() -> None:
     # The end of one entry and the start of the next happen to contain the bytes of an actor.
     spelled = b"\x01" * 12
     vector = b"\0" * 8 + b"\x01" * 8 + b"\x01" * 4 + b"\x02" * 12 + spelled + b"\0\0\0\x09"

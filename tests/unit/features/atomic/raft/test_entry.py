@@ -24,7 +24,7 @@ RELEASED_ENCODING = (
 )
 
 
-def test_entry_encoding_matches_released_format() -> None:
+def test_raft_entry_encoding_matches_the_released_format() -> None:
     assert ENTRY.hex().startswith(RELEASED_ENCODING)
     assert ENTRY.endswith(STORED_RECORD)
     assert term_and_time(ENTRY) == (0x50002, 1_000)
@@ -35,7 +35,7 @@ def test_entry_encoding_matches_released_format() -> None:
     assert checked_records(encode_entry(1, 1)) == []
 
 
-def test_entry_of_refused_put_has_no_changes() -> None:
+def test_raft_entry_of_a_refused_put_yields_no_change_events() -> None:
     entry = encode_entry(1, 1, b"p" * 16, [(KEY, STORED_RECORD)], REFUSED)
     assert changes_of(entry) == []
     assert records_of(entry) == [(KEY, STORED_RECORD)]
@@ -54,6 +54,6 @@ def test_entry_of_refused_put_has_no_changes() -> None:
         b"\1\2\1" + encode_entry(1, 1)[3:],
     ],
 )
-def test_malformed_or_unknown_entry_is_rejected(row: bytes) -> None:
+def test_malformed_or_unknown_raft_entry_is_rejected(row: bytes) -> None:
     with pytest.raises(RecordInvalid):
         checked_records(row)

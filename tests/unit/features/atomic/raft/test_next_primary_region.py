@@ -123,7 +123,7 @@ def test_former_primary_region_drops_its_logs_after_a_crash(
     assert harness.restart().node.feature(AtomicTables).groups.find(PARTITION) is None
 
 
-def test_failover_starts_new_logs_above_all_earlier_indexes() -> None:
+def test_log_indexes_keep_increasing_across_a_region_failover() -> None:
     """Replicated entries are discarded too, because the last committed entry is unknown."""
     harness, _ = node(2, promoting_us())
     term = make_generation(1, 1)

@@ -175,7 +175,9 @@ def win_with_non_voting_owners(harness: OneNode, log: RaftLog) -> None:
 
 
 @pytest.mark.parametrize(("owners", "has_gap"), [(2, False), (3, True)])
-def test_log_skips_indexes_only_if_majority_lost_data(owners: int, has_gap: bool) -> None:
+def test_raft_log_jumps_past_possibly_used_indexes_only_when_a_majority_lost_data(
+    owners: int, has_gap: bool
+) -> None:
     """With two owners, the one that has kept its data has every committed entry."""
     harness, log = follower(owners)
     receive_new_log(harness, 2, WALL, rows=2, decided=WALL + 1)
@@ -184,7 +186,7 @@ def test_log_skips_indexes_only_if_majority_lost_data(owners: int, has_gap: bool
     assert log.has_full_history is not has_gap
 
 
-def test_log_skips_indexes_only_after_applying_all_entries(
+def test_raft_log_applies_pending_entries_before_jumping_to_a_higher_index(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     harness, log = follower()
@@ -249,7 +251,7 @@ def test_single_node_accepts_writes_after_last_entry_is_damaged() -> None:
     assert ("changes_forgotten", {"partition": leader.log.partition}) in harness.env.reported
 
 
-def test_tombstone_is_kept_until_its_entry_is_compacted() -> None:
+def test_tombstone_is_kept_until_its_raft_entry_is_compacted() -> None:
     harness = OneNode(count=1, n=1)
     harness.node.tables.learn([SEATS])
     for flags, value in ((0, b"ann"), (TOMBSTONE, b"")):
@@ -291,7 +293,7 @@ def test_unconditional_put_overwrites_damaged_record() -> None:
     assert harness.client.take()[0][0] == GET_OK
 
 
-def test_retried_put_has_unknown_outcome_if_its_entry_is_missing() -> None:
+def test_retried_put_has_unknown_outcome_if_its_raft_entry_is_missing() -> None:
     """With an error code, the client would conclude that the put was never written."""
     harness = OneNode(count=1, n=1)
     harness.node.tables.learn([SEATS])
@@ -303,7 +305,7 @@ def test_retried_put_has_unknown_outcome_if_its_entry_is_missing() -> None:
     assert (answer[0], decode_failure(answer)[0]) == (UNKNOWN, 0)
 
 
-def test_logged_put_has_unknown_outcome_if_forwarding_it_fails_from_overload(
+def test_overload_does_not_report_an_already_logged_put_as_refused(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     harness = OneNode(count=1, n=1)
@@ -322,7 +324,7 @@ def test_logged_put_has_unknown_outcome_if_forwarding_it_fails_from_overload(
     assert "too many requests" in harness.client.refused().text
 
 
-def test_future_owner_is_not_ready_while_it_lacks_a_reported_log() -> None:
+def test_new_owner_is_not_ready_until_it_has_the_partitions_raft_log() -> None:
     harness = OneNode(me=4, count=4, n=3)
     groups = harness.node.feature(AtomicTables).groups
     partition = next(
@@ -339,7 +341,7 @@ def test_future_owner_is_not_ready_while_it_lacks_a_reported_log() -> None:
     assert groups.is_ready(partition)
 
 
-def test_owners_announce_their_logs_when_partition_moves() -> None:
+def test_owners_announce_their_raft_logs_when_a_partition_moves() -> None:
     harness = OneNode(count=3, n=3)
     harness.node.tables.learn([SEATS])
     harness.put(table=SEATS.id, sloppy=DEFAULT)
@@ -355,7 +357,9 @@ def test_owners_announce_their_logs_when_partition_moves() -> None:
     }
 
 
-def test_periodic_check_handles_logs_in_batches(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_periodic_maintenance_visits_raft_logs_in_bounded_batches(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     harness = OneNode(topology=some_topology(1, 1, 256))
     groups = harness.node.feature(AtomicTables).groups
     for partition in range(256):
@@ -489,7 +493,7 @@ def test_consumer_position_stays_valid_when_uncommitted_log_is_replaced(
     assert (response.position, response.ahead) == ([log.last_index], [])
 
 
-def test_follower_requests_an_unknown_log_from_the_beginning() -> None:
+def test_follower_resyncs_from_the_start_when_the_leader_has_a_different_log() -> None:
     """The follower has higher indexes from a leader that committed nothing."""
     harness, _ = follower()
     receive_new_log(harness, 2, WALL)
@@ -503,7 +507,7 @@ def test_follower_requests_an_unknown_log_from_the_beginning() -> None:
 
 
 @pytest.mark.parametrize("gone", [False, True], ids=["held", "released"])
-def test_version_of_a_lock_record_keeps_increasing_after_a_restore(gone: bool) -> None:
+def test_fencing_tokens_keep_increasing_after_a_restore(gone: bool) -> None:
     """The backup may come from a cluster with higher indexes, and fencing tokens must grow."""
     harness = OneNode(count=1, n=1)
     harness.node.tables.learn([SEATS])
@@ -532,7 +536,7 @@ def test_version_of_a_lock_record_keeps_increasing_after_a_restore(gone: bool) -
     )
 
 
-def test_periodic_check_loads_no_log_while_engine_is_unavailable() -> None:
+def test_raft_logs_are_not_loaded_while_the_storage_engine_is_unavailable() -> None:
     """Otherwise, unreadable entries and votes would be treated as if they never existed."""
     harness = OneNode(count=1, n=1)
     harness.node.tables.learn([SEATS])
@@ -584,7 +588,7 @@ def test_replica_with_unreadable_log_neither_campaigns_nor_accepts_entries(
     assert decode_stored(put(harness, b"ben"), b"").index == log.last_index
 
 
-def test_restoring_a_high_version_is_refused_if_an_owner_runs_an_old_release() -> None:
+def test_restoring_a_high_record_version_requires_all_replicas_to_be_upgraded() -> None:
     harness, log = follower()
     harness.node.tables.learn([SEATS])
     harness.node.peer_features.any_first_index[3] = False
@@ -616,7 +620,7 @@ def test_request_waiting_for_leader_is_forwarded_when_partition_moves() -> None:
     assert len([port for port in ports.values() if port.payloads]) == 1
 
 
-def test_leader_waits_for_follower_acks_if_its_log_was_replaced_during_the_election(monkeypatch):
+def test_leader_needs_follower_acks_even_if_its_log_was_replaced_during_election(monkeypatch):
     ring = follower()[0].ring
     led_here = next(number for number in range(ring.partitions) if ring.owners(number)[0] == 1)
     monkeypatch.setitem(globals(), "PARTITION", led_here)
