@@ -105,14 +105,14 @@ def test_high_latency_slows_background_work_but_never_stops_it():
     assert scenario.background.p99 == TARGET_LATENCY_US + 1
 
 
-def test_background_share_drops_proportionally_when_latency_is_far_above_target():
+def test_background_work_is_throttled_in_proportion_to_excess_client_latency():
     scenario = SchedulerScenario()
     scenario.background.wake(FixedWork(10**12))
     scenario.run(ADJUST_INTERVAL_US, 4 * TARGET_LATENCY_US)
     assert scenario.background.share == MAX_SHARE // 4
 
 
-def test_background_share_grows_quickly_at_low_latency_and_slowly_near_the_target():
+def test_background_work_ramps_up_fast_at_low_latency_and_slowly_near_the_target():
     scenario = SchedulerScenario()
     scenario.background.wake(FixedWork(10**12))
     scenario.run(2 * ADJUST_INTERVAL_US, TARGET_LATENCY_US + 1)
@@ -127,7 +127,7 @@ def test_background_share_grows_quickly_at_low_latency_and_slowly_near_the_targe
     assert scenario.background.share == MAX_SHARE
 
 
-def test_background_share_does_not_grow_while_it_is_unused():
+def test_background_work_budget_does_not_grow_while_it_is_unused():
     """The effect of an unused share on client latency is unknown, so raising it is not safe."""
     scenario = SchedulerScenario()
 
@@ -150,7 +150,7 @@ def test_background_share_does_not_grow_while_it_is_unused():
     assert scenario.background.share == MAX_SHARE // 4
 
 
-def test_indirect_cost_of_a_task_counts_toward_the_background_share():
+def test_work_caused_by_a_background_task_counts_toward_the_background_budget():
     """Otherwise two nodes that each stay within their share could overload the requesting node."""
     scenario = SchedulerScenario()
     caused = 50
@@ -181,7 +181,7 @@ def test_background_work_restarts_slowly_after_a_pause_if_clients_are_active():
     assert scenario.background.share == MAX_SHARE
 
 
-def test_background_share_can_grow_from_a_minimum_of_one_percent():
+def test_background_work_budget_can_grow_from_its_minimum_of_one_percent():
     scenario = SchedulerScenario(NodeConfig(background_share_min_percent=1))
     scenario.background.wake(FixedWork(10**12))
     scenario.run(10 * SECOND, TARGET_LATENCY_US + 1)

@@ -152,7 +152,7 @@ def test_hybrid_clock_resumes_correctly_after_a_crash_and_after_a_clean_stop() -
     assert harness.node.clock.last == last
 
 
-def test_clock_lease_taken_while_the_clock_was_fast_is_ignored_after_a_crash(
+def test_crash_recovery_ignores_timestamps_reserved_while_the_clock_was_fast(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Otherwise the other nodes would refuse to write the keys that this node has written."""

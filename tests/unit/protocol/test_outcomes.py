@@ -74,7 +74,7 @@ def test_failure_after_a_possible_write_is_reported_as_an_unknown_outcome(frame:
     "frame",
     [put_ok_frame(7, 1, 1, b"", b""), refused_frame_with_value(7, CONFLICT, "taken", b"found")],
 )
-def test_success_and_conflict_are_reported_unchanged_after_a_possible_write(frame: bytes) -> None:
+def test_success_and_conflict_are_never_downgraded_to_an_unknown_outcome(frame: bytes) -> None:
     assert allowing_for_write(frame) == frame
 
 
@@ -160,7 +160,9 @@ def test_metrics_treat_increments_as_puts_and_conflicts_as_non_failures() -> Non
     )
 
 
-def test_function_calls_are_counted_by_their_effect(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_atomic_function_calls_are_counted_as_the_operation_they_perform(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     def locked(value: bytes | None, argument: bytes) -> Changed:
         raise NotWritten(BAD_CONTEXT, "a transaction has locked the item")
 
@@ -175,7 +177,7 @@ def test_function_calls_are_counted_by_their_effect(monkeypatch: pytest.MonkeyPa
     assert outcome_counts(cluster[1]) == {("put", "conflict"): 1, ("delete", "ok"): 1}
 
 
-def test_client_reports_a_refusal_after_a_possible_write_as_unknown() -> None:
+def test_client_reports_unknown_outcome_if_a_refused_put_may_already_be_written() -> None:
     put = make_put("default", "key", b"value")
     put.in_doubt = True
     put.fail(QuorumNotMet("too few owners answer; nothing was written"))

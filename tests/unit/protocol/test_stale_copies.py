@@ -106,7 +106,7 @@ def test_key_that_is_quarantined_twice_keeps_the_values_of_both_records() -> Non
     assert scenario.aside.count == 2
 
 
-def test_discard_permanently_removes_only_records_with_matching_digest() -> None:
+def test_discarding_quarantined_records_removes_only_those_whose_digest_matches() -> None:
     scenario = StaleScenario().set_aside(b"one", b"two")
     first, second = scenario.page()
     assert scenario.discard(key_and_digest(first), (second.key, b"of another one"), (b"", b"")) == 1
@@ -163,7 +163,7 @@ def test_stale_replicas_are_quarantined_a_few_records_at_a_time() -> None:
     assert all(harness.node.generations.known(partition) == SIXTH for partition, *_ in everything)
 
 
-def test_retry_rate_after_engine_failure_is_independent_of_stale_replica_count() -> None:
+def test_more_stale_replicas_do_not_cause_more_retries_on_a_failed_engine() -> None:
     harness = node_with_records(10)
     scans = 0
 
@@ -213,7 +213,7 @@ def test_stale_replica_is_not_served_even_if_a_full_disk_prevents_its_quarantine
     assert harness.node.stale_copies.count == 1
 
 
-def test_store_that_predates_reap_generations_uses_the_first_generation() -> None:
+def test_data_from_an_older_release_is_treated_as_never_having_purged_tombstones() -> None:
     harness = node_with_records(1)
     harness.store.delete(b"\0unadopted")
     harness.sync()

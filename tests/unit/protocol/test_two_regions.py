@@ -34,7 +34,7 @@ def connected_node(is_whole: bool = True) -> OneNode:
     return harness.connect()
 
 
-def test_new_replicas_wait_for_the_reap_generation_from_the_remote_region() -> None:
+def test_new_replicas_wait_to_learn_of_tombstone_purges_from_the_remote_region() -> None:
     """Otherwise, during a network partition, they would start at generation one and be stale."""
     harness = OneNode(topology=TWO_REGIONS, adopts=False)
     nothing = harness.node.partitions.bitmap(range(harness.ring.partitions))
@@ -228,7 +228,7 @@ def test_clock_skew_is_measured_only_within_the_local_region() -> None:
     assert not clocks.ours_is_skewed
 
 
-def test_tombstone_is_not_reaped_while_the_remote_region_is_unreachable() -> None:
+def test_tombstone_is_not_purged_while_the_remote_region_is_unreachable() -> None:
     harness = connected_node()
     harness.put(w=1, durability=0, flags=TOMBSTONE, value=b"")
     for member in REMOTE_PEERS:
@@ -238,7 +238,7 @@ def test_tombstone_is_not_reaped_while_the_remote_region_is_unreachable() -> Non
     assert {*blocked} == {*REMOTE_PEERS}
 
 
-def test_pending_probe_to_remote_region_does_not_schedule_frequent_sweeps() -> None:
+def test_pending_probe_to_a_remote_region_does_not_cause_frequent_wakeups() -> None:
     def sleeps(member: int) -> bool:
         harness = OneNode(topology=TWO_REGIONS).connect(member)
         harness.advance(2 * NodeConfig().probe_interval_ms * 1000 + 2 * SWEEP_INTERVAL_US)

@@ -49,7 +49,7 @@ def test_change_feed_resumes_from_last_event_id() -> None:
     assert events_of(client.ask("GET", CHANGES, Last_Event_ID=later)) == ([], later)
 
 
-def test_each_response_scans_only_part_of_a_log_that_other_tables_have_filled() -> None:
+def test_change_feed_request_scans_a_bounded_number_of_other_tables_entries() -> None:
     http, client = node_with_atomic_table()
     client.ask("PUT", "/tables/busy", SEATS, Content_Type="application/json")
     _, last = events_of(client.ask("GET", CHANGES))

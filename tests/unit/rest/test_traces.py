@@ -59,7 +59,7 @@ def test_concurrent_traces_are_limited_and_released_after_disconnect() -> None:
     assert one.node.feature(Tracer).open == {}
 
 
-def test_put_rejected_at_the_trace_limit_releases_its_put_id() -> None:
+def test_put_refused_for_too_many_traces_does_not_leak_its_put_id() -> None:
     """If the rejected put's id stayed open, the node could not forget any later put id either."""
     one = OneNode().connect()
     http = HttpNode(one)

@@ -215,7 +215,7 @@ def test_diff_sends_one_query_of_bounded_size_at_a_time() -> None:
     ],
     ids=["fast peer", "slow peer", "very slow peer", "peer without larger queries"],
 )  # fmt: skip
-def test_query_size_grows_with_round_trip_time(took: int, takes: int, times: int) -> None:
+def test_merkle_query_size_grows_with_round_trip_time(took: int, takes: int, times: int) -> None:
     scenario = DiffScenario(EVERYTHING).hold(
         *[key_in(LEAF, number) for number in range(2 * times * KEYS_MAX)]
     )

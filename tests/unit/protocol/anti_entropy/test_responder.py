@@ -121,7 +121,7 @@ def test_responder_forgets_query_after_responding(query: AnyAntiEntropyMessage) 
 # Block queries.
 
 
-def test_responder_reports_a_block_as_unknown_if_one_of_its_merkle_leaves_is_stale() -> None:
+def test_merkle_block_with_an_outdated_leaf_is_reported_as_unknown() -> None:
     scenario = ResponderScenario()
     scenario.send_queries(BlocksQuery(7, [0, 1], pack_hashes([1, 1])))
     scenario.trees.mark_stale(63)

@@ -93,7 +93,7 @@ def is_within_jitter(time: int, wanted: int) -> bool:
 # Rounds and digests.
 
 
-def test_digest_covers_exactly_the_partitions_that_both_nodes_own() -> None:
+def test_anti_entropy_digest_covers_exactly_the_partitions_that_both_nodes_own() -> None:
     scenario = SessionScenario(count=4, n=2)
     shared = [p for p in range(8) if scenario.ring.is_owner(1, p) and scenario.ring.is_owner(2, p)]
     alone = next(p for p in range(8) if scenario.ring.is_owner(1, p) and p not in shared)
@@ -113,7 +113,7 @@ def test_digest_covers_exactly_the_partitions_that_both_nodes_own() -> None:
     assert response.digest != before
 
 
-def test_interval_between_rounds_has_jitter() -> None:
+def test_interval_between_anti_entropy_rounds_has_jitter() -> None:
     scenario = SessionScenario().begin()
     times = []
     for _ in range(6):
@@ -123,7 +123,7 @@ def test_interval_between_rounds_has_jitter() -> None:
     assert all(is_within_jitter(time + STEP_US, INTERVAL_US) for time in times)
 
 
-def test_session_tracks_how_long_digests_have_been_equal() -> None:
+def test_anti_entropy_tracks_how_long_two_replicas_have_been_in_sync() -> None:
     scenario = SessionScenario().begin()
     assert scenario.session.equal_for == NOT_COMPARED
     scenario.receive_equal_digest()
@@ -204,7 +204,7 @@ def test_reconnect_abandons_query_sent_on_the_old_connection() -> None:
     assert scenario.receive(BlocksResponse(second.number, [0], []))
 
 
-def test_rounds_with_unreachable_peer_back_off() -> None:
+def test_anti_entropy_backs_off_while_a_peer_is_unreachable() -> None:
     scenario = SessionScenario().begin()
     waits = []
     for failures in range(1, 9):
@@ -230,7 +230,7 @@ def test_rounds_with_unreachable_peer_back_off() -> None:
     ],
     ids=["in runs", "one by one", "negative count", "negative count from older peer", "too many"],
 )  # fmt: skip
-def test_implausible_record_count_from_a_peer_is_capped_before_it_is_charged(
+def test_implausible_record_count_from_a_peer_has_a_bounded_background_cost(
     fills: bool, sent: int, units: int
 ) -> None:
     scenario = SessionScenario().begin()

@@ -163,7 +163,7 @@ def test_partition_is_not_caught_up_until_a_newly_corrupted_record_is_repaired()
     assert sorted(pair.cluster.values(harness.me)) == [b"acked", b"new"]
 
 
-def test_replica_that_turns_out_to_be_stale_is_refilled_before_it_is_caught_up() -> None:
+def test_stale_replica_is_refilled_before_it_counts_as_caught_up() -> None:
     pair = Pair()
     harness = advance_until_diff_pauses(pair)
     other = pair.cluster[3 - harness.me]

@@ -461,7 +461,9 @@ def test_connection_is_closed_when_queued_output_exceeds_the_limit(end: str) -> 
 
 
 @pytest.mark.parametrize("confirms", [True, False])
-def test_failed_log_write_closes_the_connections_that_would_acknowledge_it(confirms: bool) -> None:
+def test_failed_wal_write_closes_connections_so_that_no_write_is_acknowledged(
+    confirms: bool,
+) -> None:
     _, opened, accepted = connected_pair(ROLE_CONTROL)
     node = accepted.session.node
     refused = RefusedWrites()

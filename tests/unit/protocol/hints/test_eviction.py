@@ -82,7 +82,7 @@ def test_hint_is_evicted_only_if_the_owners_satisfy_its_quorum_and_durability(
     assert (scenario.hints.count == 0) is goes
 
 
-def test_owner_that_times_out_does_not_count_toward_eviction() -> None:
+def test_replica_that_times_out_does_not_count_as_holding_a_hinted_write() -> None:
     scenario = EvictionScenario()
     scenario.overflow()
     queries = scenario.wait_for_queries()
@@ -95,7 +95,7 @@ def test_owner_that_times_out_does_not_count_toward_eviction() -> None:
     assert scenario.hints.count == 2, "a response to an old query is ignored"
 
 
-def test_eviction_moves_on_to_next_owner_if_no_hint_can_be_evicted() -> None:
+def test_hint_eviction_tries_another_nodes_hints_when_none_can_be_evicted() -> None:
     """Only this node has the writes hinted for one owner, but the other hint is replicated."""
     scenario = EvictionScenario(hints=1)
     first, other = scenario.owned_keys(2, owned=False)
@@ -109,7 +109,7 @@ def test_eviction_moves_on_to_next_owner_if_no_hint_can_be_evicted() -> None:
     assert not scenario.hints.holds(scenario.key(other))
 
 
-def test_hint_updated_after_the_eviction_query_is_kept() -> None:
+def test_hint_updated_while_its_eviction_is_in_progress_is_kept() -> None:
     scenario = EvictionScenario(hints=1)
     scenario.overflow()
     queries = scenario.wait_for_queries()
@@ -119,7 +119,7 @@ def test_hint_updated_after_the_eviction_query_is_kept() -> None:
     assert scenario.hints.count == 1
 
 
-def test_eviction_starts_when_one_owner_nears_its_hint_limit() -> None:
+def test_hint_eviction_starts_when_hints_for_one_node_near_their_limit() -> None:
     """Otherwise the next hint for this owner would be refused although total space is plentiful."""
     roomy = NodeConfig(hint_bytes_max=100_000, hint_bytes_per_peer_max=1_000)
     scenario = EvictionScenario(hints=2, config=roomy)
@@ -128,7 +128,7 @@ def test_eviction_starts_when_one_owner_nears_its_hint_limit() -> None:
     assert EvictionScenario(hints=1, config=roomy).wait_for_queries() == {}
 
 
-def test_eviction_is_retried_later_if_no_owner_is_reachable() -> None:
+def test_hint_eviction_is_retried_later_if_no_owner_is_reachable() -> None:
     scenario = EvictionScenario()
     scenario.env.unreachable.update({2: None, 3: None, 4: None})
     scenario.overflow()
@@ -151,7 +151,7 @@ def test_eviction_is_retried_later_if_no_owner_is_reachable() -> None:
 
 
 @pytest.mark.parametrize("durable", [True, False])
-def test_durable_owner_responds_to_eviction_query_only_after_disk_sync(durable: bool) -> None:
+def test_replica_syncs_to_disk_before_confirming_that_a_hint_can_be_evicted(durable: bool) -> None:
     owner = OneNode(durable=durable).connect()
     query = CoverageQuery(7, [owner.hold()], [version_metadata(BOOK)])
     response = CoverageResponse(7, bytes((ON_DISK if durable else HELD,)))

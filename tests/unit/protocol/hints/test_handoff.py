@@ -185,7 +185,7 @@ def charged(harness: OneNode) -> int:
     return harness.node.background._charged
 
 
-def test_received_hints_are_charged_to_the_background_budget_of_the_receiver() -> None:
+def test_receiving_hints_uses_up_the_receivers_background_work_budget() -> None:
     harness = OneNode(count=5).connect()
     harness.node.on_control(2, HandoffOffer(1_000, 1_000))
     assert charged(harness) == 0, "no hint has been received yet"
@@ -203,7 +203,7 @@ def test_received_hints_are_charged_to_the_background_budget_of_the_receiver() -
 
 
 @pytest.mark.parametrize("offerers", [(2,), (2, 3, 4, 5)])
-def test_implausible_handoff_offer_is_charged_no_more_than_the_elapsed_time(
+def test_implausibly_large_handoff_offer_cannot_starve_background_work(
     offerers: tuple[int, ...],
 ) -> None:
     harness = OneNode(count=5).connect()

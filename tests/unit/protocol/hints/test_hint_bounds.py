@@ -66,7 +66,7 @@ def test_hint_limit_for_one_owner_does_not_affect_other_owners() -> None:
     assert scenario.counters == (2, 1)
 
 
-def test_puts_are_refused_early_after_total_hint_limit_is_hit_once_per_owner() -> None:
+def test_full_hint_store_makes_later_puts_fail_early_as_overloaded() -> None:
     scenario = HintLimitScenario(NodeConfig(hint_bytes_max=1_000, hint_bytes_per_peer_max=1_000))
     scenario.fill()
     near = scenario.keys(NEAR)

@@ -34,7 +34,7 @@ from tests.support.records import BOOK, PEN, value
 OUTAGE_ERROR = "the server is gone"
 
 
-def test_hint_is_rejected_unless_it_is_for_an_owner_and_node_is_a_fallback() -> None:
+def test_hint_is_accepted_only_by_a_fallback_node_and_only_for_an_owner() -> None:
     keeper = HintHolder(hints=0)
     assert keeper.keep(keeper.owned_key(False), owner=1) == NOT_ASSIGNED
     assert "member 1 does not own" in keeper.hints.refusal
@@ -43,7 +43,7 @@ def test_hint_is_rejected_unless_it_is_for_an_owner_and_node_is_a_fallback() -> 
     assert keeper.hints.count == 0
 
 
-def test_hint_passes_the_same_tombstone_removal_check_as_a_record() -> None:
+def test_hints_are_checked_for_missed_tombstone_removals_just_like_records() -> None:
     keeper = HintHolder()
     (name,) = keeper.hinted
     key, partition = keeper.key(name), keeper.partition_of(name)
@@ -225,7 +225,7 @@ def test_hint_is_readdressed_to_new_owners_after_engine_outage(returns: bool) ->
 
 
 @pytest.mark.parametrize("returns", [False, True])
-def test_hint_becomes_a_record_of_the_only_owner_after_engine_outage(returns: bool) -> None:
+def test_sole_owner_turns_its_hint_into_a_record_once_storage_recovers(returns: bool) -> None:
     keeper = EngineOutageScenario(n=1)
     keeper.move((1,), (2, 3, 4), returns)
     assert record_of(keeper.store.get(keeper.key(keeper.name)) or b"") == BOOK

@@ -95,7 +95,7 @@ def test_isolated_node_declares_no_member_dead() -> None:
     assert [harness.state(member) for member in (3, 4, 5)] == [MemberState.DEAD] * 3
 
 
-def test_no_member_is_suspected_if_this_node_was_paused_during_the_round() -> None:
+def test_node_that_was_paused_during_a_probe_suspects_no_peer() -> None:
     harness = OneMember()
     harness.next_probe()
     harness.hang(30 * SECOND)

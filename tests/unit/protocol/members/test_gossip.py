@@ -20,7 +20,7 @@ def test_newer_incarnation_is_rebroadcast_even_if_member_was_unknown() -> None:
     assert updates_for(harness, 5) == [initial_belief(3, incarnation=2)]
 
 
-def test_new_node_does_not_rebroadcast_what_it_learns_in_its_first_state_sync() -> None:
+def test_new_node_does_not_gossip_the_membership_from_its_initial_sync() -> None:
     harness = OneMember()
     dead = initial_belief(4, incarnation=3, state=MemberState.DEAD)
     harness.hear(2, PushPullResponse(5, news_of(2, initial_belief(3, incarnation=6), dead)))
@@ -32,7 +32,7 @@ def test_new_node_does_not_rebroadcast_what_it_learns_in_its_first_state_sync() 
     )
 
 
-def test_update_is_sent_4_log_n_times_and_a_suspicion_half_as_often() -> None:
+def test_gossip_repeats_updates_4_log_n_times_and_suspicions_half_as_often() -> None:
     for members in (5, 100):
         for state, share in ((MemberState.DEAD, 1), (MemberState.SUSPECT, 2)):
             harness = OneMember(members)
@@ -87,7 +87,7 @@ def test_peer_that_gossips_outdated_state_receives_the_newer_state() -> None:
     assert updates_for(harness, 2) == [], "this happens only once"
 
 
-def test_state_that_a_sender_reports_as_its_own_is_ignored_if_it_is_for_another_member() -> None:
+def test_gossip_sender_cannot_pass_off_another_members_state_as_its_own() -> None:
     harness = OneMember()
     harness.hear(2, Probe(1, 0, news_of(2, own=initial_belief(3, incarnation=9))))
     belief = harness.members.of(3)

@@ -104,7 +104,7 @@ def test_client_needs_no_cluster_id_and_cannot_impersonate_a_member() -> None:
     assert harness.env.stopped == []
 
 
-def test_node_remembers_the_previous_start_of_a_peer_until_the_peer_is_told_of_it() -> None:
+def test_node_remembers_a_peers_previous_run_until_it_has_told_that_peer() -> None:
     """The outbound handshake may finish first, and the peer may never read this node's Welcome."""
     harness, two = OneNode(), OneNode(2)
     original, copied = start(2, b"original"), start(9, b"the copy")
@@ -169,7 +169,7 @@ def test_second_process_for_a_member_is_rejected_while_the_first_is_alive() -> N
     assert_rejected(harness, hello_from_member_2(start=second), "twice")
 
 
-def test_second_process_for_a_member_is_accepted_after_the_first_fails_a_probe() -> None:
+def test_restarted_member_is_accepted_once_its_old_process_fails_a_probe() -> None:
     """In a large cluster, a node may receive nothing from a live member for minutes."""
     harness = OneNode()
     handshakes = harness.node.handshakes

@@ -153,7 +153,7 @@ def test_replica_marked_incomplete_stays_incomplete_after_a_crash() -> None:
 # Waiting for former owners.
 
 
-def test_clean_restart_makes_a_replica_that_awaited_a_former_owner_await_all_owners() -> None:
+def test_restart_during_catch_up_from_a_former_owner_resyncs_with_all_owners() -> None:
     """The saved mask can name only owners, but a former owner may have writes that all lack."""
     scenario = CatchUpScenario(count=4)
     partition = scenario.partitions.get(scenario.owned[0])

@@ -58,7 +58,7 @@ def test_expired_map_regains_all_fields_if_another_replica_extended_it() -> None
 
 
 @pytest.mark.parametrize("make", [first_record, lww_record])
-def test_merge_does_not_restore_data_dropped_after_the_expiry_grace_period(
+def test_merge_does_not_resurrect_the_purged_data_of_an_expired_value(
     make: Callable[[bytes], bytes],
 ) -> None:
     harness = OneNode()
@@ -75,7 +75,7 @@ def test_merge_does_not_restore_data_dropped_after_the_expiry_grace_period(
 
 
 @pytest.mark.parametrize("make", [first_record, lww_record])
-def test_merge_keeps_data_that_is_not_yet_due_to_be_dropped_by_the_local_clock(
+def test_merge_keeps_data_that_a_node_with_a_faster_clock_already_purged(
     make: Callable[[bytes], bytes],
 ) -> None:
     """The data may have been dropped by another region whose clock is ahead."""
@@ -86,7 +86,7 @@ def test_merge_keeps_data_that_is_not_yet_due_to_be_dropped_by_the_local_clock(
     assert data_of(harness, key) == [b"book"]
 
 
-def test_tombstone_is_not_mistaken_for_dropped_data() -> None:
+def test_tombstone_is_not_mistaken_for_a_purged_expired_value() -> None:
     deleted = first_record(pack_value(dot(1, 1), 5, 0, bytes(16), True, b"", b""))
     assert not lacks_data(deleted, 0)
     assert without_data(deleted) == deleted

@@ -75,7 +75,7 @@ def reassign(harness: OneNode, **changes: Any) -> None:
     harness.learn(topology)
 
 
-def test_leftover_replica_is_reused_if_no_member_reports_it_stale_in_time() -> None:
+def test_returning_owner_reuses_its_old_replica_unless_a_peer_reports_it_stale() -> None:
     harness = OneNode(topology=initial_topology((2, 3)))
     reassign(harness, owners=(2, 3), fallbacks=(4, 5))
     partition = harness.node.partitions.get(PARTITION)

@@ -34,7 +34,9 @@ def enter_generation(
     harness.node.on_control(2, GenerationState(harness.partition_of(), generation, dropped))
 
 
-def test_record_from_a_later_reap_generation_waits_until_replicas_are_queried() -> None:
+def test_replica_that_may_have_missed_a_tombstone_purge_asks_peers_before_accepting_writes() -> (
+    None
+):
     harness = OneNode()
     assert receive_record(harness, FIFTH) == LATER
     assert (
@@ -46,7 +48,7 @@ def test_record_from_a_later_reap_generation_waits_until_replicas_are_queried() 
     assert receive_record(harness, FIFTH) == OK
 
 
-def test_node_ignores_the_reap_generation_of_a_partition_that_it_does_not_own() -> None:
+def test_node_ignores_tombstone_purges_in_partitions_that_it_does_not_own() -> None:
     """Otherwise the node would set aside a replica that it never had, at every start."""
     harness = OneNode(count=9)
     generations = harness.node.generations
@@ -66,7 +68,7 @@ def test_node_ignores_the_reap_generation_of_a_partition_that_it_does_not_own() 
 # New stores.
 
 
-def test_new_node_takes_the_reap_generation_from_a_fallback_if_no_owner_responds() -> None:
+def test_new_node_learns_of_tombstone_purges_from_a_fallback_if_no_owner_responds() -> None:
     harness = OneNode(count=4, adopts=False)
     partition = next(p for p in range(harness.ring.partitions) if harness.ring.is_owner(1, p))
     (fallback,) = harness.ring.fallbacks(partition)
@@ -116,7 +118,7 @@ def records_set_aside(harness: OneNode) -> list[CopyAside]:
 
 
 @pytest.mark.parametrize("late", [True, False], ids=["an ack comes late", "the put is retried"])
-def test_put_does_not_count_local_write_after_replica_is_found_stale(late: bool) -> None:
+def test_write_to_a_stale_local_replica_does_not_count_toward_the_quorum(late: bool) -> None:
     harness = OneNode().connect()
     harness.put(w=2, durability=0, counter=9)
     if not late:

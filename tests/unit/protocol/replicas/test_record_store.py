@@ -44,7 +44,7 @@ def candidate_keys(by_partition: dict[int, dict[bytes, None]]) -> list[bytes]:
     return [key for partition in by_partition.values() for key in partition]
 
 
-def test_tombstones_and_records_with_excess_writer_ids_are_queued_for_cleanup(
+def test_tombstones_and_oversized_version_vectors_are_queued_for_cleanup(
     records: RecordStore,
 ):
     records.write(KEY, None, stored_record(1, 2, 3))

@@ -26,7 +26,9 @@ def test_reverse_scan_reads_all_keys_in_descending_order() -> None:
 
 
 @pytest.mark.parametrize(("count", "size"), [(200, READ_BYTES // 4), (20, 4 * READ_BYTES)])
-def test_chunks_are_limited_by_bytes_but_contain_at_least_one_record(count: int, size: int) -> None:
+def test_scan_chunks_are_limited_in_bytes_but_hold_at_least_one_record(
+    count: int, size: int
+) -> None:
     store, keys = store_with_records(count, size)
     scanner = Scanner(store, SPACE_RECORDS, SPACE_HINTS)
     chunks = []

@@ -68,7 +68,9 @@ def test_record_count_excludes_deleted_keys_until_they_are_rewritten() -> None:
     assert counts == [1, 0, 1, 0]
 
 
-def test_scrub_restores_lost_ring_positions_of_a_table(small: tuple[OneNode, bytes]) -> None:
+def test_scrub_makes_a_tables_keys_listable_again_after_their_positions_were_lost(
+    small: tuple[OneNode, bytes],
+) -> None:
     harness, table = small
     harness.node.records.table_stats.forget(table)
     for _ in range(LEAVES // SCRUB_LEAVES):
@@ -95,7 +97,7 @@ def test_corrupt_record_is_eventually_removed_from_the_record_count() -> None:
     assert not stats.is_estimate
 
 
-def test_table_can_be_scanned_after_an_uncounted_corrupt_record_is_removed() -> None:
+def test_table_stays_scannable_after_an_uncounted_corrupt_record_is_removed() -> None:
     harness = OneNode(count=1, n=1)
     harness.put(b"alice", durability=0)
     key, stats = harness.key(b"alice"), TableStatsIndex()

@@ -117,7 +117,7 @@ def test_put_is_refused_if_stored_timestamp_is_far_in_the_future() -> None:
     assert "too far ahead" in replica.refusal
 
 
-def test_no_timestamp_is_issued_beyond_the_clock_lease() -> None:
+def test_no_timestamp_is_issued_beyond_the_bound_persisted_on_disk() -> None:
     replica = OneReplica([], table=LWW)
     replica.minter.clock.lease = replica.environment.wall
     assert create_version(replica, table=LWW) == MINTED
@@ -278,7 +278,7 @@ def test_repeated_put_creates_no_sibling_with_or_without_context() -> None:
     assert read_values(replica) == [b"ink"], "the context of the repeated put covers the value"
 
 
-def test_repeated_delete_keeps_value_written_in_between() -> None:
+def test_retried_delete_keeps_a_value_written_since_the_first_attempt() -> None:
     replica = OneReplica([])
     _, context = replica.put(b"book", put_id=FIRST)
     replica.put(b"", context, tombstone=True, put_id=REPEAT)
@@ -287,7 +287,7 @@ def test_repeated_delete_keeps_value_written_in_between() -> None:
     assert read_values(replica) == [b"deleted", b"pen"]
 
 
-def test_repeated_put_keeps_the_longer_ttl() -> None:
+def test_duplicate_put_keeps_the_longer_of_the_two_ttls() -> None:
     for times in ((2 * HOUR, HOUR), (HOUR, 2 * HOUR)):
         replica = OneReplica([])
         for put_id, ttl in zip((FIRST, REPEAT), times, strict=True):

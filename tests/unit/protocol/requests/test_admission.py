@@ -171,7 +171,7 @@ def test_forwarded_requests_count_toward_the_in_flight_limit() -> None:
     assert harness.client.in_flight == 1
 
 
-def test_put_is_refused_when_too_many_unconfirmed_puts_are_remembered() -> None:
+def test_put_is_refused_when_the_deduplication_table_is_full() -> None:
     harness = OneNode(config=NodeConfig(remembered_puts_max=2)).connect()
     for _ in range(3):
         harness.put(key=b"bob", w=1, durability=0)

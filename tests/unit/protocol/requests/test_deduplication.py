@@ -21,7 +21,7 @@ def test_put_id_is_remembered_until_the_client_confirms_it():
     assert put_ids.count == 1
 
 
-def test_table_of_remembered_put_ids_reports_when_it_is_full():
+def test_deduplication_table_reports_when_it_is_full():
     put_ids = PutIds(RETRY_WINDOW_US, 2)
     put_ids.add(b"client-a", 1, object(), now=0)
     assert not put_ids.full
@@ -46,7 +46,7 @@ def test_put_ids_and_their_client_are_forgotten_after_two_retry_windows():
     assert put_ids.recall(b"client-a", 0, lowest_open=0) is None
 
 
-def test_duplicate_of_confirmed_put_is_recognized_after_its_entry_is_removed():
+def test_late_duplicate_of_a_confirmed_put_is_still_recognized():
     """A delayed duplicate may arrive here after the client has switched to another node."""
     put_ids = PutIds(RETRY_WINDOW_US, 10)
     put_ids.add(b"client-a", 41, object(), now=10)
@@ -60,7 +60,7 @@ def test_duplicate_of_confirmed_put_is_recognized_after_its_entry_is_removed():
     assert put_ids.recall(b"client-a", 41, lowest_open=0) is None
 
 
-def test_cleanup_removes_more_put_ids_per_call_when_many_are_stored():
+def test_deduplication_table_cleanup_speeds_up_as_the_table_grows():
     put_ids = PutIds(RETRY_WINDOW_US, 1 << 20)
     many = 2 * SWEEP_STEPS << SWEEP_SHIFT
     for counter in range(many):

@@ -49,7 +49,7 @@ class FallbackScenario:
         return self.harness.client.refused()
 
 
-def test_fallback_node_forwards_if_an_owner_or_earlier_fallback_is_reachable() -> None:
+def test_fallback_node_forwards_requests_to_a_reachable_owner_or_preferred_fallback() -> None:
     scenario = FallbackScenario()
     scenario.harness.connect(scenario.owners[0])
     scenario.put()
@@ -89,7 +89,7 @@ def test_hint_whose_log_write_failed_counts_toward_the_quorum_once_it_is_synced(
 
 
 @pytest.mark.parametrize("reaped", [True, False], ids=["a reap", "a new generation only"])
-def test_hint_from_an_old_reap_generation_is_resent_unless_tombstones_were_removed(
+def test_hint_delayed_by_a_tombstone_purge_is_resent_only_if_nothing_was_purged(
     reaped: bool,
 ) -> None:
     scenario = FallbackScenario()
@@ -108,7 +108,7 @@ def test_hint_from_an_old_reap_generation_is_resent_unless_tombstones_were_remov
         scenario.stored()
 
 
-def test_local_hint_counts_toward_the_read_quorum_only_if_owners_are_lacking() -> None:
+def test_local_hint_counts_toward_the_read_quorum_only_when_too_few_owners_respond() -> None:
     scenario = FallbackScenario()
     scenario.put(w=1)
     scenario.stored()

@@ -115,7 +115,7 @@ def test_put_is_refused_after_connections_to_all_owners_fail() -> None:
     assert refusal.code == QUORUM_NOT_MET
 
 
-def test_after_a_lost_connection_a_get_is_retried_but_a_put_has_unknown_outcome() -> None:
+def test_lost_forwarding_connection_retries_gets_but_leaves_puts_with_unknown_outcome() -> None:
     outsider = Outsider()
     outsider.open_all()
     outsider.harness.put(key=outsider.key)
@@ -139,7 +139,7 @@ def test_after_a_lost_connection_a_get_is_retried_but_a_put_has_unknown_outcome(
 
 
 @pytest.mark.parametrize("flags", [0, REPEATABLE], ids=["not begun", "repeatable"])
-def test_put_is_retried_on_the_next_owner_after_a_disconnect_if_that_is_safe(flags: int) -> None:
+def test_forwarded_put_fails_over_to_the_next_owner_when_retrying_is_safe(flags: int) -> None:
     """A retry is safe if the owner has not started the put, or if the put is repeatable."""
     outsider = Outsider()
     outsider.open_all()
@@ -152,7 +152,7 @@ def test_put_is_retried_on_the_next_owner_after_a_disconnect_if_that_is_safe(fla
     outsider.harness.client.stored()
 
 
-def test_put_forwarded_twice_is_not_written_again_when_its_owner_stops() -> None:
+def test_owner_shutdown_does_not_duplicate_a_put_that_was_forwarded_twice() -> None:
     """The owner has started the first attempt, although it responds only to the second."""
     cluster = Cluster(count=4)
     harness = cluster[1]
@@ -219,7 +219,7 @@ def test_send_time_of_forwarded_put_is_converted_to_the_clock_of_the_owner() -> 
     assert unpack_put(puts[0], 0)[14] == 0, "the send time is never negative"
 
 
-def test_owner_does_not_write_retry_of_a_put_that_it_forwarded_earlier() -> None:
+def test_retry_of_a_previously_forwarded_put_is_not_also_written_locally() -> None:
     """A newly started owner forwards the put, and the client later retries on the same node."""
     cluster = Cluster()
     harness = cluster[1]

@@ -27,7 +27,7 @@ def acknowledge_all(harness: OneNode, member: int) -> None:
         harness.end_turn()
 
 
-def test_delete_whose_read_times_out_does_not_drop_other_requests_from_the_queue() -> None:
+def test_delete_timeout_does_not_make_the_node_lose_track_of_other_requests() -> None:
     """The delete may be queued or refused while the sweep is handling the timeout of its read."""
     harness = OneNode().connect()
     alive, slow = harness.others

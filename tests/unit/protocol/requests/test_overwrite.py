@@ -21,7 +21,7 @@ def outcome(harness: OneNode) -> object:
     return harness.client.outcome()
 
 
-def test_memory_of_overwrites_waiting_for_their_read_is_limited() -> None:
+def test_overwrites_waiting_for_their_preliminary_read_use_bounded_memory() -> None:
     config = NodeConfig(overlay_bytes_max=1 << 17, flush_bytes=1 << 16)
     harness = OneNode(config=config).connect()
     for key in (b"a", b"b"):
@@ -35,7 +35,7 @@ def test_memory_of_overwrites_waiting_for_their_read_is_limited() -> None:
     assert harness.client.in_flight == 1
 
 
-def test_delete_is_refused_without_writing_if_its_read_fails() -> None:
+def test_delete_is_refused_without_writing_if_its_preliminary_read_fails() -> None:
     harness = OneNode().connect()
     harness.put(value=b"", flags=DELETE)
     assert harness.client.in_flight == 1
@@ -58,7 +58,7 @@ def member_with_pending_read(harness: OneNode) -> int:
     return member
 
 
-def test_delete_retried_during_its_read_is_written_once() -> None:
+def test_delete_retried_while_still_in_progress_is_written_once() -> None:
     harness = OneNode().connect()
     retry_client = RecordingPort()
     harness.put(value=b"", flags=DELETE, counter=7, durability=NONE)

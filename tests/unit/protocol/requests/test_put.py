@@ -49,7 +49,7 @@ def unknown(harness: OneNode) -> str:
     return harness.client.unknown().text
 
 
-def test_put_outcome_is_unknown_once_failed_local_sync_makes_durability_impossible() -> None:
+def test_put_outcome_is_unknown_if_a_failed_fsync_prevents_the_requested_durability() -> None:
     harness = connected()
     harness.put(durability=QUORUM)
     harness.answers(2, OK)

@@ -57,7 +57,7 @@ def local_record(harness: OneNode) -> bytes:
     return record_of(harness.store.get(harness.key()) or b"")
 
 
-def test_record_is_queued_for_cleanup_again_if_its_old_version_arrives() -> None:
+def test_record_is_queued_for_cleanup_again_when_a_peer_sends_an_uncleaned_version() -> None:
     """The next reap round then reaches the replica that missed the previous round's result."""
     harness = OneNode()
     pruned = encode(seen_of_dots([dot(2, 1)]), {dot(2, 1): value(dot(2, 1))})

@@ -65,7 +65,7 @@ def test_owner_in_the_same_zone_is_queried_first_unless_it_is_much_slower() -> N
     assert first(near=4_000, far=1_000) != 3
 
 
-def test_diskless_flag_of_a_member_is_updated_in_all_replica_sets() -> None:
+def test_every_replica_set_learns_when_a_node_becomes_diskless() -> None:
     harness = OneNode()
     sets = ReplicaSets(harness.node)
     sets.learn_volatile(1, True, [])

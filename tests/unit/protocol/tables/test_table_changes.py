@@ -107,7 +107,7 @@ def test_members_that_do_not_confirm_a_change_are_reported_after_one_second() ->
     assert harness.client.take() == [], "a late confirmation is ignored"
 
 
-def test_confirmation_of_a_full_table_sync_confirms_pending_changes() -> None:
+def test_member_that_syncs_all_tables_is_not_reported_as_missing_a_change() -> None:
     """A member that reconnects receives all tables, and is then not reported as unreached."""
     harness = OneNode().connect()
     harness.env.unreachable[2] = None

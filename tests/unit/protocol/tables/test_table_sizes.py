@@ -60,7 +60,7 @@ def test_table_sizes_stay_correct_under_random_writes_and_crashes() -> None:
         assert tracked_sizes(harness) == actual_sizes(harness)
 
 
-def test_checkpoint_without_sizes_causes_recount_but_keeps_merkle_trees() -> None:
+def test_checkpoint_without_table_sizes_causes_a_recount_but_keeps_merkle_trees() -> None:
     """Checkpoints of an earlier release contain no table sizes."""
     harness = OneNode()
     write(harness, Random(2))
@@ -73,7 +73,7 @@ def test_checkpoint_without_sizes_causes_recount_but_keeps_merkle_trees() -> Non
     assert tracked_sizes(harness) == actual_sizes(harness)
 
 
-def test_table_sizes_are_estimates_between_a_partition_drop_and_the_recount() -> None:
+def test_table_sizes_are_estimates_until_recounted_after_a_partition_is_dropped() -> None:
     harness = OneNode()
     write(harness, Random(3), 1000)
     before = tracked_sizes(harness)

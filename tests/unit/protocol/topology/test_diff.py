@@ -49,13 +49,13 @@ def some_epochs() -> list[Topology]:
     return epochs
 
 
-def test_diff_transforms_any_topology_into_any_later_one() -> None:
+def test_topology_diff_transforms_any_topology_into_any_later_one() -> None:
     for before, after in combinations(some_epochs(), 2):
         change = make_change(before.epoch, before.members, after)
         assert apply_change(before, change) == after
 
 
-def test_diff_with_wrong_base_or_invalid_partition_is_rejected() -> None:
+def test_topology_diff_with_wrong_base_or_invalid_partition_is_rejected() -> None:
     founding, joined, filled, *_ = some_epochs()
     change = make_change(joined.epoch, joined.members, filled)
     other = with_entry(founding, 7, owners=(4, 1, 2), fallbacks=())
@@ -76,7 +76,7 @@ def node_at(topology: Topology, supports_diffs: bool = True) -> OneNode:
     return harness
 
 
-def test_full_topology_is_sent_only_if_member_lacks_diff_support_or_is_far_behind() -> None:
+def test_full_topology_is_sent_only_to_members_that_cannot_use_a_diff() -> None:
     first = next_epoch(some_topology(4, 3))
     epochs = [first]
     for _ in range(DIFF_BASES_MAX + 1):

@@ -169,7 +169,7 @@ def test_declaring_the_other_region_lost_lifts_fencing_and_splits_the_cluster(
     a.client.stored()
 
 
-def test_node_fenced_by_the_other_side_rejoins_its_own_region_after_a_split(
+def test_after_a_split_brain_a_fenced_node_rejoins_its_own_region(
     four: FourNodes,
 ) -> None:
     a, b, c = four.a, four.b, four.c

@@ -118,7 +118,7 @@ def test_restart_uses_stored_topology_unless_the_file_is_newer(clean: bool) -> N
     assert newest_topology(harness.store, newer) == newer
 
 
-def test_only_address_changes_of_a_manually_edited_topology_apply_immediately() -> None:
+def test_manual_topology_edit_applies_only_its_address_changes_immediately() -> None:
     harness = OneNode()
     moved = msgspec.structs.replace(harness.topology.members[1], host="127.0.0.9")
     members = (harness.topology.members[0], moved, harness.topology.members[2])
@@ -145,7 +145,7 @@ def test_topology_file_is_used_if_stored_topology_is_missing_or_invalid(
     assert newest_topology(harness.store, harness.topology) == harness.topology
 
 
-def test_topology_fetch_that_could_not_be_sent_can_be_retried_immediately() -> None:
+def test_unsent_topology_request_can_be_retried_immediately() -> None:
     harness = OneNode()
     harness.env.unreachable[2] = None
     assert harness.node.membership.gossip.fetch_topology(2)

@@ -84,7 +84,7 @@ def test_node_refuses_to_start_if_engine_files_are_missing(tmp_path: Path, empti
     assert open_node(tmp_path) == b"value"
 
 
-def test_restart_after_engine_crash_reports_corruption_instead_of_crashing(tmp_path: Path) -> None:
+def test_restart_reports_corruption_instead_of_repeating_an_engine_crash(tmp_path: Path) -> None:
     """A corrupt size in a page would make LMDB read past the end of its file and crash again."""
     open_node(tmp_path, entries=3)
     open_node(tmp_path)  # Reopening flushes the entries from the write-ahead log into the engine.

@@ -70,7 +70,7 @@ class Interrupted(Exception):
 
 
 @pytest.mark.parametrize("runs_between", [False, True])
-def test_interrupted_migration_resumes_unless_node_ran_in_between(
+def test_interrupted_migration_resumes_unless_the_node_has_run_since(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, runs_between: bool
 ) -> None:
     monkeypatch.setattr(engine_migration, "ROWS_MAX", 20)

@@ -100,7 +100,9 @@ def caller() -> Caller:
     return caller
 
 
-def test_requests_beyond_output_limit_are_deferred_to_later_iterations(caller: Caller) -> None:
+def test_requests_are_deferred_while_a_connection_has_too_much_pending_output(
+    caller: Caller,
+) -> None:
     caller.connection.data_received(caller.gets(20))
     iterations = 0
     responses: list[bytes] = []
