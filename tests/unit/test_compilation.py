@@ -74,7 +74,7 @@ def test_every_dependency_list_pins_the_mypy_version_that_compilation_requires()
     assert f"mypy=={MYPY_VERSION}" in backend.compilation_requirements()
 
 
-def test_staleness_check_covers_every_package_that_compiled_modules_import():
+def test_stale_build_check_covers_every_package_that_compiled_modules_import():
     graph = grimp.build_graph("kvorum", cache_dir=None)
     imported = set()
     for file in compiled_modules():

@@ -44,7 +44,7 @@ def test_every_counter_is_incremented_somewhere_in_the_source() -> None:
     assert not missing, f"nothing counts {', '.join(missing)}: count it, or take it out"
 
 
-def test_duration_falls_within_the_bounds_of_its_bucket() -> None:
+def test_duration_falls_within_the_bounds_of_its_histogram_bucket() -> None:
     around = [bound + step for bound in DURATION_BOUNDS for step in (-1, 0, 1)]
     for duration in [0, 1, 63, *around]:
         bucket = bucket_of(duration)
@@ -62,7 +62,7 @@ def test_bucket_lookup_table_agrees_with_the_computed_buckets() -> None:
     assert len(OperationCounts().durations) == last + 1
 
 
-def test_buckets_are_narrow_enough_for_percentiles() -> None:
+def test_histogram_buckets_are_narrow_enough_for_accurate_percentiles() -> None:
     assert all(high <= low * 5 // 4 for low, high in pairwise(DURATION_BOUNDS[4:]))
     assert DURATION_BOUNDS[-1] == 1 << 25, "half a minute"
 

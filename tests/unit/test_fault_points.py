@@ -119,7 +119,7 @@ def test_injected_sync_failure_marks_the_write_ahead_log_as_failed() -> None:
     assert log.durable_position == 0
 
 
-def test_injected_write_failure_keeps_entries_pending_for_the_next_write() -> None:
+def test_injected_wal_write_failure_keeps_the_data_pending_for_a_retry() -> None:
     faults = HitsAt("log.write_refused")
     log = open_log(faults)
     assert not log.write_pending(1)

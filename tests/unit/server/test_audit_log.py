@@ -36,7 +36,9 @@ def test_audit_log_records_every_change_but_limits_entries_for_refused_logins(
     assert file.stat().st_mode & 0o077 == 0
 
 
-def test_unwritable_audit_file_fails_at_startup_but_not_later(tmp_path: Path) -> None:
+def test_unwritable_audit_file_prevents_startup_but_does_not_stop_a_running_node(
+    tmp_path: Path,
+) -> None:
     with pytest.raises(SettingsInvalid, match=r"--audit .*No such file"):
         AuditFile(tmp_path / "missing" / "audit.json", "a")
     folder = tmp_path / "gone"

@@ -340,7 +340,9 @@ def test_request_that_finishes_after_a_logout_is_rejected(engine: str) -> None:
         assert Site(engine).fields(key) == {}
 
 
-def test_checking_for_a_session_before_creating_it_gives_a_visitor_one_session(engine: str) -> None:
+def test_visitor_keeps_the_same_session_across_requests_that_check_before_creating(
+    engine: str,
+) -> None:
     def begin(session: Any) -> None:
         if not session.exists(session.session_key):
             session.create()

@@ -119,6 +119,6 @@ def test_application_starts_while_no_node_is_up(cluster):
     assert browser.get("/").json == {"language": "en"}
 
 
-def test_table_of_the_wrong_kind_is_refused_at_the_start(cluster):
+def test_session_table_of_the_wrong_type_is_refused_at_startup(cluster):
     with pytest.raises(kvorum.BadRequest, match="resolution"):
         Sessions(table="default")

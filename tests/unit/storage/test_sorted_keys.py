@@ -17,7 +17,7 @@ class CountingKey(bytes):
         return bytes(self) < bytes(other)
 
 
-def test_few_writes_to_a_large_dict_need_few_comparisons() -> None:
+def test_keeping_keys_sorted_after_a_few_writes_does_not_visit_every_key() -> None:
     """Visiting all keys after each write would take half a second with a million keys."""
     random = Random(1)
     records: dict[bytes, bytes] = {}

@@ -78,7 +78,9 @@ def test_store_remembers_the_random_ids_of_its_recent_starts(disk: Directory) ->
     assert known == [False, *[True] * (EARLIER_NONCES_MAX + 1)]
 
 
-def test_directory_without_a_start_history_remembers_its_last_start(disk: Directory) -> None:
+def test_data_directory_without_a_start_history_still_recognizes_its_last_start(
+    disk: Directory,
+) -> None:
     store = disk.open()
     assert store.close_clean(1)
     old = disk.open()
@@ -156,7 +158,7 @@ def test_wiped_or_rolled_back_engine_renews_the_store_id(disk: Directory, way: s
 
 
 @pytest.mark.parametrize("way", ["wiped", "rolled back"])
-def test_engine_that_lacks_flushed_entries_is_rejected(disk: Directory, way: str) -> None:
+def test_storage_engine_that_lost_flushed_writes_is_rejected(disk: Directory, way: str) -> None:
     first = disk.open()
     first.put(b"\x01k", b"v")
     assert drain(first.buffer)
@@ -237,7 +239,7 @@ def test_any_bit_flip_in_the_identity_file_is_detected(disk: Directory) -> None:
             disk.open()
 
 
-def test_store_opens_with_an_older_identity_file(disk: Directory) -> None:
+def test_store_opens_with_an_older_copy_of_its_identity_file(disk: Directory) -> None:
     """A corrupted identity file can therefore be replaced without losing records."""
     disk.open().close_clean(1)
     old = disk.files.read(IDENTITY_FILE)

@@ -53,7 +53,7 @@ def test_replay_returns_entries_in_order_and_restores_positions() -> None:
     assert (reopened.written_position, reopened.durable_position) == (4, 4)
 
 
-def test_entries_written_during_a_sync_need_the_next_sync() -> None:
+def test_write_made_during_an_fsync_is_not_durable_until_the_next_fsync() -> None:
     log, _ = open_log(Disk())
     write(log, (PUT, b"a", b"1"))
     ticket = log.begin_sync()
@@ -84,7 +84,7 @@ def test_failed_sync_permanently_fails_the_log() -> None:
     assert log.durable_position == 0
 
 
-def test_full_disk_keeps_entries_pending_and_the_log_intact() -> None:
+def test_full_disk_leaves_the_wal_intact_and_its_writes_pending() -> None:
     files = Disk(free_bytes=250)
     log, _ = open_log(files)
     assert write(log, (PUT, b"a", b"1"))
@@ -147,7 +147,7 @@ def test_failed_segment_removal_is_retried_at_the_next_sync(
     assert files.names() == [segment_name(2)]
 
 
-def test_sync_started_before_rotation_does_not_count_for_the_rotation() -> None:
+def test_fsync_begun_before_log_rotation_does_not_mark_the_closed_segment_durable() -> None:
     log, _ = open_log(Disk())
     write(log, (PUT, b"a", b""))
     ticket = log.begin_sync()
@@ -216,7 +216,7 @@ def test_replay_truncates_the_log_at_a_torn_segment_that_was_never_synced() -> N
         assert open_log(clone)[1] == [(PUT, b"a", b"1"), (PUT, b"d", b"4")]
 
 
-def test_log_shorter_than_at_its_clean_stop_is_reported_as_corruption() -> None:
+def test_wal_that_shrank_since_a_clean_shutdown_is_reported_as_corrupt() -> None:
     files = two_segments()
     content = files.read(segment_name(1))
     files.write(segment_name(1), content[:-1])
@@ -255,7 +255,7 @@ def test_last_segment_with_unwritten_header_is_ignored() -> None:
         assert open_log(clone)[0].written_position == 3
 
 
-def test_missing_header_is_corruption_if_a_later_segment_shows_it_was_synced() -> None:
+def test_missing_header_of_a_synced_wal_segment_is_reported_as_corruption() -> None:
     files = two_segments()
     files.write(segment_name(0), b"")
     with pytest.raises(WalCorrupt, match="entries 1 to 2 are missing"):

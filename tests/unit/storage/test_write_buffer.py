@@ -113,7 +113,7 @@ def test_a_scan_is_bounded_in_bytes() -> None:
     assert [key for key, _ in rows(buffer)] == [b"%d" % number for number in range(6)]
 
 
-def test_the_engine_is_never_ahead_of_the_synced_log() -> None:
+def test_storage_engine_receives_only_writes_already_synced_to_the_wal() -> None:
     buffer = durable_buffer()
     buffer.put(b"a", b"1")
     assert not buffer.freeze(), "the entry is not in the write-ahead log yet"
@@ -211,7 +211,7 @@ def test_quarantined_record_is_reported_once_and_repaired_by_the_next_put() -> N
     assert buffer.quarantine_count == 2, "a record can be quarantined again"
 
 
-def test_the_quarantine_is_bounded() -> None:
+def test_number_of_quarantined_corrupt_records_is_bounded() -> None:
     buffer = durable_buffer()
     assert isinstance(buffer.engine, MemoryEngine)
     for number in range(5000):

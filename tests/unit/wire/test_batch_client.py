@@ -113,7 +113,7 @@ def test_closed_link_rejects_requests() -> None:
     sender.link.close()
 
 
-def test_each_stage_of_the_request_timeout_fires_once_and_in_order() -> None:
+def test_each_stage_of_a_request_timeout_fires_once_and_in_order() -> None:
     sender = OpenLink()
     handler, other = RecordingHandler(), RecordingHandler()
     link = sender.link
@@ -144,7 +144,7 @@ def test_each_stage_of_the_request_timeout_fires_once_and_in_order() -> None:
     link.sweep(10 * UNRESPONSIVE_AFTER_US)
 
 
-def test_link_is_stalled_after_a_long_wait_until_a_response_arrives() -> None:
+def test_slow_peer_connection_counts_as_stalled_until_a_response_arrives() -> None:
     sender = OpenLink()
     link = sender.link
     sender.get(RecordingHandler())
@@ -157,7 +157,7 @@ def test_link_is_stalled_after_a_long_wait_until_a_response_arrives() -> None:
     assert not link.is_stalled(2 * STALLED_AFTER_US)
 
 
-def test_waiting_handler_is_notified_once_on_reconnect_or_timeout() -> None:
+def test_request_waiting_for_a_connection_is_notified_once_on_reconnect_or_timeout() -> None:
     sender = OpenLink()
     link = sender.link
     link.close()
@@ -359,7 +359,7 @@ def entry(op: int = OP_GET, key: bytes = KEY, length: int = 0) -> bytes:
     return pack_op_header(op, 0, len(key), length, 0, 0) + key
 
 
-def test_bulk_put_from_an_older_node_is_told_that_the_replica_differs(
+def test_replica_answers_a_legacy_bulk_put_by_reporting_a_mismatch(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The older node then treats this owner as unread, and leaves the rows to its client."""
@@ -401,7 +401,7 @@ def test_hint_rejections_are_remembered_per_owner_until_they_expire() -> None:
     assert not link.refuses_hints(99, 100)
 
 
-def test_probe_sends_an_empty_batch_only_if_nothing_else_is_pending() -> None:
+def test_liveness_probe_is_sent_only_when_no_request_is_pending() -> None:
     sender = OpenLink()
     sender.link.probe()
     sender.link.probe()

@@ -154,7 +154,7 @@ def test_orderly_tls_shutdown_by_both_sides_causes_no_error(tmp_path: Path) -> N
     assert node.ended
 
 
-def test_node_file_without_ca_key_works_during_rotation(tmp_path: Path) -> None:
+def test_node_certificate_works_without_the_ca_key_during_ca_rotation(tmp_path: Path) -> None:
     old = new_cluster()
     both = rotated(old, new_keys=False)
     for name, cluster in (("a", old), ("b", both)):

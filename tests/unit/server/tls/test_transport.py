@@ -144,7 +144,7 @@ def test_plaintext_is_accepted_and_counted_during_migration_to_tls(tmp_path: Pat
     assert security.plain_count == 0
 
 
-def test_only_long_wait_in_handshake_queue_extends_connection_deadline(
+def test_connection_deadline_is_extended_when_its_tls_handshake_was_long_queued(
     security: Security, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clock = [100.0]
