@@ -21,7 +21,7 @@ from kvorum.simulator.simulation import World
 from tests.support.scripts import Stage
 
 
-def test_partial_network_repair_does_not_resume_a_paused_node() -> None:
+def test_healing_simulated_faults_does_not_resume_a_node_meant_to_stay_down() -> None:
     stage = Stage()
     stage.do("cluster a b c n=3 r=2 w=2")
     world = stage.world

@@ -236,7 +236,7 @@ def test_feed_starts_when_it_is_created_rather_than_when_it_is_first_read(cluste
     assert [change.value for change in feed] == ["after"]
 
 
-def test_feed_is_still_a_generator(jobs):
+def test_change_feed_supports_the_python_generator_protocol(jobs):
     fill(jobs)
     feed = jobs.changes("worker")
     assert isinstance(feed, Generator)
@@ -280,7 +280,7 @@ def test_old_value_is_provided_if_the_raft_log_contains_it(cluster, jobs):
     ]
 
 
-def test_change_is_still_a_dataclass_of_five_fields(client):
+def test_change_event_is_a_dataclass_with_five_fields(client):
     jobs = client.table("jobs", values=kvorum.Codec(str.encode, lambda data: data.decode()))
     index = jobs.set("job", "new").index
     change = next(jobs.changes("worker"))

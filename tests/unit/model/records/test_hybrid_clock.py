@@ -11,7 +11,7 @@ def test_timestamp_beyond_the_maximum_skew_is_detected() -> None:
     assert clock.is_ahead(5 * SECOND + 1, 4 * SECOND)
 
 
-def test_hybrid_clock_issues_no_timestamp_until_its_upper_bound_is_on_disk() -> None:
+def test_new_hybrid_clock_needs_a_lease_before_its_timestamps_are_safe() -> None:
     clock = HybridClock(floor=1000, max_clock_skew=SECOND)
     assert clock.tick(500) > clock.lease
     assert clock.needs_lease(500) == 500 + clock.lease_span

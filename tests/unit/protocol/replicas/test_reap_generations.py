@@ -34,9 +34,7 @@ def enter_generation(
     harness.node.on_control(2, GenerationState(harness.partition_of(), generation, dropped))
 
 
-def test_replica_that_may_have_missed_a_tombstone_purge_asks_peers_before_accepting_writes() -> (
-    None
-):
+def test_replica_defers_writes_while_it_may_have_missed_a_tombstone_purge() -> None:
     harness = OneNode()
     assert receive_record(harness, FIFTH) == LATER
     assert (

@@ -89,7 +89,7 @@ def test_hint_whose_log_write_failed_counts_toward_the_quorum_once_it_is_synced(
 
 
 @pytest.mark.parametrize("reaped", [True, False], ids=["a reap", "a new generation only"])
-def test_hint_delayed_by_a_tombstone_purge_is_resent_only_if_nothing_was_purged(
+def test_rejected_hint_is_resent_unless_it_may_predate_a_tombstone_purge(
     reaped: bool,
 ) -> None:
     scenario = FallbackScenario()

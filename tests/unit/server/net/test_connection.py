@@ -308,7 +308,7 @@ def test_stopping_node_rejects_forwarded_requests_as_if_it_were_not_an_owner() -
     assert decode_reply(stop_notice) == Reject(STOPPING, "this node is stopping")
 
 
-def test_eviction_closes_longest_idle_client_and_never_a_peer() -> None:
+def test_connection_limit_evicts_the_longest_idle_client_and_never_a_peer() -> None:
     one = OneNode(durable=False).connect()
     other = OneNode(2, topology=one.topology)
     member = Caller(one, other.node.handshakes.hello(one.me, ROLE_FORWARD))

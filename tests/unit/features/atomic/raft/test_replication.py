@@ -324,7 +324,7 @@ def test_overload_does_not_report_an_already_logged_put_as_refused(
     assert "too many requests" in harness.client.refused().text
 
 
-def test_new_owner_is_not_ready_until_it_has_the_partitions_raft_log() -> None:
+def test_new_owner_is_not_ready_while_it_lacks_an_existing_raft_log() -> None:
     harness = OneNode(me=4, count=4, n=3)
     groups = harness.node.feature(AtomicTables).groups
     partition = next(
