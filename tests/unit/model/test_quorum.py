@@ -52,9 +52,7 @@ def test_quorum_error_says_whether_nodes_or_disks_are_lacking() -> None:
     assert "only 0 of the 2 available nodes" in shortage_text(0b011, 0b011, w=2, disk_needed=1)
 
 
-def test_fallback_disk_counts_toward_durability_when_a_moving_partition_has_diskless_owners() -> (
-    None
-):
+def test_fallback_disk_makes_a_put_durable_while_its_partition_moves() -> None:
     """Otherwise the put would wait for a sync acknowledgment that no node sends."""
     old, new, fallback = 0b0011, 0b0110, 0b1000
     acked = old | fallback  # The new owner 0b0100 has failed, and 0b0010 has no disk.

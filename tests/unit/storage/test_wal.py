@@ -147,7 +147,7 @@ def test_failed_segment_removal_is_retried_at_the_next_sync(
     assert files.names() == [segment_name(2)]
 
 
-def test_fsync_begun_before_log_rotation_does_not_mark_the_closed_segment_durable() -> None:
+def test_wal_cannot_rotate_again_without_an_fsync_begun_after_the_last_rotation() -> None:
     log, _ = open_log(Disk())
     write(log, (PUT, b"a", b""))
     ticket = log.begin_sync()

@@ -88,7 +88,7 @@ def test_fewer_copies_option_allows_fewer_members_than_the_replication_factor() 
     assert states(apply_checked(change("b", "lose", fewer_copies=True), leaving))["b"] == "lost"
 
 
-def test_node_can_be_declared_lost_without_override_unless_another_is_leaving() -> None:
+def test_declaring_one_of_three_nodes_lost_needs_no_override_flag() -> None:
     assert states(apply_checked(change("c", "lose"), THREE))["c"] == "lost"
     leaving = apply_checked(change("c", "leave", fewer_copies=True), THREE)
     assert states(apply_checked(change("c", "lose"), leaving))["c"] == "lost"
