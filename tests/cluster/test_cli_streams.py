@@ -49,7 +49,7 @@ class BashShell:
 def test_unwritable_stdout_exits_with_code_7(bash: BashShell, line: str) -> None:
     code, _, stderr = bash(line)
     assert (code, len(stderr.splitlines())) == (7, 1), stderr
-    assert "standard output: No space left on device; " in stderr
+    assert "standard output: No space left on device. " in stderr
     if "--json" in line:
         assert json.loads(stderr)["error"] == "output lost"
 
@@ -116,10 +116,10 @@ def test_unprintable_key_is_escaped(bash: BashShell) -> None:
     )
     code, stdout, stderr = bash(r"kvorum explain $'\xff'")
     assert (code, stderr) == (0, "")
-    assert stdout.startswith(r"'\xff' of default: ")
+    assert stdout.startswith(r"'\xff' in table default: ")
     code, stdout, stderr = bash("PYTHONIOENCODING=ascii kvorum explain é")
     assert (code, stderr) == (0, "")
-    assert stdout.startswith(r"'\xe9' of default: ")
+    assert stdout.startswith(r"'\xe9' in table default: ")
 
 
 def test_json_output_encodes_non_utf8_file_name_as_base64(bash: BashShell, tmp_path: Path) -> None:
@@ -127,7 +127,7 @@ def test_json_output_encodes_non_utf8_file_name_as_base64(bash: BashShell, tmp_p
     assert (code, json.loads(stdout)["file"]) == (0, {"base64": "/w=="})
 
 
-def test_listing_piped_into_head_exits_without_error(bash: BashShell) -> None:
+def test_list_command_exits_without_error_when_piped_into_head(bash: BashShell) -> None:
     with_many = 'for i in $(seq 20000); do echo \'{"key": "many/\'$i\'", "value": "v"}\'; done'
     assert bash(f"{with_many} | kvorum import -")[0] == 0
     for command in ("kvorum keys --prefix many/", "kvorum export --prefix many/"):

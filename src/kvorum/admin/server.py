@@ -22,7 +22,7 @@ from kvorum.admin.origin_check import (
     refuse_other_sites,
     required_right,
 )
-from kvorum.admin.routes import ROUTES, Operation, query_of
+from kvorum.admin.routes import ROUTES, AdminOperation, query_of
 from kvorum.admin.schemas import BODY_BYTES_MAX, Request, answer_problem, body_of, problem_of
 from kvorum.client.net.addresses import Address
 from kvorum.errors import KvorumError
@@ -73,7 +73,7 @@ class CoroutineExchange(HttpExchange):
         if self.connection.closed:
             return
         answer = await self._answer(self.body)
-        # If the client has disconnected, a write still completes, and only the response is dropped.
+        # Send the response only if the client is still connected. A write takes effect either way.
         if not self.connection.closed:
             self.connection.turns.begin()
             self.finish(answer)
@@ -96,8 +96,9 @@ class AdminPort(HttpServer):
         self._names = known_names([address.host, *(member.host for member in members)])
         self._api = Api(node, self._cluster)
         self._start_lock = asyncio.Lock()
-        # Health checks have their own queue. A few hundred metrics requests can take a second, and
-        # an orchestrator may restart a node whose health check takes that long.
+        # Health checks do not queue behind other requests. Serving a few hundred metrics requests
+        # can take a second, and an orchestrator may restart a node whose health check takes that
+        # long.
         self._health_start_lock = asyncio.Lock()
 
     @override
@@ -111,7 +112,8 @@ class AdminPort(HttpServer):
 
     @override
     def is_open(self, url: bytes) -> bool:
-        # Proxies send health checks with host names of their own.
+        # Accept any Host header for health checks, because proxies send them with host names of
+        # their own.
         return url.startswith(HEALTH.encode())
 
     @override
@@ -159,7 +161,9 @@ class AdminPort(HttpServer):
             self._with_security_headers(HttpResponse(204, b"Allow: %b\r\n" % allowed.encode())),
         )
 
-    async def _answer(self, operation: Operation, request: Request, body: bytes) -> HttpResponse:
+    async def _answer(
+        self, operation: AdminOperation, request: Request, body: bytes
+    ) -> HttpResponse:
         try:
             if operation.takes is not None:
                 request = request._replace(body=body_of(request.headers, body, operation.takes))

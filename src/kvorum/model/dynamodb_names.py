@@ -52,12 +52,12 @@ def public_names(names: Iterable[str]) -> list[str]:
 
 
 def native_write_refusal(name: str) -> str:
-    """Return the error for a write that bypasses the DynamoDB API to one of its tables."""
+    """Return the error for a write to a DynamoDB table that does not use the DynamoDB API."""
     parts = parse_storage_name(name)
     if parts is None:
         return (
-            f"table {name!r} has the descriptions of the DynamoDB tables, and a native write would "
-            "corrupt them; nothing was written. Use the DynamoDB API"
+            f"table {name!r} stores the definitions of the DynamoDB tables, and a native write "
+            "would corrupt them; nothing was written. Use the DynamoDB API"
         )
     return (
         f"table {name!r} stores the DynamoDB table {parts.table}, and a native write would corrupt "

@@ -18,7 +18,10 @@ if TYPE_CHECKING:
 
 
 class RequiredRight(NamedTuple):
-    """A right that a request needs: an access level on a table, ``MONITOR`` or ``EVERYTHING``."""
+    """A right that a request needs: an access level and a scope.
+
+    The scope is a table, or one of the cluster-wide scopes ``MONITOR`` and ``EVERYTHING``.
+    """
 
     level: AccessLevel
     tables: str
@@ -44,17 +47,20 @@ def owners(shared: "SharedState", request: Any) -> list[RequiredRight]:
 
 
 def readers(shared: "SharedState", request: Any) -> list[RequiredRight]:
-    """Require the right to read the table that the request's ``table_id`` names."""
+    """Require the right to read the table with the request's ``table_id``."""
     return [right_for_table(shared, AccessLevel.READ, request.table_id)]
 
 
 def writers(shared: "SharedState", request: Any) -> list[RequiredRight]:
-    """Require the right to write the table that the request's ``table_id`` names."""
+    """Require the right to write to the table with the request's ``table_id``."""
     return [right_for_table(shared, AccessLevel.WRITE, request.table_id)]
 
 
 def right_for_table(shared: "SharedState", level: AccessLevel, table_id: bytes) -> RequiredRight:
-    """Return the right needed for a table id. An unknown table needs none; it is refused later."""
+    """Return the right needed to access a table by its id.
+
+    No right is needed for an unknown table, because the request's handler refuses it anyway.
+    """
     settings = shared.registry.live(table_id)
     return NO_RIGHT if settings is None else RequiredRight(level, settings.name)
 
@@ -62,9 +68,9 @@ def right_for_table(shared: "SharedState", level: AccessLevel, table_id: bytes) 
 def right_to_create(shared: "SharedState", name: str) -> RequiredRight:
     """Return the right needed to create a table with this name.
 
-    If the table exists, the request changes nothing, and read access is enough, because
-    applications send it at every start. A user who may write to one of the tables that clients
-    create on first use may also create that table.
+    If the table exists, read access is enough. The request then changes nothing, and applications
+    send it at every start. A table that clients create on first use, such as the table of consumer
+    positions, may be created by any user who may write to it.
     """
     if shared.registry.by_name(name) is not None:
         return RequiredRight(AccessLevel.READ, name)
@@ -76,9 +82,10 @@ def right_to_create(shared: "SharedState", name: str) -> RequiredRight:
 class RequestHandler(NamedTuple):
     """The function that handles one type of control request, and the checks that precede it."""
 
-    handle: Callable[[ClientChannel, Any], None]  # Handles the request. It may raise ``Refused``.
+    # The function that handles the request. It can raise ``Refused``.
+    handle: Callable[[ClientChannel, Any], None]
     needs: RightsFunction = owners
     # Whether the request counts against the rate limits of users and tables.
     is_counted: bool = False
-    # Whether the request changes the cluster, in which case its sender is logged.
+    # Whether the request changes the cluster. If so, the user who sent it is logged.
     is_change: bool = False

@@ -29,11 +29,11 @@ from kvorum.model.tables import OPTION_TYPES
 from kvorum.model.users import MONITOR, AccessLevel
 from kvorum.protocol.request_handlers import NO_RIGHT, RequiredRight
 from kvorum.rest import request_schemas
-from kvorum.rest.batch import Batch
-from kvorum.rest.change_stream import Changed, TableChanges
+from kvorum.rest.batch import BatchRequest
+from kvorum.rest.change_stream import Changed, ChangeFeedRequest
 from kvorum.rest.crdt_updates import Change, KeyChange
 from kvorum.rest.keys import KeyGet, KeyPut
-from kvorum.rest.listing import LIMIT_DEFAULT, LIMIT_MAX, KeyListing
+from kvorum.rest.listing import LIMIT_DEFAULT, LIMIT_MAX, ListingRequest
 from kvorum.rest.long_poll import WaitingGet
 from kvorum.rest.request_schemas import Context, PutIdText
 from kvorum.rest.response_schemas import KINDS, Keys, Problem, Results, Siblings, Table, Tables
@@ -204,7 +204,9 @@ def _described(
 
 _READ_HEADERS: Final[Document] = {
     "X-Kvorum-Context": {
-        "description": "Send this context with the next write to replace the values read.",
+        "description": (
+            "Send this context with the next write to replace the values that this read returned."
+        ),
         "schema": schema_of(Context),
     },
     "X-Kvorum-Replicas": {"description": "The nodes that were read.", "schema": {"type": "string"}},
@@ -385,8 +387,8 @@ class Route(NamedTuple):
     """The operations of one path, and the permissions that they require."""
 
     operations: dict[bytes, RestOperation]  # By HTTP method. The GET operation also handles HEAD.
-    # The access level that GET requires on the table. If the path names no table, the caller needs
-    # this level of the right to monitor the cluster.
+    # The access level that GET requires on the table. If the path names no table, the level applies
+    # to the permission to monitor the cluster.
     reads: AccessLevel
     writes: AccessLevel = AccessLevel.ADMIN  # The access level that all other methods require.
 
@@ -490,7 +492,7 @@ ROUTES: Final = {
     KEYS: Route(
         {
             b"GET": RestOperation(
-                KeyListing,
+                ListingRequest,
                 _described(
                     "list_keys",
                     "List the keys of a table in hash order, or the records of one key",
@@ -558,7 +560,7 @@ ROUTES: Final = {
     BATCH: Route(
         {
             b"POST": RestOperation(
-                Batch,
+                BatchRequest,
                 _described(
                     "batch",
                     "Run several independent reads and writes in one request",
@@ -581,7 +583,7 @@ ROUTES: Final = {
     CHANGES: Route(
         {
             b"GET": RestOperation(
-                TableChanges,
+                ChangeFeedRequest,
                 _described(
                     "changes",
                     "Read the change feed of an atomic table as server-sent events",

@@ -66,7 +66,7 @@ def read_context(harness: OneNode, key: bytes) -> bytes:
     return harness.client.found().context
 
 
-def test_page_ends_at_the_limit_of_examined_records() -> None:
+def test_listing_page_ends_after_scanning_the_maximum_number_of_records() -> None:
     harness = node_with_keys(EXAMINED_MAX + ROWS_MAX)
     response = read_page(harness, query(prefix=b"none"), 10_000_000)
     assert response.keys == []
@@ -194,7 +194,7 @@ def test_node_lists_its_local_keys_for_a_peer() -> None:
     assert b"\x01" < response.start < SPACE_HINTS
 
 
-def test_engine_failure_fails_the_entire_local_range() -> None:
+def test_engine_failure_fails_the_whole_local_key_listing() -> None:
     """Otherwise the keys that the member read before the failure would be missing from the page."""
     harness = node_with_keys(2 * ROWS_MAX, OneNode(durable=False).connect())
     harness.env.sent.clear()

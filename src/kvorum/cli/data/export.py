@@ -88,8 +88,8 @@ def export(
     """
     is_csv = (format or _format_of(file)) == "csv"
     to_file = file != "-"
-    # A pipe or device is read by a program, not a spreadsheet, so it gets neither quoted formulas
-    # nor a byte order mark.
+    # Escape formulas and write a byte order mark only for a regular file. A pipe or device is read
+    # by a program, not by a spreadsheet.
     for_spreadsheet = to_file and not _is_special(Path(file))
     count = 0
     file_is_table_name = False
@@ -251,8 +251,8 @@ def cell_bytes(name: str, cell: str, encoding: str) -> bytes:
     words = encoding.split()
     if words and not _ENCODING_WORDS.issuperset(words):
         raise ValueError(
-            f"the encoding column contains {encoding!r}, which is not an encoding that kvorum "
-            "export writes"
+            f"the encoding column contains {encoding!r}, which is not an encoding that `kvorum "
+            "export` writes"
         )
     if QUOTED in words:
         cell = without_quote(cell)

@@ -37,7 +37,8 @@ def compile(jobs: Jobs = None) -> None:
     def show(step: str) -> None:
         line = f"[{time.monotonic() - started:3.0f} s] {step}"
         if out.as_json:
-            # Progress is shown only on a terminal, so that piped errors remain pure JSON.
+            # Progress is shown only on a terminal, so that a program that reads standard error
+            # receives nothing but the JSON error.
             out.progress(line)
         else:
             out.note(line)
@@ -51,7 +52,7 @@ def compile(jobs: Jobs = None) -> None:
             error.add_note("kvorum still works as pure Python.")
             raise
         except KeyboardInterrupt:
-            out.note("Interrupted. kvorum still works; run kvorum compile to start again.")
+            out.note("Interrupted. kvorum still works; run `kvorum compile` to start again.")
             raise
         out.line("kvorum is now compiled. Restart running nodes to use the compiled build.")
     else:
@@ -72,7 +73,8 @@ def _signals_interrupt() -> Iterator[None]:
     before = {
         number: signal.signal(number, signal.default_int_handler)
         for number in (signal.SIGTERM, signal.SIGHUP)
-        if signal.getsignal(number) != signal.SIG_IGN  # nohup ignores SIGHUP.
+        # Leave a signal alone if it is being ignored, as SIGHUP is under nohup.
+        if signal.getsignal(number) != signal.SIG_IGN
     }
     try:
         yield

@@ -27,7 +27,7 @@ from kvorum.text_encoding import as_utf8, bare
 SettingsFile = Annotated[
     Path | None,
     "--config FILE",
-    "A TOML file with node settings. kvorum settings lists all settings.",
+    "A TOML file with node settings. `kvorum settings` lists all settings.",
 ]
 VARIABLE_PREFIX: Final = "KVORUM_"
 # The port to use if an option specifies only a host.
@@ -83,10 +83,11 @@ def _check_engine(name: str) -> None:
 
 
 def _reject_misspelled_variables(environment: Mapping[str, str]) -> None:
-    """Raise if a variable looks like a misspelled setting, which would otherwise be ignored.
+    """Raise if an environment variable looks like a misspelled setting.
 
-    Other ``KVORUM_`` variables are allowed, for example ``KVORUM_NODES``, the variables of the
-    tests, and those that an orchestrator sets for a service named kvorum.
+    Without this check, the misspelled variable would be silently ignored. Other ``KVORUM_``
+    variables are allowed, for example ``KVORUM_NODES``, the variables of the tests, and those that
+    an orchestrator sets for a service named kvorum.
     """
     for variable in environment:
         name = variable.removeprefix(VARIABLE_PREFIX).lower()
@@ -128,7 +129,7 @@ def _read_toml(file: Path) -> dict[str, Any]:
 def _converted(where: str, key: str, setting: object, *, strict: bool) -> Any:
     if key not in _FIELDS:
         raise SettingsInvalid(
-            f"{where}: there is no such setting; kvorum settings lists all settings"
+            f"{where}: there is no such setting; `kvorum settings` lists all settings"
         )
     try:
         return msgspec.convert(setting, _FIELDS[key], strict=strict)

@@ -30,8 +30,8 @@ from kvorum.simulator.run import (
 FAILURES_SHOWN = 20
 SEEDS = 100
 PROCESSES_MAX = 256
-# With at least this many seeds, a run fails by default if some fault injection point was never
-# reached. Shorter runs can easily miss one.
+# A run with at least this many seeds fails by default if some fault injection point was never
+# reached. Shorter runs are exempt, because they can easily miss a point by chance.
 POINTS_REQUIRED_FROM = 1_000
 # With at least this many seeds, a run fails by default if some event counter stayed at zero. The
 # threshold is high because a few events are very rare.
@@ -48,8 +48,8 @@ RequirePoints = Annotated[
     bool | None,
     "--require-points/--no-require-points",
     "Check coverage: fail if one of the simulator's fault injection points is never reached, or "
-    "if an expected event counter stays at zero. By default, injection points are checked from "
-    "1,000 seeds on, and counters from 10,000.",
+    "if an expected event counter stays at zero. By default, injection points are checked in "
+    "runs of at least 1,000 seeds, and counters in runs of at least 10,000 seeds.",
 ]
 Regions = Annotated[
     bool,

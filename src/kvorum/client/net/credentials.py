@@ -24,10 +24,12 @@ SECURE_VARIABLE: Final = "KVORUM_SECURE"
 # The label of the PEM blocks in ``cluster.pem`` that hold the secrets from which users' keys are
 # derived. The block with the current secret comes first.
 USERS_KEY: Final = "KVORUM USERS KEY"
-# The certificates below use custom PEM labels, so that no program mistakes them for a trusted CA.
-# During a CA rotation: the new CA's certificate, signed by the old CA.
+# The PEM label of the new CA's certificate, signed by the old CA, which exists during a CA
+# rotation. This label and the next are nonstandard, so that no program mistakes these certificates
+# for a trusted CA.
 BRIDGE: Final = "KVORUM BRIDGE"
-# The label of a node's certificate. The cross-signed CA certificate follows it, if there is one.
+# The PEM label of a node's certificate. If there is a cross-signed CA certificate, it follows the
+# node's certificate.
 NODE: Final = "KVORUM NODE CERTIFICATE"
 KEY_LENGTH: Final = 27  # The length of a user's key, in characters.
 USERS_KEY_BYTES: Final = 32
@@ -100,17 +102,17 @@ def read_connection_config(
     # Imported here because most clients do not need it.
     from kvorum.model.users import OWNER, key_of
 
-    # Use the oldest secret, which is last in the file, because some nodes may not know the new one
-    # yet during a rotation.
+    # Derive the key from the oldest secret, which is last in the file. While the secret is being
+    # rotated, some nodes might not know the new secret yet.
     return ConnectionConfig(addresses, True, ca, OWNER, key_of(users_keys[-1], OWNER, 0))
 
 
 def read_users_key(file: str) -> bytes:
-    """Return the current secret in a ``cluster.pem`` from which users' keys are derived."""
+    """Return the current secret from a ``cluster.pem``. Users' keys are derived from it."""
     users_keys = blocks_in(_read_pem(file), USERS_KEY)
     if not users_keys:
         raise SettingsInvalid(
-            f"{file} has no secret for users' keys: use the cluster.pem of your cluster"
+            f"{file} has no secret for users' access keys: use the cluster.pem of your cluster"
         )
     return users_keys[0]
 
@@ -131,7 +133,7 @@ def lasting_ca(text: str) -> list[bytes]:
 
 
 def _read_pem(file: str) -> str:
-    """Return the text of a PEM file. Raises ``SettingsInvalid`` unless it has a certificate."""
+    """Return the text of a PEM file. Raises ``SettingsInvalid`` if the file has no certificate."""
     try:
         text = read_pem(file)
     except OSError as error:
@@ -141,7 +143,7 @@ def _read_pem(file: str) -> str:
     if not blocks_in(text):
         raise SettingsInvalid(
             f"{file} has no certificate: use the cluster.pem of your cluster, or the ca.pem that "
-            "kvorum secure ca prints"
+            "`kvorum secure ca` prints"
         )
     return text
 
@@ -174,7 +176,7 @@ def _normalize_block(block: re.Match[str]) -> str:
     if label != USERS_KEY:
         data = _first_der(data)
     elif len(data) != USERS_KEY_BYTES:
-        raise ValueError("the secret for users' keys is truncated")
+        raise ValueError("the secret for users' access keys is truncated")
     return pem_of(data, label)
 
 
@@ -189,7 +191,7 @@ def _first_der(data: bytes) -> bytes:
         size = 2 + more + (int.from_bytes(data[2 : 2 + more], "big") if more else data[1])
         if len(data) >= size:
             return data[:size]
-    raise ValueError("the DER value is truncated")
+    raise ValueError("a certificate or key (a DER value) is truncated")
 
 
 def blocks_in(text: str, label: str = "CERTIFICATE") -> list[bytes]:

@@ -70,7 +70,7 @@ class Update(Generic[V]):
         # All puts of this update. The session remembers their ids until the update ends.
         self.puts: list[Put[Any]] = []
         self._put_in_doubt: Put[V] | None = None  # The last put whose outcome was unknown.
-        self._get = get  # The first get, from which later gets are copied.
+        self._get = get  # The update's first get request. Later reads are made with copies of it.
         self.request: Get[V] | Put[V] = get
 
     def advance(self, is_in_time: bool = True) -> bool:
@@ -146,7 +146,10 @@ class Update(Generic[V]):
             )
         if isinstance(request, Get):
             request.outcome()
-            raise AssertionError("a get that succeeds is followed by a put")
+            raise AssertionError(
+                "internal error in kvorum: update() did not write after a successful read; "
+                "please report this bug"
+            )
         return request.outcome()
 
     def _check_doubt(self, error: KvorumError) -> None:
@@ -154,12 +157,14 @@ class Update(Generic[V]):
         doubted = self._put_in_doubt
         if doubted is not None and not isinstance(error, OutcomeUnknown):
             what = (
-                "the key could not be read again"
+                "reading the key for a retry failed"
                 if isinstance(self.request, Get)
                 else ("the last attempt failed")
             )
             raise OutcomeUnknown(
-                f"the update may have been applied, and {what}: {error}", doubted.put_id
+                f"an earlier attempt of this update may have been applied, and {what}: {error}. "
+                "Read the key before you repeat the update",
+                doubted.put_id,
             ) from error
 
 
@@ -184,7 +189,7 @@ class Pipeline(Generic[T]):
         self._open: dict[int, Request[T]] = {}
         self._exhausted = False
         self._gets = 0  # The number of unfinished gets.
-        # A request that waits for an earlier write of the same key to finish.
+        # A request that is held back until an earlier write of the same key has finished.
         self._next: Request[Any] | KvorumError | None = None
         # The keys that have an unfinished ``set``, which is a put that first reads the key.
         self._replaced: set[tuple[bytes, bytes]] = set()
@@ -209,8 +214,8 @@ class Pipeline(Generic[T]):
                 self._exhausted = True
                 break
             if isinstance(candidate, Put) and candidate.flags & READ_FIRST:
-                # Do not run two ``set`` calls for one key at once. Neither would replace the
-                # other's value, so they would create siblings.
+                # Do not run two ``set`` calls for one key at once. Neither call would replace the
+                # other's value, so both values would remain as siblings.
                 record_key = (candidate.partition_key, candidate.sort_key)
                 if record_key in self._replaced:
                     self._next = candidate
@@ -323,7 +328,9 @@ def puts_of(
             key, sort_key = split_key(given) if isinstance(given, tuple) else (given, b"")
             context = item[2] if len(item) == 3 else None
             put = make_put(table, key, value, context, sort_key, options, flags, codec)
-            put.given = None  # Otherwise the list of results would keep all values in memory.
+            # Drop the reference to the value. Otherwise the list of results would keep all written
+            # values in memory.
+            put.given = None
             yield put
         except KvorumError as error:
             yield error

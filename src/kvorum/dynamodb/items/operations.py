@@ -20,7 +20,7 @@ from kvorum.dynamodb.expressions.placeholders import (
     check_parameters,
     check_placeholders,
 )
-from kvorum.dynamodb.expressions.updates import Update
+from kvorum.dynamodb.expressions.updates import ItemUpdate
 from kvorum.dynamodb.leader_functions import (
     DELETE_ITEM,
     PUT_ITEM,
@@ -47,8 +47,8 @@ OPTIONS: Final = (
     "condition_expression", "expected", "conditional_operator", "return_values",
     "return_consumed_capacity", "return_item_collection_metrics",
 )  # fmt: skip
-# The projection of a read (None for all attributes), and the top-level attributes that it uses as
-# maps or lists.
+# The projection of a read (None for all attributes), and the top-level attributes that the
+# projection treats as maps or lists, such as "a" in "a.b".
 ReadProjection: TypeAlias = tuple[Projection | None, Collection[str]]
 _options_of: Final = attrgetter(*OPTIONS)
 PLACEHOLDERS: Final = ("ExpressionAttributeNames", "ExpressionAttributeValues")
@@ -187,7 +187,7 @@ def _checked(
 class WriteExpressions(NamedTuple):
     """The parts of a write's expressions that must still be checked against the table's keys."""
 
-    update: Update | None = None
+    update: ItemUpdate | None = None
     # The top-level attributes that the expressions use as maps or lists, such as "a" in "a.b".
     nested: Collection[str] = ()
 

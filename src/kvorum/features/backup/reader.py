@@ -47,7 +47,7 @@ class BackupReader(Task, Feature):
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        # One ``_read`` generator for each page in progress.
+        # One ``_read`` generator for each page of records that is being read for a backup.
         self._pages: deque[Iterator[int]] = deque()
         # How much work the current step may do, in units of the background budget (about one
         # microsecond each).
@@ -83,11 +83,15 @@ class BackupReader(Task, Feature):
         leaves = query.leaves
         if leaves != sorted(set(leaves)) or not leaves or not 0 <= leaves[0] <= leaves[-1] < LEAVES:
             raise BadRequest(
-                "the list of leaves (Merkle tree ranges) in a backup request must be "
-                f"non-empty and ascending, with numbers below {LEAVES}"
+                "the backup client sent an invalid request (the list of key ranges must be "
+                f"non-empty and ascending, with numbers below {LEAVES}); use the same kvorum "
+                "version as the nodes"
             )
         if len(self._pages) >= PAGES_MAX:
-            raise Overloaded(f"this node is already reading {PAGES_MAX} backup pages; retry later")
+            raise Overloaded(
+                f"this node is already serving its limit of {PAGES_MAX} concurrent backup "
+                "requests; retry later"
+            )
         self._pages.append(self._read(client, query))
         self._core.background.wake(self)
 
@@ -119,7 +123,7 @@ class BackupReader(Task, Feature):
         return cost
 
     def _read(self, client: ClientChannel, query: CopyQuery) -> Iterator[int]:
-        """Read one page and send it. Yields the cost of each chunk."""
+        """Read one page of records and send it to the client. Yields the cost of each chunk."""
         scanner = Scanner(self._core.store)
         rows: list[tuple[bytes, bytes]] = []
         size = 0

@@ -24,10 +24,14 @@ from kvorum.protocol.replicas.table_stats import EncodedTableStats
 from kvorum.protocol.shared_state import SharedState
 from kvorum.storage.engine import EngineFailed
 
-# Maximum number of leaves that are recomputed in one step. In a small store most are empty.
+# Maximum number of Merkle tree leaves that are recomputed in one step. In a small store, most
+# leaves are empty.
 STEP_LEAVES: Final = 4_096
-SCRUB_LEAVES: Final = 64  # Number of leaves that the periodic scrub checks between two pauses.
-LEAVES_SHIFT: Final = 8  # Scanning 256 empty leaves costs one unit of background work.
+# The scrub is a periodic scan that verifies all stored records. It checks this many Merkle tree
+# leaves between two pauses.
+SCRUB_LEAVES: Final = 64
+# Scanning 2**8 = 256 empty Merkle tree leaves costs one unit of background work.
+LEAVES_SHIFT: Final = 8
 
 
 class Scrub(Task):
@@ -52,7 +56,7 @@ class Scrub(Task):
         leaves: bytes,
         inventory: list[EncodedTableStats] | None,
     ) -> None:
-        """Load the leaves and table statistics from the checkpoint, or start to rebuild them."""
+        """Load the Merkle leaves and table statistics from the checkpoint, or rebuild them."""
         self._shared = shared
         self._records = records
         self._background = background
@@ -60,8 +64,12 @@ class Scrub(Task):
         self._pause_us = max(
             shared.config.scrub_interval_s * 1_000_000 * SCRUB_LEAVES // LEAVES, 1_000
         )
-        self._quarantines = 0  # Number of quarantined records at the last check.
-        self._scrub_at = 0  # The next leaf for the periodic scrub.
+        # The number of damaged records that the store had quarantined at the last call of
+        # ``check_quarantine``.
+        self._quarantines = 0
+        # The number of the Merkle tree leaf at which the periodic verification of the records
+        # continues.
+        self._scrub_at = 0
         self._scanner = Scanner(store)
         self.trees: MerkleTrees = records.trees
         if len(leaves) == LEAVES * LEAF_BYTES:
@@ -78,11 +86,11 @@ class Scrub(Task):
         shared.timers.at(shared.env.now + self._pause_us, self.on_timer)
 
     def encoded(self) -> bytes:
-        """Return the leaves for the checkpoint, or empty bytes if any leaf is stale."""
+        """Return the Merkle leaves for the checkpoint, or empty bytes if any must be recomputed."""
         return bytes(self.trees.encoded(0, LEAVES)) if not self.trees.stale_count else b""
 
     def check_quarantine(self) -> None:
-        """Mark the leaves of records that were quarantined since the last call as stale."""
+        """Schedule the recomputation of the Merkle leaves that contain newly damaged records."""
         buffer = self._shared.store.buffer
         new = buffer.quarantine_count - self._quarantines
         if new:
@@ -99,7 +107,11 @@ class Scrub(Task):
             self._background.wake(self)
 
     def on_timer(self) -> None:
-        """Scrub the next block of leaves, or resume after an engine failure."""
+        """Start verifying the records in the next block of Merkle tree leaves.
+
+        If an earlier scan is unfinished, for example because the storage engine failed, resume that
+        scan.
+        """
         shared = self._shared
         if self._scanner.done and not self.trees.stale_count:
             if self._records.table_stats.is_estimate:
@@ -120,8 +132,8 @@ class Scrub(Task):
         if scanner.done or (trees.stale_count and not trees.stale[self._leaf]):
             stale = trees.first_stale(0) if trees.stale_count else NO_LEAF
             if stale != NO_LEAF:
-                # Stop at the next valid leaf, so that one damaged record does not cause a full
-                # scan.
+                # Recompute only up to the next Merkle leaf that is still valid, so that one damaged
+                # record does not cause a scan of all records.
                 known = trees.stale.find(0, stale)
                 self._begin(stale, known if known >= 0 else LEAVES)
             elif inventory.is_partial:
@@ -133,10 +145,12 @@ class Scrub(Task):
         try:
             rows = scanner.read(min(ROWS_MAX, allowance // RECORD_READ + 1), until)
         except EngineFailed:
-            scanner.stop()  # The next timer resumes the scan.
+            # The storage engine has failed. Stop for now, and let the next timer resume the scan.
+            scanner.stop()
             return 0
         if shared.store.buffer.quarantine_count != self._quarantines:
-            # This read found a damaged record that the leaf still includes, so restart the leaf.
+            # The read found a damaged record. The hash of the Merkle leaf still includes that
+            # record, so the leaf must be recomputed from its first key.
             self.check_quarantine()
             scanner.stop()
             return scanner.cost
@@ -153,5 +167,5 @@ class Scrub(Task):
 
     @property
     def _leaf(self) -> int:
-        """The leaf of the next key to read."""
+        """The Merkle leaf that contains the next key to read."""
         return leaf_of(self._scanner.at + b"\0\0")

@@ -27,7 +27,8 @@ from kvorum.protocol.replicas.table_positions import (
 )
 
 FIRST_KEY: Final = SPACE_RECORDS + b"\0\0"
-SEEK_ROWS: Final = 8  # Number of records that can be read in the time of one seek.
+# Number of records that can be read sequentially in the time that one seek takes.
+SEEK_ROWS: Final = 8
 
 # The saved statistics of one table: its id, record count, size in bytes, and the two parts of
 # ``TablePositions.encoded``.
@@ -48,7 +49,8 @@ class _TableStats:
 class TableStatsIndex:
     """The statistics of all tables in one store.
 
-    Deleted keys are not counted as records, but their bytes are counted until they are reaped.
+    Deleted keys are not counted as records, but their tombstones count toward the size until they
+    are removed.
     """
 
     __slots__ = ("_entries", "_tables", "counted_to", "found_to", "is_estimate")
@@ -58,7 +60,8 @@ class TableStatsIndex:
         self._entries = 0  # Number of stored records in all tables, including tombstones.
         self.counted_to = SPACE_HINTS
         self.found_to = SPACE_HINTS
-        # Whether the counts are only estimates, because records were dropped or damaged uncounted.
+        # Whether the counts are only estimates. That happens when records disappear without being
+        # subtracted one by one, because a whole partition is dropped or a record is damaged.
         self.is_estimate = False
 
     # Counting.
@@ -99,12 +102,14 @@ class TableStatsIndex:
                 stats.bytes -= len(held)
                 self._entries -= 1
             if is_damaged(held):
-                # The old record was damaged, so it is unknown how it had been counted.
+                # The old record was damaged, so its contribution to the statistics is unknown and
+                # cannot be subtracted.
                 self.is_estimate = True
         if not held and copy is not None:
-            stats.positions.add(
-                key
-            )  # This includes a damaged record, which a scan may have skipped.
+            # Track the ring position of a new record. This includes a record that replaces a
+            # damaged one, because a scan might have skipped the damaged record and not tracked its
+            # position.
+            stats.positions.add(key)
 
     def scanned(self, rows: list[tuple[bytes, bytes]], start: bytes, end: bytes) -> int:
         """Account for the result of a scan. ``rows`` are all records from ``start`` to ``end``.
@@ -144,8 +149,10 @@ class TableStatsIndex:
         self._tables.pop(table_id, None)
 
     def on_damaged(self, key: bytes) -> None:
-        """Track the position of a damaged record, which scans skip but which may
-        have been counted.
+        """Track the ring position of a damaged record.
+
+        Scans skip damaged records and would never report the position, although the record may be
+        included in the counts.
         """
         self._stats_for(key).positions.add(key)
         self.is_estimate = self.is_estimate or key < self.counted_to
@@ -164,15 +171,16 @@ class TableStatsIndex:
         return (0, 0) if stats is None else (max(0, stats.records), max(0, stats.bytes))
 
     def agrees_with(self, other: "TableStatsIndex") -> bool:
-        """Return whether both have the same counts. This is true if either has no exact counts."""
+        """Return whether two indexes have the same counts, or True if either has only estimates."""
         if any(index.is_estimate or index.is_partial for index in (self, other)):
             return True
         tables = dict.fromkeys((*self._tables, *other._tables))
         return all(self.of(table_id) == other.of(table_id) for table_id in tables)
 
     def sizes(self) -> list[tuple[bytes, int, int]] | None:
-        """Return the id, record count and size of each non-empty table, or None
-        during a rebuild.
+        """Return the id, record count and size of each non-empty table.
+
+        The result is None while the statistics are being rebuilt.
         """
         if self.is_partial:
             return None
@@ -194,10 +202,10 @@ class TableStatsIndex:
         return key >= self.found_to or self._stats_for(key).positions.has(key)
 
     def runs(self, table_id: bytes, at: bytes, end: bytes, most: int) -> list[tuple[bytes, bytes]]:
-        """Return the next ranges of engine keys in which a table may have records.
+        """Return the next ranges of storage engine keys in which a table may have records.
 
-        The ranges lie between ``at`` and ``end``, and cover about ``most`` of the table's prefixes,
-        or all that remain. They may also contain records of other tables.
+        The ranges lie between ``at`` and ``end``, and cover about ``most`` of the table's tracked
+        ring positions, or all that remain. They may also contain records of other tables.
         """
         if at >= self.found_to:
             return [(at, end)]
@@ -205,8 +213,8 @@ class TableStatsIndex:
         until = min(end, self.found_to)
         ranges: list[tuple[bytes, bytes]] = []
         if stats is not None:
-            # The count can be negative after the removal of a damaged record that was never
-            # counted.
+            # Clamp the record count, because it can be negative after the removal of a damaged
+            # record that was never counted.
             gap = SEEK_ROWS * PREFIXES // (max(self._entries, 0) + 1)
             for first, last in stats.positions.runs(prefix_of_bound(at), gap, most):
                 low, high = max(at, key_at(first)), min(until, key_at(last))
@@ -243,9 +251,7 @@ class TableStatsIndex:
 
 
 def _has_value(copy: bytes) -> bool:
-    """Return whether a stored record holds a value, even an expired one, and not
-    only tombstones.
-    """
+    """Return whether a stored record holds a value, expired or not, and not just tombstones."""
     if not copy:
         return False
     offset = record_offset(copy)

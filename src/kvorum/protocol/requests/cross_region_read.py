@@ -60,7 +60,7 @@ class RemoteRegionRead(ReplyHandler):
 
     @override
     def on_later(self, peer: int) -> None:
-        """Retry a busy owner, because giving up would let the read return without its records."""
+        """Retry the read on a busy owner, because the result could otherwise lack its records."""
         owner = self._owner
         if owner is None or owner.member != peer or self.get.answered:
             return
@@ -78,7 +78,9 @@ class RemoteRegionRead(ReplyHandler):
         ):
             return
         if status == STALE_GENERATION:
-            self._owner = None  # The read restarts under the higher reap generation.
+            # Stop waiting for this owner. The owner might have removed tombstones since the read
+            # began, so the records read so far could be outdated, and the whole read starts again.
+            self._owner = None
             self.get.on_refusal(peer, status, payload)
             return
         self._fail(peer)

@@ -58,7 +58,9 @@ from kvorum.wire.batch_server import BatchHandler
 from kvorum.wire.messages.ranges import RangeChunkInvalid, decode_chunk_query, encode_chunk_message
 from kvorum.wire.record_runs import unpack_run
 
-RETRY_LATER: Final = "ask again"  # A transient refusal that applies only to the current batch.
+# A reason for refusing writes that applies to the current batch only. The coordinator is told to
+# send the writes again.
+RETRY_LATER: Final = "ask again"
 
 
 class ReplicaHandler(BatchHandler):
@@ -95,18 +97,23 @@ class ReplicaHandler(BatchHandler):
         hints: Hints,
     ) -> None:
         super().__init__(durable=not shared.store.volatile)
-        # By partition: 1 if the replica is catching up, and so may lack acknowledged writes.
+        # For each partition, 1 if the local replica might still lack acknowledged writes, and
+        # otherwise 0.
         self.behind = partitions.behind
         self._shared = shared
         self._env = shared.env
         self._records = records
         self._generations = generations
-        # By partition: the reap generation under which this node accepts puts, or a negative
-        # number.
+        # For each partition, the reap generation (a number that increases before each tombstone
+        # removal) that a put must carry. The item is negative if this node accepts no puts for the
+        # partition.
         self._taken = partitions.writable
-        # Like ``_taken``, but also includes the partitions for which this node is a fallback.
+        # For each partition, the reap generation (a number that increases before each tombstone
+        # removal). The item is negative unless this node serves the partition in some role, for
+        # example as a fallback node.
         self._current = partitions.current
-        # By partition: the topology epoch in which its assignment last changed.
+        # For each partition, the topology version (epoch) in which the partition's assignment last
+        # changed.
         self._epochs = partitions.epochs
         # Whether an operation has arrived from a coordinator with a newer topology.
         self.saw_newer_topology = False
@@ -116,7 +123,8 @@ class ReplicaHandler(BatchHandler):
         self._dropped = shared.registry.dropped_ids
         self._large_bytes = shared.config.large_bytes
         self.chunks = ChunkReader(shared.env, shared.store, records.table_stats)
-        self._refusal = ""  # The reason why this batch cannot write, or empty if it can.
+        # Why the writes in the current batch are refused, or empty if they are accepted.
+        self._refusal = ""
         self._ring = shared.ring
         self._shift = shared.ring.shift
 
@@ -129,10 +137,10 @@ class ReplicaHandler(BatchHandler):
 
     @override
     def position(self) -> int:
-        """Return the log position that must be durable before the sync ack for this batch is sent.
+        """Return the write-ahead log position that must be on disk before this batch is durable.
 
-        This applies even if the batch changed nothing, because an identical earlier write may not
-        be on disk yet.
+        The coordinator's confirmation waits for this position even if the batch changed nothing,
+        because an identical earlier write may not be on disk yet.
         """
         return self._buffer.position
 
@@ -163,7 +171,9 @@ class ReplicaHandler(BatchHandler):
             self.payload = str(error).encode()
             return MALFORMED
         if local_dot_of(copy) != NO_LOCAL_DOT:
-            # If this store adopted another store's actor, it could create dots that already exist.
+            # The record still contains the sender's private writer id (its local actor). Refuse the
+            # record, because two nodes that write under the same id could give different writes the
+            # same version.
             counters.replica_refusals += 1
             self.payload = b"a record must be sent without the sender's local actor"
             return MALFORMED
@@ -193,10 +203,10 @@ class ReplicaHandler(BatchHandler):
 
     @override
     def on_run(self, body: bytes, epoch: int, generation: int) -> int:
-        """Store or merge a sorted run of records, and return the response status.
+        """Store or merge records that were sent in bulk, and return the response status.
 
-        If a single scan shows that this node has no records in the run's key range, the records are
-        stored without merging.
+        The records are sorted by key. If a single scan shows that this node has no records in their
+        key range, they are stored without merging.
         """
         rows = unpack_run(body)
         status = self._check_run(rows, epoch, generation)
@@ -217,15 +227,16 @@ class ReplicaHandler(BatchHandler):
         return OK
 
     def _check_run(self, rows: list[tuple[bytes, bytes]], epoch: int, generation: int) -> int:
-        """Return ``OK`` if the run is valid and can be stored, or else a refusal status."""
+        """Return ``OK`` if records sent in bulk are valid and can be stored, or else a refusal."""
         self.payload = b""
         partition = -1
         last = b""
         for key, copy in rows:
             if key <= last or len(key) < SORT_KEY_OFFSET or local_dot_of(copy) != NO_LOCAL_DOT:
                 return self._refuse_run(
-                    "the records of a batch are out of order, or contain the sender's local "
-                    "actor (a writer id that is private to that node)"
+                    "another node sent an invalid batch (its records are out of order, or "
+                    "contain the sender's local actor, a writer id that must stay private); "
+                    "check that all nodes run compatible kvorum versions"
                 )
             last = key
             if partition < 0:
@@ -246,7 +257,11 @@ class ReplicaHandler(BatchHandler):
             or not is_in_record_space(last)
             or self._ring.partition_of_engine_key(last) > partition
         ):
-            return self._refuse_run("the batch of records is empty or spans several partitions")
+            return self._refuse_run(
+                "another node sent an invalid request (the batch of records is empty or "
+                "spans several partitions); check that all nodes run compatible kvorum "
+                "versions"
+            )
         self._env.counters.replica_puts += len(rows)
         return OK
 
@@ -256,7 +271,7 @@ class ReplicaHandler(BatchHandler):
         return MALFORMED
 
     def _holds_any(self, first: bytes, last: bytes) -> bool:
-        """Return whether a record, even a damaged one, may exist from ``first`` to ``last``."""
+        """Return whether any record, even a damaged one, might exist from ``first`` to ``last``."""
         try:
             rows = self._buffer.scan(first, last + b"\0", 1)
         except EngineFailed:
@@ -322,10 +337,13 @@ class ReplicaHandler(BatchHandler):
             return self._on_generation_mismatch(partition, local_generation, generation)
         if not as_fallback and self._generations.is_verifying(partition):
             self.payload = b""
-            # Verification takes at most a second, whereas a refusal could fail the put permanently.
+            # This node has just restarted, and is checking that its replica is not stale. The check
+            # takes at most a second, so ask the coordinator to retry. A refusal could make the put
+            # fail permanently.
             return LATER
         if epoch > self._ring.partition_epoch(partition):
-            # The newer topology may assign the partition to this node.
+            # The coordinator has a newer topology, which might assign the partition to this node.
+            # Set a flag, so that this node fetches that topology.
             self.saw_newer_topology = True
             self.payload = b""
             return LATER
@@ -343,8 +361,9 @@ class ReplicaHandler(BatchHandler):
     ) -> int:
         """Return the status for an operation whose reap generation differs from this node's.
 
-        If the sender's generation is higher, this node asks the partition's other nodes for it. If
-        it is lower, the sender must read its record again.
+        If the sender's generation is higher, this node asks the partition's other nodes to confirm
+        it. If it is lower, tombstones may have been removed since the sender read its record, so
+        the sender must read the record again.
         """
         if generation > local_generation:
             self._generations.ask_holders(partition)
@@ -356,10 +375,11 @@ class ReplicaHandler(BatchHandler):
         return STALE_GENERATION
 
     def repair(self, key: bytes, copy: bytes, generation: int) -> None:
-        """Merge the result of a get, which was read under ``generation``, into the local record.
+        """Merge the result of a get into the local record, as read repair.
 
-        Nothing is stored if the table was dropped or a reap round has run since the get started, or
-        if the store does not accept writes.
+        ``generation`` is the reap generation under which the get read its records. Nothing is
+        stored if the generation has changed since then, because tombstones may have been removed.
+        Nothing is stored either if the table was dropped or the store does not accept writes.
         """
         if (
             self._taken[self._ring.partition_of_engine_key(key)] == generation
@@ -419,7 +439,7 @@ class ReplicaHandler(BatchHandler):
 
     @override
     def on_range(self, key: bytes, body: bytes, epoch: int, generation: int, large: bool) -> int:
-        """Compare a range chunk with the coordinator's, and return the response status.
+        """Compare part of a key range with the coordinator's records, and return the status.
 
         As for a get, a fallback node uses the hints that it stores for the owners.
         """
@@ -455,7 +475,8 @@ class ReplicaHandler(BatchHandler):
         return RANGE_CHUNK
 
     def _refuse_get(self, key: bytes, generation: int, epoch: int) -> int:
-        # Ignore the reason why writes are refused, because it does not apply to reads.
+        # Temporarily clear the reason for refusing writes, because that reason does not apply to
+        # reads.
         refusal, self._refusal = self._refusal, ""
         status = self._refuse(key, generation, epoch, True)
         self._refusal = refusal

@@ -72,10 +72,11 @@ def time_left(ttl: int, wall: int) -> int:
 
 
 def is_late(put: PutRequest) -> bool:
-    """Return whether a put that is older than the request timeout is a delayed first attempt.
+    """Return whether a put is a delayed first attempt, given that it is older than the timeout.
 
     A node receives such puts after it has been paused. No client is waiting for them anymore, and
-    applying them could overwrite newer writes. A retry is not late, however old its id is.
+    applying them could overwrite newer writes. A retry never counts as late, however long ago the
+    put was first sent.
     """
     return not put.again and not put.flags & REPEATABLE
 
@@ -83,7 +84,8 @@ def is_late(put: PutRequest) -> bool:
 def check_unusual(config: NodeConfig, n: int, put: PutRequest, table: TableSettings) -> None:
     """Raise ``NotWritten`` unless the put is a valid whole-record write or CRDT change.
 
-    These puts look like deletes with a value, so that older nodes refuse them.
+    These puts are encoded as a delete that carries a value. Older nodes, which do not support them,
+    refuse that combination.
     """
     put.is_record = put.flags & WHOLE_RECORD != 0
     put.is_change = put.flags & CHANGE != 0
@@ -125,8 +127,9 @@ def _check_record(config: NodeConfig, n: int, put: PutRequest, table: TableSetti
         text = put_error(n, put.key_length, put.w, put.durability, 0)
     elif put.context_length or put.ttl or put.reads_first:
         text = (
-            "a put of a whole record, as in a restore, cannot also have a context, an expiry or "
-            "the option to read the key first"
+            "the client sent an invalid request (a put that restores a whole record cannot also "
+            "have a context, an expiry or the option to read the key first); use the same "
+            "kvorum version as the nodes"
         )
     else:
         text = _record_error(record, table)
@@ -154,9 +157,9 @@ def _record_error(record: bytes, table: TableSettings) -> str:
 def _check_change(config: NodeConfig, n: int, put: PutRequest, table: TableSettings) -> None:
     """Raise ``NotWritten`` if a CRDT change is invalid, and decide whether it must read first.
 
-    A removal reads first, because it removes only the additions that it has seen. A write to a map
-    reads first so that it wins over earlier writes. A change with an expiry reads first so that it
-    does not revive expired elements.
+    Three kinds of changes read the key first. A removal does, because it removes only the additions
+    that it has seen. A write to a map does, so that it wins over earlier writes. A change with an
+    expiry does, so that it does not revive expired elements.
     """
     sizes = (put.key_length, put.sort_length, put.context_length, put.value_bytes)
     is_out_of_range = (
@@ -191,8 +194,8 @@ def _check_change(config: NodeConfig, n: int, put: PutRequest, table: TableSetti
 def _check_add(put: PutRequest, table: TableSettings) -> None:
     """Raise ``ValueError`` if an addition to a counter is invalid.
 
-    Each store keeps its own sums, so an addition that is retried on another node would be counted
-    twice.
+    An addition must not be repeatable on another node. Each node keeps its own running total for a
+    counter, so the amount would be counted twice.
     """
     if put.flags & REPEATABLE:
         raise ValueError(
@@ -205,7 +208,10 @@ def _check_add(put: PutRequest, table: TableSettings) -> None:
 
 
 def plain_put_error(table: TableSettings) -> str:
-    """Return the error text for a plain put, or a change of the wrong type, to a CRDT table."""
+    """Return the error text for a put that does not fit the data type of a CRDT table.
+
+    Such a put is either a plain put, or a change that is meant for another CRDT type.
+    """
     kind = table.resolution.name.lower()
     elements = {Resolution.MAP: "NAME=VALUE", Resolution.COUNTER: "NUMBER"}
     element = elements.get(table.resolution, "ELEMENT")

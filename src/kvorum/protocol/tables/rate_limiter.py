@@ -35,7 +35,7 @@ Gate = Callable[[ClientChannel, bytes], ClientChannel | None]
 
 
 def table_in(payload: bytes) -> bytes:
-    """Return the table id in a get or put, or empty bytes for any other or a truncated frame."""
+    """Return the table id in a get or put frame, or ``b""`` for other or truncated frames."""
     if payload[0] == GET and len(payload) >= GET_HEAD_BYTES:
         return payload[TABLE_IN_GET : TABLE_IN_GET + TABLE_ID_BYTES]
     if payload[0] == PUT and len(payload) >= PUT_HEAD_BYTES:
@@ -44,13 +44,14 @@ def table_in(payload: bytes) -> bytes:
 
 
 class MeteredChannel(ClientChannel):
-    """Counts the bytes of one response against a table's limit, and passes it on to the client."""
+    """Counts a response's bytes against a table's rate limit, then sends it to the client."""
 
     __slots__ = ("_client", "_limits", "_subject")
 
     def __init__(self, limits: "RateLimiter", client: ClientChannel, subject: str) -> None:
         super().__init__()
-        # Inherit the count, so that the client's limit on requests in flight still applies.
+        # Copy the client's number of requests in flight to this wrapper, so that the limit on
+        # concurrent requests still applies.
         self.in_flight = client.in_flight
         client.begin_request()
         self._client = client
@@ -75,10 +76,10 @@ class RateLimiter:
     def __init__(self, shared: SharedState, tables: Tables) -> None:
         self._shared = shared
         self._tables = tables
-        # Keyed by subject (a user or a table) and kind of limit.
+        # The token buckets, keyed by subject (a user or a table) and kind of limit.
         self._buckets: dict[tuple[str, str], TokenBucket] = {}
         self._gate: Gate | None = None
-        # The tables that have a limit. While this is empty, callers can skip ``admit``.
+        # The tables that have a rate limit. If there are none, callers can skip ``admit``.
         self.limited_tables = tables.users.limited_tables
 
     def count(self, subject: str, name: str) -> Throttled | None:
@@ -87,8 +88,8 @@ class RateLimiter:
         Returns the error if the request is throttled, and None otherwise.
         """
         shared = self._shared
-        # The size of the response is not known yet. So a request is admitted while any bytes are
-        # left, and an overdraft delays the next request.
+        # The size of the response is not known yet, so admit the request if any of the byte budget
+        # is left. A response that exceeds the budget delays the next request.
         now = shared.env.now
         for kind, wanted in ((BYTES, 1), (REQUESTS, SECOND)):
             limit = self._tables.users.limit(subject, kind)
@@ -109,8 +110,9 @@ class RateLimiter:
     def try_admit(
         self, client: ClientChannel, request: int, size: int, subject: str, name: str
     ) -> bool:
-        """Count a request of ``size`` bytes. If it is throttled, send a refusal and
-        return False.
+        """Count a request of ``size`` bytes against the rate limits.
+
+        If the request is throttled, send a refusal and return False.
         """
         throttled = self.count(subject, name)
         if throttled is not None:
@@ -131,12 +133,12 @@ class RateLimiter:
         return handler is not None and handler.is_counted
 
     def set_gate(self, gate: Gate) -> None:
-        """Let ``gate`` decide on all client requests instead of the rate limits."""
+        """Let the function ``gate`` admit or refuse all client requests, in place of the limits."""
         self._gate = gate
         self.limited_tables[b""] = ""
 
     def remove_gate(self) -> None:
-        """Remove the gate, so that the rate limits apply again."""
+        """Undo ``set_gate``, so that the rate limits apply again."""
         self._gate = None
         del self.limited_tables[b""]
 

@@ -15,11 +15,13 @@ from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages import TablesUpdate, TablesUpdated
 
-RESPONSE_TIMEOUT_US: Final = 1_000_000  # How long to wait for the other members.
-# For this long, a result is reused for callers that do not wait for a new count.
+# How long to wait for the other members to report their record counts.
+RESPONSE_TIMEOUT_US: Final = 1_000_000
+# How long a completed count is reused for callers that cannot wait for a new one.
 CACHE_LIFETIME_US: Final = 10_000_000
 
-# Maps a table id to its number of records and their size in bytes, without replication.
+# Maps a table id to its number of records and their size in bytes. Each record is counted once, not
+# once per replica.
 Sizes = dict[bytes, tuple[int, int]]
 
 
@@ -46,14 +48,18 @@ class RecordCounter:
         self._sizes: Sizes = {}
         self._counted_at = -CACHE_LIFETIME_US  # When the latest count began.
         self._cached_is_estimate = True  # Whether the cached result is an estimate.
-        self._has_estimates = False  # Whether any member has reported an estimate in this round.
+        # Whether any member has reported only estimated sizes during the count in progress.
+        self._has_estimates = False
         self._round = 0
-        self._awaited: dict[int, None] = {}  # The members that have not responded in this round.
-        # The table sizes that each member has reported in this round.
+        # The members that have not yet responded to the count in progress.
+        self._awaited: dict[int, None] = {}
+        # The table sizes that each member has reported for the count in progress.
         self._reports: dict[int, list[tuple[bytes, int, int]]] = {}
-        self._waiting: list[Callable[[], None]] = []  # The callbacks that wait for this round.
-        # The callbacks that wait for the next round. They arrived after this round began, so it may
-        # miss their clients' writes.
+        # The callbacks to run when the count in progress has finished.
+        self._waiting: list[Callable[[], None]] = []
+        # The callbacks of requests that arrived while a count was already in progress. These
+        # requests wait for the next count, because the current one could miss writes that their
+        # clients had just made.
         self._waiting_for_next: list[Callable[[], None]] = []
 
     @property
@@ -87,9 +93,10 @@ class RecordCounter:
             self._finish()
 
     def on_response(self, member: int, response: TablesUpdated) -> None:
-        """Record a member's table sizes.
+        """Store the table sizes that a member has reported.
 
-        A member sends none if it runs an older release or has not finished counting its records.
+        A member reports no sizes if it runs an older release or has not finished counting its
+        records.
         """
         if member in self._awaited:
             del self._awaited[member]
@@ -156,16 +163,15 @@ class RecordCounter:
         )
 
     def sizes_of(self, tables: Sequence[TableSettings]) -> list[tuple[bytes, int, int]]:
-        """Return the id, record count and size of tables, as far as they are known
-        without waiting.
-        """
+        """Return each table's id, record count and size, using only figures that are at hand."""
         if self._is_fresh:
             return [(table.id, *self._sizes.get(table.id, (0, 0))) for table in tables]
         return self._estimated(tables)
 
     def size_of(self, table: TableSettings) -> tuple[int, int]:
-        """Return a table's approximate record count and size, and start a recount if they are
-        stale.
+        """Return a table's approximate record count and size.
+
+        If these figures are outdated, a new count is started.
         """
         if not self._is_fresh and not self._waiting:
             self.count(_do_nothing)

@@ -60,11 +60,12 @@ from kvorum.wire.messages import (
 )
 
 BEYOND_IDS: Final = b"\xff" * 9  # Sorts after every table id and every user name.
-CONFIRM_TIMEOUT_US: Final = 1_000_000  # How long to wait for the other members.
-# Maximum number of members to wait for after a start. Gossip does only this many initial
-# push-pulls.
+# How long to wait for the other members to confirm a change to tables or users.
+CONFIRM_TIMEOUT_US: Final = 1_000_000
+# After starting, a node waits for at most this many members to send their tables and users. Waiting
+# for more would be pointless, because gossip fetches the full state from only this many members.
 INITIAL_SYNCS_MAX: Final = 3
-TABLES_MAX: Final = 10_000  # Dropped tables do not count toward this limit.
+TABLES_MAX: Final = 10_000  # Maximum number of tables in a cluster. Dropped tables do not count.
 RESERVED_PATH_SEGMENTS: Final = (".", "..")  # Names that cannot be used as a segment of a URL path.
 ROWS_PER_READ: Final = 10_000  # Number of settings that are read at a time when a node starts.
 
@@ -87,7 +88,8 @@ class _PendingChange:
     ) -> None:
         self.client = client
         self.update = update  # The message that is sent to the other members.
-        # Builds the response from the list of members that did not confirm in time.
+        # A function that builds the client's response, given the members that did not confirm the
+        # change in time.
         self.respond = respond
         self.waiting = waiting  # The members that have not confirmed yet.
         self.on_disk = False  # Whether the change is on this node's disk.
@@ -97,10 +99,12 @@ class Tables:
     """Maintains this node's copy of the tables and users, and handles requests to change them.
 
     Tables and users may have been added or removed while a node was down. After a start, the node
-    therefore syncs with other members before it creates tables or lets users log in. It waits until
-    the members that have responded form a majority together with itself (but for at most three
-    members), or for one second. Otherwise it could create a second table with an existing name, and
-    the two tables would hide each other's records.
+    therefore syncs with other members before it creates tables or lets users log in. Otherwise it
+    could create a second table with an existing name, and the two tables would hide each other's
+    records.
+
+    The wait ends when this node and the members that have responded form a majority, when three
+    members have responded, or after one second.
     """
 
     __slots__ = (
@@ -135,7 +139,8 @@ class Tables:
         store, ring = shared.store, shared.ring
         self._number = 0
         self._changes: dict[int, _PendingChange] = {}
-        # Number of members to sync with after this start, or 0 once the wait is over.
+        # How many members must send their tables and users after this node starts. The value is 0
+        # once the node has stopped waiting for them.
         self._syncs_needed = min(len(ring.member_ids) // 2, INITIAL_SYNCS_MAX)
         self._synced_members: dict[int, None] = {}
         self._awaiting: list[Callable[[], None]] = []
@@ -161,7 +166,10 @@ class Tables:
         return not self._syncs_needed
 
     def when_known(self, callback: Callable[[], None]) -> None:
-        """Call ``callback`` once the initial sync is over, or immediately if it already is."""
+        """Call ``callback`` once this node has fetched the tables and users after its start.
+
+        If it has already done so, the callback is called immediately.
+        """
         if self._syncs_needed:
             self._awaiting.append(callback)
         else:
@@ -174,7 +182,7 @@ class Tables:
             self.end_initial_sync()
 
     def end_initial_sync(self) -> None:
-        """End the initial sync, and proceed with the tables and users that this node knows."""
+        """Stop waiting for other members' tables and users, and use those that are known."""
         self._syncs_needed = 0
         awaiting, self._awaiting = self._awaiting, []
         for callback in awaiting:
@@ -188,9 +196,7 @@ class Tables:
         return self._registry.version ^ self.users.version
 
     def live(self, table_id: bytes) -> TableSettings:
-        """Return a table's settings. Raises ``UnknownTable`` if it does not exist
-        or was dropped.
-        """
+        """Return a table's settings. Raises ``UnknownTable`` for a missing or dropped table."""
         settings = self._registry.live(table_id)
         if settings is None:
             raise UnknownTable(no_table(table_id))
@@ -201,9 +207,7 @@ class Tables:
         return self._registry.all_settings(), self.users.all()
 
     def next_version(self, current: TableSettings | AclRegister | None) -> tuple[int, int]:
-        """Return a version for a change by this node that is higher than the version of
-        ``current``.
-        """
+        """Return the version for a change by this node, higher than the version of ``current``."""
         shared = self._shared
         clock = self._version_writer.plain_clock.tick(shared.env.wall)
         return max(clock, current.version[0] + 1 if current is not None else 0), shared.me
@@ -230,7 +234,7 @@ class Tables:
     # Messages from members.
 
     def on_open(self, member: int) -> None:
-        """Send a newly connected member the changes that it has not confirmed."""
+        """Send a newly connected member the changes that the member has not confirmed yet."""
         for change in self._changes.values():
             if member in change.waiting:
                 self._shared.env.send(member, change.update)
@@ -254,8 +258,8 @@ class Tables:
         for settings in tables:
             problem = settings_error(settings, shared.ring.n)
             if problem:
-                # Invalid settings must not be stored, because they would make every request for the
-                # table fail, and the next start too.
+                # Do not store invalid settings. They would make every request for the table fail,
+                # and would prevent this node from starting again.
                 shared.env.report("table_refused", table=settings.name, reason=problem)
             elif self.adopt(settings):
                 shared.env.report("table_learned", table=settings.name, dropped=settings.dropped)
@@ -271,10 +275,11 @@ class Tables:
                 shared.broadcasts.enqueue(name, current)
 
     def on_updated(self, member: int, updated: TablesUpdated) -> None:
-        """Handle a member's confirmation.
+        """Handle a member's confirmation that it has received a change to tables or users.
 
-        It also confirms all earlier changes. They were sent earlier on the same connection, because
-        a new connection begins by resending all unconfirmed changes.
+        This also confirms all earlier changes. The member must have received those first, because a
+        connection delivers in order, and a new connection begins by resending all unconfirmed
+        changes.
         """
         if not updated.number:
             self.counting.on_response(member, updated)
@@ -320,8 +325,8 @@ class Tables:
     ) -> TableAnswer:
         """Return the response that describes some tables to a client.
 
-        If an older client does not support a table's conflict resolution mode, the mode is reported
-        as siblings.
+        If an older client does not support a table's conflict resolution mode, the table is
+        described as one that keeps siblings.
         """
         conflicts = dict.fromkeys(
             [settings.name for settings in tables if self._registry.conflicts(settings.name)]
@@ -394,9 +399,7 @@ class Tables:
         self._change(client, create.request, settings, limits)
 
     def _unreachable_primary(self) -> str:
-        """Return the primary region's name if it is remote and unreachable, or else an empty
-        string.
-        """
+        """Return the primary region's name if it is remote and unreachable, and otherwise ""."""
         shared = self._shared
         topology = shared.ring.topology
         primary = primary_region_of(topology.members, topology.voters)
@@ -429,9 +432,9 @@ class Tables:
 
         Raises ``BadRequest`` for unsupported settings.
 
-        The table's id is derived from its name. If two applications create the table on two nodes
-        that cannot reach each other, they therefore still get the same table. With two separate
-        tables, conflicting conditional writes could both succeed.
+        The table's id is derived from its name. Two applications that create the table on nodes
+        that cannot reach each other therefore still get the same table. With two separate tables,
+        conflicting conditional writes could both succeed.
         """
         shared = self._shared
         number, name = 0, settings.name.encode()
@@ -454,7 +457,7 @@ class Tables:
         return atomic
 
     def _create_late(self, client: ClientChannel, create: TableCreate) -> None:
-        """Handle a create request that had to wait for the initial sync."""
+        """Handle a request to create a table that was delayed until the table list was fetched."""
         client.end_request()
         if client.closed:
             return
@@ -508,8 +511,8 @@ class Tables:
         if current.name == DEFAULT_TABLE:
             text = f"the built-in table {DEFAULT_TABLE!r} cannot be dropped"
             raise BadRequest(text)
-        # Reset the resolution, so that members with an older release can decode the dropped table's
-        # settings.
+        # Reset the dropped table's conflict resolution mode. Members with an older release might
+        # not know that mode, and could then not decode the table's settings.
         settings = msgspec.structs.replace(
             current,
             dropped=True,
@@ -557,8 +560,8 @@ class Tables:
         problem = settings_error(settings, self._shared.ring.n)
         current = self._registry.by_id(settings.id)
         wanted = settings.max_record_bytes
-        # The current value stays valid, because it may have been set on a node that allows larger
-        # records.
+        # Always accept the table's current record size limit, even if the limit is above this
+        # node's maximum. The limit might have been set through a node that allows larger records.
         current_max = 0 if current is None else current.max_record_bytes
         allowed = self._shared.config.record_bytes_max
         if wanted > max(allowed, RECORD_BYTES, current_max):
@@ -576,8 +579,8 @@ class Tables:
             and current is not None
             and current == msgspec.structs.replace(settings, version=current.version)
         ):
-            # Only the limits change. A new version of the unchanged settings would overwrite
-            # concurrent changes by other clients.
+            # Only the rate limits change, so do not create a new version of the table's settings. A
+            # new version could overwrite other clients' concurrent changes to the settings.
             settings, changed = current, []
         else:
             self.adopt(settings)
@@ -598,8 +601,7 @@ class Tables:
         users: Sequence[AclRegister],
         respond: Callable[[list[int]], Message],
     ) -> None:
-        """Send a local change to all members, and respond to the client once they have confirmed
-        it.
+        """Send a local change to all members, and respond to the client once they confirm it.
 
         ``respond`` builds the response from the list of members that did not confirm.
         """
@@ -633,11 +635,11 @@ class Tables:
         if member in shared.env.on_demand:
             return member not in shared.members.gone
         link = shared.env.links.get(member)
-        # There is no link if the member has left the cluster in the meantime.
+        # ``link`` is None if the member has left the cluster since the change was sent.
         return link is not None and link.connected
 
     def finish(self, change: _PendingChange) -> None:
-        """Respond to the client of a change, unless it already has its response."""
+        """Respond to the client that requested a change, unless it already has its response."""
         if self._changes.pop(change.update.number, None) is None:
             return
         unreached = [
@@ -656,9 +658,7 @@ def _read_space(store: Store, space: bytes) -> list[tuple[bytes, bytes]]:
 
 
 def _check_fixed(table: TableSettings, wanted: TableSettings, specified: Container[str]) -> None:
-    """Raise ``BadRequest`` if the client tries to change a setting that is fixed
-    for atomic tables.
-    """
+    """Raise ``BadRequest`` if the client tries to change a fixed setting of an atomic table."""
     fixed = [name for name in FIXED_FOR_ATOMIC if name in specified]
     differences = [name for name in fixed if getattr(table, name) != getattr(wanted, name)]
     if differences:
@@ -666,9 +666,7 @@ def _check_fixed(table: TableSettings, wanted: TableSettings, specified: Contain
 
 
 def _name_error(name: str) -> str:
-    """Return an error if a new table cannot have this name, or else an empty
-    string.
-    """
+    """Return an error if this name is not allowed for a new table, or else an empty string."""
     if name in RESERVED_PATH_SEGMENTS:
         return (
             f"{name!r} cannot be used as a table name, because it has a special meaning in "

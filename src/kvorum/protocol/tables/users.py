@@ -55,7 +55,7 @@ class Accounts:
 
     def __init__(self, tables: Tables, secret: bytes, ca: bytes) -> None:
         self._tables = tables
-        self.secret = secret  # The cluster secret from which users' keys are derived.
+        self.secret = secret  # The cluster secret from which users' access keys are derived.
         self.ca = ca  # The CA certificates with which clients verify the cluster.
 
     def on_request(self, client: ClientChannel, message: UserList | UserChange) -> None:
@@ -83,12 +83,13 @@ class Accounts:
     def _response(
         self, request: int, changed: AclRegister, key: str, ca: bytes, unreached: list[int]
     ) -> UserAnswer:
-        """Return a response with the user's current state, in which the new key is the latest."""
+        """Return a response with the user's current state, and the access key just created."""
         records = self._described([changed.user])
-        # Other requests have created keys in the meantime.
+        # Concurrent requests might have created newer access keys for this user. The response must
+        # nevertheless report the key from this request as the user's latest key.
         if key and records and records[0].last > changed.last:
             if records[0].first > changed.last:
-                key = ""  # The new key has already been revoked.
+                key = ""  # Return no access key, because the new key has already been revoked.
             else:
                 records[0] = msgspec.structs.replace(records[0], last=changed.last)
         return UserAnswer(request, records, unreached, key, ca)
@@ -124,7 +125,10 @@ class Accounts:
             return self._checked(self._rights(user, change))
         if change.what == "key":
             if user.last - user.first + 1 >= KEYS_MAX:
-                text = f"user {change.name} already has {KEYS_MAX} keys; revoke the oldest first: "
+                text = (
+                    f"user {change.name} already has {KEYS_MAX} access keys; revoke the "
+                    "oldest first: "
+                )
                 raise BadRequest(f"{text}kvorum user key {change.name} --end {user.first}")
             return [msgspec.structs.replace(user, last=user.last + 1)]
         if change.what == "end":
@@ -137,7 +141,9 @@ class Accounts:
             return [msgspec.structs.replace(user, first=change.serial + 1)]
         if change.what == "remove":
             return [removal_of(user)]
-        raise BadRequest(f"unknown user operation {change.what!r}")
+        raise BadRequest(
+            f"unknown user operation {change.what!r}; use the same kvorum version as the nodes"
+        )
 
     def _rights(self, user: AclRegister, change: UserChange) -> list[AclRegister]:
         registry = self._tables.users

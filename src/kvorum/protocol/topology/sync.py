@@ -36,7 +36,8 @@ from kvorum.protocol.topology.diff import apply_change, make_change
 from kvorum.storage.store import Store
 from kvorum.wire.messages.gossip import TopologyDelta, TopologyPull, TopologyPush
 
-DIFF_BASES_MAX: Final = 16  # Number of recent topologies from which a diff can be computed.
+# Number of recent topologies from which a diff to the newest topology can be computed.
+DIFF_BASES_MAX: Final = 16
 # Number of neighbors to which a node in a large cluster immediately pushes a new topology.
 PUSH_FANOUT: Final = 4
 
@@ -44,8 +45,9 @@ PUSH_FANOUT: Final = 4
 def newest_topology(store: Store, given: Topology) -> Topology:
     """Return the topology to start with: the stored one, unless ``given`` is newer.
 
-    Raises ``SettingsInvalid`` if the two belong to sides that have declared each other lost. In
-    that case the data belongs to a different node, even though both nodes have the same id.
+    Raises ``SettingsInvalid`` if the two topologies come from parts of a split cluster that have
+    declared each other lost. The stored data then belongs to a different node, even though both
+    nodes have the same id.
     """
     stored = store.get(KEY_TOPOLOGY)
     if not stored:
@@ -64,18 +66,22 @@ def newest_topology(store: Store, given: Topology) -> Topology:
 
 
 class TopologySync:
-    """Tracks the newest topology that this node knows, and the epoch that each member knows."""
+    """Tracks the newest topology that this node knows, and each member's topology version."""
 
     __slots__ = ("_changes", "_core", "_members", "_random", "epochs", "is_new", "newest")
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self.epochs: dict[int, int] = {}  # The newest epoch that each member has reported.
-        # The newest known topology. ``Reconfiguration`` applies it, unless that requires a restart.
+        # The newest topology version (epoch) that each member has reported.
+        self.epochs: dict[int, int] = {}
+        # The newest known topology. ``Reconfiguration`` applies it, unless applying it requires a
+        # restart.
         self.newest = core.ring.topology
         self.is_new = False  # Whether ``Reconfiguration`` has yet to process ``newest``.
-        self._members: dict[int, tuple[Member, ...]] = {}  # The members of each recent epoch.
-        # Cache of the diffs to ``newest``, keyed by base epoch.
+        # The member list of each recent topology, by topology version (epoch).
+        self._members: dict[int, tuple[Member, ...]] = {}
+        # Cache of the diffs that lead to ``newest``, keyed by the topology version (epoch) from
+        # which each diff starts.
         self._changes: dict[int, TopologyDelta] = {}
         self._random = core.env.random_of("topology")
 
@@ -110,15 +116,18 @@ class TopologySync:
         try:
             self._adopt(apply_change(self.newest, change))
         except TopologyInvalid:
-            # If earlier diffs are missing, ask for the changes since this node's epoch. Otherwise
-            # this node has a different topology for the base epoch, and needs the complete
-            # document.
+            # The diff does not apply to this node's topology. If the diff starts from a later
+            # version (epoch) than this node has, ask for the changes since this node's version.
+            # Otherwise the two nodes have different topologies with the same version, so ask for
+            # the complete topology.
             return TopologyPull(self.newest.epoch if change.since > self.newest.epoch else 0)
         self._push_to_neighbors()
         return None
 
     def _push_to_neighbors(self) -> None:
-        """Push a new topology to some neighbors, because in a large cluster no node notifies all
+        """Send a new topology on to some of the members that this node is connected to.
+
+        In a large cluster the topology spreads in this way, because no node is connected to all
         members.
         """
         env, epochs, newest = self._core.env, self.epochs, self.newest.epoch
@@ -146,16 +155,18 @@ class TopologySync:
                 return
             if not is_active(topology, core.me):
                 if all(member.id != core.me for member in newest.members):
-                    # This node was already leaving. Finish now, because the voters that would
-                    # confirm its departure may be fenced.
+                    # This node had already been removed from the topology when a region was
+                    # declared lost. Shut down now, because the voters that would confirm the node's
+                    # departure might never respond.
                     core.env.leave("it has left the cluster")
-                # Otherwise only this node was declared lost, and it finds out when its handshakes
-                # are rejected.
+                # If this node was still a member, it was declared lost individually, and not
+                # together with its region. The node will stop once the other members reject its
+                # handshakes.
                 return
             if core.fencing.by is not None:
                 core.fencing.end()
-            # Send complete documents from now on, because a diff does not list the regions that
-            # were declared lost earlier.
+            # Forget the earlier topologies, so that members that still have one of them are sent
+            # the complete topology. A diff would not tell them which regions were declared lost.
             self._members.clear()
         self._members[self.newest.epoch] = self.newest.members
         if len(self._members) > DIFF_BASES_MAX:
@@ -169,7 +180,9 @@ class TopologySync:
         """Adopt a topology that has just been agreed on, and send the diff to these members."""
         before = self.newest.epoch
         if not is_newer(topology, self.newest):
-            return  # Another proposer has completed the same ballot, and is spreading the result.
+            # This node already has the topology. Another proposer has completed the same Paxos
+            # ballot, and is spreading the result.
+            return
         self._adopt(topology)
         on_demand = self._core.env.on_demand
         for member in members:

@@ -30,12 +30,12 @@ from kvorum.protocol.node import Node
 from kvorum.protocol.topology.sync import newest_topology
 from kvorum.simulator.plans.plan import SECRET
 from kvorum.simulator.runtime.connections import (
-    Connection,
+    SimulatedConnection,
     SimulatedInboundConnection,
     SimulatedOutboundConnection,
     SimulatedPeers,
 )
-from kvorum.simulator.runtime.disk import Moment
+from kvorum.simulator.runtime.disk import SyncSnapshot
 from kvorum.simulator.runtime.network import End
 from kvorum.storage.engine import EngineFull
 from kvorum.storage.flush import MemtableFlush
@@ -122,21 +122,21 @@ class Process:
         self.store = store
         self.alive = True
         self.stopping: CleanShutdown | None = None
-        # The write-ahead log position at which this process stored each dot.
+        # The write-ahead log position at which this process stored each write, by dot (write id).
         self.dot_positions: dict[bytes, int] = {}
-        # The node's count of evicted hints when a hint was last removed. An increase shows that the
-        # next removal is an eviction.
+        # The value that the node's eviction counter had when a hint was last removed. If the
+        # counter is higher at the next removal, that removal was an eviction.
         self.hints_shed = 0
-        # Whether a checker is reading the store, during which no fault point may trigger.
+        # Whether a checker is reading the store. No faults are injected into such reads.
         self.is_being_inspected = False
         # The point in the next event loop iteration at which the process will be killed, if any.
         self.dies = ALIVE
         self.peers: SimulatedPeers  # The connections to other members. Set by ``begin``.
-        self.unsent: list[Connection] = []
+        self.unsent: list[SimulatedConnection] = []
         # Connections whose remaining input is deferred until all new input has been handled.
-        self.put_off: dict[Connection, None] = {}
-        self.close_after_turn: list[Connection] = []
-        self._inbox: list[tuple[Connection, Callable[[bytes], None], bytes]] = []
+        self.put_off: dict[SimulatedConnection, None] = {}
+        self.close_after_turn: list[SimulatedConnection] = []
+        self._inbox: list[tuple[SimulatedConnection, Callable[[bytes], None], bytes]] = []
         self._turn_at = -1
         self._syncing: WalSyncTicket | None = None
         self._sync_is_slow = False  # Whether the sync in progress began while the disk was slow.
@@ -170,7 +170,7 @@ class Process:
             self.accepted.access = Access(self.node, (SECRET,), True)
 
     def stored(self, key: bytes) -> bytes | None:
-        """Read a key from the store on behalf of a checker, without triggering fault points."""
+        """Read a key from the store on behalf of a checker, without injecting any faults."""
         self.is_being_inspected = True
         entry = self.store.get(key)
         self.is_being_inspected = False
@@ -192,8 +192,8 @@ class Process:
         self.world.network.listen(self.machine.member, self._on_accepted)
         self.env.peers = self.peers = SimulatedPeers(self)
         topology = self.node.ring.topology
-        # Report the topology to the simulation now, because the previous process stored it but died
-        # before reporting it.
+        # Report the stored topology to the simulation. The node's previous process stored this
+        # topology, but died before it could report it.
         if topology.epoch > self.world.ring.epoch:
             self.world.on_topology(self.machine, topology)
         self.wake(self.schedule.now)
@@ -203,7 +203,9 @@ class Process:
     def _on_accepted(self, end: End) -> None:
         SimulatedInboundConnection(self, end).session.begin()
 
-    def arrived(self, connection: Connection, job: Callable[[bytes], None], data: bytes) -> None:
+    def arrived(
+        self, connection: SimulatedConnection, job: Callable[[bytes], None], data: bytes
+    ) -> None:
         """Queue input for the next event loop iteration.
 
         The input is skipped if the connection has closed by then.
@@ -264,7 +266,7 @@ class Process:
             self._finish_turn()
 
     def _after(self, delay: int, job: Callable[..., object], *arguments: Any) -> None:
-        """Run a job between two iterations, after ``delay`` or as soon afterward as possible."""
+        """Run a job between two event loop iterations, as soon as possible after ``delay``."""
         self.schedule.after(delay, self._act, job, *arguments)
 
     def _act(self, job: Callable[..., object], *arguments: Any) -> None:
@@ -363,7 +365,7 @@ class Process:
         """Whether a sync is in progress that began while the disk was slow."""
         return self._syncing is not None and self._sync_is_slow
 
-    def _sync_ends(self, ticket: WalSyncTicket, moment: Moment) -> None:
+    def _sync_ends(self, ticket: WalSyncTicket, moment: SyncSnapshot) -> None:
         if self._syncing is not ticket:
             return
         self._syncing = None
@@ -438,7 +440,7 @@ class Process:
         clean = self.store.close_clean(self.node.clock.last, self.node.checkpoint())
         if clean:
             for connection in self.peers.connections:
-                assert isinstance(connection, Connection)
+                assert isinstance(connection, SimulatedConnection)
                 connection.flush()
         self.leave(power=False)
         return clean
@@ -449,7 +451,7 @@ class Process:
         self.world.network.listen(self.machine.member, None)
         open_here = [session.connection for session in self.accepted.open]
         for connection in (*open_here, *self.peers.connections, *self.close_after_turn):
-            assert isinstance(connection, Connection)
+            assert isinstance(connection, SimulatedConnection)
             connection.closed = connection.gone = True
             if isinstance(connection, SimulatedOutboundConnection):
                 connection.attempt.abandoned = True

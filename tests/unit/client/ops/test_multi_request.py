@@ -74,7 +74,9 @@ class UpdateDriver:
                 self.world.welcome(member)
 
 
-def test_update_resends_a_put_in_doubt_that_a_read_finds(world: ScriptedIoAdapter) -> None:
+def test_update_resends_an_unconfirmed_put_if_a_read_finds_its_value(
+    world: ScriptedIoAdapter,
+) -> None:
     driver = UpdateDriver(world)
     put_id = driver.time_out_first_put()
     driver.advance()
@@ -91,7 +93,7 @@ def test_update_resends_a_put_in_doubt_that_a_read_finds(world: ScriptedIoAdapte
     assert driver.merged == [(b"old",)]
 
 
-def test_update_merges_again_if_a_read_does_not_find_the_put_in_doubt(
+def test_update_merges_again_if_a_read_does_not_find_its_unconfirmed_put(
     world: ScriptedIoAdapter,
 ) -> None:
     driver = UpdateDriver(world)
@@ -117,7 +119,7 @@ def test_update_rejects_zero_attempts(world: ScriptedIoAdapter) -> None:
         UpdateDriver(world, attempts=0)
 
 
-def test_update_outcome_stays_unknown_if_the_second_put_is_refused(
+def test_update_outcome_stays_unknown_if_its_retry_is_refused(
     world: ScriptedIoAdapter,
 ) -> None:
     """The first put may still be applied, so the client cannot claim that nothing was written."""
@@ -138,7 +140,9 @@ def test_update_outcome_stays_unknown_if_the_second_put_is_refused(
     assert caught.value.put_id == put_id
 
 
-def test_update_recognizes_any_of_its_earlier_puts(world: ScriptedIoAdapter) -> None:
+def test_update_is_not_applied_twice_when_an_earlier_attempt_lands_late(
+    world: ScriptedIoAdapter,
+) -> None:
     """The first put appears while the second is also in doubt, and must not be merged again."""
     driver = UpdateDriver(world)
     first = driver.time_out_first_put()
@@ -210,7 +214,7 @@ def test_pipeline_window_adapts_to_the_size_of_recent_responses(
     assert len(issued) == expected
 
 
-def test_pipeline_serializes_read_first_puts_to_the_same_key() -> None:
+def test_pipeline_runs_read_before_write_puts_to_the_same_key_in_order() -> None:
     """Two concurrent read-then-write requests would not see each other, and would
     create siblings.
     """

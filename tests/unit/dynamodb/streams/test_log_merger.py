@@ -18,7 +18,7 @@ from tests.support.fakes.dynamodb import refused
 from tests.support.fakes.streams import StreamedTable, event_names_and_keys
 
 
-def test_after_trim_old_iterator_fails_and_new_iterator_starts_at_oldest_record(
+def test_log_trimming_invalidates_old_iterators_but_not_new_ones(
     table: StreamedTable,
 ) -> None:
     for number in range(3):
@@ -108,7 +108,7 @@ def test_stream_is_complete_when_other_tables_fill_the_log(
         assert list(table.follow([iterator])) == records[position + 1 :]
 
 
-def test_continuous_writes_to_another_table_do_not_stall_get_records(
+def test_continuous_writes_to_another_table_do_not_stall_stream_reads(
     table: StreamedTable, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     table.create("others")
@@ -157,7 +157,7 @@ def encoded(first: int, end: int, content: bytes = b"") -> bytes:
     return msgspec.msgpack.encode(LeaderScanResult(log_key(0, first), log_key(0, end), rows))
 
 
-def test_reader_reads_fewer_logs_concurrently_when_entries_are_large() -> None:
+def test_stream_reader_reads_fewer_raft_logs_at_once_when_entries_are_large() -> None:
     responses = [encoded(1, 2)]
     reader = reader_of(responses)
     for _ in range(9):
@@ -168,7 +168,7 @@ def test_reader_reads_fewer_logs_concurrently_when_entries_are_large() -> None:
     assert reader.at_once == FEW_LOGS < LOGS_AT_ONCE
 
 
-def test_entries_missing_on_leader_are_read_from_another_owner() -> None:
+def test_stream_reads_another_replica_when_the_leader_lacks_log_entries() -> None:
     leader, lagging, complete = encoded(15, 20), encoded(8, 8), encoded(10, 20)
     for owners, first in (([lagging, complete], 10), ([lagging, lagging], 15)):
         (read,) = read_by(reader_of([leader, *owners]), (0, 10, 20))

@@ -48,7 +48,7 @@ def test_node_proposes_its_own_new_address_and_those_of_reachable_peers() -> Non
     assert moved_members(harness.store, from_file, harness.node.ring.topology, 1) == {}
 
 
-def test_unchanged_file_does_not_revert_a_later_address_change() -> None:
+def test_unchanged_topology_file_does_not_revert_a_later_address_change() -> None:
     harness = OneNode()
     harness.learn(next_epoch(harness.topology))
     harness.learn(
@@ -80,7 +80,7 @@ def test_edit_with_duplicate_address_is_rejected_and_reported_once() -> None:
     assert harness.env.events == ["topology_refused"]
 
 
-def test_start_with_unedited_file_records_it_so_that_later_edits_are_detected() -> None:
+def test_node_remembers_the_topology_file_at_startup_to_detect_later_edits() -> None:
     harness = OneNode()
     harness.learn(next_epoch(harness.topology))
     harness.store.delete(KEY_FILE)

@@ -33,7 +33,7 @@ def in_state(topology: Topology, state: str, region: str) -> list[Member]:
     ]
 
 
-def test_each_region_has_an_entry_for_each_partition() -> None:
+def test_each_region_has_owners_for_every_partition() -> None:
     assert TWO.format == REGIONS_FORMAT
     assert (TWO.regions, TWO.ring_size, len(TWO.partitions)) == (("eu", "us"), 8, 16)
     for region, region_members in (("eu", {1, 3, 5}), ("us", {2, 4, 6})):
@@ -63,7 +63,7 @@ def test_view_of_a_region_is_a_valid_single_region_topology() -> None:
     assert [member.id for member in view.members] == [2, 4, 6]
 
 
-def test_entry_with_owners_from_another_region_is_rejected() -> None:
+def test_region_cannot_assign_a_partition_to_nodes_of_another_region() -> None:
     eu, us = TWO.partitions[:8], TWO.partitions[8:]
     with pytest.raises(TopologyInvalid, match="partition 0: unknown owner"):
         check_topology(msgspec.structs.replace(TWO, partitions=us + eu))
@@ -88,7 +88,7 @@ def some_epochs() -> list[Topology]:
     return [founding, joined, grown, leaving, lost, forgotten, alone]
 
 
-def test_leaving_member_still_drains_to_another_region_if_its_own_is_recreated() -> None:
+def test_leaving_member_still_hands_over_its_data_if_its_region_is_recreated() -> None:
     leaving = some_epochs()[3]
     (last,) = [member for member in leaving.members if member.id == 4]
     newcomer = msgspec.structs.replace(last, id=6, name="newcomer", port=7999, state="")

@@ -34,7 +34,7 @@ from tests.support.records import BOOK, PEN, value
 OUTAGE_ERROR = "the server is gone"
 
 
-def test_hint_is_rejected_unless_it_is_for_an_owner_and_node_is_a_fallback() -> None:
+def test_hint_is_accepted_only_by_a_fallback_node_and_only_for_an_owner() -> None:
     keeper = HintHolder(hints=0)
     assert keeper.keep(keeper.owned_key(False), owner=1) == NOT_ASSIGNED
     assert "member 1 does not own" in keeper.hints.refusal
@@ -43,7 +43,7 @@ def test_hint_is_rejected_unless_it_is_for_an_owner_and_node_is_a_fallback() -> 
     assert keeper.hints.count == 0
 
 
-def test_reap_generation_of_a_hint_is_checked_like_that_of_a_record() -> None:
+def test_hints_are_checked_for_missed_tombstone_removals_just_like_records() -> None:
     keeper = HintHolder()
     (name,) = keeper.hinted
     key, partition = keeper.key(name), keeper.partition_of(name)
@@ -131,7 +131,7 @@ def test_corrupt_hint_is_discarded_only_when_the_disk_is_writable() -> None:
     assert keeper.hints.holds(keeper.key(keeper.hinted[1]))
 
 
-def test_hint_with_unknown_dot_of_this_node_renews_the_store_id() -> None:
+def test_node_renews_its_identity_if_a_hint_shows_that_it_lost_its_own_write() -> None:
     """Rule 4 of ``version_writer.py`` also applies to hints, which have their own local actor."""
     keeper = HintHolder(hints=0)
     for owner in (3, 4):
@@ -225,7 +225,7 @@ def test_hint_is_readdressed_to_new_owners_after_engine_outage(returns: bool) ->
 
 
 @pytest.mark.parametrize("returns", [False, True])
-def test_hint_becomes_a_record_of_the_only_owner_after_engine_outage(returns: bool) -> None:
+def test_sole_owner_turns_its_hint_into_a_record_once_storage_recovers(returns: bool) -> None:
     keeper = EngineOutageScenario(n=1)
     keeper.move((1,), (2, 3, 4), returns)
     assert record_of(keeper.store.get(keeper.key(keeper.name)) or b"") == BOOK

@@ -34,7 +34,7 @@ def enter_generation(
     harness.node.on_control(2, GenerationState(harness.partition_of(), generation, dropped))
 
 
-def test_record_from_newer_generation_is_deferred_while_replicas_are_queried() -> None:
+def test_replica_defers_writes_while_it_may_have_missed_a_tombstone_purge() -> None:
     harness = OneNode()
     assert receive_record(harness, FIFTH) == LATER
     assert (
@@ -46,7 +46,7 @@ def test_record_from_newer_generation_is_deferred_while_replicas_are_queried() -
     assert receive_record(harness, FIFTH) == OK
 
 
-def test_node_ignores_generation_of_a_partition_not_assigned_to_it() -> None:
+def test_node_ignores_tombstone_purges_in_partitions_that_it_does_not_own() -> None:
     """Otherwise the node would set aside a replica that it never had, at every start."""
     harness = OneNode(count=9)
     generations = harness.node.generations
@@ -66,7 +66,7 @@ def test_node_ignores_generation_of_a_partition_not_assigned_to_it() -> None:
 # New stores.
 
 
-def test_new_store_adopts_generation_from_fallback_node_if_no_owner_responds() -> None:
+def test_new_node_learns_of_tombstone_purges_from_a_fallback_if_no_owner_responds() -> None:
     harness = OneNode(count=4, adopts=False)
     partition = next(p for p in range(harness.ring.partitions) if harness.ring.is_owner(1, p))
     (fallback,) = harness.ring.fallbacks(partition)
@@ -91,7 +91,7 @@ def test_fallback_node_rejects_record_that_is_not_sent_as_a_hint() -> None:
 # Stores that missed a reap round.
 
 
-def test_hints_of_a_stale_partition_are_set_aside() -> None:
+def test_hints_of_a_stale_partition_are_quarantined() -> None:
     harness = OneNode(count=4)
     name = harness.owned_key(owned=False)
     key = harness.key(name)
@@ -116,7 +116,7 @@ def records_set_aside(harness: OneNode) -> list[CopyAside]:
 
 
 @pytest.mark.parametrize("late", [True, False], ids=["an ack comes late", "the put is retried"])
-def test_put_does_not_count_local_write_after_replica_is_found_stale(late: bool) -> None:
+def test_write_to_a_stale_local_replica_does_not_count_toward_the_quorum(late: bool) -> None:
     harness = OneNode().connect()
     harness.put(w=2, durability=0, counter=9)
     if not late:
@@ -159,7 +159,7 @@ def test_marking_all_partitions_stale_takes_linear_time() -> None:
     assert calls[1] < 2 * calls[0] * 1024 // 64
 
 
-def test_store_that_lost_a_write_must_catch_up_on_all_partitions() -> None:
+def test_node_that_lost_a_write_must_catch_up_on_all_partitions() -> None:
     harness = OneNode()
     catch_up = harness.node.catch_up
     for member in harness.others:

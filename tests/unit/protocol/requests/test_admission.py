@@ -171,7 +171,7 @@ def test_forwarded_requests_count_toward_the_in_flight_limit() -> None:
     assert harness.client.in_flight == 1
 
 
-def test_put_is_refused_when_too_many_unconfirmed_puts_are_remembered() -> None:
+def test_put_is_refused_when_the_deduplication_table_is_full() -> None:
     harness = OneNode(config=NodeConfig(remembered_puts_max=2)).connect()
     for _ in range(3):
         harness.put(key=b"bob", w=1, durability=0)
@@ -183,7 +183,7 @@ def test_put_is_refused_when_too_many_unconfirmed_puts_are_remembered() -> None:
     harness.client.stored()
 
 
-def test_put_is_refused_if_new_store_id_cannot_be_written_to_disk() -> None:
+def test_put_is_refused_if_the_new_node_identity_cannot_be_written_to_disk() -> None:
     harness = OneNode().restart().connect()
     harness.disk.free_bytes = 0
     harness.put(w=1, durability=0)

@@ -47,7 +47,7 @@ def cluster() -> Cluster:
     return nodes
 
 
-def test_next_owners_serve_requests_while_all_owners_are_unavailable() -> None:
+def test_future_owners_serve_requests_while_all_current_owners_are_unavailable() -> None:
     cluster = Cluster(count=6)
     cluster[1].put(value=b"book")
     cluster.sync()
@@ -73,7 +73,7 @@ def test_next_owners_serve_requests_while_all_owners_are_unavailable() -> None:
     assert sorted(cluster.values(1)) == [b"book", b"pen"]
 
 
-def test_get_from_incomplete_next_owner_warns_of_possibly_missed_writes() -> None:
+def test_get_from_an_incomplete_future_owner_warns_that_it_may_miss_writes() -> None:
     cluster = Cluster(count=6)
     partition = partition_of(cluster[1])
     initial = with_entry(cluster[1].topology, partition, owners=(1, 2, 3), fallbacks=(4, 5, 6))
@@ -118,7 +118,7 @@ def test_restart_uses_stored_topology_unless_the_file_is_newer(clean: bool) -> N
     assert newest_topology(harness.store, newer) == newer
 
 
-def test_only_address_changes_of_a_manually_edited_topology_apply_immediately() -> None:
+def test_manual_topology_edit_applies_only_its_address_changes_immediately() -> None:
     harness = OneNode()
     moved = msgspec.structs.replace(harness.topology.members[1], host="127.0.0.9")
     members = (harness.topology.members[0], moved, harness.topology.members[2])
@@ -145,7 +145,7 @@ def test_topology_file_is_used_if_stored_topology_is_missing_or_invalid(
     assert newest_topology(harness.store, harness.topology) == harness.topology
 
 
-def test_topology_fetch_that_could_not_be_sent_can_be_retried_immediately() -> None:
+def test_unsent_topology_request_can_be_retried_immediately() -> None:
     harness = OneNode()
     harness.env.unreachable[2] = None
     assert harness.node.membership.gossip.fetch_topology(2)
@@ -154,7 +154,7 @@ def test_topology_fetch_that_could_not_be_sent_can_be_retried_immediately() -> N
     assert not harness.node.membership.gossip.fetch_topology(2), "a fetch is already in flight"
 
 
-def test_new_topology_is_relayed_only_in_clusters_with_on_demand_members() -> None:
+def test_new_topology_is_relayed_only_if_the_cluster_is_not_fully_connected() -> None:
     for on_demand in ({}, {9: None}):
         harness = OneNode(count=9)
         harness.env.on_demand = on_demand

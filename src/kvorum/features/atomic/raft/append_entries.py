@@ -32,8 +32,8 @@ from kvorum.wire.framing import FrameInvalid
 # Request flag: the request includes everything up to the leader's last entry, so a receiver that
 # accepts it has the leader's entire log.
 IN_SYNC: Final = 1
-# Request flag: the leader cannot send any entries before these. If the receiver's log does not
-# connect to them, the receiver discards its log and starts again with these entries.
+# Request flag: these are the oldest entries that the leader can send. If they do not follow on from
+# the receiver's log, the receiver discards its log and starts a new one with these entries.
 LOG_START: Final = 2
 # Request flag: the leader has already applied these entries and keeps them only for change feed
 # consumers. The receiver stores them, but does not write their records.
@@ -84,13 +84,21 @@ def decode_append_entries(body: bytes) -> tuple[int, int, int, int, int, int, li
     position: i64 = HEAD_BYTES
     size: i64 = len(body)
     if size < position:
-        raise FrameInvalid("the header of a Raft AppendEntries request is truncated")
+        raise FrameInvalid(
+            "another node sent an invalid replication request (the header of a Raft "
+            "AppendEntries request is truncated); check that all nodes run compatible kvorum "
+            "versions"
+        )
     while position + LENGTH_BYTES <= size:
         start = position + LENGTH_BYTES
         position = start + u32(body, position)
         entries.append(body[start:position])
     if position != size:
-        raise FrameInvalid("the entries of a Raft AppendEntries request are truncated")
+        raise FrameInvalid(
+            "another node sent an invalid replication request (the entries of a Raft "
+            "AppendEntries request are truncated); check that all nodes run compatible "
+            "kvorum versions"
+        )
     return (
         u64(body, 0),
         u64(body, 8),
