@@ -19,7 +19,16 @@ from benchmarks.harness.micro_case import Case
 from benchmarks.harness.results import ROOT, machine
 from benchmarks.maintenance import backups, idle, importing, refill, upkeep
 from benchmarks.maintenance import small_table as beside
-from benchmarks.requests import atomic, clients, crdts, dynamodb, dynamodb_start, http, macro
+from benchmarks.requests import (
+    atomic,
+    clients,
+    crdts,
+    dynamodb,
+    dynamodb_start,
+    follow,
+    http,
+    macro,
+)
 from tests.support.requirements import requires
 
 KEYS = 2000
@@ -155,6 +164,16 @@ def test_merges_benchmark_reports_cpu_time_for_each_request_kind(tmp_path: Path)
 
     assert len(rows) == 7
     assert all(row["cpu_ms"] > 0 for row in rows)
+
+
+@pytest.mark.usefixtures("_skip_settling")
+def test_follow_benchmark_reports_costs_and_delay(tmp_path: Path):
+    plan = follow.Plan(puts=400, rounds=1, delays=3)
+
+    rows = follow.run(plan, Console(quiet=True), tmp_path)
+
+    assert len(rows) == 4
+    assert rows[-1]["median"] > 0
 
 
 def test_testing_benchmark_reports_cpu_time(tmp_path: Path):
