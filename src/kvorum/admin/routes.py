@@ -249,7 +249,7 @@ ROUTES: Final[dict[str, dict[str, AdminOperation]]] = {
         )
     },
     "/api/consumers": {
-        "GET": Operation(
+        "GET": AdminOperation(
             "consumers",
             "List the consumers that follow tables, with their backlogs",
             list[Consumer],

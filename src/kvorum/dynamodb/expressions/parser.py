@@ -1,8 +1,8 @@
 """Parses expressions into trees of operators, document paths and placeholders.
 
-Each operator or function becomes a ``OperatorCall``. An operand is another call, a document path (a tuple
-of names and indexes), or a value placeholder such as ``":v"``. A name placeholder starts with "#"
-and is an element of a path. ``Placeholders`` later substitutes the actual names and values.
+Each operator or function becomes a ``OperatorCall``. An operand is another call, a document path (a
+tuple of names and indexes), or a value placeholder such as ``":v"``. A name placeholder starts with
+"#" and is an element of a path. ``Placeholders`` later substitutes the actual names and values.
 
 As in DynamoDB, a syntax error quotes the unexpected token, and the text from the previous token to
 the next one.

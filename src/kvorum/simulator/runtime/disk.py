@@ -6,9 +6,9 @@ possibly with zeros at the end or in the middle. The directory has its state at 
 ``kvorum.storage.filesystem`` guarantees.
 
 A sync takes time, and covers only the data that had been written when it began. To model this, the
-caller takes a ``SyncSnapshot`` at the start, and later runs the sync ``as_of`` that moment. Bytes whose
-sync has failed can still be read but never become durable, which is how the kernel treats pages
-that it could not write.
+caller takes a ``SyncSnapshot`` at the start, and later runs the sync ``as_of`` that moment. Bytes
+whose sync has failed can still be read but never become durable, which is how the kernel treats
+pages that it could not write.
 """
 
 import errno
