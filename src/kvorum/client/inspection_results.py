@@ -164,7 +164,7 @@ def decode_copies(answer: LocalAnswer) -> list[LocalCopy]:
 
 
 def decode_aside(answer: AsideAnswer) -> list[AsideCopy]:
-    """Decode a node's quarantined records. Raises ``MessageInvalid`` if one is malformed."""
+    """Decode a node's stale records. Raises ``MessageInvalid`` if one is malformed."""
     return [
         AsideCopy(
             copy.key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET],

@@ -17,7 +17,7 @@ SPACE_META: Final = b"\x00"  # The node's own state, under the keys below.
 SPACE_RECORDS: Final = b"\x01"
 SPACE_HINTS: Final = b"\x02"
 BEYOND_HINTS: Final = b"\x03"  # The first key after all hints.
-# Records and hints that were quarantined because their replica missed a tombstone removal. The
+# Records and hints that were set aside because their replica missed a tombstone removal. The
 # original key follows this prefix.
 SPACE_ASIDE: Final = b"\x04"
 # Raft log entries, keyed by partition (2 bytes) and log index (8 bytes).
@@ -32,7 +32,7 @@ KEY_FLUSHED: Final = b"\0\0moved"
 
 # Keys of the protocol. ``KEY_*`` are single keys, and ``SPACE_*`` are prefixes that are followed by
 # a number or an id.
-# The number of records that were quarantined because their replica was stale (u64 BE).
+# The number of records that were set aside because their replica was stale (u64 BE).
 KEY_ASIDE: Final = b"\x00aside"
 # The end time of the last backup, and the interval between backups (seconds, u64 each).
 KEY_BACKUP: Final = b"\x00backup"

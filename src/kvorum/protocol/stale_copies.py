@@ -42,23 +42,23 @@ from kvorum.wire.messages.stale_copies import (
     StaleCopyRequest,
 )
 
-# Maximum size in bytes of one page in a listing of quarantined records. A page always has at least
+# Maximum size in bytes of one page in a listing of stale records. A page always has at least
 # one record.
 PAGE_BYTES_MAX: Final = 256 << 10
-# If the disk or the storage engine fails while records are being quarantined, the work is retried
+# If the disk or the storage engine fails while records are being set aside, the work is retried
 # after this pause.
 RETRY_PAUSE_US: Final = 100_000
 
 
 class StaleCopies(Task):
-    """Quarantines (sets aside) the records of stale replicas, and serves them to operators."""
+    """Sets aside the records of stale replicas, and serves them to operators."""
 
     __slots__ = ("_allowance", "_core", "_is_paused", "_moving", "_store", "count")
 
     def __init__(self, core: Core) -> None:
         self._core = core
         self._store = core.store
-        # For each partition whose records are being quarantined, the ``_move`` generator that does
+        # For each partition whose records are being set aside, the ``_move`` generator that does
         # the work.
         self._moving: dict[int, Iterator[int]] = {}
         # How much work the current step may do, in units of the background budget (about one
@@ -67,14 +67,14 @@ class StaleCopies(Task):
         # Whether the work is paused after a failure of the disk or the storage engine. A timer ends
         # the pause.
         self._is_paused = False
-        # Number of records and hints that were quarantined because their replica was stale,
+        # Number of records and hints that were set aside because their replica was stale,
         # including those from before the last restart.
         self.count = int.from_bytes(core.store.get(KEY_ASIDE) or b"", "big")
 
-    # Quarantining the records of stale replicas.
+    # Setting aside the records of stale replicas.
 
     def begin(self, partition: int, generation: int, dropped: int) -> None:
-        """Start quarantining the records of a partition whose replica is stale.
+        """Start setting aside the records of a partition whose replica is stale.
 
         Afterwards the empty replica continues under the reap generation ``generation``.
         """
@@ -93,7 +93,7 @@ class StaleCopies(Task):
             feature.on_data_lost([partition])
 
     def end(self, partition: int) -> None:
-        """Stop quarantining a partition's records, because the partition has left this node."""
+        """Stop setting aside a partition's records, because the partition has left this node."""
         self._moving.pop(partition, None)
 
     @override
@@ -104,14 +104,14 @@ class StaleCopies(Task):
         return next(next(iter(self._moving.values())))
 
     def _move(self, partition: int, generation: int, dropped: int) -> Iterator[int]:
-        """Quarantine a stale partition's records, then its hints. Yields the cost of each step."""
+        """Set aside a stale partition's records, then its hints. Yields the cost of each step."""
         core = self._core
         for space in (SPACE_RECORDS, SPACE_HINTS):
             bounds = partition_range(partition, core.ring.shift, space)
             scanner = Scanner(self._store, *bounds)
             while (rows := self._read(scanner)) != []:
                 yield self._pause() if rows is None else self._move_rows(space, rows)
-            # Delete whatever is left in the key range. All readable records have been quarantined,
+            # Delete whatever is left in the key range. All readable records have been set aside,
             # so only damaged ones remain.
             self._store.drop_range(*bounds)
         del self._moving[partition]
@@ -138,7 +138,7 @@ class StaleCopies(Task):
         self._core.background.wake(self)
 
     def _move_rows(self, space: bytes, rows: list[tuple[bytes, bytes]]) -> int:
-        """Quarantine some records or hints of a stale replica, and return the cost."""
+        """Set aside some records or hints of a stale replica, and return the cost."""
         self.set_aside(rows)
         cost = 0
         for key, held in rows:
@@ -151,7 +151,7 @@ class StaleCopies(Task):
         return cost
 
     def set_aside(self, rows: list[tuple[bytes, bytes]]) -> None:
-        """Copy these records or hints to the quarantine area. The caller removes the originals."""
+        """Store copies of these stale records or hints. The caller removes the originals."""
         for key, held in rows:
             before = self._store.get(SPACE_ASIDE + key)
             self._store.put(SPACE_ASIDE + key, _merge_stale(key, before, held) if before else held)
@@ -164,7 +164,7 @@ class StaleCopies(Task):
     # Client requests.
 
     def on_request(self, client: ClientChannel, request: StaleCopyRequest) -> None:
-        """Handle a request to list or discard the records quarantined from stale replicas."""
+        """Handle a request to list or discard the records set aside from stale replicas."""
         if isinstance(request, AsideQuery):
             self._on_query(client, request)
         else:
@@ -180,7 +180,7 @@ class StaleCopies(Task):
             rows = self._store.scan(SPACE_ASIDE + query.start, end, query.limit)
         except EngineFailed as error:
             raise Overloaded(
-                f"the storage engine cannot read the set-aside records: {error}"
+                f"the storage engine cannot read the records that were set aside as stale: {error}"
             ) from None
         copies: list[CopyAside] = []
         size = 0
@@ -211,19 +211,19 @@ class StaleCopies(Task):
 
 
 def _merge_stale(key: bytes, before: bytes, held: bytes) -> bytes:
-    """Merge two quarantined records, or two quarantined hints, of the same key."""
+    """Merge two stale records, or two stale hints, of the same key."""
     try:
         if key[:1] == SPACE_RECORDS:
             return merge_stored_records(before, held)
         return merge_hints(decode_hint(before), decode_hint(held)).encode()
     except PartitionKeyMismatch:
         # The two records cannot be merged, because one of them is damaged. Keep the one that is
-        # being quarantined now.
+        # being set aside now.
         return held
 
 
 def _as_message(key: bytes, held: bytes) -> CopyAside:
-    """Convert a quarantined record or hint to the message that is sent to clients."""
+    """Convert a stale record or hint to the message that is sent to clients."""
     if key[:1] != SPACE_HINTS:
         return CopyAside(key, partition_key_of(held), record_of(held))
     hint = decode_hint(held)

@@ -50,7 +50,7 @@ Node = Annotated[
 
 
 class StaleCopyOnNode(NamedTuple):
-    """A record that was quarantined because it is stale, and the node that stores it."""
+    """A record that was set aside because it is stale, and the node that stores it."""
 
     node: str
     table: str  # The name of the table, or its id if the table no longer exists.
@@ -173,7 +173,7 @@ def discard(
 
 
 def aside_document(entry: StaleCopyOnNode) -> dict[str, object]:
-    """Convert a quarantined record to a JSON document."""
+    """Convert a stale record to a JSON document."""
     return {
         "node": entry.node,
         "table": entry.table,
@@ -210,7 +210,7 @@ def _row(entry: StaleCopyOnNode) -> list[str]:
 
 
 class _StaleCopyScan:
-    """Pages through the quarantined records of one node, or of all nodes that respond."""
+    """Pages through the stale records of one node, or of all nodes that respond."""
 
     def __init__(self, client: Client, node: str) -> None:
         self.client = client
@@ -249,7 +249,7 @@ class _StaleCopyScan:
 def _copies_of(
     client: Client, node: str, table: TableDescription, key: bytes, sort_key: bytes
 ) -> list[StaleCopyOnNode]:
-    """Return the quarantined records of one key, including those that were hints."""
+    """Return the stale records of one key, including those that were hints."""
     record_key = engine_key(client.topology.hash_key, table.table_id, key, sort_key)
     scan = _StaleCopyScan(client, node)
     copies = [
@@ -265,7 +265,7 @@ def _copies_of(
 
 
 def _restore_values(client: Client, table: TableDescription, copies: list[StaleCopyOnNode]) -> int:
-    """Write the quarantined values that the key lacks, and return how many were written."""
+    """Write the stale values that the key lacks, and return how many were written."""
     handle = client.table(table.name)
     copy = copies[0].copy
     current = handle.get(copy.key, sort_key=copy.sort_key)
@@ -299,7 +299,7 @@ def _is_unexpired(sibling: Sibling, now: int) -> bool:
 
 
 def _discard(client: Client, entries: Iterable[StaleCopyOnNode]) -> int:
-    """Delete quarantined records from their nodes in batches, and return their number."""
+    """Delete stale records from their nodes in batches, and return their number."""
     discarded = 0
     for node, copies in groupby(entries, attrgetter("node")):
         while batch := [entry.copy for entry in islice(copies, ASIDE_PAGE_MAX)]:

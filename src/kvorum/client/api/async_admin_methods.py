@@ -413,7 +413,7 @@ class AsyncStoreCalls(BaseClient, AsyncCalls):
     async def list_aside(
         self, node: str | int, *, start: bytes = b"", limit: int = 256
     ) -> list[AsideCopy]:
-        """Return one page of the stale records that a node has quarantined ("set aside").
+        """Return one page of the stale records that a node has set aside.
 
         See ``kvorum.AsideCopy``. ``node`` is the node's name or member id. The page starts at the
         position ``start``, and has at most ``limit`` records. It never has more than 256, and can
@@ -426,7 +426,7 @@ class AsyncStoreCalls(BaseClient, AsyncCalls):
         return decode_aside(await self._run(control_requests.make_list_aside(member, start, limit)))
 
     async def discard_aside(self, node: str | int, copies: Iterable[AsideCopy]) -> int:
-        """Permanently delete stale records that a node has quarantined, and return their number.
+        """Permanently delete stale records that a node has set aside, and return their number.
 
         ``node`` is the node's name or member id, and ``copies`` are results of ``list_aside``.
         Raises ``TooLarge`` if there are more than 256.

@@ -402,7 +402,7 @@ class StoreCalls(BaseClient, Calls):
     def list_aside(
         self, node: str | int, *, start: bytes = b"", limit: int = 256
     ) -> list[AsideCopy]:
-        """Return one page of the stale records that a node has quarantined ("set aside").
+        """Return one page of the stale records that a node has set aside.
 
         See ``kvorum.AsideCopy``. ``node`` is the node's name or member id. The page starts at the
         position ``start``, and has at most ``limit`` records. It never has more than 256, and can
@@ -415,7 +415,7 @@ class StoreCalls(BaseClient, Calls):
         return decode_aside(self._run(control_requests.make_list_aside(member, start, limit)))
 
     def discard_aside(self, node: str | int, copies: Iterable[AsideCopy]) -> int:
-        """Permanently delete stale records that a node has quarantined, and return their number.
+        """Permanently delete stale records that a node has set aside, and return their number.
 
         ``node`` is the node's name or member id, and ``copies`` are results of ``list_aside``.
         Raises ``TooLarge`` if there are more than 256.

@@ -456,7 +456,7 @@ class ReapRounds(Task):
             return generations.state_of(partition)
         if generations.known(partition) < prepare.dropped:
             # This replica has missed an earlier tombstone removal, so it might contain deleted
-            # values. ``learn`` marks the replica as stale and quarantines its records.
+            # values. ``learn`` marks the replica as stale and sets aside its records.
             generations.learn(partition, prepare.generation, prepare.dropped)
             return None
         own = self._rounds.get(partition)

@@ -71,7 +71,7 @@ class ReplicaState(IntEnum):
     CATCHING_UP = 3
     SERVING = 4  # Accepts writes and serves reads.
     # The replica has missed a tombstone removal, so it might contain deleted values. Its records
-    # are being quarantined, and the replica will then be refilled from the other owners.
+    # are being set aside, and the replica will then be refilled from the other owners.
     STALE = 5
 
 

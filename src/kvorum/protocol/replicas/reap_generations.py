@@ -180,7 +180,7 @@ class ReapGenerations:
         """Adopt the reap generation that another node has reported, if it is higher than ours.
 
         Returns whether this node is at ``generation`` afterwards. If the report shows that the
-        local replica has missed a tombstone removal, its records are quarantined. Nothing happens
+        local replica has missed a tombstone removal, its records are set aside. Nothing happens
         while the store cannot accept writes, because the generation will be reported again.
         """
         partitions = self._partitions
@@ -332,7 +332,7 @@ class ReapGenerations:
                 partition = verifying.get(number)
                 if partition is not None and partition.generation < dropped <= generation:
                     # The report shows that this replica has missed a tombstone removal. ``learn``
-                    # could not quarantine the replica, because the store is not writable, so keep
+                    # could not set aside the replica, because the store is not writable, so keep
                     # the evidence for later.
                     partition.stale_proof = (generation, dropped)
         for number, partition in list(verifying.items()):
@@ -360,7 +360,7 @@ class ReapGenerations:
     def _end_verification(self) -> None:
         """Stop waiting for other nodes to confirm that the local replicas are not stale.
 
-        The unconfirmed replicas start serving. A replica that is known to be stale is quarantined
+        The unconfirmed replicas start serving. A replica that is known to be stale is set aside
         as soon as the store accepts writes.
         """
         for number, partition in list(self._partitions.verifying.items()):
@@ -467,7 +467,7 @@ class ReapGenerations:
 
     # Stale replicas.
     def _retire(self, partition: int, generation: int, dropped: int) -> None:
-        """Quarantine the local replica, because it has missed a tombstone removal.
+        """Set aside the local replica, because it has missed a tombstone removal.
 
         ``dropped`` is the reap generation in which that removal took place.
         """

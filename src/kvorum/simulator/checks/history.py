@@ -257,7 +257,7 @@ class History(OutcomeObserver):
             # the hinted record.
             owners = ring.owners(number)
         elif hint is None and process.node.partitions.current[number] < 0:
-            # The node's replica was stale, so the hint was quarantined with the rest of the
+            # The node's replica was stale, so the hint was set aside with the rest of the
             # partition.
             self.on_destroyed(process.machine, key)
             return
@@ -478,7 +478,7 @@ class History(OutcomeObserver):
         """Check that a deleted value does not reappear after its tombstone was removed (reaped).
 
         A node whose disk was rolled back to a time before the removal is exempt, because that node
-        quarantines its stale replica as soon as it learns of the removal.
+        sets aside its stale replica as soon as it learns of the removal.
         """
         history = self.keys.get(key)
         value = Value(mint.encoded)

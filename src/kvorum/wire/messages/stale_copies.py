@@ -1,11 +1,11 @@
-"""Messages about stale copies: records that a node quarantined because its replica was stale.
+"""Messages about stale copies: records that a node set aside because its replica was stale.
 
 A replica is stale if it has missed a round of tombstone removal, so that it may contain deleted
 values.
 
 A client sends these requests to the node that stores the stale copies. A stale copy is identified
 by the original engine key of its record or hint, together with the record's digest. The digest
-changes if more data is quarantined under the same key.
+changes if more data is set aside under the same key.
 """
 
 from typing import Final
@@ -14,12 +14,12 @@ import msgspec
 
 from kvorum.wire.messages import Message
 
-# The maximum number of quarantined records on one page or in one ``AsideDiscard``.
+# The maximum number of stale records on one page or in one ``AsideDiscard``.
 ASIDE_PAGE_MAX: Final = 256
 
 
 class CopyAside(msgspec.Struct, array_like=True, gc=False):
-    """A record that was quarantined because its replica was stale.
+    """A record that was set aside because its replica was stale.
 
     It is never returned by a get and never replicated.
     """
@@ -32,7 +32,7 @@ class CopyAside(msgspec.Struct, array_like=True, gc=False):
 
 
 class AsideQuery(Message, tag=90):
-    """Client to node: lists the quarantined records of stale replicas, from ``start`` on.
+    """Client to node: lists the records that were set aside as stale, from ``start`` on.
 
     The response is ``AsideAnswer``.
     """
@@ -50,7 +50,7 @@ class AsideAnswer(Message, tag=91):
 
 
 class AsideDiscard(Message, tag=92):
-    """Client to node: permanently deletes quarantined records of stale replicas.
+    """Client to node: permanently deletes records that were set aside as stale.
 
     The response is ``AsideDiscarded``.
     """
@@ -64,7 +64,7 @@ class AsideDiscarded(Message, tag=93):
     """The response to ``AsideDiscard``."""
 
     request: int
-    count: int  # The number of quarantined records that were deleted.
+    count: int  # The number of stale records that were deleted.
 
 
 StaleCopyRequest = AsideQuery | AsideDiscard
