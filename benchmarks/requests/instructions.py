@@ -52,7 +52,7 @@ TURNS: Final = (5, 45)
 HANDLERS: Final = (Node.on_client, BatchServer.on_batch, Link.take_frames, Link.on_responses)
 PROGRAM: Final = """
 import gc, sys
-from benchmarks import coordination
+from benchmarks.requests import coordination
 gc.disable()  # Collections would happen at different points in each run.
 with getattr(coordination, sys.argv[1]).prepare() as repeat:
     repeat(int(sys.argv[2]))
