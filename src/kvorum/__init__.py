@@ -234,7 +234,9 @@ def _spans(tracing: object) -> "Spans | None":
     if tracing is None:
         setting = bare(os.environ.get("KVORUM_TRACING", "")).lower()
         if setting not in ("", "0", "false", "1", "true"):
-            raise BadRequest(f"KVORUM_TRACING={setting}: must be 1 to enable tracing, or 0")
+            raise BadRequest(
+                f"KVORUM_TRACING={setting}: must be 1 to enable tracing, or 0 to disable it"
+            )
         tracing = setting in ("1", "true")
     if tracing is False:
         return None
@@ -242,8 +244,9 @@ def _spans(tracing: object) -> "Spans | None":
         from kvorum.client.telemetry.spans import Spans
     except ModuleNotFoundError as error:
         raise BadRequest(
-            "tracing is switched on by tracing= or KVORUM_TRACING, but OpenTelemetry is not "
-            "installed: run pip install opentelemetry-sdk, or switch tracing off"
+            "tracing is switched on by the tracing argument or by KVORUM_TRACING, but "
+            "OpenTelemetry is not installed: run `pip install opentelemetry-sdk`, or switch "
+            "tracing off"
         ) from error
     return Spans(None if tracing is True else tracing, __version__)
 

@@ -11,8 +11,8 @@ PURE: Final = "pure Python"
 BUILD: Final = "compiled" if ACTIVE.is_compiled else PURE
 SOFTWARE: Final = f"kvorum {__version__} ({BUILD})"  # Nodes report this to peers and clients.
 COMPILE_ADVICE: Final = (
-    "Pure Python needs two to three times the CPU time of the compiled build. "
-    "For production, run kvorum compile and restart the node."
+    "Pure Python needs two to three times the CPU time of the compiled build. For production, "
+    "run `kvorum compile` and restart the node."
 )
 
 

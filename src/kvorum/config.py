@@ -128,21 +128,26 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         ),
         "replace_after_s": (
             "Time that a node may be unreachable before its data is re-replicated to other "
-            "nodes. 0 disables this."
+            "nodes. If 0, this never happens automatically."
         ),
     },
     "Requests": {
         "partition_key_bytes_max": "Maximum size of a partition key.",
         "sort_key_bytes_max": "Maximum size of a sort key. 0 disallows sort keys.",
-        "context_bytes_max": "Maximum size of the causal context in a request.",
+        "context_bytes_max": (
+            "Maximum size of the context in a request. The context tells the node which "
+            "versions of a key the client has read."
+        ),
         "requests_in_flight_max": (
-            "Maximum number of requests in progress for all clients, including forwarded requests."
+            "Maximum total number of requests in progress on this node, including requests that "
+            "other nodes forwarded to it."
         ),
         "requests_in_flight_per_client_max": (
             "Maximum number of requests in progress on one client connection."
         ),
         "client_output_bytes_max": (
-            "Size of a client's unread responses at which the node pauses that client's requests."
+            "If a client has this many bytes of responses that it has not read yet, the node "
+            "pauses that client's requests."
         ),
         "unread_timeout_ms": (
             "Time after which a client that does not read its responses is disconnected."
@@ -156,7 +161,7 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
             "the put twice."
         ),
         "stop_timeout_ms": "Time that a stopping node waits for requests in progress to finish.",
-        "http_head_bytes_max": "Maximum combined size of the path and headers of an HTTP request.",
+        "http_head_bytes_max": "Maximum combined size of the URL path and the headers in an HTTP request.",
         "http_body_bytes_max": (
             "Maximum combined size of the bodies of all HTTP requests in progress."
         ),
@@ -176,8 +181,8 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         ),
         "hint_bytes_per_peer_max": (
             "Maximum size of the hints (writes held for later delivery) that this node accepts "
-            "for one unavailable node. The limit can be exceeded when rebalancing reassigns "
-            "existing hints to the unavailable node."
+            "for one unavailable node. Rebalancing can cause the limit to be exceeded, because "
+            "it may readdress stored hints to that node."
         ),
         "background_latency_limit_ms": (
             "Target for the 99th percentile of request latency. The node slows down background "
@@ -189,15 +194,18 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         "background_share_max_percent": "Maximum share of the node's time for background work.",
         "exchange_interval_ms": (
             "Interval at which the node compares its records with another replica "
-            "(anti-entropy), as long as no differences are found."
+            "(anti-entropy). This interval applies while the comparisons find no differences."
         ),
-        "scrub_interval_s": "Period in which the node reads and verifies every stored record once.",
+        "scrub_interval_s": (
+            "Time that the node takes for one background pass in which it reads and verifies "
+            "every stored record."
+        ),
         "reap_interval_ms": (
             "Interval between checks for tombstones (delete markers) that can be removed."
         ),
         "consumer_notes_max": (
-            "Number of changed keys that the node remembers for each consumer of follow() in each "
-            "partition. It finds further changes by scanning the partition."
+            "Number of changed keys that the node remembers, per partition, for each change "
+            "feed consumer. If more keys change, the node finds them by scanning the partition."
         ),
         "flush_bytes": (
             "Amount of buffered writes that triggers a flush to the storage engine. The "
@@ -212,20 +220,20 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         "peer_queue_bytes_max": "Maximum size of the data that is queued for one other node.",
         "batch_bytes_max": "Maximum size of a batch of requests to another node.",
         "large_bytes": (
-            "Record size above which replication uses a separate connection, so that small "
-            "records are not delayed."
+            "Records larger than this size are replicated over a separate connection, so that "
+            "they do not delay small records."
         ),
         "probe_interval_ms": (
             "Interval between probes of the failure detector. Each probe goes to one other node."
         ),
         "probe_timeout_ms": (
-            "Time to wait for the response to a probe before other nodes are asked to probe "
-            "as well."
+            "Time to wait for a node to respond to a probe of the failure detector. After this "
+            "time, other nodes are asked to probe the unresponsive node."
         ),
         "indirect_probes": "Number of other nodes that are asked to probe an unresponsive node.",
         "suspicion_factor": (
-            "Sets the timeout after which a node is declared down when several nodes suspect "
-            "that it is down. The timeout is this factor times probe_interval_ms, and grows "
+            "Controls how soon an unresponsive node is declared down once several nodes suspect "
+            "that it has failed. The delay is this factor times probe_interval_ms, and grows "
             "with the logarithm of the cluster size."
         ),
         "suspicion_max_factor": (
@@ -233,18 +241,19 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
             "suspicion_factor is multiplied by this factor."
         ),
         "push_pull_interval_ms": (
-            "Interval between full exchanges of membership state with one other node."
+            "Interval at which the node exchanges its full list of members and their states "
+            "with one other node."
         ),
         "gossip_bytes_max": (
             "Maximum size of the gossip (membership updates) in one message between nodes."
         ),
         "mesh_members_max": (
-            "Largest cluster in which all nodes stay connected to each other. In a larger "
-            "cluster, a node stays connected to the nodes with which it shares data, and to "
-            "a few others."
+            "Maximum number of nodes for which every node stays connected to every other node. "
+            "In a larger cluster, a node stays connected to the nodes with which it shares "
+            "data, and to a few others."
         ),
         "peer_dead_timeout_ms": (
-            "Time without any data from another node after which the connection is closed."
+            "The connection to another node is closed if no data arrives on it for this long."
         ),
         "reconnect_first_ms": "Initial delay before reconnecting to another node.",
         "reconnect_last_ms": (
@@ -297,7 +306,7 @@ def check_config(config: NodeConfig) -> None:
     if config.batch_bytes_max > config.frame_bytes_max // 4:
         raise SettingsInvalid(
             f"batch_bytes_max must be at most {config.frame_bytes_max // 4}, because other nodes "
-            "do not accept larger frames. Raising value_bytes_max also raises this limit"
+            "do not accept larger messages. Raising value_bytes_max also raises this limit"
         )
     if config.reconnect_last_ms < config.reconnect_first_ms:
         raise SettingsInvalid("reconnect_last_ms must be at least reconnect_first_ms")

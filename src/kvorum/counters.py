@@ -31,8 +31,8 @@ MEANINGS: Final[dict[str, str]] = {
     ),
     "retries_known": "retried puts that this node remembered, and so did not apply twice",
     "retries_found": (
-        "retried puts that were not applied twice, because the key already held the value "
-        "that an earlier attempt wrote through another node"
+        "retried puts that were not applied again, because an earlier attempt through another "
+        "node had already stored the value"
     ),
     "retries_expired": (
         "retried puts that arrived later than retry_window_ms after their first attempt"
@@ -44,24 +44,28 @@ MEANINGS: Final[dict[str, str]] = {
         "stored"
     ),
     "read_repairs": "records sent to stale replicas by read repair",
-    "own_repairs": "records of this node that read repair updated",
-    "hedged_gets": "gets that queried an additional replica because another one was slow",
-    "silences": (
-        "times that a peer did not respond within the timeout derived from its usual response time"
-    ),
-    "resent_puts": "puts that were resent to an owner after a lost connection",
+    "own_repairs": "out-of-date records on this node that were updated by read repair",
+    "hedged_gets": "gets that queried an additional replica because a replica was slow to respond",
+    "silences": ("times that another node took much longer to respond than it usually does"),
+    "resent_puts": "puts that were sent to a replica again because the connection to it had been lost",
     "hints_sent": (
-        "hinted writes sent to fallback nodes, which hold them for an unreachable replica"
+        "writes that were sent to a fallback node, which holds them until an unreachable "
+        "replica is back (hinted handoff)"
     ),
     "hint_refusals_met": (
-        "hinted writes that a fallback node refused because its hint storage was full"
+        "writes for an unreachable replica that a fallback node refused to hold, because its "
+        "storage for such writes (hints) was full"
     ),
     "fallback_puts": (
-        "puts that this node coordinated as a fallback node because no owner responded"
+        "puts that this node coordinated although it does not own the key, because none of the "
+        "key's owners responded"
     ),
-    "fallback_reads": "reads sent to fallback nodes",
+    "fallback_reads": "reads sent to fallback nodes, which stand in for unreachable replicas",
     "hints_taken": "hints (writes held for an unreachable node) that this node stored",
-    "hints_refused": "hints that this node refused because its hint storage was full",
+    "hints_refused": (
+        "hints (writes held for an unreachable node) that this node refused because its hint "
+        "storage was full"
+    ),
     "hints_offered": (
         "attempts to deliver a hint (a write held for an unreachable node) to that node, "
         "including retries"
@@ -74,32 +78,40 @@ MEANINGS: Final[dict[str, str]] = {
         "hints (writes held for an unreachable node) that were lost to disk corruption"
     ),
     "hints_shed": (
-        "hints that were dropped to make room for new ones; enough replicas already had "
-        "these writes"
+        "hints (writes held for an unreachable node) that were dropped to make room for new "
+        "hints; enough replicas already had the dropped writes"
     ),
     "hints_handed": (
         "hints (writes held for an unreachable node) that were delivered to that node and "
         "are on its disk"
     ),
-    "replica_puts": (
-        "records that this node received as a replica from the nodes that coordinate writes"
+    "replica_puts": ("records that other nodes sent to this node to replicate a write"),
+    "replica_merges": (
+        "records received from other nodes that had to be merged with the stored record, "
+        "because neither was newer"
     ),
-    "replica_merges": "records from coordinators that were merged with another version",
-    "replica_gets": "reads that this node served as a replica to the nodes that coordinate gets",
-    "replica_refusals": "requests from coordinators that this node refused",
+    "replica_gets": (
+        "reads that this node served as a replica, at the request of a node that coordinated a get"
+    ),
+    "replica_refusals": (
+        "requests that this node refused as a replica; they came from nodes that coordinate "
+        "client requests"
+    ),
     "quarantined": "corrupt records found",
     "incarnations_ended": (
-        "times that this node may have lost writes, and so chose a new identifier for the "
-        "versions that it creates"
+        "times that this node detected that it might have lost writes; each time, it labels "
+        "later writes with a new identifier, so that they cannot be mistaken for the lost ones"
     ),
     "clock_refusals": "puts that were refused because this node's clock is skewed",
     "overloads": "requests and connections that were refused because a limit was reached",
     "bad_frames": "connections that were closed because of malformed data",
     "handshakes_refused": "connections that were refused during the handshake",
-    "logins_refused": "authentication attempts with an invalid or revoked key",
-    "not_allowed": "requests that were refused because the user lacked a right",
+    "logins_refused": "authentication attempts with an invalid or revoked access key",
+    "not_allowed": "requests that were refused because the user lacked the required permission",
     "throttled": "requests that were refused because their user or table exceeded its rate limit",
-    "log_refusals": "writes to the write-ahead log that the disk refused",
+    "log_refusals": (
+        "failed attempts to write to the write-ahead log, for example because the disk was full"
+    ),
     "peer_connects": "connections to peers that were established",
     "peer_losses": "connections to peers that were lost",
     "dropped_records": "records of dropped tables that were removed",
@@ -112,43 +124,55 @@ MEANINGS: Final[dict[str, str]] = {
         "another replica"
     ),
     "exchange_narrowed": (
-        "comparisons of Merkle trees to find the records that differ on another owner"
+        "times that this node compared Merkle trees (hashes of the data) with another replica "
+        "to find the records that differ"
     ),
     "exchange_leaves": (
         "key ranges (Merkle tree leaves) that anti-entropy compared record by record"
     ),
-    "exchange_sent": "records that anti-entropy sent to owners that lacked them",
+    "exchange_sent": "records that anti-entropy sent to replicas that lacked them",
     "exchange_bytes": "bytes of the records that anti-entropy sent",
     "exchange_received": "records received in anti-entropy comparisons that this node started",
     "caught_up": "partitions in which this node finished catching up",
-    "records_scanned": "records read in the background to verify them or their Merkle tree",
+    "records_scanned": (
+        "records that were read in the background to check them for corruption or to check "
+        "their hashes in the Merkle tree"
+    ),
     "leaves_mended": (
-        "errors corrected in Merkle trees and key statistics; report a bug if this is not 0"
+        "errors that this node found and corrected in its Merkle trees (hashes of its data) or "
+        "in its statistics about keys; report a bug if this is not 0"
     ),
     "stale_generations": (
-        "records from other nodes that were refused because they could have brought deleted "
-        "data back: tombstones (delete markers) were removed after the records had been sent"
+        "records from other nodes that were refused because they might contain deleted values. "
+        "This happens if tombstones (delete markers) are removed while a record is in transit"
     ),
     "reap_rounds": "rounds of tombstone removal that this node started",
     "reap_rounds_void": "rounds of tombstone removal that ended without removing anything",
     "reaped_records": "tombstones and expired records that were removed",
     "retired_actors": (
-        "entries of former writers that were removed from the version vectors of records, to "
-        "keep them small"
+        "version vector entries that were removed from records to keep the records small; each "
+        "entry belonged to an identifier that no node writes with anymore"
     ),
-    "topologies_followed": "new topologies applied since the node started",
+    "topologies_followed": (
+        "changes to the cluster topology (members and partition owners) that this node has "
+        "applied since it started"
+    ),
     "partitions_left": "partitions that were handed over to other nodes",
     "partitions_set_aside": (
-        "partitions whose data this node stopped serving and set aside because the data was too "
-        "out of date; see `kvorum aside list`"
+        "partitions in which this node stopped serving its out-of-date records and set them "
+        "aside, because they may contain deleted values; see `kvorum aside list`"
     ),
     "records_set_aside": (
-        "records and hints that this node stopped serving and set aside because they were too stale"
+        "out-of-date records, including writes held for other nodes, that this node stopped "
+        "serving and set aside because they may contain deleted values"
     ),
     "log_claims": "leader elections that this node started in Raft groups",
     "log_leads": "leader elections that this node won in Raft groups",
     "probes": "probes sent by the failure detector",
-    "probes_failed": "probes that got no response, either directly or through other nodes",
+    "probes_failed": (
+        "probes of the failure detector that got no response, either directly or through "
+        "other nodes"
+    ),
     "indirect_probes": "requests to other nodes to probe an unresponsive member",
     "suspicions": "times that this node began to suspect that another node is down",
     "false_suspicions": (
@@ -156,7 +180,9 @@ MEANINGS: Final[dict[str, str]] = {
     ),
     "refutations": "times that this node was suspected to be down and announced that it is alive",
     "deaths_declared": "times that this node declared another node down",
-    "push_pulls": "full exchanges of membership state with another node",
+    "push_pulls": (
+        "times that this node exchanged its full list of members and their states with another node"
+    ),
 }
 
 _STEP_BITS: Final = 6

@@ -18,23 +18,32 @@ from mypy_extensions import mypyc_attr
 
 POINTS: Final[dict[str, str]] = {
     "connection.goes_on": (
-        "data delayed by a network partition is acknowledged just after the node checks the "
-        "connection"
+        "the node checks a connection, and just afterwards the peer acknowledges data that a "
+        "network partition had delayed"
     ),
     "engine.comes_back": (
         "a read fails, but the storage engine recovers before the node checks whether it is "
         "available"
     ),
-    "exchange.question_lost": "an anti-entropy request does not reach the other owner",
+    "exchange.question_lost": "an anti-entropy request does not reach the other replica",
     "exchange.record_lost": "anti-entropy fails to send a record",
-    "get.hedge_at_once": "a get immediately queries one more owner than it needs",
-    "handoff.before_send": "the node crashes between the deliveries of two hints",
-    "handoff.send_again": "a hint that was already delivered is kept and sent again",
-    "hint.before_ack": "a fallback node crashes after writing a hint but before acknowledging it",
-    "hint.before_drop": "the node crashes before it records that a hint was delivered",
+    "get.hedge_at_once": "a get immediately queries one more replica than it needs",
+    "handoff.before_send": "the node crashes between delivering two hints (writes held for an unreachable node)",
+    "handoff.send_again": (
+        "a hint (a write held for an unreachable node) is sent again although it was already "
+        "delivered"
+    ),
+    "hint.before_ack": (
+        "a node crashes after storing a hint (a write held for an unreachable node) but "
+        "before acknowledging it"
+    ),
+    "hint.before_drop": (
+        "the node delivers a hint (a write held for an unreachable node), but crashes before "
+        "it records the delivery"
+    ),
     "hint.before_shed": (
-        "the node crashes just before it evicts a hint that is no longer needed because "
-        "enough replicas have the write"
+        "the node crashes just before it discards a hint (a write held for an unreachable node) "
+        "that enough replicas already have"
     ),
     "log.sync_fails": "a successful sync of the write-ahead log is reported as failed",
     "log.write_refused": (
@@ -48,7 +57,7 @@ POINTS: Final[dict[str, str]] = {
     ),
     "reap.drop_lost": "the message that tells a replica which tombstones it may remove is lost",
     "repair.drop": "a read repair is not sent",
-    "replica.answer_later": "a replica responds to the puts of one batch by asking for a retry",
+    "replica.answer_later": "a replica postpones a batch of puts and asks the sender to retry them",
 }
 
 

@@ -41,7 +41,7 @@ def require_posix(action: str) -> None:
         raise SettingsInvalid(
             f"{action} needs Linux or macOS. On Windows, run it in WSL or in a container. The "
             "clients and commands such as `kvorum get` work on Windows, and can connect to "
-            "nodes that run there."
+            "nodes that run in WSL or in a container."
         )
 
 

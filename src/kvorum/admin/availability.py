@@ -90,8 +90,8 @@ def _outage_seen_by(
         return ""
     if not any(member.region == primary and member.id in reached for member in topology.members):
         return (
-            f", because it cannot reach the primary region, {region_name(primary)}. If that region "
-            "is lost for good, see kvorum region failover --help"
+            f", because it cannot reach the primary region, {region_name(primary)}. If the "
+            "primary region is permanently lost, see kvorum region failover --help"
         )
     extent = ""
     if without_majority < len(entries):

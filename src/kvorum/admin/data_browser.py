@@ -200,7 +200,8 @@ async def change(api: "Api", request: Request) -> HttpResponse:
         changed = await client.sets(body.table)[full_key].change(added, removed)
     else:
         raise BadRequest(
-            "`before` and `after` must both be objects (map), arrays (set) or integers (counter)"
+            "the fields `before` and `after` must have the same type: JSON objects for a map, "
+            "arrays for a set, or integers for a counter"
         )
     if changed is None:
         raise BadRequest("nothing was changed, because `before` and `after` are equal")

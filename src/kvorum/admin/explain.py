@@ -19,7 +19,7 @@ Durable = Literal["yes", "not yet", "never", "unknown"]
 PLURAL_NOUNS: Final = {
     Resolution.SET: "elements",
     Resolution.MAP: "fields",
-    Resolution.COUNTER: "parts of a sum",
+    Resolution.COUNTER: "subtotals, which add up to the counter's value",
 }
 
 

@@ -175,7 +175,10 @@ def _context_of(body: PutWish) -> bytes | None:
     if body.context is msgspec.UNSET:
         return None
     if not body.context:
-        raise BadContext("the context is empty; omit it to write without a context")
+        raise BadContext(
+            "the context is empty; send the context that a read of this key returned, or "
+            "omit it to write without a context"
+        )
     return context_from_text(body.context)
 
 

@@ -89,7 +89,8 @@ def context_from_text(text: str) -> bytes:
         context = from_base64url(text.encode())
     except ValueError:
         raise SettingsInvalid(
-            "--context is not valid; use the context that get or put prints with --json"
+            "--context is not valid; use the context that `kvorum get --json` or `kvorum put "
+            "--json` prints"
         ) from None
     if not context:
         raise SettingsInvalid("--context is empty; use --blind to write without a context")

@@ -55,8 +55,8 @@ GAUGES: Final = (
     Gauge(
         "writable",
         "writable",
-        "1 if the node accepts writes; 0 if its disk is full or has failed, or if the node is "
-        "fenced because its region was declared lost",
+        "1 if the node accepts writes; 0 if its disk is full or has failed, or if the node "
+        "refuses requests because its region was declared lost in a failover",
     ),
     Gauge("clean_start", "clean_start", "1 if the node's last shutdown was clean"),
     Gauge(
@@ -64,8 +64,15 @@ GAUGES: Final = (
         "store_starts",
         "number of times that the node has started with this data directory",
     ),
-    Gauge("topology_epoch", "topology_epoch", "epoch (version number) of the node's topology"),
-    Gauge("partitions", "partitions", "number of partitions in the ring"),
+    Gauge(
+        "topology_epoch",
+        "topology_epoch",
+        "version number (epoch) of the topology that this node uses; the topology lists the "
+        "members and the owners of each partition",
+    ),
+    Gauge(
+        "partitions", "partitions", "number of partitions into which the cluster's data is divided"
+    ),
     Gauge("partitions_owned", "partitions_owned", "partitions that this node owns"),
     Gauge("n", "copies", "replication factor (n)"),
     Gauge("tables", "tables", "number of tables in the cluster"),
@@ -80,9 +87,17 @@ GAUGES: Final = (
         "size of the write buffer: writes that are in the write-ahead log but not yet in the "
         "storage engine",
     ),
-    Gauge("hints", "hints", "hinted writes that this node holds for other nodes"),
     Gauge(
-        "hint_bytes", "hint_bytes", "size of the hinted writes that this node holds for other nodes"
+        "hints",
+        "hints",
+        "writes that this node holds for later delivery to other nodes that were unreachable "
+        "(hinted handoff)",
+    ),
+    Gauge(
+        "hint_bytes",
+        "hint_bytes",
+        "size of the writes that this node holds for later delivery to other nodes "
+        "(hinted handoff)",
     ),
     Gauge(
         "deletes_noted",
@@ -108,8 +123,8 @@ GAUGES: Final = (
     Gauge(
         "partitions_unlisted",
         "partitions_unlisted",
-        "partitions that have more tombstones (delete markers) than the node's removal queue "
-        "can hold",
+        "partitions in which some tombstones (delete markers) are not yet queued for removal, "
+        "because the queue was full",
     ),
     Gauge(
         "partitions_not_ready",
@@ -119,8 +134,8 @@ GAUGES: Final = (
     Gauge(
         "partitions_behind",
         "partitions_behind",
-        "partitions in which this node is still receiving writes that it missed, and so does "
-        "not count toward read quorums",
+        "partitions in which this node is still receiving writes that it missed; until it has "
+        "them, the node does not count toward read quorums in these partitions",
     ),
     Gauge(
         "partitions_led",
@@ -130,25 +145,26 @@ GAUGES: Final = (
     Gauge(
         "logs_behind",
         "logs_behind",
-        "Raft groups (one per partition, for atomic and DynamoDB tables) in which this node "
-        "cannot vote or cannot reach a majority",
+        "partitions in which this node cannot vote in Raft or cannot reach a majority of the "
+        "replicas; only atomic and DynamoDB tables use Raft",
     ),
     Gauge(
         "leaves_stale",
         "leaves_stale",
-        "key ranges (Merkle tree leaves, 65,536 in all) whose hashes the node must recompute "
-        "before it can compare them with other replicas",
+        "key ranges whose hashes the node must recompute before it can compare these ranges "
+        "with other replicas; there are 65,536 ranges (Merkle tree leaves) in all",
     ),
     Gauge(
         "records_aside",
         "records_aside",
-        "records that this node keeps but does not serve, because they are too out of date to "
-        "be served safely; see `kvorum aside list`",
+        "out-of-date records that this node keeps but does not serve, because they may contain "
+        "deleted values; see `kvorum aside list`",
     ),
     Gauge(
         "clock_offset",
         "clock_offset_seconds",
-        "how far the median of the other nodes' clocks is ahead of this node's clock",
+        "how far the other nodes' clocks are ahead of this node's clock (the median over those "
+        "nodes)",
         MICROSECONDS,
     ),
     Gauge(
@@ -159,8 +175,8 @@ GAUGES: Final = (
     Gauge(
         "backup_due",
         "backup_due_seconds",
-        "Unix time at which the next backup is overdue. This is 8 days after the last complete "
-        "backup, or two backup intervals after it if `kvorum backup --every` is used",
+        "Unix time at which the next backup becomes overdue: 8 days after the last complete "
+        "backup. With `kvorum backup --every INTERVAL`, the time allowed is twice the interval",
     ),
     Gauge(
         "backup_incomplete_ended",
@@ -170,14 +186,14 @@ GAUGES: Final = (
     Gauge(
         "incarnation",
         "incarnation",
-        "the node's incarnation number in the SWIM failure detector; the node increases it "
-        "whenever it refutes a suspicion that it is down",
+        "a counter that this node increases whenever it is suspected to be down and announces "
+        "that it is alive (the incarnation number of the SWIM failure detector)",
     ),
     Gauge(
         "health",
         "local_health",
-        "local health score of the failure detector; 0 is healthy, and higher values make the "
-        "node wait longer before it suspects other nodes",
+        "the failure detector's score of this node's own health; 0 is healthy, and higher "
+        "values make the node wait longer before it suspects that other nodes are down",
     ),
 )
 
@@ -199,13 +215,14 @@ PEER_GAUGES: Final = (
     Gauge(
         "queued_bytes",
         "peer_queued_bytes",
-        "bytes that are queued for the peer or are waiting for its response",
+        "size of the requests that are waiting to be sent to the peer or are waiting for its "
+        "response",
     ),
     Gauge(
         "incarnation",
         "peer_incarnation",
-        "the peer's incarnation number in the SWIM failure detector; the peer increases it "
-        "whenever it refutes a suspicion that it is down",
+        "a counter that the peer increases whenever it is suspected to be down and announces "
+        "that it is alive (the incarnation number of the SWIM failure detector)",
     ),
     Gauge(
         "believed_for",
@@ -214,16 +231,20 @@ PEER_GAUGES: Final = (
         "last changed",
         MICROSECONDS,
     ),
-    Gauge("hints", "peer_hints", "hinted writes that this node holds for the peer"),
+    Gauge(
+        "hints",
+        "peer_hints",
+        "writes that this node holds for later delivery to the peer (hinted handoff)",
+    ),
     Gauge(
         "hint_bytes",
         "peer_hint_bytes",
-        "size of the hinted writes that this node holds for the peer",
+        "size of the writes that this node holds for later delivery to the peer (hinted handoff)",
     ),
     Gauge(
         "hints_waiting",
         "peer_hints_waiting_seconds",
-        "age of the oldest hinted write for the peer",
+        "age of the oldest write that this node holds for later delivery to the peer",
         MICROSECONDS,
     ),
 )
@@ -360,17 +381,18 @@ COMPUTED: Final = (
         "histogram",
         ("operation", "table"),
         "duration of successful requests, measured at the node that received them from the "
-        "client. Some writes read the key first; that read is not included if the same node "
-        "coordinates the write",
+        "client. If a write has to read the key first, the time for that read is included only "
+        "when the write is forwarded to another node",
         _durations,
     ),
     MetricDefinition(
         "requests_total",
         "counter",
         ("operation", "table", "outcome"),
-        "requests that clients sent to this node, including those that it forwarded; the "
-        "operation is get, put, delete or range; the outcome is ok, refused, unknown, "
-        "conflict (a condition did not hold) or denied (missing right or rate limit)",
+        "requests that clients sent to this node, including those that it forwarded. The label "
+        "`operation` is get, put, delete or range. The label `outcome` is ok, refused, unknown, "
+        "conflict (the condition of a write was not met) or denied (the user lacked permission, "
+        "or a rate limit was exceeded)",
         _requests,
     ),
     MetricDefinition(
@@ -399,7 +421,7 @@ COMPUTED: Final = (
         "plain_connections",
         "gauge",
         (),
-        "open connections without TLS, if the node was started with `--secure`",
+        "open connections that do not use TLS although the node was started with `--secure`",
         _unlabeled(lambda seen: seen.node.security.plain_count if seen.node.security else 0),
     ),
     MetricDefinition(
@@ -428,7 +450,8 @@ COMPUTED: Final = (
         "background_work_total",
         "counter",
         (),
-        "units of background work done",
+        "background work done, such as anti-entropy, measured in estimated microseconds of CPU "
+        "time",
         _unlabeled(lambda seen: seen.node.turns.node.background.spent),
     ),
     MetricDefinition(
@@ -471,7 +494,8 @@ COMPUTED: Final = (
         "copies_missing",
         "gauge",
         (),
-        "partitions of which this node's replica is incomplete; falls to 0 as the node catches up",
+        "partitions for which this node does not have all of the data yet; the number falls to "
+        "0 as the node catches up",
         _unlabeled(_copies_missing),
     ),
     MetricDefinition(
@@ -485,8 +509,8 @@ COMPUTED: Final = (
         "peer_equal_seconds",
         "gauge",
         ("peer",),
-        "time for which anti-entropy has found no differences between this node's records and "
-        "the peer's; absent if the records differ or have not been compared",
+        "how long this node and the peer have had identical records, according to anti-entropy; "
+        "absent if the records differ or have not been compared",
         _equal,
     ),
     MetricDefinition(
@@ -527,9 +551,10 @@ DYNAMODB: Final = (
         "dynamodb_requests_total",
         "counter",
         ("operation", "outcome", "error"),
-        "requests to the DynamoDB port; the outcome is `ok`, `client_error` (status 4xx), "
-        "`server_error` (status 5xx) or `disconnected` (the client left first), and `error` is the "
-        "error's name, such as `ConditionalCheckFailedException`",
+        "requests to the DynamoDB port. The label `outcome` is `ok`, `client_error` (status "
+        "4xx), `server_error` (status 5xx) or `disconnected` (the client disconnected before "
+        "the response). The label `error` is the error's name, such as "
+        "`ConditionalCheckFailedException`",
         lambda seen: dynamodb_metrics.request_samples(seen.node.turns.env.counters),
     ),
     MetricDefinition(
@@ -575,8 +600,9 @@ CONSUMERS: Final = (
         "consumer_backlog_keys",
         "gauge",
         ("table", "consumer"),
-        "keys that are known to await delivery to a consumer, in the partitions whose first owner "
-        "is this node; absent if the number is unknown",
+        "changed keys that are known to be waiting for delivery to a change feed consumer. Each "
+        "partition is counted only by the first node in its list of owners. Absent if the "
+        "number is unknown",
         _consumer_backlogs,
     ),
     MetricDefinition(
@@ -590,8 +616,8 @@ CONSUMERS: Final = (
         "consumer_idle_seconds",
         "gauge",
         ("table", "consumer"),
-        "time since a consumer last asked this node for changes; infinite if it has not asked "
-        "since the node started",
+        "time since a change feed consumer last asked this node for changes; infinite if the "
+        "consumer has not asked since the node started",
         _consumer_idle_times,
     ),
 )

@@ -73,7 +73,10 @@ def _node_obstacles(topology: Topology, status: StatusAnswer) -> Iterator[str]:
         # It finds out about missed writes only after it has heard from its peers.
         yield f"started less than {duration_text(STARTUP_GRACE_US)} ago"
     if status.topology_epoch != topology.epoch:
-        yield f"uses topology epoch {status.topology_epoch} instead of {topology.epoch}"
+        yield (
+            f"uses version {status.topology_epoch} of the cluster topology instead of version "
+            f"{topology.epoch}"
+        )
     if status.partitions_not_ready:
         yield f"does not serve {counted(status.partitions_not_ready, 'partition')} yet"
     if incomplete := partitions_catching_up(status):
@@ -81,7 +84,10 @@ def _node_obstacles(topology: Topology, status: StatusAnswer) -> Iterator[str]:
     if status.logs_behind:
         yield raft_problem_text(status)
     if status.leaves_stale:
-        yield "is rebuilding its Merkle trees, which other nodes need in order to catch up"
+        yield (
+            "is rebuilding its Merkle trees (hashes of its data), which other nodes need in "
+            "order to catch up"
+        )
 
 
 def _peer_obstacles(status: StatusAnswer, unreachable: list[str]) -> Iterator[str]:

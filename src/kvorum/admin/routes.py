@@ -147,11 +147,13 @@ _RECORDS: Final = (
     _table,
     _encoding,
     query("start", schema_of(str), "The first sort key of the range."),
-    query("end", schema_of(str), "The end of the range, which is excluded."),
+    query(
+        "end", schema_of(str), "The sort key at which the range ends. This sort key is excluded."
+    ),
     query(
         "reverse",
         {"type": "integer", "minimum": 0, "maximum": 1},
-        "1 returns the records in descending order.",
+        "Set to 1 to return the records in descending order.",
     ),
     query(
         "limit",
@@ -195,7 +197,7 @@ ROUTES: Final[dict[str, dict[str, AdminOperation]]] = {
             "List the node's recent log events",
             list[ShownEvent],
             Api.events,
-            [_after("Return only events with a higher number than this.")],
+            [_after("Return only events whose sequence number is higher than this value.")],
         )
     },
     "/api/status": {
@@ -224,7 +226,12 @@ ROUTES: Final[dict[str, dict[str, AdminOperation]]] = {
             "Get request counts and latencies for the last hour",
             History,
             Api.history,
-            [_after("Return only intervals that begin after this Unix time in microseconds.")],
+            [
+                _after(
+                    "Return only time intervals that begin after this time (Unix time in "
+                    "microseconds)."
+                )
+            ],
             _CLUSTER_ERRORS,
         )
     },
@@ -251,7 +258,7 @@ ROUTES: Final[dict[str, dict[str, AdminOperation]]] = {
     "/api/consumers": {
         "GET": AdminOperation(
             "consumers",
-            "List the consumers that follow tables, with their backlogs",
+            "List the consumers of change feeds, with their backlogs",
             list[Consumer],
             Api.consumers,
             (),
@@ -266,7 +273,7 @@ ROUTES: Final[dict[str, dict[str, AdminOperation]]] = {
     "/api/records": {
         "GET": AdminOperation(
             "records",
-            "List the records of a partition key",
+            "List the records that share a partition key",
             Records,
             show_records,
             _RECORDS,
@@ -276,7 +283,7 @@ ROUTES: Final[dict[str, dict[str, AdminOperation]]] = {
     "/api/delete": {
         "POST": AdminOperation(
             "delete",
-            "Delete the versions of a key that an earlier read returned",
+            "Delete those versions of a key that were returned by an earlier read",
             Stored,
             delete,
             (),

@@ -148,7 +148,7 @@ class AdminPort(HttpServer):
     def _answer_other(self, connection: HttpConnection, method: str, path: str) -> HttpExchange:
         """Respond to OPTIONS, and refuse unknown paths and methods."""
         if path != "*" and path not in ROUTES:
-            raise HttpProblem("not_found", "the admin port has no such path")
+            raise HttpProblem("not_found", "this URL path does not exist on the admin port")
         known = ["GET", "POST"] if path == "*" else [*ROUTES[path]]
         if "GET" in known:
             known.append("HEAD")

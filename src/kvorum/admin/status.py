@@ -100,14 +100,14 @@ def faults_of(answer: StatusAnswer | KvorumError, absent: Container[str] = ()) -
     ]
     faults += [
         f"has postponed removing tombstones in {counted(partitions, 'partition')}, because node "
-        f"{name} missed the last attempt; requests are not affected"
+        f"{name} did not take part in the last attempt; requests are not affected"
         for name, partitions in answer.reaping_blocked.items()
         if name not in absent
     ]
     if answer.records_aside:
         faults.append(
             f"has set aside {counted(answer.records_aside, 'stale record')} that it will not "
-            "serve; see `kvorum aside list`"
+            "serve, because stale records may contain deleted values; see `kvorum aside list`"
         )
     faults += [_belief_text(peer) for peer in peers if peer.belief not in ("", "alive")]
     faults += [
