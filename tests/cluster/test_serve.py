@@ -52,7 +52,7 @@ def test_serve_and_status_say_once_that_a_node_is_not_compiled(monkeypatch):
         monkeypatch.setenv("KVORUM_NODES", cluster.addresses[0])
         status = kvorum("status").out
         [event] = [e for e in log_events(cluster.processes["a"]) if e["event"] == "not_compiled"]
-    assert "run kvorum compile" in event["advice"]
+    assert "run `kvorum compile`" in event["advice"]
     assert "not compiled: a, b. " in status
     assert status.count("kvorum compile") == 1
 

@@ -20,7 +20,7 @@ def test_outage_is_reported_only_in_the_region_that_cannot_reach_the_primary() -
         assert outages_seen_at(cluster, "a") == []
         assert outages_seen_at(cluster, "d") == [
             f"{OUTAGE} in region us, because it cannot reach the primary region, eu. "
-            "If that region is lost for good, see kvorum region failover --help."
+            "If the primary region is permanently lost, see kvorum region failover --help."
         ]
         cluster.heal()
         assert outages_seen_at(cluster, "d") == []

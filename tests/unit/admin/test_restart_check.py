@@ -69,7 +69,7 @@ def test_restart_is_safe_in_a_healthy_cluster(topology: Topology) -> None:
     [
         ({"writable": False, "unwritable_reason": "disk full"}, "refuses writes: disk full"),
         ({"uptime": 1}, "started less than 5 s ago"),
-        ({"topology_epoch": 9}, "uses topology epoch 9"),
+        ({"topology_epoch": 9}, "uses version 9 of the cluster topology"),
         ({"partitions_not_ready": 1}, "does not serve 1 partition yet"),
         ({"partitions_behind": 2}, "is catching up in 2 partitions"),
         ({"logs_behind": 2}, "cannot vote or cannot reach a majority in 2 Raft groups"),
