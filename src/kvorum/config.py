@@ -161,7 +161,9 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
             "the put twice."
         ),
         "stop_timeout_ms": "Time that a stopping node waits for requests in progress to finish.",
-        "http_head_bytes_max": "Maximum combined size of the URL path and the headers in an HTTP request.",
+        "http_head_bytes_max": (
+            "Maximum combined size of the URL path and the headers in an HTTP request."
+        ),
         "http_body_bytes_max": (
             "Maximum combined size of the bodies of all HTTP requests in progress."
         ),

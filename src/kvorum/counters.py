@@ -47,7 +47,9 @@ MEANINGS: Final[dict[str, str]] = {
     "own_repairs": "out-of-date records on this node that were updated by read repair",
     "hedged_gets": "gets that queried an additional replica because a replica was slow to respond",
     "silences": ("times that another node took much longer to respond than it usually does"),
-    "resent_puts": "puts that were sent to a replica again because the connection to it had been lost",
+    "resent_puts": (
+        "puts that were sent to a replica again because the connection to it had been lost"
+    ),
     "hints_sent": (
         "writes that were sent to a fallback node, which holds them until an unreachable "
         "replica is back (hinted handoff)"

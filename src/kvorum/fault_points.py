@@ -28,7 +28,9 @@ POINTS: Final[dict[str, str]] = {
     "exchange.question_lost": "an anti-entropy request does not reach the other replica",
     "exchange.record_lost": "anti-entropy fails to send a record",
     "get.hedge_at_once": "a get immediately queries one more replica than it needs",
-    "handoff.before_send": "the node crashes between delivering two hints (writes held for an unreachable node)",
+    "handoff.before_send": (
+        "the node crashes between delivering two hints (writes held for an unreachable node)"
+    ),
     "handoff.send_again": (
         "a hint (a write held for an unreachable node) is sent again although it was already "
         "delivered"
