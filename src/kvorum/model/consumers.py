@@ -78,7 +78,7 @@ def consumer_name_error(name: object) -> str:
         return ""
     return (
         f"consumer name {name!r}: must be 1 to 128 characters, each a letter of the English "
-        "alphabet, a digit, or one of _ . -"
+        "alphabet, a digit, an underscore, a dot or a hyphen"
     )
 
 

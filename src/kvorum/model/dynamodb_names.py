@@ -56,11 +56,11 @@ def native_write_refusal(name: str) -> str:
     parts = parse_storage_name(name)
     if parts is None:
         return (
-            f"table {name!r} stores the definitions of the DynamoDB tables, and a native write "
-            "would corrupt them; nothing was written. Use the DynamoDB API"
+            f"table {name!r} stores the definitions of the DynamoDB tables, and writing to it "
+            "directly would corrupt them; nothing was written. Use the DynamoDB API"
         )
     return (
-        f"table {name!r} stores the DynamoDB table {parts.table}, and a native write would corrupt "
-        "its items or indexes; nothing was written. Use the DynamoDB API, or kvorum import FILE "
-        f"--table {PREFIX}{parts.table}"
+        f"table {name!r} stores the DynamoDB table {parts.table}, and writing to it directly "
+        "would corrupt its items or indexes; nothing was written. Use the DynamoDB API, or "
+        f"`kvorum import FILE --table {PREFIX}{parts.table}`"
     )

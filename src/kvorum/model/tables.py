@@ -115,12 +115,22 @@ class TableChanges(TypedDict, total=False):
     durability: (
         Annotated[
             DurabilityName,
-            Meta(description="How many of the w replicas must have the write on disk."),
+            Meta(
+                description="How many of the replicas that acknowledge a write must have it on disk."
+            ),
         ]
         | None
     )
     sloppy: (
-        Annotated[bool, Meta(description="Whether fallback nodes may count toward a quorum.")]
+        Annotated[
+            bool,
+            Meta(
+                description=(
+                    "Whether fallback nodes (stand-ins for unavailable replicas) may count toward a "
+                    "quorum."
+                )
+            ),
+        ]
         | None
     )
     ttl_seconds: (
@@ -132,7 +142,13 @@ class TableChanges(TypedDict, total=False):
     )
     max_siblings: (
         Annotated[
-            int, bounded(1, SIBLINGS_MAX, "The maximum number of siblings or elements per key.")
+            int,
+            bounded(
+                1,
+                SIBLINGS_MAX,
+                "The maximum number of siblings (concurrent values) or of set or map "
+                "elements per key.",
+            ),
         ]
         | None
     )
@@ -219,8 +235,8 @@ def table_name_error(name: str) -> str:
     """Return why an application's table cannot have this name, or an empty string if it can."""
     if TABLE_NAME.fullmatch(name) is None:
         return (
-            f"table name {name!r}: must be 1 to 128 characters, each a letter of the "
-            "English alphabet, a digit, or one of _ . -"
+            f"table name {name!r}: must be 1 to 128 characters, each a letter of the English "
+            "alphabet, a digit, an underscore, a dot or a hyphen"
         )
     return ""
 
@@ -244,7 +260,7 @@ def settings_error(settings: TableSettings, n: int) -> str:
                 f"{letter}={quorum}: must lie between 1 and n={n}, the cluster's replication factor"
             )
     if settings.resolution is Resolution.COUNTER and settings.ttl_seconds:
-        return f"ttl_seconds={settings.ttl_seconds}: counters do not expire, so leave it out"
+        return f"ttl_seconds={settings.ttl_seconds}: counters do not expire, so omit this setting"
     clock, member = settings.version
     if not (0 <= clock < 1 << 63 and 0 <= member <= 0xFFFF):
         return f"version {settings.version}: the timestamp or member id is out of range"

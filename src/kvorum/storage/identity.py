@@ -121,8 +121,8 @@ def _verified_json(data: bytes, name: str) -> bytes:
     if check != b"%08x\n" % crc32(body):
         raise DirectoryRefused(
             f"the file {name!r} in the data directory is damaged (wrong checksum). The records "
-            "are not affected. Restore only this file from any earlier copy of the directory, "
-            "however old."
+            "are not affected. Restore only this file from an earlier copy of the directory. "
+            "The age of the copy does not matter."
         )
     version = msgspec.json.decode(body, type=_FormatOnly).format
     if version > FORMAT_WITH_ENGINE:
@@ -144,7 +144,7 @@ def read_identity(files: FileSystem) -> Identity | None:
         raise DirectoryRefused(
             f"the data directory has a write-ahead log ({segments[0]}) but no identity file, so "
             "it is unknown which node the data belongs to. Restore only the identity file from "
-            "any earlier copy of the directory, however old."
+            "an earlier copy of the directory. The age of the copy does not matter."
         )
     return None
 
@@ -154,8 +154,8 @@ def check_owner(identity: Identity, cluster_id: bytes, member_id: int, name: str
     if identity.cluster != cluster_id.hex():
         raise DirectoryRefused(
             f"the data directory belongs to cluster {identity.cluster} (node {identity.name!r}), "
-            f"but the topology is that of cluster {cluster_id.hex()}. Give this node a directory "
-            "of its own."
+            f"but this node was started for cluster {cluster_id.hex()}. Give this node a "
+            "directory of its own."
         )
     if identity.member != member_id:
         raise DirectoryRefused(

@@ -190,7 +190,7 @@ class WriteAheadLog:
             self._file.truncate(self._size)
         except OSError as truncate_error:
             self.failed = (
-                f"{self.refused}; truncating it to its last complete frame also failed: "
+                f"{self.refused}; removing the incomplete write from the log also failed: "
                 f"{truncate_error}"
             )
 

@@ -131,12 +131,13 @@ def _damaged(name: str, offset: int, reason: str) -> WalCorrupt:
     else:
         repair_step = f"remove {name}"
     return WalCorrupt(
-        f"{name} is damaged at byte {offset}: {reason}. The damaged part may contain acknowledged "
-        "writes, so the node refuses to start. Check the disk, then restore this data directory "
-        "from a backup. If you have no backup, you can discard the rest of the write-ahead log, "
-        "which loses any writes in it that no other replica has: keep a copy of the log files, "
-        f"{repair_step}, remove the later log files and the file clean-stop, and start the node. "
-        "The other replicas then send it the records that it lacks."
+        f"{name} is damaged at byte {offset}: {reason}. The damaged part may contain "
+        "acknowledged writes, so the node refuses to start. Check the disk, then restore this "
+        "data directory from a backup. If you have no backup, you can discard the rest of the "
+        "write-ahead log. This loses the discarded writes unless another replica has them. To "
+        f"do so, keep a copy of the log files, {repair_step}, remove the later log files and the "
+        "file 'clean-stop', and start the node. The other replicas then send the node the "
+        "records that it lacks."
     )
 
 
@@ -176,7 +177,8 @@ def read_segment(name: str, data: bytes, data_id: bytes) -> Segment | None:
         later_offset = _find_later_frame(data, offset, salt, position + 1)
         if later_offset >= 0:
             reason = (
-                f"this frame is invalid, but the frame at byte {later_offset} says it was synced"
+                f"the data here is invalid, but a later part of the log (at byte {later_offset}) "
+                "says it was synced to disk"
             )
             raise _damaged(name, offset, reason)
     return Segment(name, number, salt, first, position, offset, frames, highest_durable)
@@ -196,7 +198,11 @@ def apply_segment(segment: Segment, data: bytes, apply: Apply) -> None:
             offset = value_start + value_length
         # The checksum was correct, so this is a bug in the writer rather than a disk fault.
         if offset != end:
-            raise _damaged(segment.name, start, "its entries are longer than their frame")
+            raise _damaged(
+                segment.name,
+                start,
+                "the length of the log entries here differs from the length in their header",
+            )
 
 
 class ReplayResult(NamedTuple):
@@ -230,7 +236,11 @@ def replay(files: FileSystem, data_id: bytes, apply: Apply, known: int = 0) -> R
         segment = read_segment(name, data, data_id)
         if segment is None or (kept_names and segment.first != position + 1):
             if segment is not None and segment.first <= position:
-                raise _damaged(name, 0, f"it begins at {segment.first}, not {position + 1}")
+                raise _damaged(
+                    name,
+                    0,
+                    f"it begins at entry {segment.first}, but should begin at entry {position + 1}",
+                )
             location = (kept_names[-1], valid_lengths[-1]) if kept_names else (name, 0)
             _refuse_if_durable(files, names[index:], data_id, position, location)
             lost = names[index:]

@@ -430,7 +430,9 @@ def decode_topology(document: bytes) -> Topology:
                 "version of kvorum reads"
             )
         if format_version < 1:
-            raise TopologyInvalid(f"format {format_version} does not exist")
+            raise TopologyInvalid(
+                f"format {format_version} does not exist; topology formats are numbered from 1"
+            )
         parsed = _decode_document(document)
     except msgspec.ValidationError as error:
         raise TopologyInvalid(f"not a topology: {error}") from None
@@ -491,9 +493,13 @@ def check_topology(topology: Topology, checked: Topology | None = None) -> None:
         )
     for voter in topology.voters:
         if voter not in member_ids:
-            raise TopologyInvalid(f"unknown voter {voter}")
+            raise TopologyInvalid(
+                f"unknown voter {voter}: the list of voters contains an id that no member has"
+            )
     if not 0 <= topology.planner <= MAX_MEMBER_ID:
-        raise TopologyInvalid(f"planner {topology.planner}: not a member id")
+        raise TopologyInvalid(
+            f"planner {topology.planner}: not a member id (ids are at most {MAX_MEMBER_ID})"
+        )
     for letter, quorum in (("r", topology.default_r), ("w", topology.default_w)):
         if not 1 <= quorum <= topology.n:
             raise TopologyInvalid(
@@ -542,12 +548,17 @@ def check_topology(topology: Topology, checked: Topology | None = None) -> None:
 
 def _check_regions(topology: Topology, regions: tuple[str, ...]) -> None:
     if topology.format < REGIONS_FORMAT == needed_format(topology.members, topology.removals):
-        raise TopologyInvalid(f"members with a region need format {REGIONS_FORMAT}")
+        raise TopologyInvalid(
+            f"members with a region need format {REGIONS_FORMAT} of the topology file"
+        )
     for region in topology.removals:
         if region and MEMBER_NAME.fullmatch(region) is None:
             raise TopologyInvalid(f"removals: {region!r} is not the name of a region")
     if len(topology.partitions) % len(regions):
-        raise TopologyInvalid("some partitions have no entry in some regions")
+        raise TopologyInvalid(
+            "some partitions have no entry in some regions; the topology must list every "
+            "partition once for each region"
+        )
 
 
 def _check_partition_count(partitions: int) -> None:
@@ -574,8 +585,8 @@ def _check_holders(
         raise TopologyInvalid(f"{where}: has no owner")
     if entry.next_owners and entry.last_owners:
         raise TopologyInvalid(
-            f"{where}: has next and last owners at once, but a partition cannot be in two "
-            "stages of a move"
+            f"{where}: has next and last owners at once (next_owners and last_owners), but these "
+            "lists belong to different stages of moving a partition"
         )
     write_replicas = dict.fromkeys(entry.owners + entry.others)
     for owners in (entry.owners, entry.others):
@@ -584,18 +595,28 @@ def _check_holders(
         _check_member_list(where, "owner", owners, region_members)
     if topology.format > FOUNDING_FORMAT:
         if entry.fallbacks is None:
-            raise TopologyInvalid(f"{where}: lists no fallbacks")
+            raise TopologyInvalid(
+                f"{where}: lists no fallbacks (the nodes that accept writes for unavailable owners)"
+            )
         _check_member_list(where, "fallback", entry.fallbacks, region_members)
         _check_member_list(where, "keeper", entry.keepers, member_ids)
         for member in entry.fallbacks + entry.keepers:
             if member in write_replicas or (member in entry.fallbacks and member in entry.keepers):
-                raise TopologyInvalid(f"{where}: member {member} is in two lists")
+                raise TopologyInvalid(
+                    f"{where}: member {member} is in two lists, but a node can have only one "
+                    "role for a partition"
+                )
         if entry.passed and entry.passed not in entry.last_owners + entry.keepers:
             raise TopologyInvalid(
-                f"{where}: the skipped owner {entry.passed} is in neither last_owners nor keepers"
+                f"{where}: the skipped owner {entry.passed} is in neither last_owners nor "
+                "keepers. An owner that was down while the partition moved (the field 'passed') "
+                "must be in one of these lists"
             )
     elif entry.last_owners or entry.fallbacks is not None or entry.keepers or entry.passed:
-        raise TopologyInvalid(f"{where}: last owners, fallbacks and keepers need format 2")
+        raise TopologyInvalid(
+            f"{where}: the fields 'last_owners', 'fallbacks', 'keepers' and 'passed' need "
+            "format 2 of the topology file"
+        )
 
 
 def _check_member_list(
@@ -611,7 +632,7 @@ def _check_member_list(
 
 def _check_members(members: tuple[Member, ...], checked: tuple[Member, ...] = ()) -> None:
     if not members:
-        raise TopologyInvalid("there are no members")
+        raise TopologyInvalid("there are no members in the topology")
     ids: dict[int, str] = {}
     names: dict[str, None] = {}
     addresses: dict[tuple[str, int], str] = {}
@@ -640,8 +661,9 @@ def check_member(member: Member) -> None:
         raise TopologyInvalid(f"member id {member.id}: must lie between 1 and {MAX_MEMBER_ID}")
     if MEMBER_NAME.fullmatch(member.name) is None:
         raise TopologyInvalid(
-            f"member name {member.name!r}: must be 1 to 63 of a-z 0-9 _ . - and begin with a "
-            "letter or digit"
+            f"member name {member.name!r}: must be 1 to 63 characters long and begin with a "
+            "letter or digit. Use only lowercase letters (a-z), digits, underscores, dots and "
+            "hyphens"
         )
     where = f"member {member.name}"
     if HOST_NAME.fullmatch(member.host) is None:
@@ -652,12 +674,14 @@ def check_member(member: Member) -> None:
         raise TopologyInvalid(f"{where}: port {member.port} must lie between 1 and 65535")
     if ZONE_NAME.fullmatch(member.zone) is None:
         raise TopologyInvalid(
-            f"{where}: zone {member.zone!r} must be at most 128 of A-Z a-z 0-9 _ . : / -"
+            f"{where}: zone {member.zone!r} must be at most 128 characters long. Use only "
+            "letters (A-Z, a-z), digits, underscores, dots, colons, slashes and hyphens"
         )
     if member.region and MEMBER_NAME.fullmatch(member.region) is None:
         raise TopologyInvalid(
-            f"{where}: region {member.region!r} must be 1 to 63 of a-z 0-9 _ . - and begin with a "
-            "letter or digit"
+            f"{where}: region {member.region!r} must be 1 to 63 characters long and begin with a "
+            "letter or digit. Use only lowercase letters (a-z), digits, underscores, dots and "
+            "hyphens"
         )
     if not 1 <= member.weight <= MAX_WEIGHT:
         raise TopologyInvalid(

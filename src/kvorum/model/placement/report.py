@@ -54,8 +54,9 @@ def uneven_zones_warning(members: Sequence[Member]) -> str:
         return ""
     names = ", ".join(zoneless) if len(zoneless) <= NAMES_MAX else f"{len(zoneless)} nodes"
     return (
-        f"no zone: {names}. Nodes without a zone count as one zone, and replicas are spread evenly "
-        "over zones, so some nodes get more than their share. Give all nodes a zone, or none"
+        f"no zone: {names}. All nodes without a zone are treated as one zone. Because replicas "
+        "are spread evenly over zones, some nodes then store more than their share. Either give "
+        "every node a zone, or use no zones"
     )
 
 

@@ -50,7 +50,10 @@ def check_plan(
             return f"{member.name} would own {count} partitions, but its fair share is {share}"
     least = least_moves(members, n, present, gone)
     if moved > 2 * (least + max(0, forced)):
-        return f"{moved} replicas would move, but {least} moves are enough for fair shares"
+        return (
+            f"{moved} replicas would move, but {least} moves are enough to give every node "
+            "its fair share"
+        )
     return ""
 
 

@@ -108,17 +108,18 @@ def check_context(engine_key: bytes, context: bytes) -> None:
     if context == ABSENT:
         raise ContextInvalid(
             "a put that requires the key to be absent only works on an atomic table; create a "
-            "table with resolution atomic"
+            "table whose resolution setting is 'atomic'"
         )
     if len(context) < HEAD_BYTES + CHECKSUM_BYTES:
         raise ContextInvalid(
-            "the context is truncated; pass the context from a get or put unchanged"
+            "the context is truncated; pass the context exactly as an earlier get or put "
+            "returned it"
         )
     format_version, zero, entry_count, run_count, padding, digest, _ = _unpack_head(context, 0)
     if format_version != FORMAT:
         raise ContextInvalid(
-            f"context format {format_version} is unknown to this version of kvorum, which "
-            f"reads format {FORMAT}; pass the context from a get or put unchanged"
+            f"context format {format_version} is unknown to this version of kvorum, which reads "
+            f"format {FORMAT}; pass the context exactly as an earlier get or put returned it"
         )
     end = HEAD_BYTES + ENTRY_BYTES * entry_count + RUN_BYTES * run_count
     if (
@@ -127,9 +128,13 @@ def check_context(engine_key: bytes, context: bytes) -> None:
         or padding
         or crc32(context[:end]) != _unpack_checksum(context, end)[0]
     ):
-        raise ContextInvalid("the context is damaged; pass the context from a get or put unchanged")
+        raise ContextInvalid(
+            "the context is damaged; pass the context exactly as an earlier get or put returned it"
+        )
     if not is_canonical(context, HEAD_BYTES, entry_count, run_count):
-        raise ContextInvalid("the context is damaged; pass the context from a get or put unchanged")
+        raise ContextInvalid(
+            "the context is damaged; pass the context exactly as an earlier get or put returned it"
+        )
     if digest != key_digest(engine_key):
         raise ContextInvalid("the context belongs to another key or table")
 

@@ -57,7 +57,9 @@ def amount_of(change: bytes) -> int:
     amount = int(change) if change.lstrip(b"-").isdigit() and len(change) <= 20 else SUM_MAX + 1
     if abs(amount) > SUM_MAX:
         shown = change[:40].decode("utf-8", "backslashreplace")
-        raise ValueError(f"{shown!r}: a counter increment must be an integer of at most 63 bits")
+        raise ValueError(
+            f"{shown!r}: a counter increment must be an integer between -(2**63 - 1) and 2**63 - 1"
+        )
     return amount
 
 
@@ -82,7 +84,7 @@ def increment_counter(record: bytes, amount: int, dot: bytes, clock: int) -> byt
     carried.pop(actor, None)
     amount += slots.get(actor, (dot, 0))[1]
     if abs(amount) > SUM_MAX:
-        raise ValueError("the counter would exceed 63 bits")
+        raise ValueError("the counter would exceed 63 bits (about 9.2e18, positive or negative)")
     slot = pack_value(
         dot, clock, 0, NO_PUT_ID, False, b"", _pack_sum(amount) + _pack_slots(carried)
     )

@@ -100,12 +100,12 @@ def decode_change(change: bytes, resolution: Resolution) -> dict[bytes, bytes]:
     position = 0
     while position < len(change):
         if position + VALUE_HEAD_BYTES > len(change):
-            raise RecordInvalid("a set or map change is truncated")
+            raise RecordInvalid("an update of a set or map is truncated")
         length, flags, type_length = unpack_value_lengths(change, position)
         end = position + VALUE_HEAD_BYTES + length + type_length
         value = change[position:end]
         if end > len(change) or flags & ~TOMBSTONE or value[54:56] != b"\0\0":
-            raise RecordInvalid("a set or map change is truncated or has invalid flags")
+            raise RecordInvalid("an update of a set or map is truncated or has invalid flags")
         if resolution is MAP:
             unpack_field(value[VALUE_HEAD_BYTES + type_length :])
         if flags & TOMBSTONE:
@@ -114,7 +114,7 @@ def decode_change(change: bytes, resolution: Resolution) -> dict[bytes, bytes]:
             elements[name_of(value, resolution)] = value[CONTENT_AT:]
         position = end
     if not elements:
-        raise RecordInvalid("a set or map change contains no elements")
+        raise RecordInvalid("an update of a set or map contains no elements")
     return elements
 
 

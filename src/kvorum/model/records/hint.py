@@ -102,8 +102,8 @@ def merge_stored_records(local: bytes, received: bytes) -> bytes:
     offset = record_offset(received)
     if record_offset(local) != offset or local[HEAD_BYTES:offset] != received[HEAD_BYTES:offset]:
         raise PartitionKeyMismatch(
-            "two different partition keys have the same engine key (a hash collision), so "
-            "they cannot both be stored"
+            "two different partition keys have the same hash (a hash collision), so they cannot "
+            "both be stored"
         )
     if supersedes_at(local, offset, received, offset):
         return local

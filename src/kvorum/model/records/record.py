@@ -215,7 +215,10 @@ def check_record(record: bytes) -> None:
         )
     format_version, flags, entry_count, run_count, value_count = _unpack_head(record, 0)
     if format_version != FORMAT:
-        raise RecordInvalid(f"record format {format_version} is unknown here (known: {FORMAT})")
+        raise RecordInvalid(
+            f"record format {format_version} is unknown here: this version of kvorum reads "
+            f"format {FORMAT}"
+        )
     position = HEAD_BYTES + ENTRY_BYTES * entry_count + RUN_BYTES * run_count
     if position > len(record):
         raise RecordInvalid("a record is malformed: its causal context is truncated")
@@ -244,8 +247,8 @@ def check_record(record: bytes) -> None:
             )
         if not flags & LWW and not seen.covers(dot):
             raise RecordInvalid(
-                "a record is malformed: the version of one of its values is missing from its "
-                "causal context"
+                "a record is malformed: the version of a value is missing from its causal "
+                "context (the record's version history)"
             )
         if value_flags & TOMBSTONE:
             derived |= HAS_TOMBSTONE
@@ -279,11 +282,14 @@ def check_layout(data: bytes, offset: int) -> None:
     format_version, flags, entry_count, run_count, value_count = _unpack_head(data, offset)
     position = offset + HEAD_BYTES + ENTRY_BYTES * entry_count + RUN_BYTES * run_count
     if format_version != FORMAT:
-        raise RecordInvalid(f"record format {format_version} is unknown here (known: {FORMAT})")
+        raise RecordInvalid(
+            f"record format {format_version} is unknown here: this version of kvorum reads "
+            f"format {FORMAT}"
+        )
     if not value_count or (flags & LWW and (entry_count or run_count or value_count != 1)):
         raise RecordInvalid(
-            "a record is malformed: its numbers of versions and values are invalid for its "
-            "kind of table"
+            "a record is malformed: it has a number of versions or values that is invalid for "
+            "its kind of table"
         )
     for _ in range(value_count):
         if position + VALUE_HEAD_BYTES > size:

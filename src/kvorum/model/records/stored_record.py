@@ -163,7 +163,10 @@ def checked_record_offset(stored: bytes) -> int:
     if len(stored) < HEAD_BYTES:
         raise RecordInvalid("a stored record is truncated")
     if stored[0] != FORMAT:
-        raise RecordInvalid(f"stored record format {stored[0]} is unknown here (known: {FORMAT})")
+        raise RecordInvalid(
+            f"stored record format {stored[0]} is unknown here: this version of kvorum reads "
+            f"format {FORMAT}"
+        )
     offset = HEAD_BYTES + (stored[2] | stored[3] << 8)
     check_layout(stored, offset)
     return offset

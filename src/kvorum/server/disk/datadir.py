@@ -221,8 +221,8 @@ def _choose_engine(data: Path, folder: DiskFolder, wanted: str) -> str:
     if wanted and wanted != identity.engine:
         raise SettingsInvalid(
             f"{data} has its data in the engine {identity.engine}, not {wanted}. To keep using "
-            f"{identity.engine}, omit --engine and the setting engine. To switch engines, run "
-            f"kvorum migrate-engine {data} --to {wanted}"
+            f"{identity.engine}, omit both --engine and the 'engine' setting. To switch engines, "
+            f"run `kvorum migrate-engine {data} --to {wanted}`"
         )
     return identity.engine
 
@@ -237,9 +237,10 @@ def _open_engine(data: Path, name: str, folder: DiskFolder, url: str) -> Engine:
     if first > 1:
         raise DirectoryRefused(
             f"{engine_path / file} is missing, and the write-ahead log only goes back to entry "
-            f"{first}. If you put the file back or mount its disk, no data is lost. If the file "
-            "is lost, move the whole data directory away: the node then starts empty, and "
-            "copies its data from the other replicas, if there are any"
+            f"{first}. The file therefore cannot be rebuilt from the log. If you put the file "
+            "back or mount its disk, no data is lost. If the file is lost, move the whole data "
+            "directory away: the node then starts empty, and copies its data from the other "
+            "replicas, if there are any"
         )
     make_folder(str(engine_path))
     engine = open_engine(name, str(engine_path), url)

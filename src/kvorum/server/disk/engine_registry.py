@@ -64,7 +64,8 @@ def find_engine(name: str) -> type[Engine]:
         engine_class = published()[name].load()
         if not (isinstance(engine_class, type) and issubclass(engine_class, Engine)):
             raise SettingsInvalid(
-                f"the entry point {name!r} of {GROUP} does not refer to a storage engine class"
+                f"the Python entry point {name!r} in the group {GROUP} does not refer to a "
+                "storage engine class"
             )
         return engine_class
     class_path, package, extra = BUILT_IN[name]
@@ -72,7 +73,7 @@ def find_engine(name: str) -> type[Engine]:
     try:
         return cast("type[Engine]", getattr(import_module(module), class_name))
     except ImportError as error:
-        wanted = f"kvorum with the extra [{extra}]" if extra else package
+        wanted = f"kvorum[{extra}]" if extra else package
         raise SettingsInvalid(
             f"the engine {name} needs the package {package}, which cannot be imported ({error}): "
             f"install {wanted} into the environment of this node"

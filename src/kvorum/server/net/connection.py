@@ -393,5 +393,5 @@ class InboundConnection(FrameConnection):
         else:
             self.turns.begin()
             self._accepted.on_handshake_timeout(
-                f"no Hello message arrived within {HELLO_SECONDS} seconds"
+                f"no Hello message (the kvorum handshake) arrived within {HELLO_SECONDS} seconds"
             )

@@ -24,8 +24,8 @@ ON_DEMAND_MEMBER_FILES: Final = 2
 # this.
 CONNECTIONS_MIN: Final = 16
 HOW_TO_RAISE: Final = (
-    "raise the hard limit (LimitNOFILE= of a systemd unit, --ulimit nofile= of a container, "
-    "nofile in /etc/security/limits.conf)"
+    "raise the hard limit on open files (with `LimitNOFILE=` in a systemd unit, `--ulimit "
+    "nofile=` for a container, or `nofile` in /etc/security/limits.conf)"
 )
 
 

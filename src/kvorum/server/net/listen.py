@@ -71,9 +71,9 @@ def check_reachable(members: Sequence[Member]) -> None:
         if member not in local_only and not _is_ours(member.host):
             local = local_only[0]
             raise SettingsInvalid(
-                f"only its own machine can reach node {local.name} at {local.address}, but "
-                f"{member.name} is on another machine. Give {local.name} an address at which "
-                "other nodes and clients reach it"
+                f"only programs on the same machine can reach node {local.name} at "
+                f"{local.address}, but {member.name} is on another machine. Give {local.name} an "
+                "address that other nodes and clients can reach"
             )
 
 
@@ -160,5 +160,8 @@ def _warn_of_loopback(wanted: Address, addresses: list[str]) -> None:
         "only_this_machine_reaches_it",
         address=str(wanted),
         resolved=", ".join(addresses),
-        advice=f"give {wanted.host} its network address in /etc/hosts, or use the address itself",
+        advice=(
+            f"give {wanted.host} its network address in /etc/hosts, or configure the node "
+            "with that address instead of the host name"
+        ),
     )

@@ -184,8 +184,9 @@ def credentials_of(options: "SecureOptions", member: str, hosts: Iterable[str]) 
         return Credentials(issued, cluster.trusted, ca, cluster.users_keys, ends, True)
     else:
         raise SettingsInvalid(
-            f"--secure {file}: the file has a CA without its key; give this node's certificate "
-            "with --certificate FILE --key FILE"
+            f"--secure {file}: the file has a CA certificate without its private key, so the "
+            "node cannot issue its own certificate. Give this node's certificate with "
+            "--certificate FILE --key FILE"
         )
     try:
         own = x509.load_der_x509_certificate(chain[0])
@@ -252,15 +253,16 @@ def _cluster_in(text: str, file: Path) -> ClusterFile:
         )
     if "PRIVATE KEY-----" not in text and USERS_KEY in text:
         raise SettingsInvalid(
-            f"{file} has a CA without its key, so it cannot issue certificates: request them "
-            "from that CA"
+            f"{file} has a CA certificate without its private key, so kvorum cannot issue "
+            "certificates: request them from that CA"
         )
     try:
         cluster = _decode(text)
     except (ValueError, TypeError, IndexError):  # An encrypted key raises TypeError.
         raise SettingsInvalid(
-            f"--secure {file}: the file is not a complete cluster.pem; copy it again from "
-            "another node, or create one for a new cluster with `kvorum secure init`"
+            f"--secure {file}: the file is not a complete cluster.pem (the cluster's TLS "
+            "credentials); copy it again from another node, or create one for a new cluster "
+            "with `kvorum secure init`"
         ) from None
     if cluster.ca.public_key() != cluster.ca_key.public_key():
         raise SettingsInvalid(f"--secure {file}: the CA's key does not match its certificate")
@@ -283,7 +285,7 @@ def _decode(text: str) -> ClusterFile:
 def _users_keys_in(text: str) -> tuple[bytes, ...]:
     users_keys = blocks_in(text, USERS_KEY)
     if not users_keys:
-        raise ValueError("the secret for users' access keys is missing")
+        raise ValueError("the secret from which users' access keys are derived is missing")
     return tuple(users_keys)
 
 

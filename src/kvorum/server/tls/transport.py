@@ -42,8 +42,8 @@ PLAIN_HTTP: Final = (
     b"curl --cacert ca.pem https://...    # kvorum secure ca > ca.pem\n"
 )
 PLAIN_NATIVE: Final = (
-    "this cluster accepts only TLS connections: set KVORUM_SECURE to its cluster.pem or ca.pem, "
-    "or put its kvorum:// address into KVORUM_NODES"
+    "this cluster accepts only TLS connections: set KVORUM_SECURE to the path of the cluster's "
+    "cluster.pem or ca.pem file, or set KVORUM_NODES to a connection URL (kvorum://...)"
 )
 
 

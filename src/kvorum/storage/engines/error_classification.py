@@ -67,7 +67,7 @@ _PERMANENT: Final = {
     COMMIT: _DAMAGE | _MISCONFIGURATION | _IO_ERRORS,
 }
 _ADVICE: Final = {
-    "UnicodeEncodeError": ". The name must be valid UTF-8 for this engine: rename the directory",
+    "UnicodeEncodeError": ". The directory name must be valid UTF-8 for this engine: rename the directory",
     "SQLITE_BUSY": " by another program, which must finish its transaction or close the file",
     "EMFILE": "; raise the limit of open files (ulimit -n, LimitNOFILE= in a systemd unit)",
 }
@@ -84,7 +84,8 @@ def failure(engine: str, operation: str, error: Exception, folder: str = "") -> 
     cause += "".join(text for identifier, text in _ADVICE.items() if identifier in identifiers)
     if identifiers & _FULL or (identifiers & _IO_ERRORS and is_full(folder)):
         return EngineFull(
-            f"{engine} is out of disk space: {cause}. Free some space, and it resumes automatically"
+            f"{engine} is out of disk space: {cause}. Free some space; writing then resumes "
+            "automatically"
         )
     is_permanent = not identifiers.isdisjoint(_PERMANENT[operation])
     if operation == OPEN:

@@ -154,9 +154,9 @@ class MysqlEngine(Engine):
             )
         if packet < self._record_bytes:
             return (
-                f"the database server accepts packets of at most {packet} bytes, but the largest "
-                f"record that the node's settings allow needs {self._record_bytes}: set "
-                "max_allowed_packet to at least that value"
+                f"the database server accepts packets of at most {packet} bytes, but a record of "
+                f"the maximum size that this node allows needs {self._record_bytes}: set "
+                "max_allowed_packet on the server to at least that many bytes"
             )
         return ""
 

@@ -113,7 +113,7 @@ class SqliteEngine(Engine):
         except sqlite3.Error as error:
             raise failure("SQLite", READ, error) from error
         if rows and not isinstance(rows[0][0], bytes):
-            raise EngineFailed("an SQLite record is damaged: its value has another type than BLOB")
+            raise EngineFailed("an SQLite record is damaged: its value is not of type BLOB")
         return rows[0][0] if rows else None
 
     @override

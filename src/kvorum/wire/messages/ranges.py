@@ -88,7 +88,7 @@ def decode_chunk_query(body: bytes) -> RangeChunkQuery:
         return _decode_query(body)
     except msgspec.DecodeError as error:
         raise RangeChunkInvalid(
-            f"a request to a replica for part of a range read is malformed: {error}"
+            f"a replica received a malformed request during a range read: {error}"
         ) from error
 
 
