@@ -198,7 +198,7 @@ def test_certificates_from_external_ca_are_accepted_and_validated(tmp_path: Path
     with pytest.raises(SettingsInvalid, match="request them from that CA"):
         read_cluster_file(file)
     for wrong, message in [
-        (SecureOptions(file), "has a CA without its key; give"),
+        (SecureOptions(file), "has a CA certificate without its private key, so the node cannot"),
         (options("b")._replace(key=tmp_path / "a.key"), "does not match the certificate"),
         (options("b")._replace(key=file), "certificate or its key is missing or damaged"),
         (options("b"), "is not for node a"),
