@@ -115,9 +115,7 @@ class TableChanges(TypedDict, total=False):
     durability: (
         Annotated[
             DurabilityName,
-            Meta(
-                description="How many of the replicas that acknowledge a write must have it on disk."
-            ),
+            Meta(description="How many replicas must have a write on disk before it succeeds."),
         ]
         | None
     )
@@ -126,8 +124,8 @@ class TableChanges(TypedDict, total=False):
             bool,
             Meta(
                 description=(
-                    "Whether fallback nodes (stand-ins for unavailable replicas) may count toward a "
-                    "quorum."
+                    "Whether fallback nodes (stand-ins for unavailable replicas) may count toward "
+                    "a quorum."
                 )
             ),
         ]

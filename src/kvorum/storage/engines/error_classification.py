@@ -67,7 +67,9 @@ _PERMANENT: Final = {
     COMMIT: _DAMAGE | _MISCONFIGURATION | _IO_ERRORS,
 }
 _ADVICE: Final = {
-    "UnicodeEncodeError": ". The directory name must be valid UTF-8 for this engine: rename the directory",
+    "UnicodeEncodeError": (
+        ". The directory name must be valid UTF-8 for this engine: rename the directory"
+    ),
     "SQLITE_BUSY": " by another program, which must finish its transaction or close the file",
     "EMFILE": "; raise the limit of open files (ulimit -n, LimitNOFILE= in a systemd unit)",
 }
