@@ -76,7 +76,7 @@ def _parsed(
         from kvorum.cli.framework.help import usage_line
 
         error.add_note(f"Usage: {usage_line(name)}")
-        error.add_note(f"Run kvorum {name} --help for details.")
+        error.add_note(f"Run `kvorum {name} --help` for details.")
         raise
 
 
@@ -92,7 +92,7 @@ def _no_such_command(group: str, word: str) -> UsageError:
     error = UsageError(f"there is no command {within}{word}{hint}")
     for name in names:
         error.add_note(f"{name}: {_summary_of(name)}")
-    error.add_note(f"kvorum {within}--help lists all commands.")
+    error.add_note(f"`kvorum {within}--help` lists all commands.")
     return error
 
 
@@ -113,7 +113,8 @@ def _show_version() -> None:
     text = SOFTWARE
     if ACTIVE.problem:
         text += (
-            f"\nThe compiled libraries are not used, because {ACTIVE.problem}. Run kvorum compile."
+            f"\nThe compiled extension modules are not used, because {ACTIVE.problem}. Run "
+            "`kvorum compile`."
         )
     write_line(sys.stdout, text)
 

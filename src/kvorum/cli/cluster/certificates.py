@@ -22,7 +22,14 @@ NODE_DAYS: Final = 823
 # The longest allowed lifetime of a node's certificate, in days. It is roughly the lifetime of the
 # CA certificate.
 NODE_DAYS_MAX: Final = 30_000
-ClusterFile = Annotated[str, "FILE", "The cluster file, created by `kvorum secure init`."]
+ClusterFile = Annotated[
+    str,
+    "FILE",
+    (
+        "The cluster file (the TLS certificate authority and secrets), created by `kvorum secure "
+        "init`."
+    ),
+]
 ADVICE: Final = (
     "anyone who has this file has full control of the cluster. Copy it to every node, and "
     "keep a backup in a safe place."
@@ -34,8 +41,8 @@ def init(
     ca: Annotated[
         str | None,
         "--ca FILE",
-        "Trust this external CA instead of creating one. Each node then needs a certificate "
-        "from that CA (kvorum serve --certificate).",
+        "Trust the external certificate authority (CA) in FILE instead of creating one. Each "
+        "node then needs a certificate from that CA (see `kvorum serve --certificate`).",
     ] = None,
 ) -> None:
     """Create the cluster file, which contains the CA and the keys that TLS needs.
@@ -134,14 +141,15 @@ def rotate(
     keys: Annotated[
         bool,
         "--keys",
-        "Also replace the access keys of all users, for example because the file was stolen.",
+        "Also replace the access keys of all users, for example because the cluster file was "
+        "stolen.",
     ] = False,
     finish: Annotated[
         bool,
         "--finish",
         (
-            "Remove the old CA and the old access keys. Do this after all nodes and clients "
-            "have the new ones."
+            "Finish the rotation: remove the old certificate authority (CA) and the old access "
+            "keys. Do this after all nodes and clients have the new ones."
         ),
     ] = False,
 ) -> None:
@@ -199,13 +207,18 @@ def local_file(data: Path, wanted: bool) -> str:
 
 def ca(
     file: Annotated[
-        str | None, "FILE", "The cluster file. Defaults to KVORUM_SECURE, and then to cluster.pem."
+        str | None,
+        "FILE",
+        (
+            "The cluster file. Defaults to the environment variable KVORUM_SECURE, or to "
+            "cluster.pem if that is not set."
+        ),
     ] = None,
     address: Annotated[
         str | None,
         "--address HOST:PORT,...",
-        "Print a connection URL for KVORUM_NODES, with these addresses and the CA, instead of "
-        "the CA certificate alone.",
+        "Print a connection URL instead of the CA certificate. The URL contains these addresses "
+        "and identifies the CA. Clients can use it as the value of KVORUM_NODES.",
         {"check": utf8},
     ] = None,
 ) -> None:
@@ -229,7 +242,8 @@ def key(
     address: Annotated[
         str | None,
         "--address HOST:PORT,...",
-        "Print a complete connection URL with these addresses, for KVORUM_NODES.",
+        "Print a complete connection URL with these addresses. Clients can use the URL as the "
+        "value of KVORUM_NODES.",
         {"check": utf8},
     ] = None,
 ) -> None:

@@ -50,26 +50,28 @@ def init(
         int,
         "--partitions N",
         (
-            "The number of partitions of the ring. It must be a power of two, and cannot be "
-            "changed later."
+            "The number of partitions into which the data is divided. The number must be a "
+            "power of two, and cannot be changed later."
         ),
     ] = DEFAULT_PARTITIONS,
     r: Annotated[
         int | None,
         "--r N",
-        "The read quorum of the default table. Defaults to 2, or to n if that is smaller.",
+        "The read quorum of the default table: how many replicas must respond to a read. "
+        "Defaults to 2, or to the replication factor if that is smaller.",
     ] = None,
     w: Annotated[
         int | None,
         "--w N",
-        "The write quorum of the default table. Defaults to 2, or to n if that is smaller.",
+        "The write quorum of the default table: how many replicas must acknowledge a write. "
+        "Defaults to 2, or to the replication factor if that is smaller.",
     ] = None,
     durability: Annotated[
         DurabilityName,
         "--durability",
         (
-            "How many replicas must have a write on disk before it is acknowledged. Applies to "
-            "the default table."
+            "How many replicas must sync a write to disk before the write is acknowledged. "
+            "Applies to the default table."
         ),
     ] = "one",
     force: Annotated[bool, "--force", "Overwrite FILE if it exists."] = False,
@@ -166,14 +168,15 @@ def show(file: Path, topology: Topology, report: PlacementReport) -> None:
         ],
     )
     out.line(
-        f"{file}: cluster {topology.cluster_id.hex()}, n={topology.n}"
-        f"{' in each region' if has_regions else ''}, {topology.ring_size} partitions; balance "
-        f"{report.efficiency:.2f}, after the loss of any one node {report.after_loss:.2f}"
+        f"{file}: cluster {topology.cluster_id.hex()}, "
+        f"n={topology.n}{' in each region' if has_regions else ''}, {topology.ring_size} "
+        f"partitions; balance {report.efficiency:.2f} (1.00 is a perfectly even load), or at "
+        f"worst {report.after_loss:.2f} if one node fails"
     )
     if text := uneven_zones_warning(topology.members):
         out.note(text)
     if report.zone_violations:
         out.note(
             f"the replicas of {report.zone_violations} partitions are not spread over as many "
-            "zones as possible"
+            "zones as possible, so a zone failure can affect several replicas of the same data"
         )

@@ -122,7 +122,7 @@ def watch_leave(client: Client, name: str, kind: str) -> None:
     undo = f"kvorum leave {'--region ' if kind == 'region' else ''}{name} --undo"
     out.note(
         f"{name} is leaving: {moves_ahead(client)}. Ctrl-C stops this command but not the "
-        f"removal; to cancel the removal, run {undo}"
+        f"removal; to cancel the removal, run `{undo}`"
     )
     watch_moves(client, lambda topology: not _members_named(topology, name, kind))
 
@@ -145,8 +145,8 @@ def refuse_region_leave(topology: Topology, region: str, undo: bool) -> None:
         raise BadRequest(f"{region} is not leaving")
     if not undo and is_leaving:
         raise BadRequest(
-            f"{region} is already leaving. `kvorum status` shows the progress, and kvorum leave "
-            f"--region {region} --undo cancels the removal"
+            f"{region} is already leaving. `kvorum status` shows the progress, and `kvorum leave "
+            f"--region {region} --undo` cancels the removal"
         )
     if not undo and len(topology.regions) == 1:
         raise BadRequest(f"{region} is the last region, so it cannot leave")
@@ -164,8 +164,8 @@ def refuse_leave(topology: Topology, name: str, undo: bool, fewer_copies: bool) 
         raise BadRequest(f"{name} is not leaving")
     if not undo and states[name] == "leaving":
         raise BadRequest(
-            f"{name} is already leaving. `kvorum status` shows the progress, and kvorum leave "
-            f"{name} --undo cancels the removal"
+            f"{name} is already leaving. `kvorum status` shows the progress, and `kvorum leave "
+            f"{name} --undo` cancels the removal"
         )
     disks = {member.name: member.disk for member in topology.staying}
     disk = disks.pop(name, "")
@@ -224,7 +224,8 @@ def remove(
     lost: Annotated[
         bool,
         "--lost",
-        "Confirm that the node's disk, or the region, is permanently lost. Required.",
+        "Confirm that the node's disk (or, with --region, the whole region) is permanently "
+        "lost. This option is required.",
     ] = False,
     fewer_copies: FewerCopies = False,
     incomplete: Incomplete = False,
@@ -245,8 +246,8 @@ def remove(
         if not lost:
             raise SettingsInvalid(
                 f"this command loses the writes that {region} has not replicated. If the region "
-                f"can still run, use kvorum leave --region {region}. If it is permanently lost, "
-                f"run kvorum remove --region {region} --lost"
+                f"can still run, use `kvorum leave --region {region}`. If it is permanently "
+                f"lost, run `kvorum remove --region {region} --lost`"
             )
         with connect_to(nodes, timeout_seconds=CHANGE_TIMEOUT_SECONDS) as client:
             declare_lost_and_report(client, [region], yes, incomplete)
@@ -254,8 +255,8 @@ def remove(
     if not lost:
         raise SettingsInvalid(
             f"this command loses data that is stored only on {name}. If the node can still "
-            f"start, use kvorum leave {name}. If its disk is permanently lost, run kvorum remove "
-            f"{name} --lost"
+            f"start, use `kvorum leave {name}`. If its disk is permanently lost, run `kvorum "
+            f"remove {name} --lost`"
         )
     with connect_to(nodes) as client:
         _refuse_running_node(client, name)
@@ -287,15 +288,19 @@ def _refuse_running_node(client: Client, name: str) -> None:
 
 def plan(
     gone: Annotated[
-        list[str] | None, "--leave NAME", "Assume that this node leaves. Can be repeated."
+        list[str] | None,
+        "--leave NAME",
+        "Preview the effect of removing this node. Can be repeated.",
     ] = None,
     new: Annotated[
         list[str] | None,
         "--join NAME=HOST:PORT[,region=R][,zone=Z][,weight=N]",
-        "Assume that this node joins. Can be repeated.",
+        "Preview the effect of adding this node. Can be repeated.",
     ] = None,
     zone: Annotated[
-        str, "--zone ZONE", "With --join: the zone of the new nodes that do not specify one."
+        str,
+        "--zone ZONE",
+        "With --join: the zone for each new node whose --join value has no zone=Z.",
     ] = "",
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
@@ -329,10 +334,10 @@ def plan(
     )
     _show_shares(members, now, then, moves, size)
     out.line(
-        f"{moved} of {copies} partition replicas would move, "
-        f"which takes {rough_duration_text(seconds)}; "
-        f"balance {now.efficiency:.2f} now, {then.efficiency:.2f} afterward, "
-        f"{then.after_loss:.2f} after the loss of any one node"
+        f"{moved} of {copies} partition replicas would move, which takes "
+        f"{rough_duration_text(seconds)}; balance {now.efficiency:.2f} now, "
+        f"{then.efficiency:.2f} afterward, and at worst {then.after_loss:.2f} if one node then "
+        "fails (1.00 is a perfectly even load)"
     )
     if text := uneven_zones_warning(members):
         out.note(text)
@@ -443,6 +448,7 @@ def topology(
         if action == "recover":
             lost = [name for name in without.split(",") if name]
             require_consent(
+                "Some voters (the nodes that agree on membership changes) may be unreachable. "
                 "Topology changes that only the unreachable voters know about will be lost. "
                 "Continue without their votes"
                 + (
@@ -456,7 +462,7 @@ def topology(
             )
             epoch = client.recover_topology(lost)
             out.json({"epoch": epoch})
-            out.line(f"recovered: the topology now has epoch {epoch}")
+            out.line(f"recovered: the topology now has epoch {epoch} (its version number)")
             return
         document = client.learn_topology()
     if file is not None:
@@ -470,10 +476,10 @@ def topology(
 
 def _check_action(action: str | None, region: str | None) -> None:
     if action not in (None, "recover", "home"):
-        raise BadRequest(f"unknown action {action!r}; the actions are recover and home REGION")
+        raise BadRequest(f"unknown action {action!r}; the actions are `recover` and `home REGION`")
     if (action == "home") != (region is not None):
         raise BadRequest(
-            "the action home needs a region, and no other action accepts one: kvorum "
+            "the action 'home' needs a region, and no other action accepts one. Use: kvorum "
             "topology home REGION"
         )
 

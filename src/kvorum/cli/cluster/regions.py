@@ -172,8 +172,8 @@ def promote(
         if not survey.reachable(survey.primary):
             raise BadRequest(
                 f"the primary region {survey.primary} is unreachable, so it cannot hand over its "
-                "data. Wait until it is back. If it is lost, use kvorum region failover "
-                f"{name}, which can lose recent writes"
+                "data. Wait until it is back. If it is lost, use `kvorum region failover "
+                f"{name}`, which can lose recent writes"
             )
         epoch = move_primary_region(client, name)
     out.json({"primary": name, "epoch": epoch})
@@ -185,7 +185,7 @@ def _check_can_be_primary(survey: RegionSurvey, name: str) -> None:
     if survey.is_leaving(name):
         raise BadRequest(
             f"region {name} is leaving the cluster, so it cannot become the primary region. To "
-            f"keep it, run kvorum leave --region {name} --undo"
+            f"keep it, run `kvorum leave --region {name} --undo`"
         )
     if not survey.reachable(name):
         raise BadRequest(
@@ -199,7 +199,8 @@ def failover(
     also_lost: Annotated[
         list[str] | None,
         "--also-lost REGION",
-        "Declare this unreachable secondary region lost too. Can be repeated.",
+        "An unreachable secondary region to declare lost together with the primary region. Can "
+        "be repeated.",
     ] = None,
     incomplete: Incomplete = False,
     yes: Yes = False,
@@ -237,12 +238,15 @@ def _check_failover(survey: RegionSurvey, name: str, lost: list[str]) -> None:
             "over; `kvorum region list` shows all regions"
         )
     if name in lost:
-        raise SettingsInvalid(f"{name} cannot both become the primary region and be --also-lost")
+        raise SettingsInvalid(
+            f"{name} cannot both become the primary region and be declared lost with --also-lost"
+        )
     if responding := survey.reachable(survey.primary):
         raise BadRequest(
             f"the primary region {survey.primary} is still reachable (responding nodes: "
-            f"{', '.join(responding)}). Use kvorum region promote {name}, which loses no writes. "
-            f"If {survey.primary} cannot hand over its data, stop these nodes and fail over again"
+            f"{', '.join(responding)}). Use `kvorum region promote {name}`, which loses no "
+            f"writes. If {survey.primary} cannot hand over its data, stop the responding nodes "
+            "and run this command again"
         )
     _check_can_be_primary(survey, name)
     for region in survey.members:
@@ -251,7 +255,7 @@ def _check_failover(survey: RegionSurvey, name: str, lost: list[str]) -> None:
         if region not in lost and not survey.reachable(region) and not survey.is_leaving(region):
             raise BadRequest(
                 f"region {region} is unreachable too, and may still be working with "
-                f"{survey.primary}. Wait until it is back, or declare it lost as well with "
+                f"{survey.primary}. Wait until {region} is back, or declare it lost as well with "
                 f"--also-lost {region}"
             )
 
@@ -268,8 +272,8 @@ def _finish_failover(client: Client, name: str, lost: list[str]) -> int | None:
         if primary == name and not is_promoting(topology):
             return None
         out.note(
-            f"Declared lost: {', '.join(lost)}. The primary role is now moving to {name}, which "
-            "loses no further writes."
+            f"Declared lost: {', '.join(lost)}. The primary role is now moving to {name}. This "
+            "step loses no further writes."
         )
         return move_primary_region(client, name)
     except KvorumError as error:
@@ -329,13 +333,14 @@ def _check_removal(survey: RegionSurvey, name: str, only_if_lost: bool) -> None:
     if name == survey.primary:
         command = "promote" if responding else "failover"
         raise BadRequest(
-            f"{name} is the primary region. Choose its successor with kvorum region {command} NAME"
+            f"{name} is the primary region. First make another region the primary with `kvorum "
+            f"region {command} NAME`"
         )
     if responding and silent:
         raise BadRequest(
             f"only part of region {name} is reachable (responding: {', '.join(responding)}; not "
             f"responding: {', '.join(silent)}). To remove it without loss, start the missing "
-            "nodes. To declare it lost, stop the others. Then run this command again"
+            "nodes. To declare it lost, stop the responding nodes. Then run this command again"
         )
     if responding and only_if_lost:
         raise BadRequest(
@@ -344,5 +349,5 @@ def _check_removal(survey: RegionSurvey, name: str, only_if_lost: bool) -> None:
     if silent and survey.is_leaving(name):
         raise BadRequest(
             f"region {name} became unreachable while it was leaving. To declare it lost, run "
-            f"kvorum leave --region {name} --undo, and then this command again"
+            f"`kvorum leave --region {name} --undo`, and then repeat this command"
         )

@@ -116,8 +116,8 @@ def _loss_warning(topology: Topology, lost: list[str], survivors: list[Region]) 
     ]
     if primary_region_of(topology.members, topology.voters) in lost:
         lines.append(
-            "This includes writes from all regions to atomic and DynamoDB tables, so these tables "
-            "can go back in time."
+            "This includes writes from all regions to atomic and DynamoDB tables, so these "
+            "tables can revert to an earlier state."
         )
     for region in survivors:
         lines.append(_lag_warning(names, region))
@@ -128,7 +128,7 @@ def _loss_warning(topology: Topology, lost: list[str], survivors: list[Region]) 
             )
     lines.append(
         f"Any node in {names} that is still running, or starts again, is fenced as soon as it "
-        "learns of this: it keeps its data, but refuses all requests."
+        "learns that its region was declared lost: it keeps its data, but refuses all requests."
     )
     return "\n".join(lines)
 
@@ -136,18 +136,18 @@ def _loss_warning(topology: Topology, lost: list[str], survivors: list[Region]) 
 def _lag_warning(lost_names: str, survivor: Region) -> str:
     if survivor.last_lag_us < 0:
         return (
-            f"The last replication lag of {survivor.name} is unknown, so there is no upper bound "
-            "on the loss."
+            f"The last replication lag of {survivor.name} is unknown, so any number of writes "
+            "may be lost."
         )
     since = (
-        f"the writes of up to the last {lag_text(survivor.behind_us)} are lost"
+        f"writes from the last {lag_text(survivor.behind_us)} may be lost"
         if survivor.behind_us >= 0
         else "all writes since then are lost too"
     )
     return (
         f"The last known replication lag of {survivor.name} is {lag_text(survivor.last_lag_us)}. "
-        f"That bounds the loss if {lost_names} stopped when contact was lost. If {lost_names} "
-        f"kept running behind a network partition, {since}."
+        f"If {lost_names} stopped when contact was lost, at most that much of the latest writes "
+        f"is lost. If {lost_names} kept running behind a network partition, {since}."
     )
 
 

@@ -44,7 +44,8 @@ DEFAULT_LIST_LIMIT = 100  # The default of --limit. A longer listing is not usef
 Node = Annotated[
     str,
     "--node NAME",
-    "Use only the stale copies of records that are set aside on this node.",
+    "Limit the command to this node's stale copies (records that the node set aside because "
+    "they may contain deleted values).",
     {"check": utf8},
 ]
 
@@ -63,7 +64,7 @@ class StaleCopyOnNode(NamedTuple):
 def list_aside(
     node: Node = "",
     limit: Annotated[
-        int, "--limit N", "List at most this many copies.", {"min": 1}
+        int, "--limit N", "List at most this many stale copies.", {"min": 1}
     ] = DEFAULT_LIST_LIMIT,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
@@ -87,7 +88,7 @@ def list_aside(
     if len(entries) > limit:
         out.note(
             f"there are more than {limit} copies; raise --limit, or use `kvorum aside export` to "
-            "get all"
+            "get all of them"
         )
 
 
@@ -115,7 +116,10 @@ def restore(
     keep: Annotated[
         bool,
         "--keep",
-        ("Keep the stale copies after their values are restored. By default, they are discarded."),
+        (
+            "Keep the stale copies after their values are restored. By default, the stale "
+            "copies are discarded."
+        ),
     ] = False,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
@@ -271,9 +275,9 @@ def _restore_values(client: Client, table: TableDescription, copies: list[StaleC
     current = handle.get(copy.key, sort_key=copy.sort_key)
     if table.resolution == "lww" and current.values:
         raise CommandFailed(
-            f"{shown(copy.key)!r} has a value, and in table {table.name} the last write wins, so "
-            "a restore would overwrite it. Inspect the stale values with `kvorum aside export`, "
-            "and write the one that you want with `kvorum put`"
+            f"{shown(copy.key)!r} already has a value. A restore would overwrite it, because the "
+            f"last write wins in table {table.name}. Inspect the stale values with `kvorum aside "
+            "export`, and write the one that you want with `kvorum put`"
         )
     present = {(version.value, version.content_type): None for version in current.siblings}
     now = time.time_ns() // 1_000

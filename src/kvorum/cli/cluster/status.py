@@ -61,12 +61,15 @@ def status(
     members: Annotated[bool, "--members", "Also show each node's view of the other nodes."] = False,
     nodes: Nodes = DEFAULT_NODES,
     check: Annotated[
-        bool, "--check", "Exit with 0 if it is safe to restart one node, and otherwise with 1."
+        bool,
+        "--check",
+        ("Exit with code 0 if it is safe to restart one node, and with code 1 if it is not."),
     ] = False,
     wait: Annotated[
         Duration | None,
         "--wait DURATION",
-        "With --check: wait up to this long for a restart to become safe, such as 90s or 10min.",
+        "With --check: wait up to this long (for example 90s or 10min) until it is safe to "
+        "restart a node.",
     ] = None,
 ) -> int:
     """Show the state of the cluster's nodes and regions, and any problems.

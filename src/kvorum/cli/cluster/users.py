@@ -31,19 +31,21 @@ class Rights(NamedTuple):
     read: Annotated[
         list[str] | None,
         "--read TABLE",
-        "Allow reading this table, or all tables that match 'prefix*'. Can be repeated.",
+        "Allow reading this table. A pattern such as 'shop*' covers all tables whose names "
+        "begin with 'shop'. Can be repeated.",
     ] = None
     write: Annotated[
         list[str] | None,
         "--write TABLE",
-        "Allow reading and writing this table, or all tables that match 'prefix*'. Can be "
-        "repeated.",
+        "Allow reading and writing this table. A pattern such as 'shop*' covers all tables "
+        "whose names begin with 'shop'. Can be repeated.",
     ] = None
     admin: Annotated[
         list[str] | None,
         "--admin TABLE",
-        "Allow reading, writing, creating, changing and dropping this table, or all tables that "
-        "match 'prefix*'. The pattern '*' also allows managing users and nodes. Can be repeated.",
+        "Allow reading, writing, creating, changing and dropping this table. A pattern such as "
+        "'shop*' covers all tables whose names begin with 'shop'. The pattern '*' covers all "
+        "tables, and also allows managing users and nodes. Can be repeated.",
     ] = None
     monitor: Annotated[
         bool, "--monitor", "Allow viewing the status, the metrics and the admin page."
@@ -73,8 +75,9 @@ def set_rights(
     none: Annotated[
         list[str] | None,
         "--none TABLE",
-        "Revoke the permission that was granted for this table or 'prefix*' pattern. Use "
-        "@monitor to revoke --monitor. Can be repeated.",
+        "Revoke the permission that was granted for this table, or for a pattern such as "
+        "'shop*'. Use `--none @monitor` to revoke the permission that --monitor grants. Can be "
+        "repeated.",
     ] = None,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
@@ -107,7 +110,9 @@ def key(
     revoke the old key with --end.
     """
     if new == (end is not None):
-        raise SettingsInvalid("specify either --new to add a key, or --end NUMBER to revoke one")
+        raise SettingsInvalid(
+            "specify either --new to add an access key, or --end NUMBER to revoke one"
+        )
     _change(nodes, name, "key" if new else "end", serial=end or 0)
 
 
@@ -171,7 +176,7 @@ def _change(
     if missing:
         out.note(
             f"Not yet applied on {', '.join(missing)} (unreachable). The previous access keys "
-            "and permissions remain in effect there until the change arrives."
+            "and permissions remain in effect there until the change reaches those nodes."
         )
     if login:
         out.line(login)
@@ -186,7 +191,7 @@ def _outcome(name: str, changed: UserChanged, known: str) -> str:
     keys = changed.user.keys
     if len(keys) > 1:
         text += (
-            f". Both keys work until you revoke the old one with kvorum user key {name} --end "
-            f"{keys[0]}"
+            f". Both access keys work until you revoke the old one with `kvorum user key {name} "
+            f"--end {keys[0]}`"
         )
     return f"{text}. Connection URL, for KVORUM_NODES:"

@@ -43,7 +43,8 @@ CLOCK_TOLERANCE: Final = timedelta(minutes=10)
 Source = Annotated[
     Path,
     "SRC",
-    "A backup folder, to use its newest backup, or the .json file of a specific backup.",
+    "The .json file of a specific backup, or a backup folder. For a folder, the newest backup "
+    "in it is used.",
     {"check": directory},
 ]
 
@@ -52,7 +53,8 @@ def backup(
     folder: Annotated[
         Path,
         "DEST",
-        "The backup folder. It must be new, empty, or contain earlier backups of this cluster.",
+        "The backup folder. It must be new or empty, or it must contain earlier backups of this "
+        "cluster.",
         {"check": directory},
     ],
     incomplete: Annotated[
@@ -204,9 +206,9 @@ def _back_up(
     _warn_if_incomplete(path, manifest)
     if manifest.hints:
         out.note(
-            f"{manifest.hints:,} writes were stored as hints (temporary copies on other nodes) "
-            "for unreachable nodes. A write that exists only as a hint is missing from this "
-            "backup. It will be in the first backup after all nodes are back"
+            f"{manifest.hints:,} writes were stored as hints (temporary copies that other nodes "
+            "keep for unreachable nodes). A write that exists only as a hint is missing from "
+            "this backup. Such writes will be in the first backup after all nodes are back"
         )
     if manifest.partitions_moving:
         out.note(
@@ -218,7 +220,8 @@ def _back_up(
         offset = duration_text(abs(clock_offset) // timedelta(microseconds=1))
         out.note(
             f"this machine's clock is {offset} {direction} the cluster's, so the backup's "
-            "timestamp may be wrong. --keep uses the earlier of the two clocks"
+            "timestamp may be wrong. To decide which backups are old, --keep uses the clock "
+            "that shows the earlier time"
         )
     return clock_offset
 
@@ -346,8 +349,8 @@ def restore(
     at: Annotated[
         BackupChoice | None,
         "--at TIME",
-        "Restore the newest backup that had ended by this local time, or the backup with this "
-        "name.",
+        "A local time, or the name of a backup. For a time, the newest backup that had finished "
+        "by then is restored.",
     ] = None,
     nodes: Nodes = DEFAULT_NODES,
     only_users: Annotated[
@@ -393,8 +396,8 @@ def restore(
             )
         except KeyboardInterrupt:
             out.note(
-                "interrupted; run the same command again to start over. This does not create "
-                "duplicate values"
+                "interrupted; run the same command again to start over. Repeating the restore "
+                "does not create duplicate values"
             )
             raise
     out.json(

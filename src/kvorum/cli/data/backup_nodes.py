@@ -42,10 +42,10 @@ class ClusterTracker:
             if failure is not None and not self._has_warned:
                 self._has_warned = True
                 out.note(
-                    "the configured nodes cannot be used, so the backup service connects to the "
-                    f"cluster's other members: {_addresses(client.topology)}. If the configured "
-                    "nodes were removed permanently, update --nodes or KVORUM_NODES before you "
-                    "restart the service"
+                    "the nodes in --nodes or KVORUM_NODES cannot be used, so the backup service "
+                    f"connects to the cluster's other members: {_addresses(client.topology)}. If "
+                    "the configured nodes were removed permanently, update --nodes or "
+                    "KVORUM_NODES before you restart the service"
                 )
             self._topology = client.topology
             return client

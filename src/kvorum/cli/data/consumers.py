@@ -58,13 +58,16 @@ def drop(
     with connect_to(nodes) as client:
         consumers = {consumer.name: consumer for consumer in client.consumers(table)}
         if name not in consumers:
-            raise BadRequest(f"table {table!r} has no consumer {name!r}; see kvorum consumer list")
+            raise BadRequest(
+                f"table {table!r} has no consumer {name!r}; see `kvorum consumer list`"
+            )
         consumer = consumer_document(consumers[name])
         out.note(
-            f"Dropping the consumer {name} of table {table} permanently deletes the record of what "
-            f"it has received (backlog: {backlog_text(consumer)}; last active: "
-            f"{activity_text(consumer)}). Its running processes stop. A new consumer of that name "
-            "receives all keys again, but none of the deletes that it has missed."
+            f"Dropping the consumer {name} of table {table} permanently deletes its saved "
+            f"progress (backlog: {backlog_text(consumer)}; last active: "
+            f"{activity_text(consumer)}). Processes that are running as this consumer stop. A "
+            "new consumer of that name receives all keys again, but is not told about the "
+            "deletes that the old consumer had not yet received."
         )
         require_consent(f"Drop the consumer {name}?", yes, "nothing was dropped")
         client.drop_consumer(table, name)

@@ -13,7 +13,8 @@ TriggerName = Annotated[str, "--name NAME", "The name of the trigger."]
 Ids = Annotated[
     list[str] | None,
     "--id ID",
-    "Only the dead letter with this id. Repeat the option for several. The default is all.",
+    "Select only the dead letter (a change that the trigger failed to handle) with this ID. Can "
+    "be repeated. By default, all dead letters are selected.",
 ]
 
 

@@ -54,7 +54,9 @@ def find_table(client: Client, name: str, by_storage_name: bool = False) -> Item
         return None
     table = _describe(client, parts.table)
     if table.storage != name:
-        raise BadRequest(f"{name} is internal to the DynamoDB API: use {PREFIX}{table.name}")
+        raise BadRequest(
+            f"{name} is internal to the DynamoDB API; use the table name {PREFIX}{table.name}"
+        )
     return table
 
 

@@ -63,7 +63,10 @@ def export(
     format: Annotated[
         FormatName | None,
         "--format",
-        ("JSON lines or CSV. The default is CSV if FILE ends in .csv, and otherwise JSON lines."),
+        (
+            "The file format: JSON lines or CSV. The default is CSV if FILE ends in .csv, "
+            "and otherwise JSON lines."
+        ),
     ] = None,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
@@ -251,8 +254,8 @@ def cell_bytes(name: str, cell: str, encoding: str) -> bytes:
     words = encoding.split()
     if words and not _ENCODING_WORDS.issuperset(words):
         raise ValueError(
-            f"the encoding column contains {encoding!r}, which is not an encoding that `kvorum "
-            "export` writes"
+            f"the encoding column contains {encoding!r}, but `kvorum export` never writes this "
+            "encoding"
         )
     if QUOTED in words:
         cell = without_quote(cell)

@@ -43,14 +43,14 @@ if TYPE_CHECKING:
 OptionalValue = Annotated[
     str | None,
     "VALUE",
-    "The value, or - to read it from standard input. Put -- before a value that begins with a "
-    "dash.",
+    "The value, or '-' to read it from standard input. Put '--' before a value that begins with "
+    "a dash.",
 ]
 Context = Annotated[
     str | None,
     "--context CONTEXT",
-    "Replace only the versions that an earlier read returned. CONTEXT is the token that get "
-    "--json printed for that read.",
+    "Replace only the versions that an earlier read returned. CONTEXT is the token that `kvorum "
+    "get --json` printed for that read.",
 ]
 Blind = Annotated[
     bool,
@@ -94,19 +94,21 @@ def get(
     ] = False,
     raw: Annotated[bool, "--raw", "Print only the bytes of the value, without a newline."] = False,
     wait: Annotated[
-        float | None, "--wait SECONDS", "If the key has no value, wait up to this long for one."
+        float | None,
+        "--wait SECONDS",
+        "If the key has no value, wait up to this long for a value to be written.",
     ] = None,
     context: Annotated[
         str | None,
         "--context CONTEXT",
         "With --wait: wait until the key has changed since an earlier read. CONTEXT is the "
-        "token that get --json printed for that read.",
+        "token that `kvorum get --json` printed for that read.",
     ] = None,
     after: Annotated[
         str | None,
         "--after CONTEXT",
         "Return a version at least as new as an earlier write or read. CONTEXT is the token "
-        "that put --json or get --json printed for it.",
+        "that `kvorum put --json` or `kvorum get --json` printed for that write or read.",
     ] = None,
     via: Via = False,
     timeout: Timeout = DEFAULT_TIMEOUT_SECONDS,
@@ -127,7 +129,7 @@ def get(
             if any(option is not None for option in (r, sloppy, wait, after)):
                 raise SettingsInvalid(
                     "--r, --sloppy, --wait and --after cannot be used with a DynamoDB table, "
-                    "whose reads always return the latest write"
+                    "because its reads always return the latest write"
                 )
             _show_item(client, items, record, raw)
             return
@@ -214,8 +216,8 @@ def _warn_if_possibly_stale(found: Found) -> None:
     """Warn if the read may have missed acknowledged writes."""
     if found.fallback_read:
         out.note(
-            "too few of the key's owners responded, so a fallback node was read instead. The "
-            "result may be out of date"
+            "too few of the key's owners responded, so a fallback node was read instead (a node "
+            "that temporarily stands in for an owner). The result may be out of date"
         )
     if found.may_miss_acknowledged:
         out.note(
@@ -282,13 +284,14 @@ def touch(
     ttl_seconds: Annotated[
         float | None,
         "--ttl SECONDS",
-        "The new time to live, counted from now. The default is the table's time to live.",
+        "The number of seconds from now after which the value expires. The default is the "
+        "table's time to live.",
     ] = None,
     context: Annotated[
         str | None,
         "--context CONTEXT",
-        "Fail if the key has changed since get --json printed this context. Only for atomic "
-        "tables.",
+        "Fail if the key has changed since an earlier read. CONTEXT is the token that `kvorum "
+        "get --json` printed for that read. Only for atomic tables.",
     ] = None,
     write: WriteOptions = DEFAULT_WRITE_OPTIONS,
     via: Via = False,
@@ -356,8 +359,9 @@ def delete(
 Elements = Annotated[
     list[str],
     "ELEMENT...",
-    "Elements for a set, NAME=VALUE pairs for a map, or one number for a counter or an atomic "
-    "table. Valid JSON is parsed as JSON, and anything else is a string.",
+    "What to add: elements for a set, NAME=VALUE pairs for a map, or one number for a counter "
+    "or an atomic table. An argument that is valid JSON is parsed as JSON, and any other "
+    "argument is a string.",
 ]
 
 
@@ -388,7 +392,7 @@ def add(
     with connect_to(nodes, timeout_seconds=timeout) as client:
         if _resolution(client, record.table) == "atomic":
             if len(elements) != 1:
-                raise BadParameter("in an atomic table, add takes exactly one number")
+                raise BadParameter("in an atomic table, `kvorum add` takes exactly one number")
             total = client.table(record.table).add(
                 key, elements[0], at_least=at_least, at_most=at_most, sort_key=sort_key
             )
@@ -476,8 +480,8 @@ def explaining_read_failure(client: Client, table: str, alternative: str) -> Ite
 def _value_of(value: str | None, file: str | None) -> bytes:
     if (value is None) == (file is None):
         raise SettingsInvalid(
-            "specify the value in exactly one way: as an argument, as - for standard input, "
-            "or with --file"
+            "specify the value in exactly one way: as an argument, with --file, or on standard "
+            "input (with '-' as the argument)"
         )
     if file is not None:
         with using(file), open(file, "rb") as stream:

@@ -108,7 +108,7 @@ def set_table(
         elif any(value is not None for value in options.values()):
             raise SettingsInvalid(
                 f"{name} is a DynamoDB table, so only --limit can be set here. Change its other "
-                "settings with UpdateTable or UpdateTimeToLive"
+                "settings with UpdateTable or UpdateTimeToLive in the DynamoDB API"
             )
         else:
             changed = dynamodb_tables.configure(client, items, dict(limit or ()))
@@ -173,8 +173,8 @@ def _show_one(table: TableDescription, topology: Topology) -> None:
     )
     if table.conflict:
         out.note(
-            "another table has the same name. Drop one of the two with kvorum table drop "
-            "NAME --id HEX"
+            "another table has the same name. Drop one of the two with `kvorum table drop NAME "
+            "--id HEX`"
         )
     if unreached:
         out.note(f"not yet applied on: {unreached}")

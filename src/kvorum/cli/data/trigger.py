@@ -44,28 +44,40 @@ class TargetOptions(NamedTuple):
     call: Annotated[
         str,
         "--call MODULE:FUNCTION",
-        "The Python function to call, which may be async. The current directory is searched too.",
+        "The Python function to call for the changes. It can be async. MODULE is imported from "
+        "the current directory or from Python's import path.",
     ] = ""
-    url: Annotated[str, "--url URL", "Post the changes to this URL as a JSON list instead."] = ""
+    url: Annotated[
+        str,
+        "--url URL",
+        "Post the changes to this URL as a JSON list, instead of calling a function.",
+    ] = ""
     secret_file: Annotated[
         str, "--secret-file FILE", "The file with the secret that signs the requests to --url."
     ] = ""
     format: Annotated[
         Literal["change", "lambda"],
         "--format",
-        "With lambda, call the function as AWS Lambda does for a DynamoDB stream.",
+        "How changes are passed to the function. With `--format lambda`, the function is called "
+        "in the way that AWS Lambda calls a handler for a DynamoDB stream.",
     ] = "change"
-    batch: Annotated[bool, "--batch", "Call the function with a list of changes."] = False
+    batch: Annotated[
+        bool,
+        "--batch",
+        "Call the function with a list of changes, instead of once for each change.",
+    ] = False
     batch_size: Annotated[
         int,
         "--batch-size N",
-        "The most changes in one call, with --batch, --format lambda or --url.",
+        "The maximum number of changes in one call. Applies with --batch, `--format lambda` or "
+        "--url.",
         {"min": 1},
     ] = BATCH_SIZE
     timeout: Annotated[
         float,
         "--timeout SECONDS",
-        "Exit if a call of the function takes longer. A request to --url is retried instead.",
+        "Exit if a call of the function takes longer than this. With --url, a request that "
+        "takes longer is retried, and the trigger keeps running.",
         {"min": 0.1},
     ] = TIMEOUT_SECONDS
 
@@ -77,7 +89,7 @@ def trigger(
     values: Annotated[
         str,
         "--values CODEC",
-        "How to decode values: json, text, bytes, or the MODULE:NAME of a codec.",
+        "How to decode values: json, text, bytes, or your own codec, given as MODULE:NAME.",
     ] = "json",
     anew: Annotated[
         bool, "--anew", "Ignore the saved progress, and start as a new trigger would."
@@ -85,9 +97,12 @@ def trigger(
     skip_existing: Annotated[
         bool,
         "--skip-existing",
-        "Leave out the keys that exist at the first start. Not for atomic or DynamoDB tables.",
+        "Skip the keys that already exist when the trigger starts for the first time. Not "
+        "available for atomic or DynamoDB tables.",
     ] = False,
-    until_idle: Annotated[bool, "--until-idle", "Exit when no change is left."] = False,
+    until_idle: Annotated[
+        bool, "--until-idle", "Exit when all pending changes have been handled."
+    ] = False,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
     """Call a function, a Lambda handler or a webhook for the changes of a table, until Ctrl-C.
@@ -126,7 +141,7 @@ def trigger(
 
 def _webhook(options: TargetOptions) -> Callable[[Source], Target]:
     if options.call:
-        raise UsageError("--call and --url cannot be combined; run a trigger for each")
+        raise UsageError("--call and --url cannot be combined; run a separate trigger for each")
     if options.format == "lambda":
         raise UsageError("--format lambda needs --call; a webhook always receives a JSON list")
     if not options.secret_file:

@@ -38,7 +38,8 @@ def watch(
     anew: Annotated[
         bool,
         "--anew",
-        "Start with the oldest stored change or, if the table is not atomic, with all keys.",
+        "Start from the beginning. For an atomic table, start with the oldest stored change. "
+        "For any other table, start by printing all keys.",
     ] = False,
     timeout: Annotated[
         float | None, "--timeout SECONDS", "Exit when no change has arrived for this long."
@@ -61,8 +62,8 @@ def watch(
     with _unwinding_on_sigterm(), connect_to(nodes) as client:
         if dynamodb_table(client, table) is not None:
             raise BadRequest(
-                f"{table} is a DynamoDB table, which kvorum watch cannot read. Read its stream "
-                "with kvorum trigger or with a DynamoDB Streams client"
+                f"{table} is a DynamoDB table, which `kvorum watch` cannot read. Read its stream "
+                "with `kvorum trigger` or with a DynamoDB Streams client"
             )
         if table_named(client, table).resolution == "atomic":
             _print_every_change(client.table(table), name, anew, timeout)
@@ -70,8 +71,8 @@ def watch(
             _print_latest_states(client.table(table), name, anew, timeout)
         else:
             raise BadRequest(
-                f"table {table!r} is not atomic, so the nodes must record which changes were "
-                "printed. Add --name with a new consumer name"
+                f"table {table!r} is not atomic, so watching it requires a consumer name, under "
+                "which the nodes save your progress. Add --name with a name that is not in use"
             )
 
 
@@ -100,8 +101,8 @@ def _print_latest_states(table: Table[bytes], name: str, anew: bool, timeout: fl
                 write(_line(change.key, change.sort_key, _state_text(change)))
         if not changes._reader.worker.is_active:
             out.note(
-                f"another process holds the consumer {name!r}, so there may be changes that were "
-                "not printed here. If that process has died, try again in 30 seconds"
+                f"another process is reading as the consumer {name!r}, so there may be changes "
+                "that were not printed here. If that process has died, try again in 30 seconds"
             )
 
 

@@ -55,14 +55,16 @@ Yes = Annotated[bool, "--yes", "Do not ask for confirmation."]
 KeyArgument = Annotated[str, "KEY", "The key, as UTF-8 text."]
 TableName = Annotated[str, "--table, -t NAME", "The name of the table.", {"check": utf8}]
 SortKey = Annotated[str, "--sort-key KEY", "The sort key of the record, if it has one."]
-HexKey = Annotated[bool, "--hex-key", "Read KEY and --sort-key as hexadecimal bytes."]
+HexKey = Annotated[
+    bool, "--hex-key", "Interpret KEY and the value of --sort-key as hexadecimal bytes."
+]
 Prefix = Annotated[str, "--prefix TEXT", "Include only keys that begin with this text."]
 Via = Annotated[
     bool,
     "--via",
     (
-        "Send the request through the nodes in --nodes, even if they do not store the key. "
-        "By default, it goes directly to a node that does."
+        "Send the request through the nodes in --nodes, even if they do not store the key. By "
+        "default, the request goes directly to a node that stores the key."
     ),
 ]
 Timeout = Annotated[float, "--timeout SECONDS", "How long to wait for a response.", {"min": 0.1}]
@@ -129,8 +131,8 @@ class Rate(tuple[str, int]):
 Limit = Annotated[
     list[Rate] | None,
     "--limit RATE",
-    "A rate limit per node, in requests (500/s) or bytes (2MB/s). 0/s and 0B/s mean unlimited. "
-    "Repeat the option to set both.",
+    "A rate limit per node, in requests per second (such as 500/s) or bytes per second (such as "
+    "2MB/s). Repeat the option to set both limits. To remove a limit, use 0/s or 0B/s.",
 ]
 
 
@@ -146,16 +148,16 @@ def engine_name(text: str) -> None:
 EngineName = Annotated[
     str | None,
     "--engine NAME",
-    "The storage engine: lmdb, rocksdb, sqlite, bdb, mysql, or memory, which loses all data "
-    "when the node stops. Defaults to the engine of the existing data, or else to lmdb.",
+    "The storage engine: lmdb, rocksdb, sqlite, bdb, mysql or memory. The memory engine loses "
+    "all data when the node stops. Defaults to the engine of the existing data, or else to lmdb.",
     {"check": engine_name},
 ]
 Durability = Annotated[
     DurabilityName | None,
     "--durability",
     (
-        "How many replicas must sync the write to disk before it is acknowledged. Defaults "
-        "to the table's setting."
+        "How many replicas must sync the write to disk before the write is acknowledged. "
+        "Defaults to the table's setting."
     ),
 ]
 

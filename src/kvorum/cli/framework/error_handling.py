@@ -65,8 +65,8 @@ _NO_CLUSTER_ADVICE: Final = (
     "this machine with `kvorum up`"
 )
 _REACHED_ADVICE: Final = (
-    "The cluster responded earlier in this command, so nodes or regions that the request needs "
-    "may be unreachable; `kvorum status` shows which"
+    "The cluster responded earlier in this command, but the nodes or regions that this request "
+    "needs may be unreachable; `kvorum status` shows which"
 )
 
 
@@ -93,7 +93,7 @@ def report(error: KvorumError, as_json: bool) -> int:
     if isinstance(error, SiblingsError):
         text = (
             f"the key has {len(error.values)} values that were written concurrently. Show them "
-            "with `kvorum get`, and replace them with kvorum put KEY MERGED_VALUE"
+            "with `kvorum get`, and replace them with `kvorum put KEY MERGED_VALUE`"
         )
     if isinstance(error, OutcomeUnknown):
         text += "; the operation may or may not have been applied, so check before you repeat it"

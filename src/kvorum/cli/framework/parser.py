@@ -151,7 +151,7 @@ def _settings_of(fields: type) -> Iterator[Parameter]:
 
 # No option begins with a digit, so a matching argument is data, such as a negative number.
 _NUMBER: Final = re.compile(r"-\.?[0-9]")
-_DASH_HINT: Final = "; put arguments that begin with a dash after --"
+_DASH_HINT: Final = "; if an argument begins with a dash, put '--' before it"
 # The similarity, from 0 to 1, above which a known name is suggested for a mistyped one.
 _SUGGESTION_CUTOFF: Final = 0.7
 HELP: Final = Parameter("help", bool, False, "--help, -h", "Show this message and exit.")

@@ -19,11 +19,14 @@ class Moment(float):
             first, second = (parsed.replace(fold=fold).astimezone() for fold in (0, 1))
         except (ValueError, OverflowError):
             raise ValueError(
-                'must be a local time such as "2026-12-20 10:14", or have an offset as in '
-                "2026-12-20T10:14+01:00"
+                'must be a local time such as "2026-12-20 10:14", or a time with a UTC offset '
+                "such as 2026-12-20T10:14+01:00"
             ) from None
         if parsed.tzinfo is None and first.replace(tzinfo=None) != parsed:
-            raise ValueError("this local time does not exist, because the clocks were put forward")
+            raise ValueError(
+                "this local time does not exist, because the clocks were put forward (for "
+                "example for daylight saving time)"
+            )
         if first.astimezone(UTC) != second.astimezone(UTC):
             alternatives = " or ".join(
                 candidate.isoformat(" ", "minutes") for candidate in (first, second)

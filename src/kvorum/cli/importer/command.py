@@ -50,7 +50,8 @@ NoteCallback = Callable[[str], object]
 KeyColumn = Annotated[
     str | None,
     "--key COLUMN",
-    "The column or field that contains the key. The other columns become a JSON object.",
+    "The column or field that contains the key. The other columns are stored as the value, in "
+    "one JSON object.",
 ]
 ValueColumn = Annotated[
     str | None,
@@ -63,7 +64,8 @@ SortKeyColumn = Annotated[
 ExpiryColumn = Annotated[
     str | None,
     "--expires-at COLUMN",
-    "The column or field that contains the expiry time, as 2030-01-31T12:00:00Z or Unix time.",
+    "The column or field that contains the expiry time, either as a timestamp such as "
+    "2030-01-31T12:00:00Z or as Unix time.",
 ]
 Numbers = Annotated[
     str,
@@ -73,7 +75,7 @@ Numbers = Annotated[
 Format = Annotated[
     FormatName | None,
     "--format",
-    "JSON or CSV. By default, the format is detected from the beginning of FILE.",
+    "The file format: JSON or CSV. By default, the format is detected from the beginning of FILE.",
 ]
 Encoding = Annotated[
     str, "--encoding NAME", "The character encoding of the file, if it is neither UTF-8 nor UTF-16."
@@ -82,7 +84,7 @@ Encoding = Annotated[
 
 def import_records(
     file: Annotated[str, "FILE", "The file or folder to read, or - for standard input."],
-    more_files: Annotated[list[str] | None, "MORE...", "More files or folders."] = None,
+    more_files: Annotated[list[str] | None, "MORE...", "More files or folders to import."] = None,
     table: TableName = DEFAULT_TABLE,
     key: KeyColumn = None,
     value: ValueColumn = None,
@@ -352,4 +354,7 @@ def _save_and_advise(resume_point: ResumePoint) -> str:
     resume_point.write()
     if resume_point.is_saved:
         return "Run the same command again to resume the import"
-    return "Run the same command again to start over. This does not create duplicate values"
+    return (
+        "Run the same command again to start over. Repeating the import does not create "
+        "duplicate values"
+    )

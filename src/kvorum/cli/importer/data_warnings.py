@@ -102,8 +102,8 @@ class DataWarnings:
             self.note(
                 "accents",
                 line,
-                f"the key {text!r} is not in Unicode normal form (NFC), so typing the same "
-                "text may not find it",
+                f"the key {text!r} is not in Unicode normal form (NFC), so a lookup with text "
+                "that looks identical may not find it",
             )
 
     def check_cells(self, line: int, key: str, cells: Mapping[str, str]) -> None:

@@ -36,7 +36,7 @@ UNSUPPORTED_FILE_TYPES: Final = (
     (rb"\x28\xb5\x2f\xfd", f"compressed with zstd. Use: zstd -dc {_PIPE_TO_IMPORT}"),
     (rb".{257}ustar", f"a tar archive. Use: tar -xOf {_PIPE_TO_IMPORT}"),
     (rb"PAR1", "a Parquet file. Convert it to JSON lines or CSV, for example with pandas"),
-    (rb"SQLite format 3", "an SQLite database. Export a table as CSV with sqlite3 -csv -header"),
+    (rb"SQLite format 3", "an SQLite database. Export a table as CSV with `sqlite3 -csv -header`"),
     (rb"REDIS\d", "a Redis snapshot. Export its keys as JSON lines or CSV"),
     (rb"\s*<(?:!DOCTYPE|\?xml|html)", "HTML or XML. Save the data as CSV"),
 )
@@ -264,7 +264,7 @@ def _missing_header_message(
         return f"{text}; cells must be separated by a comma, semicolon, tab or |"
     text += f"; to use the first column as the key, add --key {quote(names[0])}"
     if "value" in needed:
-        text += ". If that line is data, insert the header line key,value above it"
+        text += ". If that line is data, insert the header line 'key,value' above it"
     return text
 
 

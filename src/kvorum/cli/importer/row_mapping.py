@@ -215,7 +215,8 @@ def _merge_siblings(rows: Iterator[tuple[Row | BadRow, int]]) -> Iterator[Row | 
         elif sibling:
             yield BadRow(
                 row.line,
-                f"sibling {sibling} does not directly follow the previous sibling of its key",
+                f"sibling {sibling} does not directly follow the previous sibling of its key; "
+                "the siblings (concurrent values) of a key must be in consecutive rows",
             )
         else:
             yield row
@@ -226,7 +227,7 @@ def _merge_siblings(rows: Iterator[tuple[Row | BadRow, int]]) -> Iterator[Row | 
 def _sibling(cell: Field) -> int:
     number = _INTEGER.fullmatch(str(cell).strip() or "0")
     if number is None:
-        raise ValueError(f"sibling must be a number, but is {cell!r}")
+        raise ValueError(f"the column 'sibling' must be a number, but is {cell!r}")
     return int(number[1])
 
 
@@ -259,7 +260,8 @@ def _row(line: int, fields: Fields, columns: Columns, warnings: DataWarnings) ->
     if fields.keys() == _CONSUL_FIELDS:
         if not columns.chosen:
             raise ValueError(
-                f"the fields key, flags and value suggest a Consul export, and {_CONSUL_ADVICE}"
+                "the fields 'key', 'flags' and 'value' suggest that the file is a Consul "
+                f"export, so {_CONSUL_ADVICE}"
             )
         warnings.note("consul", line, f"if this file is a Consul export, {_CONSUL_ADVICE}")
     sort_key = _pop_optional(fields, columns.sort_key)
@@ -275,8 +277,8 @@ def _row(line: int, fields: Fields, columns: Columns, warnings: DataWarnings) ->
         values = [_value({**sibling}, columns, warnings) for sibling in siblings]
         if fields or not values:
             raise ValueError(
-                "a row with siblings must have at least one sibling, and no other fields "
-                "except key and sort_key"
+                "the field 'siblings' must list at least one value, and the only other fields "
+                "allowed in its row are 'key' and 'sort_key'"
             )
     else:
         values = [_value(fields, columns, warnings)]
@@ -407,8 +409,8 @@ def _expiry(fields: Fields, columns: Columns) -> int:
 def _unknown_fields_message(names: Collection[str]) -> str:
     return (
         f"unknown field{'' if len(names) == 1 else 's'} {listed(names)}; expected key, sort_key, "
-        "value, content_type or expires_at. Add --value value to ignore other fields, or --key "
-        "key to store them as a JSON object"
+        "value, content_type or expires_at. Add `--value value` to import only the field "
+        "'value', or `--key key` to store all fields except 'key' as a JSON object"
     )
 
 

@@ -270,8 +270,8 @@ class DemoScript:
         repaired = self.repair_counters(client)["own"] - self.counters_at_restart["own"]
         figures.read_first_mended = min(repaired, figures.read_first_lacked)
         print_detail(
-            f"read {len(first)} cities through node {VICTIM} right away: it lacked "
-            f"{figures.read_first_lacked}, which other replicas supplied"
+            f"read {len(first)} cities through node {VICTIM} right away: other replicas supplied "
+            f"the {figures.read_first_lacked} that it lacked"
         )
         missing = self.missing_on_victim(client, keys[: -len(first)])
         figures.missed = len(missing)
@@ -346,7 +346,7 @@ class DemoScript:
         figures.joined_seconds = time.perf_counter() - began
         figures.while_joining = len(written)
         print_detail(
-            f"after {figures.joined_seconds:.1f} s it owns {figures.joined_copies} of "
+            f"after {figures.joined_seconds:.1f} s the new node owns {figures.joined_copies} of "
             f"{len(owners)} partition replicas; {len(written):,} writes meanwhile, none failed"
         )
         with self.client_of(NEWCOMER) as newcomer:

@@ -47,7 +47,8 @@ ApiAddress = Annotated[
 SeedFolder = Annotated[
     Path | None,
     "--load DIR",
-    "Create a table for each NAME.table.json in DIR, and import NAME.items.* into it.",
+    "Create a table from each definition file NAME.table.json in DIR, and import the matching "
+    "files NAME.items.* into that table.",
     {"check": directory},
 ]
 DataFolder = Annotated[
@@ -59,13 +60,14 @@ DataFolder = Annotated[
 InsecureNetwork = Annotated[
     bool,
     "--allow-insecure-network",
-    "Allow listening on a network address. Anyone who can connect can then read and write all "
-    "data.",
+    "Allow listening on an address that other machines can reach. Anyone who can connect can "
+    "then read and write all data.",
 ]
 NativePortNumber = Annotated[
     int,
     "--port PORT",
-    "The port of the native protocol on 127.0.0.1, which the other kvorum commands use.",
+    "The port on 127.0.0.1 for kvorum's native protocol. The other kvorum commands connect to "
+    "this port.",
     {"min": 1, "max": 65535},
 ]
 AdminAddress = Annotated[

@@ -35,8 +35,8 @@ def region_names(text: str) -> list[str]:
     for name in names:
         if MEMBER_NAME.fullmatch(name) is None:
             raise ValueError(
-                "must be a comma-separated list of names that consist of a-z 0-9 _ . - and "
-                "begin with a letter or digit"
+                "must be a comma-separated list of names. Each name must begin with a letter or "
+                "digit, and can contain only lowercase letters, digits, '_', '.' and '-'"
             )
     if len(names) > len(set(names)):
         raise ValueError("must not name a region twice")
@@ -101,8 +101,8 @@ def _check_options(
         known = ", ".join(map(region_name, topology.regions))
         raise SettingsInvalid(
             f"{file} describes an existing cluster with the regions {known}. Omit --regions, or "
-            "choose another directory with --data. To add a region to this cluster, use kvorum "
-            "serve --region"
+            "choose another directory with --data. To add a region to this cluster, use `kvorum "
+            "serve --region`"
         )
     nodes_per_region = Counter(member.region for member in local_members(topology, file.parent))
     present = max(nodes_per_region.values())
@@ -110,7 +110,7 @@ def _check_options(
         raise SettingsInvalid(
             f"{file} describes an existing cluster of {present} nodes, not {nodes}. Use --nodes "
             f"{present}, or choose another directory with --data. To resize the cluster once it "
-            f"is running, use kvorum up --scale {nodes}"
+            f"is running, use `kvorum up --scale {nodes}`"
         )
     if topology.members[0].port != port:
         raise SettingsInvalid(
@@ -120,8 +120,8 @@ def _check_options(
         )
     if engine == "memory" and topology.default_durability != Durability.NONE:
         raise SettingsInvalid(
-            f"{file} describes an existing cluster that stores writes on disk, which --engine "
-            "memory cannot do. Choose another directory with --data"
+            f"{file} describes an existing cluster that stores writes on disk, so it cannot run "
+            "with `--engine memory`. Choose another directory with --data"
         )
 
 
@@ -133,6 +133,6 @@ def _check_new(data: Path) -> None:
     if orphans:
         raise SettingsInvalid(
             f"{data / TOPOLOGY_FILE} is missing, but {data} contains data of the nodes "
-            f"{', '.join(orphans)}, which cannot start without it. Restore the file, or choose "
-            "another directory with --data"
+            f"{', '.join(orphans)}, and these nodes cannot start without the missing file. "
+            "Restore the file, or choose another directory with --data"
         )

@@ -42,8 +42,8 @@ def cut_regions(data: Path, wanted: Sequence[str]) -> None:
     names = [region_name(region) for region in wanted]
     if len(known) == 1:
         raise BadRequest(
-            f"the cluster in {data} has only one region. To start a cluster with two, run kvorum "
-            "up --regions eu,us with another --data directory"
+            f"the cluster in {data} has only one region. To start a cluster with two, run "
+            "`kvorum up --regions eu,us` with another --data directory"
         )
     for name in names:
         if name not in known:

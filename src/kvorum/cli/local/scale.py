@@ -136,7 +136,7 @@ def scale(data: Path, wanted: int, fewer_copies: bool) -> None:
     out.line(f"{len(names)} {nodes}: {', '.join(names)}; rebalancing is complete")
     if down := [name for name in names if isinstance(statuses.get(name), KvorumError)]:
         out.note(
-            f"no response from {', '.join(down)}. Run kvorum status to see how to restart a node"
+            f"no response from {', '.join(down)}. Run `kvorum status` to see how to restart a node"
         )
 
 

@@ -35,22 +35,22 @@ DYNAMODB_PARTITIONS: Final = 128
 Regions = Annotated[
     str,
     "--regions NAME,...",
-    "The regions of a new cluster. Each region gets the number of nodes given by --nodes, and "
-    "stores all data.",
+    "The regions of a new cluster. Each region stores all data. --nodes sets the number of "
+    "nodes in each region.",
     {"check": region_names},
 ]
 Cut = Annotated[
     str,
     "--cut REGION,...",
-    "Simulate a network partition between these regions and the others, in the cluster that is "
-    "running in DIR.",
+    "Simulate a network partition between these regions and the other regions. Applies to the "
+    "cluster that is running in the --data directory.",
     {"check": region_names},
 ]
 Heal = Annotated[bool, "--heal", "End the network partition that --cut started."]
 Scale = Annotated[
     int | None,
     "--scale N",
-    "Resize the cluster that is running in DIR to N nodes in each region.",
+    "Resize the cluster that is running in the --data directory to N nodes in each region.",
     {"min": 1, "max": 100},
 ]
 FewerCopies = Annotated[
@@ -60,8 +60,8 @@ Secure = Annotated[
     bool,
     "--secure",
     (
-        "Use TLS and require credentials from clients. The setting is saved in DIR and "
-        "applies to later runs."
+        "Use TLS and require credentials from clients. The setting is saved in the --data "
+        "directory and applies to later runs."
     ),
 ]
 
@@ -100,8 +100,8 @@ POLL_INTERVAL_SECONDS: Final = 0.2
 STOPPED_EXIT_CODES: Final = (0, -signal.SIGINT, -signal.SIGTERM, -signal.SIGKILL)
 
 ALREADY_RUNNING: Final = (
-    "the cluster in {} is already running. If one of its nodes is down, kvorum status shows how "
-    "to restart it. To change the number of nodes, use kvorum up --scale N"
+    "the cluster in {} is already running. If one of its nodes is down, `kvorum status` shows "
+    "how to restart it. To change the number of nodes, use `kvorum up --scale N`"
 )
 
 
@@ -144,7 +144,7 @@ def up(
     port: Annotated[
         int,
         "--port PORT",
-        "The first node's port. The other nodes use the following ports.",
+        "The first node's port. The other nodes use the next higher port numbers.",
         {"min": 1, "max": 65535},
     ] = FIRST_PORT,
     http_port: HttpPort = None,
@@ -327,8 +327,8 @@ def watch(cluster: LocalCluster, stop: StopSignals) -> list[str]:
                 taken_over.append(node.name)
                 out.json({"back": node.name})
                 out.line(
-                    f"node {node.name} was restarted outside this command, so Ctrl-C here "
-                    "will not stop it"
+                    f"node {node.name} was restarted outside this command, so pressing Ctrl-C "
+                    "here will not stop it"
                 )
         scaling.poll()
         time.sleep(POLL_INTERVAL_SECONDS)

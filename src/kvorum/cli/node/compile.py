@@ -15,8 +15,8 @@ from kvorum.errors import CommandFailed
 Jobs = Annotated[
     int | None,
     "--jobs N",
-    "Run this many C compilers at once. Defaults to one per core. Each needs about 500 MB of "
-    "memory.",
+    "Run this many C compilers at once. Defaults to one per core. Each compiler needs about 500 "
+    "MB of memory.",
     {"min": 1},
 ]
 
@@ -52,7 +52,7 @@ def compile(jobs: Jobs = None) -> None:
             error.add_note("kvorum still works as pure Python.")
             raise
         except KeyboardInterrupt:
-            out.note("Interrupted. kvorum still works; run `kvorum compile` to start again.")
+            out.note("Interrupted. kvorum still works; run `kvorum compile` to compile it again.")
             raise
         out.line("kvorum is now compiled. Restart running nodes to use the compiled build.")
     else:

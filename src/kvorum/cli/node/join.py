@@ -124,8 +124,9 @@ def _no_cluster_message(data: Path | None) -> str:
     elif data is not None:
         situation = f"{data} contains no node data, and no cluster was specified."
     return (
-        f"{situation} Use --topology FILE with the file from which the cluster was created, or "
-        "--join HOST:PORT with the address of any of its nodes, together with --listen HOST:PORT"
+        f"{situation} Use --topology FILE with the file from which the cluster was created. "
+        "Alternatively, use --join HOST:PORT with the address of any node in the cluster, and "
+        "give this node's own address with --listen HOST:PORT"
     )
 
 
@@ -157,7 +158,7 @@ def _check_region(topology: Topology, name: str, region: str) -> None:
     if region and member is not None and member.region != region_from_text(region):
         raise SettingsInvalid(
             f"{name} belongs to region {region_name(member.region)}, and a node cannot change "
-            "its region. Remove it with kvorum leave, and join it again as a new node"
+            "its region. Remove it with `kvorum leave`, and join it again as a new node"
         )
 
 
@@ -257,9 +258,9 @@ def _announce_address(name: str, listen: str, owner: Identity, client: Client) -
     topology = client.learn_topology()
     if topology.cluster_id.hex() != owner.cluster:
         raise BadRequest(
-            f"the data directory belongs to cluster {owner.cluster}, but --join leads to cluster "
-            f"{topology.cluster_id.hex()}. Use another --data directory, or the address of a "
-            "node in the original cluster"
+            f"the data directory belongs to cluster {owner.cluster}, but the --join address "
+            f"belongs to cluster {topology.cluster_id.hex()}. Use another --data directory, or "
+            "the address of a node in the original cluster"
         )
     if all(member.id != owner.member for member in topology.members):
         raise BadRequest(

@@ -91,8 +91,9 @@ DynamodbAddress = Annotated[
 InsecureNetwork = Annotated[
     bool,
     "--allow-insecure-network",
-    "Allow listening on a non-loopback address without TLS, so that anyone on the network can "
-    "read and write. With --secure: also accept plaintext connections.",
+    "Allow listening on a non-loopback address without TLS. Anyone on the network can then read "
+    "and write all data. Together with --secure, this option makes the node accept unencrypted "
+    "connections as well as TLS.",
 ]
 ClusterFile = Annotated[
     Path | None,
@@ -108,8 +109,8 @@ NodeKey = Annotated[Path | None, "--key FILE", "The private key for --certificat
 AuditLog = Annotated[
     Path | None,
     "--audit FILE",
-    "With --secure: append an audit log to this file, as JSON. It records denied access, and "
-    "requests to change tables, users or members.",
+    "With --secure: append an audit log to this file, as JSON. The log records denied access, "
+    "and requests to change tables, users or cluster membership.",
 ]
 LogJson = Annotated[
     bool,
@@ -119,7 +120,8 @@ LogJson = Annotated[
 CutFile = Annotated[
     Path | None,
     "--cut-file FILE",
-    "Simulate the network partitions between regions that `kvorum up --cut` writes to this file.",
+    "Simulate network partitions between regions, as described in this file. `kvorum up --cut` "
+    "writes the file.",
     {"hidden": True},
 ]
 Founding = Annotated[
@@ -227,9 +229,9 @@ def _secure_options(
     if secure is None:
         if certificate is not None or key is not None:
             raise SettingsInvalid(
-                "--certificate and --key need --secure FILE, which contains the CA and the "
-                "secret from which users' access keys are derived. Create the file with kvorum "
-                "secure init --ca FILE"
+                "--certificate and --key need --secure FILE. That file contains the CA and the "
+                "secret from which users' access keys are derived. Create the file with `kvorum "
+                "secure init --ca FILE`"
             )
         if audit is not None:
             raise SettingsInvalid(

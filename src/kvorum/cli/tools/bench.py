@@ -69,7 +69,7 @@ def bench(
     slots = processes * connections * pipeline
     if slots > keys:
         raise SettingsInvalid(
-            f"--keys must be at least {slots}, the number of concurrent requests, but is {keys}"
+            f"--keys must be at least {slots} (the number of concurrent requests), but is {keys}"
         )
     with connect_to(nodes) as client:
         is_new_table = all(existing.name != table for existing in client.tables())
@@ -214,8 +214,8 @@ def show(load: Load, results: list[Measured], durability: str) -> None:
     failed = ", ".join(f"{count} {name}" for name, count in sorted(errors.items()))
     out.line(
         f"{operations / seconds:,.0f} operations/s over {seconds:.1f} s, durability "
-        f"{durability}; errors: {failed or 'none'}; the generator used {cpu:.0%} of a core "
-        "per process"
+        f"{durability}; errors: {failed or 'none'}; each load generator process used {cpu:.0%} "
+        "of a core"
     )
 
 

@@ -47,7 +47,8 @@ def bench_engine(
     folder: Annotated[
         Path | None,
         "--data DIR",
-        "A directory on the disk to measure. The default is the temporary directory.",
+        "A directory on the disk that you want to measure. The default is the system's "
+        "temporary directory.",
         {"check": directory},
     ] = None,
     records: Annotated[

@@ -21,7 +21,7 @@ def evaluate(
     only: Annotated[
         list[Literal["6.1", "6.2", "6.3", "6.4", "growth"]] | None,
         "--only",
-        "Run only this section. Can be repeated.",
+        "Run only the experiments of this section of the report. Can be repeated.",
     ] = None,
     seed: Annotated[
         int, "--seed N", "The random seed of the simulated experiments.", {"min": 0}

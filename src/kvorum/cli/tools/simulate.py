@@ -54,12 +54,13 @@ RequirePoints = Annotated[
 Regions = Annotated[
     bool,
     "--regions",
-    "Simulate clusters with two regions, which are disconnected, added and removed.",
+    "Simulate clusters with two regions. The simulation disconnects, adds and removes regions.",
 ]
 Follow = Annotated[
     bool,
     "--follow",
-    "Add consumers of follow() that crash and hang, to clusters with one or two regions.",
+    "Also simulate consumers that read a table's changes with follow(), and make them crash and "
+    "hang. The simulated clusters have one or two regions.",
 ]
 
 
@@ -164,7 +165,9 @@ def _check_totals(totals: Totals, require_points: bool | None) -> None:
     unset = require_points is None
     points = require_points or (unset and totals.seeds >= POINTS_REQUIRED_FROM)
     if points and totals.points_never_hit:
-        raise CommandFailed(f"fault points never hit: {', '.join(totals.points_never_hit)}")
+        raise CommandFailed(
+            f"fault injection points never hit: {', '.join(totals.points_never_hit)}"
+        )
     counters = require_points or (unset and totals.seeds >= COUNTERS_REQUIRED_FROM)
     if counters and totals.counters_at_zero:
         raise CommandFailed(f"counters that stayed at zero: {', '.join(totals.counters_at_zero)}")
@@ -305,6 +308,6 @@ def _show_many(totals: Totals, seconds: float) -> None:
         "that the guarantees do not cover"
     )
     if totals.points_never_hit:
-        out.line(f"fault points never hit: {', '.join(totals.points_never_hit)}")
+        out.line(f"fault injection points never hit: {', '.join(totals.points_never_hit)}")
     if totals.counters_at_zero:
         out.line(f"counters that stayed at zero: {', '.join(totals.counters_at_zero)}")
