@@ -109,13 +109,13 @@ def test_up_command_reports_a_killed_node_and_the_cluster_remains_available(tmp_
             # The surviving nodes do not wait to catch up from the dead node.
             assert [client.status(name).partitions_behind for name in "ac"] == [0, 0]
         code, _, output = typed("up", "--data", str(tmp_path), "--port", str(port))
-        assert (code, "is already running" in output, "kvorum status shows" in output) == (
+        assert (code, "is already running" in output, "`kvorum status` shows" in output) == (
             6,
             True,
             True,
         )
         code, _, output = typed("up", "--data", str(tmp_path), "--scale", "3")
-        assert (code, "no response from b. Run kvorum status" in output) == (0, True)
+        assert (code, "no response from b. Run `kvorum status`" in output) == (0, True)
         process.terminate()
         assert process.wait() == 0, "whoever killed the node knows it"
 

@@ -145,7 +145,7 @@ def test_typing_a_command_of_another_database_suggests_kvorum_equivalents(word: 
         ("table delete carts", "use kvorum table drop"),
         ("get k --tabel t", "did you mean --table?"),
         ("get k -table t", "did you mean --table?"),
-        ("get -x", "begin with a dash after --"),
+        ("get -x", "begins with a dash, put '--' before it"),
         ("--nodes a:1 get k", "after the command name"),
         ("get my key", "needs quotes"),
         ("keys carts", "a table is selected with --table"),

@@ -88,7 +88,7 @@ def test_unsafe_or_ambiguous_commands_change_nothing(start_cluster: StartCluster
     cluster = start_cluster("eu", "us")
     for command in ("promote", "failover", "remove"):
         assert_refused(f"{command} asia", "there is no region 'asia'; the regions are eu, us")
-    assert_refused("failover us --yes", "Use kvorum region promote us")
+    assert_refused("failover us --yes", "Use `kvorum region promote us`")
     assert_refused("failover eu --yes", "eu is already the primary region")
     assert_refused("remove eu --yes", "kvorum region promote NAME")
     assert_refused("remove us --lost --yes", "Omit --lost")
@@ -98,7 +98,7 @@ def test_unsafe_or_ambiguous_commands_change_nothing(start_cluster: StartCluster
     cluster.kill("ab")
     assert_refused("failover us --yes", "still reachable (responding nodes: c)")
     cluster.kill("c")
-    assert_refused("promote us", "use kvorum region failover us")
+    assert_refused("promote us", "use `kvorum region failover us`")
     assert_refused("remove eu --yes", "kvorum region failover NAME")
     assert_refused("failover us --also-lost us --yes", "cannot both", code=2)
 

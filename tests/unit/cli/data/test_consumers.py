@@ -75,7 +75,7 @@ def test_watch_says_when_another_process_holds_the_consumer(
     with table.follow("tail") as changes:
         next(changes)
         assert watch(terminal) == []
-    assert "another process holds the consumer 'tail'" in terminal.stderr
+    assert "another process is reading as the consumer 'tail'" in terminal.stderr
 
 
 def test_list_and_status_show_an_exact_backlog(cluster: Cluster, terminal: Terminal) -> None:
@@ -136,7 +136,7 @@ def test_drop_says_what_is_lost_and_needs_confirmation(
     client.table("default").set("a", b"1")
     drop = ("consumer", "drop", "tail", "--table", "default")
     assert terminal.run(*drop) == 2
-    assert "permanently deletes the record of what it has received (backlog: 1;" in terminal.stderr
+    assert "permanently deletes its saved progress (backlog: 1;" in terminal.stderr
     assert len(client.consumers()) == 1
     assert terminal.run(*drop, "--yes") == 0
     assert client.consumers() == []

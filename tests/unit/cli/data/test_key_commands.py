@@ -75,7 +75,7 @@ def test_error_suggests_a_double_dash_for_data_that_looks_like_an_option(
     arguments: list[str],
 ) -> None:
     code, _, stderr = typed(*arguments, "--json")
-    assert (code, "put arguments that begin with a dash after --" in stderr) == (2, True)
+    assert (code, "if an argument begins with a dash, put '--' before it" in stderr) == (2, True)
 
 
 @pytest.mark.parametrize("command", ["get", "delete"])

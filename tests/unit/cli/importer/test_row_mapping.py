@@ -181,7 +181,7 @@ def test_legacy_code_page_requires_the_encoding_option() -> None:
         ('{"key": "a", "value": null}', "'value' is null"),
         ('{"key": null, "value": "1"}', "'key' is null"),
         ('{"key": "a", "value": "1", "siblings": [{"value": "2"}]}', "'siblings'"),
-        ('{"key": "a", "content_type": "x", "siblings": [{"value": "2"}]}', "no other fields"),
+        ('{"key": "a", "content_type": "x", "siblings": [{"value": "2"}]}', "only other fields"),
         ('{"key": "", "value": "1"}', "key is empty"),
         ('{"key": true, "value": "1"}', "key must be a string or a number, but is true"),
         ('{"key": "a", "valeu": "1"}', "valeu"),
@@ -224,9 +224,10 @@ def test_invalid_csv_row_is_reported_with_its_line_number() -> None:
     rows = read(b"key,value,expires_at,sibling\na,1,,1\na,2,,3\nb,1,01/02/2030,\nc,1,,x\n")
     assert [row.line for row in rows] == [2, 3, 4, 5]
     assert [row.cause for row in rows[1:]] == [
-        "sibling 3 does not directly follow the previous sibling of its key",
+        "sibling 3 does not directly follow the previous sibling of its key; the siblings "
+        "(concurrent values) of a key must be in consecutive rows",
         "expires_at must be a time such as 2030-01-31T12:00:00Z, but is '01/02/2030'",
-        "sibling must be a number, but is 'x'",
+        "the column 'sibling' must be a number, but is 'x'",
     ]
 
 
@@ -246,7 +247,7 @@ def test_invalid_csv_row_is_reported_with_its_line_number() -> None:
             "line 1 lacks the column 'price'; it has 'id', 'PRICE'",
         ),
         (b"Key,Name\na,1\n", select_columns(), "--key Key"),
-        (b"a,1\nb,2\n", select_columns(), "the header line key,value above it"),
+        (b"a,1\nb,2\n", select_columns(), "the header line 'key,value' above it"),
         (b"a: 1\n", select_columns(), "separated by a comma"),
         (b"key,value,price\na,1,2\n", select_columns(), "'price'.*--value value"),
         (b"id,name,name\na,1,2\n", select_columns("id"), "two columns are named 'name'"),
