@@ -121,7 +121,7 @@ def test_function_follows_a_table_to_its_next_stream_and_notices_a_long_absence(
     carts.update(StreamSpecification={"StreamEnabled": False})
     carts.update(StreamSpecification=STREAM)
     carts.put_item(Item={"id": "b"})
-    while "continues with the next one" not in caplog.text:
+    while "continues with the table's next stream" not in caplog.text:
         run()
     # Nodes cache a table's description, so the old stream may still deliver the second change.
     assert [(change.key, change.value) for change in seen[:2]] == [

@@ -220,7 +220,7 @@ def test_interruption_stops_the_compiler_and_changes_nothing(number, wheel, tmp_
 def test_second_compilation_is_refused_while_one_runs(wheel, tmp_path, monkeypatch):
     environment = install(wheel, tmp_path, "uv")
     with stalled_compilation(environment, tmp_path, monkeypatch):
-        assert "another kvorum compile" in environment.run(environment.kvorum, "compile", code=6)
+        assert "another `kvorum compile`" in environment.run(environment.kvorum, "compile", code=6)
 
 
 def test_upgrade_during_compilation_is_noticed(compiled_wheel, wheel, tmp_path, monkeypatch):

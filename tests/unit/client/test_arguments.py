@@ -129,7 +129,7 @@ def test_context_is_accepted_in_text_form() -> None:
     assert make_delete("t", "k", stored.context_text).context == stored.context
     with pytest.raises(BadContext, match=r"is invalid; pass the \.context_text"):
         make_delete("t", "k", "a+b/")
-    with pytest.raises(BadContext, match="after is empty"):
+    with pytest.raises(BadContext, match="`after` is empty"):
         make_get_after("t", "k", b"", b"", None, None)
 
 

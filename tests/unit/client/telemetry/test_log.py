@@ -33,7 +33,7 @@ def test_connections_and_a_new_topology_are_logged_once(kvorum_cluster, client, 
     logged = [record.getMessage() for record in log.get_records("setup") + log.records]
     for expected in (
         *(f"connected to {address}" for address in kvorum_cluster.addresses),
-        f"learned the topology of epoch {client.topology.epoch}, with the nodes a, b, c",
+        f"learned version {client.topology.epoch} of the cluster topology, with the nodes a, b, c",
     ):
         assert logged.count(expected) == 1
 
