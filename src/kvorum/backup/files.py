@@ -105,7 +105,7 @@ def describe_error(error: OSError, folder: Path) -> str:
             if owner != user_id():
                 text += (
                     f". It belongs to the user {user_name(owner)}. Run the command as that user, "
-                    f"or change the owner of the backup folder's files to "
-                    f"{user_name(user_id())} with chown"
+                    f"or use chown to make {user_name(user_id())} the owner of the backup "
+                    "folder's files"
                 )
     return text

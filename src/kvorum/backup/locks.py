@@ -56,8 +56,9 @@ class LockFile:
             open_private(path, "xb").close()
         except FileExistsError:
             raise InUse(
-                f"{path.parent}: another backup is being written there. If that backup was killed, "
-                f"wait {ABANDONED_SECONDS:.0f} seconds or remove {path.name}"
+                f"{path.parent}: another backup is being written there. If that backup was "
+                f"killed, wait {ABANDONED_SECONDS:.0f} seconds or remove the lock file "
+                f"{path.name}"
             ) from None
         self._released = threading.Event()
         self._refresher = threading.Thread(target=self._refresh, daemon=True)

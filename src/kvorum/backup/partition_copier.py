@@ -222,10 +222,10 @@ class PartitionCopier:
             elif attempts > 1 and timeout.is_over():
                 first = below_majority[0]
                 raise CommandFailed(
-                    f"{unavailable[first]} of the {len(entries[first].owners)} owners of partition "
-                    f"{first} are unavailable ({self._last_error}), so the backup could miss "
-                    "acknowledged writes. Start them and run the same command again, or back up "
-                    "the available data with --incomplete"
+                    f"{unavailable[first]} of the {len(entries[first].owners)} owners of "
+                    f"partition {first} are unavailable ({self._last_error}), so the backup "
+                    "could miss acknowledged writes. Start those nodes and run the same command "
+                    "again, or back up the available data with --incomplete"
                 )
             if attempts > 1:
                 sleep(PAUSE_SECONDS)

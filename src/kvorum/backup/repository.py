@@ -161,7 +161,8 @@ def find_backup(source: Path, at: datetime | str | None = None) -> Path:
     if source.is_file() and source.suffix == ".json" and source.name != MARKER:
         if at is not None and at != source.stem:
             raise SettingsInvalid(
-                f"{source}: this is a single backup; to select a backup by time, specify its folder"
+                f"{source}: this is a single backup; to select a backup by time, specify the "
+                "folder that contains all the backups"
             )
         return source
     manifests = backups_in(source)
@@ -187,7 +188,7 @@ def find_backup(source: Path, at: datetime | str | None = None) -> Path:
     if not ended:
         first = min(ends)[0].astimezone().isoformat(" ", "seconds")
         raise SettingsInvalid(
-            f"{source}: no backup had finished by that time; the first of {len(ends):,} "
+            f"{source}: no backup had finished by the requested time; the first of {len(ends):,} "
             f"backups ended {first}"
         )
     return max(ended)[1]

@@ -83,8 +83,8 @@ class Restore:
             if len(existing) > 1 or not self._is_empty():
                 raise SettingsInvalid(
                     "the cluster is not empty. Restore a whole backup into a new cluster, or "
-                    "restore one table next to the existing tables with --table NAME --as "
-                    "NEW_NAME"
+                    "restore one table next to the existing tables with `--table NAME --as "
+                    "NEW_NAME`"
                 )
             # This empty table marks the restore as unfinished. It is dropped when the restore
             # completes.
@@ -109,8 +109,8 @@ class Restore:
                     raise SettingsInvalid(
                         f"cannot resume the restore: table {name!r} was created while the "
                         "restore was interrupted, and the backup has a table of the same name. "
-                        "To continue, drop it first, which deletes its data, and then run the "
-                        "same command again"
+                        "To continue, drop that table from the cluster, which deletes its data. "
+                        "Then run the same command again"
                     )
                 continue  # An interrupted restore has already completed and renamed this table.
             temporary_name = targets[table["id"]] = self._create(table, name)
@@ -127,9 +127,9 @@ class Restore:
             client.drop_table(marker)
         except NotAllowed as error:
             raise CommandFailed(
-                f"all records are restored, but the backup revokes the credentials that this "
-                f"restore uses ({error}). Run the same command again with KVORUM_SECURE set to "
-                "cluster.pem"
+                "all records are restored, but the backup revokes the credentials that this "
+                f"command connected with ({error}). Set the environment variable KVORUM_SECURE "
+                "to the path of cluster.pem, and run the same command again"
             ) from None
         return self._restored(sorted(table.name for table in client.tables()))
 
@@ -147,7 +147,7 @@ class Restore:
         if TABLE_NAME.fullmatch(new_name) is None:
             raise SettingsInvalid(
                 f"--as {new_name!r}: a table name consists of up to 128 ASCII letters, digits, "
-                "and the characters _ . -"
+                "underscores, periods and hyphens"
             )
         if any(table.name == new_name for table in self._client.tables()):
             raise SettingsInvalid(
@@ -238,9 +238,9 @@ class Restore:
         )
         if response.tables[0].name != new_name:
             raise CommandFailed(
-                f"all records were restored into table {name!r}, but the node that handled the "
-                "request runs a version of kvorum that cannot rename tables. Upgrade all nodes, "
-                "and run the same command again"
+                f"all records were restored into table {name!r}, but the table cannot be given "
+                "its final name. The node that handled the request runs a version of kvorum "
+                "that cannot rename tables. Upgrade all nodes, and run the same command again"
             )
 
     # Methods that restore records.

@@ -81,8 +81,8 @@ def restore_users(client: Client, backup: Backup) -> RestoredUsers:
         current = UserAnswer(0, [])
     if registers and not current.is_everything:
         warning = (
-            "users were not restored, because the nodes run an earlier release. Upgrade them, "
-            "and then run kvorum restore with --only-users"
+            "users were not restored, because the nodes run an earlier release. Upgrade the "
+            "nodes, and then run `kvorum restore` with --only-users"
         )
         return RestoredUsers([], [warning])
     unreached: tuple[int, ...] = ()
@@ -94,7 +94,11 @@ def restore_users(client: Client, backup: Backup) -> RestoredUsers:
         unreached += tuple(response.unreached)
     warnings = _warnings(saved, registry.users(), current.secret_id)
     if source != backup.path:
-        warnings.insert(0, f"this backup contains no users, so they come from {source.name}")
+        warnings.insert(
+            0,
+            f"this backup contains no users, so they come from {source.name}, another backup "
+            "in the same folder",
+        )
     if unreached_names := [
         member.name for member in client.topology.members if member.id in unreached
     ]:
@@ -143,9 +147,9 @@ def _warnings(saved: SavedUsers | None, names: list[str], secret_id: str) -> lis
     if saved is None:
         return [
             "this backup contains no users, because an earlier release made it. If the old "
-            "cluster had users, add them again. Access keys are derived from cluster.pem. If "
-            "you still use the old cluster.pem, adding a user again makes that user's first "
-            f"access key valid, even if it was revoked. To prevent that, run this first: {ROTATE}"
+            "cluster had users, add them again. Adding a user again with the old cluster.pem "
+            "makes that user's first access key valid, even if it was revoked, because access "
+            f"keys are derived from that file. To prevent that, run this first: {ROTATE}"
         ]
     warnings = []
     if names and not secret_id:
@@ -161,7 +165,7 @@ def _warnings(saved: SavedUsers | None, names: list[str], secret_id: str) -> lis
     elif names:
         warnings.append(
             "if you revoked a user's access key after the newest backup in this folder was "
-            "made, revoke it again. `kvorum user list` shows the valid keys"
+            "made, revoke it again. `kvorum user list` shows the valid access keys"
         )
     if not saved.has_removed:
         warnings.append(

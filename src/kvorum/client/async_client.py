@@ -36,12 +36,12 @@ from kvorum.errors import NoNodeReachable, Refused
 from kvorum.overrides import override
 
 OTHER_LOOP = (
-    "this client belongs to the event loop that connected it; connect a separate client in "
-    "this loop"
+    "this client belongs to the event loop that connected it, and cannot be used in another "
+    "one; connect a separate client in this loop"
 )
 NO_LOOP = (
-    "kvorum.aconnect() needs a running asyncio event loop, and none is running. Use it within "
-    "asyncio.run(). Under trio or another library, use kvorum.connect() in a worker thread"
+    "kvorum.aconnect() needs a running asyncio event loop, and none is running. Call it within "
+    "asyncio.run(). Under trio or another async library, use kvorum.connect() in a worker thread"
 )
 
 
@@ -86,20 +86,20 @@ class AsyncTable(AsyncTableCalls[V]):
 
         def __setitem__(self, key, value):
             raise TypeError(
-                "an assignment cannot be awaited, so table[key] = value does not work with "
-                "the async client: write await table.set(key, value)"
+                "an assignment cannot be awaited, so `table[key] = value` does not work with "
+                "the async client: write `await table.set(key, value)`"
             )
 
         def __delitem__(self, key):
             raise TypeError(
-                "del cannot be awaited, so del table[key] does not work with the async "
-                "client: write await table.delete(key)"
+                "`del` cannot be awaited, so `del table[key]` does not work with the async "
+                "client: write `await table.delete(key)`"
             )
 
         def __contains__(self, key):
             raise TypeError(
-                "'in' cannot be awaited, so `key in table` does not work with the async "
-                "client: write if await table.get(key)"
+                "`in` cannot be awaited, so `key in table` does not work with the async client: "
+                "write `if await table.get(key)`"
             )
 
 

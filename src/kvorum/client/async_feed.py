@@ -163,7 +163,7 @@ class AsyncReader(Generic[V]):
         if not is_complete and not has_advanced:
             raise QuorumNotMet(
                 f"some partitions of table {self.consumer.table!r} have no reachable replica, so "
-                "there may be more changes; try again later"
+                "there may be more changes that cannot be read yet; try again later"
             )
         return not is_complete
 

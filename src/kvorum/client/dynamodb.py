@@ -89,7 +89,9 @@ class ItemTable(msgspec.Struct, rename="pascal", frozen=True):
         try:
             return {kind: (b64encode(given) if kind == "B" else given).decode()}
         except UnicodeDecodeError:
-            raise BadRequest(f"the key attribute {name} is text, and must be UTF-8") from None
+            raise BadRequest(
+                f"the key attribute {name} is text, so its value must be valid UTF-8"
+            ) from None
 
     def key_bytes(self, position: int, item: Item) -> bytes:
         """Return the partition key (0) or sort key (1) of an item in the form that users type."""
@@ -106,7 +108,8 @@ class ItemTable(msgspec.Struct, rename="pascal", frozen=True):
         if not sort_key and len(self.keys) == 2:
             raise BadRequest(
                 f"{PREFIX}{self.name} has the sort key {self.keys[1][0]}: give its value with "
-                "--sort-key, or list all items of the key with `kvorum range`"
+                "--sort-key, or use `kvorum range` to list all items that have this partition "
+                "key"
             )
         given = (partition_key, sort_key)
         return {name: self.key_value(at, given[at]) for at, (name, _) in enumerate(self.keys)}

@@ -96,9 +96,9 @@ class PydanticCodec(ModelCodec):
             adapter.dump_python(self.decode(data)) != adapter.dump_python(value)
         ):
             raise BadRequest(
-                f"pydantic replaces the secret fields of {self._class.__name__} with asterisks, so "
-                "their values would be lost: to store them, add a field_serializer that returns "
-                "get_secret_value()"
+                f"pydantic replaces the secret fields of {self._class.__name__} with asterisks, "
+                "so their values would be lost. To store the values, add a field_serializer "
+                "that returns get_secret_value()"
             )
         return data
 
@@ -131,6 +131,6 @@ def _cached(codec_class: type[ModelCodec], model: Any) -> ModelCodec:
         return codec_class(model)
     except (TypeError, NameError) as error:  # An annotation is unsupported or undefined.
         raise BadRequest(
-            f"values={model.__name__}: the class cannot be stored as JSON: {error}. Change that "
-            "annotation, or pass a kvorum.Codec"
+            f"values={model.__name__}: the class cannot be stored as JSON: {error}. Change the "
+            "type annotation that causes this error, or pass a kvorum.Codec"
         ) from error

@@ -293,7 +293,8 @@ class Found(Generic[V]):
         except Exception as error:
             key = self._key.decode("utf-8", "backslashreplace")
             raise UndecodableValue(
-                f"the value of key {key!r} cannot be decoded: {error}; .data has its bytes",
+                f"the value of key {key!r} cannot be decoded: {error}; the raw bytes are in the "
+                "attribute .data",
                 data,
                 self.context,
                 key if key.encode() == self._key else self._key,
@@ -375,7 +376,8 @@ class BaseClient:
     @override
     def __reduce__(self) -> NoReturn:
         raise TypeError(
-            "a client cannot be sent to another process: connect there, with kvorum.connect()"
+            "a client cannot be sent to another process: call kvorum.connect() in that process "
+            "instead"
         )
 
     @override

@@ -41,12 +41,13 @@ from kvorum.overrides import override
 NESTING_MAX: Final = 16
 NESTED_TOO_DEEPLY: Final = (
     f"calls of this client are nested too deeply: {NESTING_MAX} calls are in progress in this "
-    "thread, each interrupting the one before. If a signal handler uses the client, call it "
-    "less often. With gevent or eventlet, monkey-patch threading too"
+    "thread, each interrupting the one before. If a signal handler uses the client, make the "
+    "handler run less often. If you use gevent or eventlet, monkey-patch the threading module "
+    "too"
 )
 SHARED_THREAD: Final = (
-    "another greenlet is using this client in the same thread: let gevent or eventlet patch "
-    "threading too"
+    "another greenlet is using this client in the same thread: let gevent or eventlet "
+    "monkey-patch the threading module too"
 )
 
 T = TypeVar("T")

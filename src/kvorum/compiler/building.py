@@ -39,8 +39,8 @@ def missing_tools() -> list[str]:
     compiler = [*os.environ.get("CC", sysconfig.get_config_var("CC") or "cc").split(), '""'][0]
     if shutil.which(compiler) is None:
         missing.append(
-            f"There is no C compiler called {compiler}. Install one ({INSTALL_COMPILER}), "
-            "or set the variable CC to another."
+            f"There is no C compiler called {compiler}. Install one ({INSTALL_COMPILER}), or set "
+            "the environment variable CC to another compiler."
         )
     if not Path(sysconfig.get_path("include"), "Python.h").exists():
         missing.append("Python's C headers are missing. On Debian, install python3-dev.")

@@ -34,7 +34,7 @@ def compile_installation(package: Path, progress: Progress, jobs: int | None = N
         if not os.access(directory, os.W_OK):
             raise CommandFailed(
                 f"{directory} is not writable. Run `kvorum compile` as the user who installed "
-                "kvorum, or install it with KVORUM_COMPILE=1."
+                "kvorum, or reinstall kvorum with the environment variable KVORUM_COMPILE=1."
             )
     try:
         with _locked(package), built_libraries(package, progress, jobs) as built:
@@ -55,9 +55,9 @@ def find_record(package: Path) -> Path:
     source = root if (root / "pyproject.toml").exists() else "/path/to/kvorum"
     raise CommandFailed(
         f"kvorum runs from {package}, which is an editable installation or was not installed by "
-        "pip or uv. Only a regular installation can be compiled. Make one in another virtual "
-        f"environment with pip install {shlex.quote(f'{source}[compile]')}, and run `kvorum "
-        "compile` there."
+        "pip or uv. Only a regular installation can be compiled. In another virtual "
+        f"environment, run `pip install {shlex.quote(f'{source}[compile]')}` and then `kvorum "
+        "compile`."
     )
 
 
@@ -115,7 +115,8 @@ def _locked(package: Path) -> Iterator[None]:
             lock_file(descriptor)
         except BlockingIOError:
             raise InUse(
-                f"another kvorum compile is working on {package}. Wait until it has finished."
+                f"another `kvorum compile` process is working on {package}. Wait until it has "
+                "finished."
             ) from None
         except OSError:
             # NFS cannot lock a directory. Continue without the lock, because two concurrent

@@ -13,7 +13,8 @@ if TYPE_CHECKING:
     from kvorum.http.connection import HttpConnection
 
 NO_LOGIN = (
-    "this cluster requires credentials: send a user's name and key, as in curl --user shop.1:KEY"
+    "this cluster requires credentials: send a user's name and access key, as in `curl --user "
+    "shop.1:KEY`"
 )
 
 
@@ -35,7 +36,7 @@ def admit(
         raise HttpProblem(
             "not_allowed",
             "an access key was sent without TLS, so others may have read it: use https, and "
-            "replace the key",
+            "replace the access key",
         )
     scheme, _, encoded = header.strip().partition(b" ")
     try:

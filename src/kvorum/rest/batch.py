@@ -124,8 +124,8 @@ class BatchRequest(NodeRequest):
     def _begin_get(self, result: Result, operation: Operation) -> None:
         if self._bytes > RESPONSE_BYTES_MAX:
             text = (
-                f"the results of this batch already have {self._bytes} bytes; get this key in "
-                "another batch"
+                f"the response to this batch has reached its size limit, at {self._bytes} bytes; "
+                "get this key in another batch"
             )
             raise HttpProblem("too_large", text)
         key = _key(operation)
@@ -151,7 +151,7 @@ class BatchRequest(NodeRequest):
         elif operation.op == "touch":
             flags, value = TOMBSTONE | READ_FIRST | TOUCH, ANY_VALUE
         elif isinstance(operation.value, msgspec.UnsetType):
-            raise HttpProblem("bad_body", "a put operation requires the field value")
+            raise HttpProblem("bad_body", "a put operation requires the field 'value'")
         else:
             value = json_bytes("value", operation.value)
         connection = self.connection

@@ -92,7 +92,8 @@ def decode_position(text: bytes) -> list[int]:
         return position
     except (ValueError, zlib.error):
         detail = (
-            "Last-Event-ID is not a valid event id; send the id of an event of this table unchanged"
+            "Last-Event-ID is not a valid event id; send an id exactly as you received it from "
+            "this table's change feed"
         )
         raise HttpProblem("bad_header", detail) from None
 

@@ -57,9 +57,9 @@ def parse_put_id(text: bytes) -> PutId:
     except ValueError:
         raise HttpProblem(
             "bad_header",
-            "X-Kvorum-Put-Id must consist of the time of the first attempt in milliseconds "
-            "since 1970, a dash, and 32 hexadecimal digits that are unique to this put, for "
-            "example 1767225600000-8f14e45fceea167a5a36dedd4bea2543",
+            "X-Kvorum-Put-Id must have the form TIME-ID. TIME is the time of the first attempt "
+            "in milliseconds since 1970, and ID is 32 hexadecimal digits that are unique to "
+            "this put. Example: 1767225600000-8f14e45fceea167a5a36dedd4bea2543",
         ) from None
     return PutId(raw[:8], int.from_bytes(raw[8:], "little"), int(milliseconds) * 1000)
 
@@ -83,9 +83,9 @@ def refuse_replace_with_context(replace: bool, context: bytes) -> None:
     if replace and context:
         raise HttpProblem(
             "bad_request",
-            "replace cannot be combined with a context or a precondition: replace overwrites "
-            "all current values, while a context overwrites only the values that were read; "
-            "send only one of them",
+            "the parameter 'replace' cannot be combined with a context or a precondition; send "
+            "only one of them. 'replace' overwrites all current values, while a context "
+            "overwrites only the values that were read",
         )
 
 
@@ -103,9 +103,10 @@ def refuse_conditions(headers: Headers, conditions: tuple[bytes, ...] = CONDITIO
             raise HttpProblem(
                 "conditional_write",
                 f"{name.decode()} is not supported for this request. Only atomic tables support "
-                "conditional writes, with If-None-Match: * or with If-Match and a single ETag "
+                "conditional writes: send 'If-None-Match: *', or If-Match with a single ETag "
                 "from a GET. Other tables accept every write and keep concurrent values as "
-                "siblings; use X-Kvorum-Context to specify which values a write replaces",
+                "siblings. In those tables, use X-Kvorum-Context to specify which values a "
+                "write replaces",
             )
 
 

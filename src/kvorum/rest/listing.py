@@ -31,8 +31,8 @@ LIMIT_DEFAULT: Final = 1000
 LIMIT_MAX: Final = 100_000
 CURSOR_BYTES_MAX: Final = 2048
 INVALID_CURSOR: Final = (
-    "the parameter after is not a valid cursor; send the cursor of an earlier listing of this "
-    "table unchanged"
+    "the parameter 'after' is not a valid cursor; send a cursor exactly as an earlier listing "
+    "of this table returned it"
 )
 FIELDS: Final = b"Content-Type: application/json\r\nCache-Control: no-cache\r\n"
 GZIP_WINDOW: Final = 31  # The ``wbits`` value that makes zlib write the gzip format.

@@ -148,14 +148,14 @@ def rows_of(parameters: dict[str, bytes], names: NodeNames) -> RowSource:
         for name in RANGE_PARAMETERS:
             if name in parameters:
                 raise HttpProblem(
-                    "bad_query", f"{name} can only be used together with the parameter key"
+                    "bad_query", f"{name} can only be used together with the parameter 'key'"
                 )
         return TableKeys(parameters.get("prefix", b""))
     if "prefix" in parameters:
         raise HttpProblem(
             "bad_query",
-            "prefix cannot be combined with key; use prefix to list keys, or key to list the "
-            "records of one key",
+            "the parameters 'prefix' and 'key' cannot be combined; use 'prefix' to list keys, "
+            "or 'key' to list the records of one key",
         )
     return KeyRecords(parameters, names)
 

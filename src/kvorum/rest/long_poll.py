@@ -25,7 +25,7 @@ class WaitingGet(KeyGet):
         if self.traced:
             raise HttpProblem(
                 "bad_header",
-                "a GET with the parameter wait cannot be traced; remove X-Kvorum-Trace",
+                "a GET with the parameter 'wait' cannot be traced; remove X-Kvorum-Trace",
             )
         self._mark: int | None = None
         # True if the current request to the node reads the key. False if that request waits for a

@@ -122,7 +122,7 @@ def json_bytes(field_name: str, content: str | Bytes) -> bytes:
             return content.encode()
         if isinstance(content.base64, bytes):
             if content.text is not UNSET:
-                text = "specify either text or base64, not both"
+                text = "specify either the field 'text' or the field 'base64', not both"
                 raise HttpProblem("bad_body", text)
             return content.base64
         if content.text is UNSET:

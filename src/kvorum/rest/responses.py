@@ -53,8 +53,9 @@ VALUE_TAIL: Final = b"X-Content-Type-Options: nosniff\r\nCache-Control: no-cache
 ETAG_BYTES: Final = 12
 MERGE_ADVICE: Final = (
     "These values were written concurrently, so all of them are kept as siblings. To resolve "
-    "the conflict, PUT one value with the X-Kvorum-Context of this response, which replaces "
-    "exactly these siblings, or with ?replace=true."
+    "the conflict, PUT one value with the X-Kvorum-Context of this response. That write "
+    "replaces exactly these siblings. To replace all current values instead, PUT with "
+    "?replace=true."
 )
 NOTHING_TO_TOUCH: Final = "the key has no value, so its time to live cannot be changed"
 CACHED_MAX: Final = 4096

@@ -101,8 +101,8 @@ _OPTION_DESCRIPTIONS: Final = {
         "out may still take effect."
     ),
     "wait": (
-        "Long polling: wait up to this many seconds until the key's ETag differs from "
-        "If-None-Match or, without that header, until the key has a value."
+        "Long polling: wait up to this many seconds for the key's ETag to differ from "
+        "If-None-Match. Without that header, wait for the key to have a value."
     ),
     "replace": (
         "Replace all current values of the key. A write with neither this parameter nor "
@@ -127,8 +127,9 @@ def _options(*names: str) -> list[Document]:
 _CONTEXT: Final = _header(
     "X-Kvorum-Context",
     schema_of(Context),
-    "The context from an earlier response for this key. The write replaces exactly the values "
-    "that the context covers. Values that were written concurrently remain as siblings.",
+    "The context from an earlier response for this key. It identifies the values that the "
+    "client has seen, and the write replaces exactly those. Values that were written "
+    "concurrently remain as siblings.",
 )
 _AFTER: Final = _header(
     "X-Kvorum-After",
@@ -139,9 +140,10 @@ _AFTER: Final = _header(
 _PUT_ID_HEADER: Final = _header(
     "X-Kvorum-Put-Id",
     schema_of(PutIdText),
-    "The id of this write, for safe retries: a node that receives the same id again within "
-    "retry_window_ms applies the write only once. The id consists of the time of the first "
-    "attempt in milliseconds since the Unix epoch, a dash, and 32 random hexadecimal digits.",
+    "The id of this write, for safe retries. A node applies the write only once if it receives "
+    "the same id again within its retry window (the setting `retry_window_ms`). The id has the "
+    "form TIME-ID: TIME is the time of the first attempt in milliseconds since the Unix epoch, "
+    "and ID is 32 random hexadecimal digits.",
 )
 _TRACE: Final = _header(
     "X-Kvorum-Trace",
@@ -209,7 +211,10 @@ _READ_HEADERS: Final[Document] = {
         ),
         "schema": schema_of(Context),
     },
-    "X-Kvorum-Replicas": {"description": "The nodes that were read.", "schema": {"type": "string"}},
+    "X-Kvorum-Replicas": {
+        "description": "The nodes whose replicas were read.",
+        "schema": {"type": "string"},
+    },
     "X-Kvorum-Coordinator": {
         "description": "The node that coordinated the request.",
         "schema": {"type": "string"},
@@ -220,15 +225,15 @@ _READ_HEADERS: Final[Document] = {
     },
     "X-Kvorum-Fallback-Read": {
         "description": (
-            "Present if a fallback node was read in place of an owner. The response may lack "
-            "acknowledged writes."
+            "Present if a fallback node was read in place of an unreachable replica. The "
+            "response may lack acknowledged writes."
         ),
         "schema": {"enum": ["true"]},
     },
     "X-Kvorum-May-Miss-Acknowledged": {
         "description": (
-            "Present if an owner that is still catching up counted toward the read quorum. "
-            "The response may lack acknowledged writes."
+            "Present if a replica that is still catching up on missing data counted toward the "
+            "read quorum. The response may lack acknowledged writes."
         ),
         "schema": {"enum": ["true"]},
     },
@@ -255,8 +260,8 @@ _WRITE_HEADERS: Final[Document] = {
     },
     "X-Kvorum-Sibling-Count": {
         "description": (
-            "The number of other values that the key has as siblings of this write. Absent "
-            "if there are none."
+            "The number of other values (siblings) that the key has besides the one just "
+            "written. Absent if there are none."
         ),
         "schema": {"type": "integer", "minimum": 1, "maximum": SIBLING_COUNT_MAX},
     },
@@ -284,8 +289,8 @@ _FOUND: Final[Document] = {
 }
 _FEED_DESCRIPTION: Final = (
     "A stream of events. The data of each change event is a `Changed` document. An event named "
-    "`anew` means that the feed could not continue at Last-Event-ID, and restarts with the oldest "
-    "retained change."
+    "`anew` means that the feed could not continue at Last-Event-ID. The feed then restarts "
+    "with the oldest retained change."
 )
 _STORED: Final[Document] = {
     "204": {
@@ -331,8 +336,9 @@ _LISTING_PARAMETERS: Final = (
     query(
         "key",
         {"type": "string", "minLength": 1},
-        "List the records of this key in sort key order, instead of the keys of the table. "
-        "The parameters start, end, reverse, values, r and sloppy require this parameter.",
+        "List the records that are stored under this key, ordered by their sort keys. Without "
+        "this parameter, the table's keys are listed. The parameters `start`, `end`, `reverse`, "
+        "`values`, `r` and `sloppy` require this parameter.",
     ),
     query("start", schema_of(str), "The lower bound of the sort keys (inclusive)."),
     query("end", schema_of(str), "The upper bound of the sort keys (exclusive)."),

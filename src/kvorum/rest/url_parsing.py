@@ -95,7 +95,10 @@ def parse_target(target: bytes) -> RequestHead:
         case [_, b"tables", table, b"keys", key, sort_key] if table and key and sort_key:
             return RequestHead(KEY, table, key, sort_key, query)
         case [_, b"tables", table, b"keys", _] | [_, b"tables", table, b"keys", _, _] if table:
-            text = "the key or sort key is empty; without a sort key, leave out the last slash"
+            text = (
+                "the key or sort key is empty; if the record has no sort key, leave out the "
+                "last slash of the path"
+            )
             raise HttpProblem("bad_path", text)
         case [_, b"tables", table, b"keys" | b"batch" | b"changes" as below] if table:
             return RequestHead(f"{TABLE}/{below.decode()}", table, query=query)

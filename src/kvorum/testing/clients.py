@@ -26,7 +26,7 @@ T = TypeVar("T")
 
 CLUSTER_ENDED: Final = (
     "this client belongs to the simulated cluster of a test that has ended: connect in each "
-    "test, and reload any module that connects when it is imported"
+    "test. If a module connects at import time, reload that module in each test"
 )
 # While only long polls are waiting, virtual time normally runs no faster than real time. Right
 # after a poll is sent, this much virtual time can pass without that limit, so that a response which
@@ -43,7 +43,7 @@ def refuse_tls(addresses: str | list[str], secure: str) -> None:
     ):
         raise BadRequest(
             "a simulated cluster has no TLS and no credentials: connect without them, or test "
-            "with real nodes started by kvorum up --secure"
+            "with real nodes started by `kvorum up --secure`"
         )
 
 

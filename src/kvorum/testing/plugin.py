@@ -48,7 +48,7 @@ def kvorum_cluster(request: pytest.FixtureRequest) -> Iterator["Cluster"]:
     if "benchmark" in request.fixturenames:
         pytest.fail(
             "a simulated cluster runs on virtual time, so its speed is meaningless: measure "
-            "with the fixture kvorum_processes, which has real nodes, or with kvorum bench",
+            "with the fixture kvorum_processes, which has real nodes, or with `kvorum bench`",
             pytrace=False,
         )
     seed = request.config.getoption("--kvorum-seed")
@@ -111,12 +111,12 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     if report.failed and report.when == "call" and cluster is not None:
         seed = item.config.getoption("--kvorum-seed")
         title = (
-            f"simulated cluster: steps with their time in seconds; --kvorum-seed {seed} "
-            "repeats them"
+            "steps of the simulated cluster (times in seconds); running with --kvorum-seed "
+            f"{seed} repeats them"
         )
         if item.config.getoption("--kvorum-trace"):
             text = cluster.trace
         else:
             text = "\n".join(cluster.steps.splitlines()[-LINES_SHOWN:])
-            title += ", --kvorum-trace adds node events"
+            title += "; add --kvorum-trace to see the nodes' events"
         report.sections.append((title, text))

@@ -61,8 +61,8 @@ def run_trigger(
     check_handler(function, parameters_of(format, batch))
     if _is_in_event_loop():
         raise BadRequest(
-            "run_trigger would block this event loop; write await "
-            "asyncio.to_thread(run_trigger, ...)"
+            "run_trigger would block this event loop; write `await "
+            "asyncio.to_thread(run_trigger, ...)`"
         )
     table_name = table._name if isinstance(table, ElementTable) else table.name
     source = source_for(client, table_name, name, table._values, Start(anew, skip_existing))

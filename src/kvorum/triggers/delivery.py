@@ -102,7 +102,7 @@ class Delivery:
             try:
                 self._target.deliver(events)
             except Later as later:
-                reason = str(later) or "the handler raised Later"
+                reason = str(later) or ("the handler raised the exception Later to request a retry")
                 if not outage or pause == LONGEST_PAUSE_US:
                     logger.warning("the target is unavailable, so the trigger retries: %s", reason)
                 outage = reason
@@ -141,17 +141,19 @@ class Delivery:
             cluster(partial(self._letters.set_streak, streak))
         if streak >= STREAK_MAX:
             raise TriggerFailed(
-                f"{STREAK_MAX} changes in a row have become dead letters, so the handler is "
-                f"probably broken. The last error, for {event.describe()}, was: {_text_of(error)}. "
-                "Fix the handler, start the trigger again, and run kvorum dead-letters retry "
-                f"--table {self._source.table} --name {self._source.name}. If the changes "
-                "themselves are bad, discarding the dead letters also lets the trigger continue"
+                f"{STREAK_MAX} changes in a row have become dead letters (changes that could not "
+                "be delivered), so the handler is probably broken. The last error, for "
+                f"{event.describe()}, was: {_text_of(error)}. Fix the handler, start the trigger "
+                f"again, and run `kvorum dead-letters retry --table {self._source.table} --name "
+                f"{self._source.name}`. If the changes themselves are bad, discard the dead "
+                "letters instead, so that the trigger can continue"
             ) from error
 
     def _report(self, event: Event, error: Exception) -> None:
         self.result.dead_letters += 1
         logger.error(
-            "the change of %s has failed %d times, and is stored as the dead letter %s: %s",
+            "delivering the change of %s has failed %d times, so the change is stored as the "
+            "dead letter %s: %s",
             event.describe(),
             ATTEMPTS,
             event.id,

@@ -51,7 +51,10 @@ class Runner:
                     self._work(until_idle)
                     break
                 except LockLost:
-                    logger.warning("this process has lost its lease, and stands by to regain it")
+                    logger.warning(
+                        "this process has lost its lease, so it stops delivering changes "
+                        "until it regains the lease"
+                    )
                 finally:
                     self._source.release()
         return self._delivery.result

@@ -16,7 +16,8 @@ def check_name(name: str) -> None:
     """Raise ``BadRequest`` unless this is a valid name for a trigger."""
     if not isinstance(name, str) or TRIGGER_NAME.fullmatch(name) is None:
         raise BadRequest(
-            f"the name of a trigger must be 1 to 128 of A-Z a-z 0-9 _ . -, which {name!r} is not"
+            "the name of a trigger must be 1 to 128 ASCII letters, digits, underscores, periods "
+            f"or hyphens, not {name!r}"
         )
 
 
@@ -38,7 +39,8 @@ def prepare_table(client: Client, name: str, purpose: str, *, is_atomic: bool) -
         if is_atomic and found.resolution is not Resolution.ATOMIC:
             raise BadRequest(
                 f"a trigger stores {purpose} in an atomic table named {name}, but an ordinary "
-                "table has that name; move its records to another table, and drop it"
+                "table has that name. Move the ordinary table's records to another table, and "
+                "then drop the ordinary table"
             )
         table.touch(PROBE_KEY, 1)  # This needs write access, and writes nothing.
     except NotAllowed as error:

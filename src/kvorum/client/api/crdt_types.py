@@ -317,7 +317,9 @@ def _hashable(value: object) -> object:
 def map_change(values: Codec[V], write: Mapping[str, V], remove: Iterable[str]) -> bytes:
     """Encode a change of a map. Raises ``BadRequest`` for an invalid field name or value."""
     if isinstance(remove, str):
-        raise BadRequest(f"remove must be a list of field names, not the single name {remove!r}")
+        raise BadRequest(
+            f"the argument `remove` must be a list of field names, not the single name {remove!r}"
+        )
     kind = _element_content_type(values)
     parts = [encode_element_removal(b"", pack_field(_name_bytes(name), b"")) for name in remove]
     for name, value in write.items():

@@ -266,8 +266,8 @@ class ConnectionPool(ABC):
         elif connection.target not in (0, reply.member):
             self._drop(
                 connection,
-                f"a different node responds at this address (member {reply.member}, not "
-                f"{connection.target})",
+                f"a different node responds at this address (its member id is {reply.member}, "
+                f"but the client expected {connection.target})",
             )
         elif not 0 <= reply.steady < NEVER:
             self._drop(
@@ -470,6 +470,6 @@ def _other_cluster(connection: NodeConnection, cluster_id: bytes) -> str:
     # Never switch clusters automatically: the address may now belong to a cluster with unrelated
     # data.
     return (
-        f"another cluster, {cluster_id.hex()}, now responds at this address; create a new "
-        "client to use it"
+        f"another cluster, {cluster_id.hex()}, now responds at this address; create a new client "
+        "to use that cluster"
     )

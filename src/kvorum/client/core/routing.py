@@ -135,9 +135,9 @@ class Routes:
         if own.startswith(lineage):
             return f"the node has not yet learned that {lineage_text(own)} was declared lost"
         return (
-            f"the cluster has split: the node has declared {lineage_text(lineage)} lost, but "
-            f"this client's nodes have declared {lineage_text(own)} lost, so these are two "
-            "clusters now"
+            f"the cluster has split. This node has declared {lineage_text(lineage)} lost, but "
+            f"the nodes that the client already uses have declared {lineage_text(own)} lost, so "
+            "these are two clusters now"
         )
 
     # The client's region.
@@ -245,7 +245,8 @@ class Routes:
         names = ", ".join([region_name(region) for region in topology.regions])
         raise BadRequest(
             f"the cluster has no region {self.wanted_region!r}: it has {names}. Correct the "
-            "region argument or KVORUM_REGION, or leave it out to use the first address's region"
+            "region argument or KVORUM_REGION. If neither is set, the client uses the region of "
+            "the first node in its address list"
         )
 
     def zone_problem(self) -> str:

@@ -636,7 +636,10 @@ class ClientSession(PendingRequests):
             return
         del self._waiting[request.sequence]
         if connection.start_id != request.first_sent_to:
-            text = f"the node at {connection.address} has restarted since the put was sent"
+            text = (
+                f"the node at {connection.address} has restarted since the put was sent, so "
+                "the put cannot be resent safely"
+            )
             self.fail_request(request, OutcomeUnknown(text, request.put_id))
         elif not request.may_resend(now, connection.retry_window):
             text = f"the put is too old to be resent safely to {connection.address}"

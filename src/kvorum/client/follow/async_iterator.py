@@ -95,7 +95,8 @@ class AsyncBatchReader(Generic[V]):
         except KvorumError as error:
             self.worker.is_active = False
             logger.warning(
-                "cannot release consumer %r, so its last changes may be delivered again: %s",
+                "cannot release the lease of consumer %r, so its last changes may be delivered "
+                "again: %s",
                 self.worker.name,
                 error,
             )
@@ -131,7 +132,8 @@ class AsyncFollower(AsyncLifecycle, AsyncIterator[LatestChange[V]]):
     async def __anext__(self) -> LatestChange[V]:
         if self._is_running:
             raise RuntimeError(
-                "this iterator is already waiting for a change; it allows one reader"
+                "this iterator is already waiting for a change; only one thread or task can "
+                "read from it at a time"
             )
         self._is_running = True
         try:

@@ -92,7 +92,8 @@ class BatchReader(Generic[V]):
         except KvorumError as error:
             self.worker.is_active = False
             logger.warning(
-                "cannot release consumer %r, so its last changes may be delivered again: %s",
+                "cannot release the lease of consumer %r, so its last changes may be delivered "
+                "again: %s",
                 self.worker.name,
                 error,
             )
@@ -128,7 +129,8 @@ class Follower(Lifecycle, Iterator[LatestChange[V]]):
     def __next__(self) -> LatestChange[V]:
         if self._is_running:
             raise RuntimeError(
-                "this iterator is already waiting for a change; it allows one reader"
+                "this iterator is already waiting for a change; only one thread or task can "
+                "read from it at a time"
             )
         self._is_running = True
         try:

@@ -47,7 +47,10 @@ def decode_lease(found: Found[bytes]) -> Lease | None:
     try:
         return msgspec.msgpack.decode(found.data[0], type=Lease) if found else None
     except msgspec.DecodeError as error:
-        raise BadRequest(f"the consumer's lease is invalid ({error}); use anew=True") from None
+        raise BadRequest(
+            f"the consumer's lease is invalid ({error}); use anew=True to restart the "
+            "consumer from the beginning"
+        ) from None
 
 
 def make_lease_put(consumer: ConsumerId, lease: Lease, context: bytes) -> Put[Any]:

@@ -95,7 +95,9 @@ def describe_consumers(entries: list[ConsumerEntry]) -> list[ConsumerDescription
     for entry in entries:
         consumer = consumer_of(entry.receipts_table)
         if consumer is None:
-            raise MessageInvalid(f"{entry.receipts_table!r} is not the table of a consumer")
+            raise MessageInvalid(
+                f"{entry.receipts_table!r} is not a table that stores the progress of a consumer"
+            )
         idle_seconds = None if entry.idle_for < 0 else entry.idle_for / 1_000_000
         described.append(
             ConsumerDescription(

@@ -169,7 +169,8 @@ class Worker(Generic[V]):
                 if client._now() >= progress_at + client._timeout:
                     raise QuorumNotMet(
                         f"some replicas of table {self.table!r} are unreachable or still being "
-                        "repaired, so there may be more changes; try again later"
+                        "repaired, so there may be more changes that cannot be read yet; try "
+                        "again later"
                     )
             if is_settled:
                 self._pause = 0
@@ -262,8 +263,9 @@ class Worker(Generic[V]):
         if lease.is_restored:
             raise BadRequest(
                 f"table {self.table!r} was restored from a backup, so the consumer {self.name!r} "
-                "may have received changes that no longer exist. Empty its copy of the data, and "
-                "then start it once with anew=True (--anew) to receive all keys again"
+                "may have received changes that no longer exist. Delete the data that the "
+                "consumer has built from the table. Then start the consumer once with anew=True "
+                "(--anew) to receive all keys again"
             )
         now = self.client._now()
         if found.context != self._context:
@@ -298,8 +300,8 @@ class Worker(Generic[V]):
                 if current is None or current.holder != self._id:
                     if self.is_active:
                         self.logger.warning(
-                            "another worker has taken over consumer %r of table %r; if handling a "
-                            "change takes longer than the lease, raise lease_seconds",
+                            "another worker has taken over consumer %r of table %r; if handling "
+                            "a change takes longer than the lease, increase lease_seconds",
                             self.name,
                             self.table,
                         )
@@ -323,7 +325,11 @@ class Worker(Generic[V]):
             self.confirm()
         except TRANSIENT_ERRORS as error:
             # Other keys can still be delivered. These stay in the lease until the next attempt.
-            self.logger.debug("consumer %r cannot write some receipts yet: %s", self.name, error)
+            self.logger.debug(
+                "consumer %r cannot yet record that it has handled some changes: %s",
+                self.name,
+                error,
+            )
         now = self.client._now()
         wait = min(LONGEST_POLL_US, self._renewed_at + self._lease_us // 3 - now)
         if self._stored_keys or self._skip_before:

@@ -251,8 +251,7 @@ class Lease:
         except KvorumError as error:
             if was_held:
                 logger.warning(
-                    "cannot release the lock %r, so it stays taken until its time to live is "
-                    "over: %s",
+                    "cannot release the lock %r, so it stays taken until it expires: %s",
                     self.key,
                     error,
                 )

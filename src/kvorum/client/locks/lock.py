@@ -86,7 +86,8 @@ class Lock:
         if self._is_in_use:
             raise BadRequest(
                 f"this object for the lock {self.name!r} is already in use. A lock is not "
-                "reentrant, and each thread or task must call client.lock() itself"
+                "reentrant, and each thread or task must call client.lock() to get its own "
+                "object"
             )
         self._is_in_use = True
         try:

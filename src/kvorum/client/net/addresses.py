@@ -65,7 +65,7 @@ def parse_address(text: str, default_port: int = DEFAULT_PORT) -> Address:
                 f"address {text!r}: a URL with credentials must begin with kvorum://; {COPY_ADVICE}"
             )
     if "?ca=" in text:
-        raise BadRequest(f"a URL with ?ca= must begin with kvorum://; {COPY_ADVICE}")
+        raise BadRequest(f"a URL that contains '?ca=' must begin with kvorum://; {COPY_ADVICE}")
     if is_url:
         raise BadRequest(f"address {text!r}: must be HOST:PORT, without {scheme}://")
     if re.search(r"\s", text):

@@ -221,18 +221,21 @@ def _read_url(text: str) -> ConnectionConfig:
     if at and not (user and key):
         raise BadRequest(f"a {SCHEME} URL must have NAME:KEY before the @: {COPY_ADVICE}")
     if at and len(key) < KEY_LENGTH:
-        raise BadRequest(f"the key in the connection URL is truncated: {COPY_ADVICE}")
+        raise BadRequest(f"the access key in the connection URL is truncated: {COPY_ADVICE}")
     name, _, ca = "".join(rest.split()).removeprefix("?").partition("=")
     if rest and not (name == "ca" and ca):
         raise BadRequest(
-            f"a {SCHEME} URL must end after its node addresses or with /?ca=...: {COPY_ADVICE}"
+            f"a {SCHEME} URL must end after its node addresses, or with a CA certificate in the "
+            f"form '/?ca=...': {COPY_ADVICE}"
         )
     try:
         left = der = from_base64url(ca.encode())
         while left:
             left = left[len(_first_der(left)) :]
     except ValueError:
-        raise BadRequest(f"the CA in the connection URL is damaged: {COPY_ADVICE}") from None
+        raise BadRequest(
+            f"the CA certificate in the connection URL is damaged: {COPY_ADVICE}"
+        ) from None
     try:
         return ConnectionConfig(parse_addresses(nodes), True, der, user, key)
     except BadRequest as error:

@@ -36,7 +36,9 @@ from kvorum.overrides import override
 # After several threads have used the client at the same time, the fast path for a single thread
 # (``run_alone``) is skipped for this many requests.
 SHORTCUT_PAUSE_REQUESTS: Final = 100
-FORKED: Final = "the process forked during this call, which continues only in the parent process"
+FORKED: Final = (
+    "the process forked during this call, and the call continues only in the parent process"
+)
 
 
 class BlockingCall(Call):

@@ -23,7 +23,8 @@ NO_TLS: Final = "the node does not use TLS, because it runs without --secure"
 OTHER_CLUSTER: Final = "{} was signed by another cluster's CA, or by no CA"
 UNKNOWN_HERE: Final = (
     "the peer's certificate is not signed by a CA that this system trusts. A kvorum:// URL "
-    f"normally ends with the cluster's CA, as /?ca=...; {COPY_ADVICE}"
+    "normally ends with '/?ca=' and the cluster's CA certificate, so the URL may be incomplete; "
+    f"{COPY_ADVICE}"
 )
 # OpenSSL's error codes for a certificate that does not match the host: X509_V_ERR_HOSTNAME_MISMATCH
 # and X509_V_ERR_IP_ADDRESS_MISMATCH.

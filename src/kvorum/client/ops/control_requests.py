@@ -183,7 +183,7 @@ def make_get_after(
     seen = context_bytes(after)
     if not seen:
         raise BadContext(
-            "the argument after is empty: pass the context that an earlier get or write returned"
+            "the argument `after` is empty: pass the context that an earlier read or write returned"
         )
     query = AfterQuery(
         0, b"", key_bytes(key), sort_key_bytes(sort_key), seen, quorum("r", r), sloppy_code(sloppy)

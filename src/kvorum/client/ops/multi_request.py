@@ -140,8 +140,9 @@ class Update(Generic[V]):
         if isinstance(request.error, Conflict):
             limit = "timeout_seconds of the client" if self._retries_conflicts else "attempts"
             raise Conflict(
-                f"{request.error}. update() gave up after {self._conflicts} conflicting write(s): "
-                f"try again, raise {limit}, or use add() for a number",
+                f"{request.error}. update() gave up after {self._conflicts} conflicting "
+                f"write(s): try again, or raise {limit}. If the value is a number, use add() "
+                "instead",
                 request.error.found,
             )
         if isinstance(request, Get):
@@ -157,7 +158,7 @@ class Update(Generic[V]):
         doubted = self._put_in_doubt
         if doubted is not None and not isinstance(error, OutcomeUnknown):
             what = (
-                "reading the key for a retry failed"
+                "the read before the next attempt failed"
                 if isinstance(self.request, Get)
                 else ("the last attempt failed")
             )

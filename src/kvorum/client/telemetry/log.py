@@ -62,4 +62,9 @@ class SessionLog(SessionObserver):
     @override
     def on_topology(self, topology: Topology) -> None:
         names = ", ".join(member.name for member in topology.members)
-        _log(INFO, "learned the topology of epoch %d, with the nodes %s", topology.epoch, names)
+        _log(
+            INFO,
+            "learned version %d of the cluster topology, with the nodes %s",
+            topology.epoch,
+            names,
+        )

@@ -120,8 +120,9 @@ class DynamoDBStreamSource(LeasedSource):
         position = msgspec.json.decode(self.lease.payload, type=StreamPosition)
         if position.stream_arn not in self._streams():
             raise BadRequest(
-                f"the stream of {self.table} that this trigger was reading no longer exists, "
-                f"because it was disabled or the table was deleted or restored. {START_OVER}"
+                f"the stream of {self.table} that this trigger was reading no longer exists. "
+                "Either the stream was disabled, or the table was deleted or restored. "
+                f"{START_OVER}"
             )
         return self._open(position)
 
@@ -138,8 +139,8 @@ class DynamoDBStreamSource(LeasedSource):
         later = [arn for arn in self._streams() if arn > ended.stream_arn]
         position = self._open(StreamPosition(later[0] if later else self._enabled_stream(), {}))
         logger.warning(
-            "the stream of %s has ended, and the trigger continues with the next one; changes that "
-            "were made while no stream was enabled are not delivered",
+            "the stream of %s has ended, and the trigger continues with the table's next "
+            "stream. Changes that were made while no stream was enabled are not delivered",
             self.table,
         )
         return position
@@ -194,8 +195,8 @@ class DynamoDBStreamSource(LeasedSource):
         # GetShardIterator would silently skip the changes that the stream no longer has.
         if progress.complete_until and time.time() - progress.complete_until > RETENTION_SECONDS:
             raise BadRequest(
-                f"the trigger is more than a day behind, so the stream of {self.table} may no "
-                f"longer have all the changes that it has not handled. {START_OVER}"
+                "the trigger is more than a day behind, so some unhandled changes may already "
+                f"have been removed from the stream of {self.table}. {START_OVER}"
             )
         start = {"ShardIteratorType": "TRIM_HORIZON"}
         if progress.sequence_number:

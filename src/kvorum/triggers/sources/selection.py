@@ -25,8 +25,8 @@ def source_for(client: Client, table: str, name: str, codec: Codec[Any], start: 
         return LatestStateSource(client, table, name, codec, start, resolution == "siblings")
     if start.skip_existing:
         raise BadRequest(
-            "existing keys cannot be skipped in an atomic or DynamoDB table, whose trigger reads "
-            "the stored changes and not the keys"
+            "existing keys cannot be skipped in an atomic or DynamoDB table, because a trigger "
+            "on such a table reads a log of changes and never lists the existing keys"
         )
     if resolution is None:
         items = table.removeprefix(PREFIX)

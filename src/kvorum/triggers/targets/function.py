@@ -21,14 +21,21 @@ def check_handler(function: Callable[..., object], parameters: Sequence[str]) ->
     if not callable(function):
         raise BadRequest(f"the handler must be a function, not a {type(function).__name__}")
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-        raise BadRequest(f"the handler {name} contains yield, so calling it would do nothing")
+        raise BadRequest(
+            f"the handler {name} contains yield, so calling it would only create a generator "
+            "and not run its code"
+        )
     try:
         # A decorator may supply arguments, so only the outermost signature counts.
         inspect.signature(function, follow_wrapped=False).bind(*parameters)
     except ValueError:
         return  # Some built-in functions have no signature.
     except TypeError as error:
-        advice = ". A Lambda handler needs the format lambda" if len(parameters) == 1 else ""
+        advice = (
+            ". A Lambda handler needs --format lambda (in Python, format='lambda')"
+            if len(parameters) == 1
+            else ""
+        )
         raise BadRequest(
             f"the handler cannot be called as {name}({', '.join(parameters)}): {error}{advice}"
         ) from None

@@ -53,8 +53,8 @@ class LambdaTarget(Target):
     ) -> None:
         if source.has_siblings:
             raise BadRequest(
-                f"the format lambda cannot express the siblings that the table {source.table} can "
-                "have; use a plain function or a webhook"
+                "the 'lambda' format cannot express the siblings (concurrent values of one key) "
+                f"that the table {source.table} can have; use a plain function or a webhook"
             )
         self._handler = Handler(function)
         self._source = source

@@ -27,7 +27,9 @@ def signing_key(secret: bytes | str) -> bytes:
         try:
             key = b64decode(key.removeprefix(ENCODED_PREFIX), validate=True)
         except binascii.Error:
-            raise BadRequest("the webhook secret has invalid base64 after whsec_") from None
+            raise BadRequest(
+                "the webhook secret has invalid base64 after the prefix 'whsec_'"
+            ) from None
     if len(key) < SECRET_BYTES_MIN:
         raise BadRequest(
             f"the webhook secret must have at least {SECRET_BYTES_MIN} bytes; create one with: "

@@ -50,9 +50,10 @@ class WatchedTarget(Target):
                 stack = traceback.format_stack(sys._current_frames()[thread], limit=5)
                 self._on_hang(
                     f"the handler has not returned within {self._timeout_seconds:g} seconds for "
-                    f"the change of {events[0].describe()}{others}, so the trigger exits. The next "
-                    "process will deliver it again; if the handler needs more time, raise "
-                    f"--timeout. The handler was here:\n{''.join(stack).rstrip()}"
+                    f"the change of {events[0].describe()}{others}, so the trigger exits. The "
+                    "next process that runs this trigger will repeat the delivery. If the "
+                    "handler needs more time, raise --timeout. The handler was "
+                    f"here:\n{''.join(stack).rstrip()}"
                 )
                 return
 

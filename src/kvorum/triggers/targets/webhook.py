@@ -44,10 +44,14 @@ class WebhookUrl(NamedTuple):
             raise BadRequest("the URL must begin with http:// or https:// and a host name")
         if parts.username is not None:
             raise BadRequest(
-                "the URL must not contain credentials; the receiver checks the signature instead"
+                "the URL must not contain credentials; the receiver should authenticate each "
+                "request by its signature instead"
             )
         if not all("!" <= character <= "~" for character in url):
-            raise BadRequest("the URL must be ASCII without spaces; percent-encode the rest")
+            raise BadRequest(
+                "the URL must be ASCII without spaces; percent-encode spaces and non-ASCII "
+                "characters"
+            )
         is_https = parts.scheme == "https"
         path = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
         return cls(is_https, parts.hostname, port or (443 if is_https else 80), path)
