@@ -225,7 +225,7 @@ def test_table_supports_dict_syntax_and_explains_unsupported_uses(
             table.get(key, b"none")
         with pytest.raises(TypeError, match=r"table\.keys\(\)"):
             list(table)
-        with pytest.raises(TypeError, match=r"connect there, with kvorum\.connect"):
+        with pytest.raises(TypeError, match=r"call kvorum\.connect\(\) in that process"):
             pickle.dumps(table)
         with pytest.raises(AttributeError, match=r"client\.table\('default'\)\.get\("):
             client.get(key)
