@@ -6,6 +6,7 @@
 import os
 import sqlite3
 import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -135,9 +136,9 @@ def test_copy_equals_the_table_after_crashes_and_a_join(tmp_path: Path) -> None:
                 f"the copy differs from the table after {step}",
                 TIMEOUT_SECONDS,
             )
-            print(
+            sys.stdout.write(
                 f"after {step}: {workload.changes} changes, {copy.deliveries} deliveries, "
-                f"{len(copy.values)} keys, {len(copy.repeated)} keys delivered again"
+                f"{len(copy.values)} keys, {len(copy.repeated)} keys delivered again\n"
             )
 
         workload.run(20)

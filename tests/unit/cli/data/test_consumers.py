@@ -5,11 +5,13 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from kvorum import Client, Overloaded
 from kvorum.features.follow import backlog
 from kvorum.testing import Cluster
 from tests.support.command_line import Terminal, connect_commands_to
+from tests.unit.client.follow.test_follow import nodes
 
 
 @pytest.fixture
@@ -93,10 +95,9 @@ def test_list_and_status_show_an_exact_backlog(cluster: Cluster, terminal: Termi
     assert (consumer["name"], consumer["backlog"], consumer["is_exact"]) == ("tail", 2, True)
 
 
-def test_incomplete_count_is_shown_as_a_lower_bound(
-    cluster: Cluster, terminal: Terminal, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(backlog, "NOTES_MAX", 2)
+def test_incomplete_count_is_shown_as_a_lower_bound(cluster: Cluster, terminal: Terminal) -> None:
+    for node in nodes(cluster):
+        node.config = replace(node.config, consumer_notes_max=2)
     watch(terminal)
     table = cluster.client().table("default")
     table.set_many({("key", str(number)): b"1" for number in range(50)})

@@ -29,7 +29,7 @@ REFUSED = [
     (TWO, ["asia"], (), "there is no region 'asia'; the regions are eu and us"),
     (ONE, ["home"], (), "there is no region 'home'; the regions are home"),
     (ONE, [""], (), "home is the last region"),
-    (THREE, ["us"], (4,), "no node of asia responds either, .* declare us,asia lost together"),
+    (THREE, ["us"], (4,), "no node of asia responds either.* declare us,asia lost together"),
 ]
 
 

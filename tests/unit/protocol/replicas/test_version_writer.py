@@ -122,7 +122,7 @@ def test_no_timestamp_is_issued_beyond_the_bound_persisted_on_disk() -> None:
     replica.minter.clock.lease = replica.environment.wall
     assert create_version(replica, table=LWW) == MINTED
     assert create_version(replica, table=LWW) == OVERLOADED
-    assert "lease" in replica.refusal
+    assert "until it has saved its clock state to disk" in replica.refusal
 
 
 def test_node_that_lost_a_write_refuses_puts_until_it_can_renew_its_identity(
