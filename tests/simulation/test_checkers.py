@@ -92,5 +92,5 @@ def test_every_checker_catches_at_least_one_injected_bug() -> None:
     assert by_seeds <= named
     scenarios = (*SCENARIOS, *test_histories.SCENARIOS, *test_expiry.SCENARIOS, *test_lag.MISTAKES)
     by_scenarios = {checker for *_, checker in scenarios}
-    # These two have their own tests, above and in ``regions/test_histories.py``.
-    assert named <= by_seeds | by_scenarios | {"link bounds", "range differs"}
+    # These have their own tests: above, in ``regions/test_histories.py`` and in the follow tests.
+    assert named <= by_seeds | by_scenarios | {"link bounds", "range differs", "follow"}

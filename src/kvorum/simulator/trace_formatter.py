@@ -125,10 +125,23 @@ if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
 
 STATUS_NAMES: Final = (
-    "ok", "record", "retry later", "damaged", "overloaded", "unwritable", "stale generation",
-    "newer epoch", "not a replica", "too large", "malformed", "not ready", "record, catching up",
-    "no record, catching up", "slice", "differs",
-)  # fmt: skip
+    "ok",
+    "record",
+    "retry later",
+    "record damaged",
+    "overloaded",
+    "unwritable",
+    "stale generation",
+    "other epoch",
+    "not a replica",
+    "use large connection",
+    "malformed",
+    "not ready",
+    "record, catching up",
+    "no record, catching up",
+    "range chunk",
+    "differs",
+)
 VALUE_CHARACTERS: Final = 24
 Host = Callable[[int], str]  # Maps a member id to the member's name.
 
