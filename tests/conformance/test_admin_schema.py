@@ -17,7 +17,7 @@ from tests.support.processes.http import ask
 from tests.support.schemas import check_answer, run_schemathesis
 from tests.support.waiting import wait_until
 
-OPERATIONS = 25
+OPERATIONS = 26
 
 
 def test_admin_port_conforms_to_its_openapi_document(tmp_path: Path) -> None:
