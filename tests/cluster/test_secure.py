@@ -155,20 +155,26 @@ def test_tls_and_authentication_errors_name_their_cause(
         assert WRONG_KEY not in str(refused.value)
 
 
-def test_examples_in_the_manual_need_only_write_permission(secure: RunningCluster) -> None:
-    """The examples call ``create_table``, which needs no admin right if the table
-    already exists.
-    """
+def test_examples_in_the_manual_need_only_write_permission(
+    secure: RunningCluster, tmp_path: Path
+) -> None:
+    """The examples call ``create_table``, which needs no admin right for an existing table."""
     pages = [(ROOT / page).read_text() for page in ("README.md", "docs/data.md")]
     programs = [text for page in pages for text in re.findall(r"```python\n(.*?)```", page, re.S)]
     assert len(programs) > 5
+    for program in programs:
+        # An example that starts with a file name is imported by a later example.
+        if module := re.match(r"# (\w+\.py)\n", program):
+            (tmp_path / module[1]).write_text(program)
     with secure.connect() as owner:
+        owner.create_table("shop_cache", resolution="atomic")  # as the manual says for Django
         for created in re.findall(r"client\.(create_table\(.*\))", "\n".join(programs)):
             eval(f"owner.{created}")
         login = connection_url_of(secure, owner.change_user("writer", "add", rights={"*": "write"}))
         for program in programs:
             result = subprocess.run(
                 [sys.executable, "-c", program],
+                cwd=tmp_path,
                 env=os.environ | {"KVORUM_NODES": login},
                 capture_output=True,
                 text=True,
