@@ -129,7 +129,8 @@ def test_typing_a_command_of_another_database_suggests_kvorum_equivalents(word: 
     assert registry.find_command(word.split())[0] != word
     code, _, output = kvorum(*word.split())
     names = registry.SUGGESTIONS[word].split(", ")
-    assert (code, output.count("\nkvorum ")) == (2, len(names) + 1)
+    assert (code, output.count("\nkvorum ")) == (2, len(names))
+    assert "\n`kvorum --help` lists all commands" in output
     assert all(registry.find_command(name.split())[1] for name in names)
 
 
