@@ -130,7 +130,7 @@ def test_typing_a_command_of_another_database_suggests_kvorum_equivalents(word: 
     code, _, output = kvorum(*word.split())
     names = registry.SUGGESTIONS[word].split(", ")
     assert (code, output.count("\nkvorum ")) == (2, len(names))
-    assert "\n`kvorum --help` lists all commands" in output
+    assert "--help` lists all commands" in output.splitlines()[-1]
     assert all(registry.find_command(name.split())[1] for name in names)
 
 
