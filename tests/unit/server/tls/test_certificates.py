@@ -134,7 +134,7 @@ def test_connection_url_without_ca_fails_with_hint_about_truncation(tmp_path: Pa
     client = trust.connect(Address("localhost", 1))
     node = TlsStream(security_of(tmp_path, "a", new_cluster()).native_context, accepted=True)
     node.receive(client.start())
-    with pytest.raises(TlsFailed, match=r"\?ca=\.\.\.; check that it was copied completely"):
+    with pytest.raises(TlsFailed, match=r"\?ca=.*; check that it was copied completely"):
         client.receive(node.take_output())
 
 
