@@ -1,6 +1,7 @@
 """Setup for all tests: Hypothesis profiles, requirements, timeouts and leak detection."""
 
 import json
+import logging
 import os
 import signal
 from collections.abc import Iterator
@@ -97,6 +98,19 @@ def _nothing_left_behind() -> Iterator[None]:
     leaks = leaks_since(before)
     if leaks:
         pytest.fail("the test left behind: " + "; ".join(leaks), pytrace=False)
+
+
+@pytest.fixture(autouse=True)
+def _logging_is_restored() -> Iterator[None]:
+    """Undo the process-wide logging setup of a command that ran inside the test process."""
+    root, client = logging.getLogger(), logging.getLogger("kvorum.client")
+    handlers, root_level, client_level = root.handlers[:], root.level, client.level
+    yield
+    for handler in root.handlers[:]:
+        if handler not in handlers and type(handler).__module__.startswith("kvorum."):
+            root.removeHandler(handler)
+    root.setLevel(root_level)
+    client.setLevel(client_level)
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:

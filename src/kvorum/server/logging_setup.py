@@ -96,7 +96,8 @@ def configure_logs(node: str, as_json: bool) -> None:
         event["node"] = node
         return event
 
-    stderr = _NonBlockingStderr(sys.stderr.encoding)
+    # A program that embeds a node may have replaced sys.stderr with a stream without an encoding.
+    stderr = _NonBlockingStderr(sys.stderr.encoding or "utf-8")
     structlog.configure(
         processors=[
             add_node,

@@ -45,6 +45,16 @@ def logged_events(code: str) -> list[dict[str, Any]]:
     return [json.loads(line) for line in stderr_of(code).splitlines()]
 
 
+def test_events_are_logged_if_sys_stderr_has_no_encoding() -> None:
+    code = """
+import io, sys
+sys.stderr = io.StringIO()
+configure_logs("a", True)
+structlog.get_logger().warning("peer_mute")
+"""
+    assert [event["event"] for event in logged_events(code)] == ["peer_mute"]
+
+
 def test_event_is_logged_as_one_json_line_with_node_name() -> None:
     (event,) = logged_events('structlog.get_logger().warning("peer_mute", peer="b", raw=b"x")')
     assert (event["event"], event["level"], event["node"]) == ("peer_mute", "warning", "a")
