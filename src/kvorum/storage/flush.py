@@ -33,12 +33,14 @@ class MemtableFlush:
         "_keys",
         "_marker",
         "_remaining",
+        "_summary",
         "_trusted",
     )  # fmt: skip
 
     def __init__(self, engine: Engine, frozen: Memtable) -> None:
         self._engine = engine
         self._entries = frozen.entries
+        self._summary = frozen.summary
         self._drops = list(frozen.drops)
         # Flush the keys in sorted order, because page-based engines write sorted keys faster.
         self._keys: Iterator[bytes] = iter(frozen.order)
@@ -59,8 +61,11 @@ class MemtableFlush:
     def commit_chunk(self) -> None:
         """Commit the next chunk to the engine.
 
-        If this raises `EngineFull` or `EngineFailed`, nothing was committed.
+        If this raises `EngineFull` or `EngineFailed`, the chunk was not committed.
         """
+        if self._summary is not None:
+            self._engine.commit(*self._summary)
+            self._summary = None
         if self._drops:
             self._step_drop()
             return

@@ -28,13 +28,14 @@ means "damaged" rather than "not found"), scans skip it, and the next put of its
 
 from bisect import bisect_left
 from collections import deque
+from collections.abc import Callable
 from itertools import islice
 from struct import Struct
 from typing import Final
 from zlib import crc32
 
 from kvorum.overrides import override
-from kvorum.storage.engine import SCAN_BYTES, Engine, EngineFailed, EngineFull, Ranges, Rows
+from kvorum.storage.engine import SCAN_BYTES, Commit, Engine, EngineFailed, EngineFull, Ranges, Rows
 from kvorum.storage.engines.memory import MemoryEngine
 from kvorum.storage.sorted_keys import SortedKeys
 from kvorum.storage.wal import WalSyncTicket, WriteAheadLog
@@ -123,6 +124,7 @@ class Memtable:
         "order",
         "position",
         "start_count",
+        "summary",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -137,6 +139,8 @@ class Memtable:
         self.next_segment = 0  # The memtable's entries are in the WAL segments below this number.
         # How many times the store has been started. The flush records this number in the engine.
         self.start_count = 0
+        # The commit that must reach the engine before any of the entries (see ``summary.py``).
+        self.summary: Commit | None = None
 
     def hides(self, key: bytes) -> bool:
         """Return whether this memtable overrides any older value of the key."""
@@ -161,10 +165,12 @@ class WriteBuffer:
         "engine",
         "failed",
         "flush_error",
+        "flush_requested",
         "freeze_bytes",
         "frozen",
         "limit_bytes",
         "log",
+        "on_freeze",
         "position",
         "quarantine_count",
         "start_count",
@@ -192,6 +198,10 @@ class WriteBuffer:
         self._old_cache: dict[bytes, bytes] = {}
         self._active = Memtable()
         self.frozen: Memtable | None = None
+        # Receives the position of each memtable that is frozen, and returns `Memtable.summary`.
+        self.on_freeze: Callable[[int], Commit | None] | None = None
+        # Whether to flush soon, even if the memtable is empty, in order to store a new summary.
+        self.flush_requested = False
         self.position = 0
         # How many times the store has been started. Each flush records this number in the engine.
         self.start_count = 0
@@ -532,18 +542,19 @@ class WriteBuffer:
 
     @property
     def wants_freeze(self) -> bool:
-        """Whether the active memtable is full and can be frozen for flushing.
+        """Whether the active memtable is due for a flush and can be frozen.
 
         Only one memtable can be frozen at a time.
         """
-        return self._active.bytes >= self.freeze_bytes and self.frozen is None
+        is_due = self._active.bytes >= self.freeze_bytes or self.flush_requested
+        return is_due and self.frozen is None
 
     def freeze(self) -> bool:
         """Freeze the active memtable for flushing. Return False if that is not possible now.
 
         This must be called between two event loop iterations.
         """
-        if self.frozen is not None or self.empty:
+        if self.frozen is not None or (self.empty and not self.flush_requested):
             return False
         if self.log is not None and (
             self.written_position < self.position or not self.log.rotate()
@@ -556,6 +567,8 @@ class WriteBuffer:
         frozen.position = self.position
         frozen.next_segment = self.log.number if self.log is not None else 0
         frozen.start_count = self.start_count
+        frozen.summary = self.on_freeze(self.position) if self.on_freeze is not None else None
+        self.flush_requested = False
         self.frozen = frozen
         self._active = Memtable()
         return True
