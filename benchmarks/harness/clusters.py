@@ -41,14 +41,14 @@ STOP_TIMEOUT_SECONDS: Final = 20.0
 HELLO: Final = encode(Hello(version_min=1, version_max=1, role=ROLE_CLIENT, software="benchmark"))
 
 
-def local_topology(partitions: int) -> Topology:
-    """Return a topology of three nodes on free ports, with ``none`` as the default durability."""
+def local_topology(partitions: int, durability: Durability = Durability.NONE) -> Topology:
+    """Return a topology of three nodes on free ports, with the given default durability."""
     members = tuple(
         Member(number, name, "127.0.0.1", port)
         for number, (name, port) in enumerate(zip(NAMES, free_ports(NODES), strict=False), 1)
     )
     return make_topology(
-        members, NODES, partitions, os.urandom(ENTROPY_BYTES), default_durability=Durability.NONE
+        members, NODES, partitions, os.urandom(ENTROPY_BYTES), default_durability=durability
     )
 
 

@@ -106,7 +106,9 @@ def wait_until(
 
 
 @contextmanager
-def _redis(core: int, folder: Path, replicas: int, syncs: str = "") -> Iterator[Cluster]:
+def redis_servers(
+    core: int | None, folder: Path, replicas: int, syncs: str = ""
+) -> Iterator[Cluster]:
     """Run Redis. ``syncs`` is its ``appendfsync`` policy, or empty for no append-only file."""
     server = _program("redis-server", "redis-server")
     ports = free_ports(1 + replicas)
@@ -399,19 +401,19 @@ def _execute(text: str, *values: bytes) -> bytes:
 
 STORES: Final = {
     "Redis, 2 replicas, WAIT 1": Store(
-        partial(_redis, replicas=NODES - 1), "lines", b"",
+        partial(redis_servers, replicas=NODES - 1), "lines", b"",
         partial(_redis_put, waits=True), _redis_command(b"GET", KEY),
     ),
     "Redis, 2 replicas, AOF": Store(
-        partial(_redis, replicas=NODES - 1, syncs="everysec"), "lines", b"",
+        partial(redis_servers, replicas=NODES - 1, syncs="everysec"), "lines", b"",
         partial(_redis_put, waits=True), _redis_command(b"GET", KEY),
     ),
     "Redis, 2 replicas, AOF synced": Store(
-        partial(_redis, replicas=NODES - 1, syncs="always"), "lines", b"",
+        partial(redis_servers, replicas=NODES - 1, syncs="always"), "lines", b"",
         partial(_redis_put, waits=True), _redis_command(b"GET", KEY),
     ),
     "Redis alone": Store(
-        partial(_redis, replicas=0), "line", b"",
+        partial(redis_servers, replicas=0), "line", b"",
         partial(_redis_put, waits=False), _redis_command(b"GET", KEY),
     ),
     "etcd": Store(

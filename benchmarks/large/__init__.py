@@ -1,0 +1,1 @@
+"""Benchmarks of bulk work on large nodes."""
