@@ -1,5 +1,6 @@
 """Tests a node in a cluster with two regions: quorums, remote reads and catching up."""
 
+import pytest
 from msgspec.structs import replace
 
 from kvorum.config import NodeConfig
@@ -9,16 +10,29 @@ from kvorum.features.tombstones.feature import TombstoneReaper
 from kvorum.model.cluster.regions import entries_of
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Word
+from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.node import SWEEP_INTERVAL_US
 from kvorum.protocol.replicas.partition_state import ANY_COMPLETE_REPLICA
 from kvorum.protocol.replicas.reap_generations import ADOPTION_TIMEOUT_US
-from kvorum.wire.batch_client import NO_RECORD_CATCHING_UP, OP_GET
+from kvorum.protocol.requests.range_chunks import end_of_key
+from kvorum.wire.batch_client import (
+    NO_RECORD_CATCHING_UP,
+    OP_GET,
+    RANGE_CHUNK,
+    USE_LARGE_CONNECTION,
+)
 from kvorum.wire.client_frames import FORWARDED, TOMBSTONE
 from kvorum.wire.messages.membership_changes import MoveProgressReport, RecoverQuery
+from kvorum.wire.messages.ranges import (
+    RangeAnswer,
+    RangeChunkResponse,
+    RangeQuery,
+    encode_chunk_message,
+)
 from kvorum.wire.messages.reaping import GenerationStates
 from tests.support.fakes.recording import OneNode, a_record
 from tests.support.members import some_members, some_topology
-from tests.support.records import dot, record_of_dots
+from tests.support.records import BOOK, dot, record_of_dots
 
 TWO_REGIONS = some_topology(6, 3, regions=("eu", "us"))  # Members 1, 3 and 5 are in the region eu.
 LOCAL_PEERS, REMOTE_PEERS = (3, 5), (2, 4, 6)
@@ -247,3 +261,39 @@ def test_pending_probe_to_a_remote_region_does_not_cause_frequent_wakeups() -> N
 
     assert sleeps(REMOTE_PEERS[0])
     assert not sleeps(LOCAL_PEERS[0])
+
+
+def fallback_node_without_owners() -> tuple[OneNode, bytes]:
+    """Return a fallback node and a key whose owners in the node's region are all down."""
+    harness = OneNode(topology=some_topology(8, 2, regions=("eu", "us"))).connect()
+    for link in (*harness.env.links.values(), *harness.env.large_links.values()):
+        link.ranges = True
+    key = next(key for key in map(b"%d".__mod__, range(99)) if 1 in harness.fallbacks_of(key))
+    for owner in harness.owners_of(key):
+        harness.disconnect(owner)
+    return harness, key
+
+
+def test_range_read_from_another_region_takes_one_round_trip() -> None:
+    harness, key = fallback_node_without_owners()
+    harness.question(RangeQuery(5, DEFAULT_TABLE_ID, key, b"", None, False, 9, True, 1))
+    assert not any(harness.asked(member) for member in (2, 4, 6, 8))
+    (owner,) = [member for member in (2, 4, 6, 8) if harness.asked(member, large=True)]
+    start = harness.key(key)
+    chunk = RangeChunkResponse(start, end_of_key(start), False, [], [(b"row", BOOK)])
+    harness.answers(owner, (RANGE_CHUNK, encode_chunk_message(chunk)), large=True)
+    assert [sort_key for sort_key, _ in harness.client.message(RangeAnswer).rows] == [b"row"]
+
+
+@pytest.mark.parametrize("arrives", [True, False])
+def test_fallback_node_does_not_report_a_large_remote_record_as_missing(arrives: bool) -> None:
+    harness, key = fallback_node_without_owners()
+    harness.get(key=key, r=1, flags=FORWARDED)
+    (owner,) = [member for member in (2, 4, 6, 8) if harness.asked(member)]
+    harness.answers(owner, USE_LARGE_CONNECTION)
+    if arrives:
+        harness.answers(owner, a_record(RECORD), large=True)
+        assert harness.client.found().siblings
+    else:
+        harness.advance(harness.config.request_timeout_ms * 1000 + SWEEP_INTERVAL_US)
+        assert "did not arrive in time" in harness.client.refused().text

@@ -237,6 +237,12 @@ class RangeChunkCoordinator(RestartableRead):
 
     @override
     def send_remote_read(self, link: Link, epoch: int, handler: ReplyHandler) -> bool:
+        # This node usually has none of the records, so the response is a whole chunk and often too
+        # large for the ordinary connection. Being redirected would take a second round trip between
+        # the regions, and the read could time out where a get succeeds.
+        large_link = self.env.large_links[link.peer]
+        if large_link.alive and not large_link.silent:
+            link = large_link
         if link.on_demand and not link.connected:
             # Connect first, because only the handshake shows whether the peer supports range reads.
             link.wait(handler, self.env.now)

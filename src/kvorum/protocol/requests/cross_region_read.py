@@ -70,13 +70,10 @@ class RemoteRegionRead(ReplyHandler):
     @override
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
         owner = self._owner
-        if (
-            status == USE_LARGE_CONNECTION
-            and owner is not None
-            and owner.member == peer
-            and self.get.send_remote_read(owner.large_link, self._epoch, self)
-        ):
-            return
+        if status == USE_LARGE_CONNECTION and owner is not None and owner.member == peer:
+            self.get.on_remote_record_large()
+            if self.get.send_remote_read(owner.large_link, self._epoch, self):
+                return
         if status == STALE_GENERATION:
             # Stop waiting for this owner. The owner might have removed tombstones since the read
             # began, so the records read so far could be outdated, and the whole read starts again.

@@ -66,6 +66,10 @@ RESPONSE_FLAGS[Resolution.MAP] = Resolution.MAP << RESOLUTION_SHIFT
 NO_COMPLETE_REPLICA: Final = (
     "this region has no complete replica of the key yet, and no other region could provide one"
 )
+REMOTE_DATA_MISSING: Final = (
+    "the key's owners in this region are unavailable, and the data from another region did not "
+    "arrive in time"
+)
 # A shared empty list, so that most reads need not allocate their own.
 NO_OWNERS: Final[list[RemoteReplica]] = []
 
@@ -88,6 +92,9 @@ class RemoteState(Enum):
     NOT_STARTED = 0
     IN_PROGRESS = 1
     FINISHED = 2
+    # Still in progress, and an owner has reported that it has a large record, which must be read
+    # over the connection for large records.
+    FETCHING_LARGE = 3
 
 
 class QuorumRead(ReplyHandler):
@@ -443,8 +450,13 @@ class QuorumRead(ReplyHandler):
         if self.remote_state is RemoteState.NOT_STARTED and self.replicas.regions:
             self.remote_state = RemoteState.IN_PROGRESS
             RemoteRegionRead(self, self.core.ring.epoch).try_next_owner()
-        elif self.remote_state is not RemoteState.IN_PROGRESS:
+        elif self.remote_state in (RemoteState.NOT_STARTED, RemoteState.FINISHED):
             self.on_quorum()
+
+    def on_remote_record_large(self) -> None:
+        """Remember that an owner in another region has data, which has not been received yet."""
+        if self.remote_state is RemoteState.IN_PROGRESS:
+            self.remote_state = RemoteState.FETCHING_LARGE
 
     def on_remote_read_done(self) -> None:
         """Finish the read, now that an up-to-date owner in another region has responded."""
@@ -455,8 +467,11 @@ class QuorumRead(ReplyHandler):
     def on_remote_read_failed(self) -> None:
         """Finish the read although no other region has responded.
 
-        The read is refused if the data might exist only in other regions.
+        The read is refused if the data might exist only in other regions. It is also refused if
+        only fallback nodes have responded and another region has reported data, because the result
+        would be known to be incomplete.
         """
+        has_remote_data = self.remote_state is RemoteState.FETCHING_LARGE
         self.remote_state = RemoteState.FINISHED
         if self.answered:
             return
@@ -465,6 +480,8 @@ class QuorumRead(ReplyHandler):
             self.key, are_catching_up
         ):
             self.refuse(NO_COMPLETE_REPLICA)
+        elif has_remote_data and not (self._has_complete_owner or are_catching_up):
+            self.refuse(REMOTE_DATA_MISSING)
         else:
             self.on_quorum()
 
