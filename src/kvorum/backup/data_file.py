@@ -25,9 +25,8 @@ from xxhash import xxh3_64_intdigest
 
 from kvorum.backup.files import open_private
 from kvorum.errors import KvorumError
-from kvorum.model.merkle import leaf_of
+from kvorum.model.merkle import leaf_of, leaf_start
 from kvorum.model.records.stored_record import HEAD_BYTES as COPY_HEAD_BYTES
-from kvorum.model.records.stored_record import record_offset
 from kvorum.operating_system import sync_file
 
 MAGIC: Final = b"KVLF"
@@ -41,6 +40,8 @@ NO_LEAF: Final = -1
 _start = Struct("<4sHHIIQ")
 _checksum = Struct("<Q")
 _row = Struct("<HHI")
+_pack_row: Final = _row.pack
+ROW_HEAD_BYTES: Final = _row.size
 HEAD_BYTES: Final = _start.size + _checksum.size
 
 
@@ -110,17 +111,23 @@ class DataFile:
         snapshot.
         """
         completed: list[LeafSnapshot] = []
+        # This loop runs for every record of a backup, so it decodes the stored record itself.
+        leaf_end = b""
         for key, stored in rows:
-            if leaf_of(key) != self._leaf:
-                completed += self.finish()
-                self._leaf = leaf_of(key)
-                self._leaf_offset = self.size
-            key_length = record_offset(stored) - COPY_HEAD_BYTES
-            head = _row.pack(len(key), key_length, len(stored) - COPY_HEAD_BYTES - key_length)
+            if key >= leaf_end:
+                leaf = leaf_of(key)
+                leaf_end = leaf_start(leaf + 1)
+                if leaf != self._leaf:
+                    completed += self.finish()
+                    self._leaf = leaf
+                    self._leaf_offset = self.size
+            partition_key_length = stored[2] | stored[3] << 8
             row_bytes = key + stored[COPY_HEAD_BYTES:]
+            key_length, length = len(key), len(row_bytes)
+            record_length = length - key_length - partition_key_length
             self._hash ^= xxh3_64_intdigest(row_bytes)
-            self._rows += (head, row_bytes)
-            self._row_bytes += len(head) + len(row_bytes)
+            self._rows += (_pack_row(key_length, partition_key_length, record_length), row_bytes)
+            self._row_bytes += ROW_HEAD_BYTES + length
             if self._row_bytes >= FRAME_BYTES:
                 self._write(0)
         return completed

@@ -26,6 +26,7 @@ from time import monotonic, sleep
 from typing import Final, NamedTuple
 
 from kvorum.backup.data_file import BackupRow, DataFile, LeafSnapshot
+from kvorum.backup.leaf_reader import LeafReader
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.sync_client import Client
 from kvorum.errors import TRANSIENT_ERRORS, CommandFailed, KvorumError, Overloaded
@@ -34,7 +35,7 @@ from kvorum.model.merkle import LEAF_BYTES, LEAVES
 from kvorum.model.records.merge import merge
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.retry import ProgressTimeout
-from kvorum.wire.messages.backup import CopyAnswer, CopyQuery, HashesAnswer, HashesQuery
+from kvorum.wire.messages.backup import HashesAnswer, HashesQuery
 
 PARTITIONS_PER_GROUP: Final = 64  # Number of partitions that are copied together.
 ROUNDS_MAX: Final = 16
@@ -92,6 +93,7 @@ class PartitionCopier:
         )  # Remote regions that did not respond, and that the backup no longer waits for.
         self._client = client
         self._file = file
+        self._reader = LeafReader(client, file)
         self._known = {(snapshot.leaf, snapshot.hash): snapshot for snapshot in known}
         self._read = read
         self._allow_incomplete = allow_incomplete
@@ -142,11 +144,7 @@ class PartitionCopier:
                     del remaining[partition]
             if not remaining:
                 break
-            failed = {
-                member
-                for member, leaves in missing.items()
-                if not self._copy_leaves(member, leaves, latest)
-            }
+            failed = self._copy_leaves(missing, latest) if missing else set()
             previous_hashes = hashes
         return copies
 
@@ -314,32 +312,19 @@ class PartitionCopier:
                     complete = False
         return complete
 
-    def _copy_leaves(self, member: int, leaves: list[int], latest: LatestSnapshots) -> bool:
-        """Copy leaves from a member. Returns False if a request fails."""
-        start = b""
-        while True:
-            request = ControlRequest(CopyQuery(0, leaves, start), CopyAnswer, target=member)
-            request.repeatable = (
-                # Do not resend a slow request, because that would only add to the node's load.
-                False
-            )
-            try:
-                response: CopyAnswer = self._client._run(request)
-            except KvorumError as error:
-                self._record_failure(member, error)
-                self._file.abandon_leaf()
-                return False
-            done = self._file.add(response.rows)
-            self._records += len(response.rows)
+    def _copy_leaves(self, missing: dict[int, list[int]], latest: LatestSnapshots) -> set[int]:
+        """Copy the given leaves of each member. Returns the members at which a request failed."""
+        failed: set[int] = set()
+        for page in self._reader.read(missing):
+            if page.error is not None:
+                self._record_failure(page.member, page.error)
+                failed.add(page.member)
+            self._records += page.records
             self._progress(self._percent, self._records)
-            start = response.next
-            if not start:
-                done += self._file.finish()
-            for snapshot in done:
+            for snapshot in page.snapshots:
                 self._known[snapshot.leaf, snapshot.hash] = snapshot
-                latest.setdefault(snapshot.leaf, {})[member] = snapshot
-            if not start:
-                return True
+                latest.setdefault(snapshot.leaf, {})[page.member] = snapshot
+        return failed
 
     def _snapshots(
         self, partition: int, owners: dict[int, bytes], latest: LatestSnapshots

@@ -155,7 +155,7 @@ def test_backup_copies_a_partition_again_if_it_changed_during_the_copy(
             table.put(KEYS[0], b"%d" % number, w=3)
         return answer
 
-    for name in ("_run", "_run_many"):
+    for name in ("_run", "_wait"):
         setattr(client, name, partial(ask_and_write, getattr(client, name)))
     manifest = back_up(client, tmp_path)
     assert manifest.partitions_moving == (rounds > 1)

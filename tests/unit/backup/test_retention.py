@@ -228,7 +228,9 @@ def test_damaged_frame_in_an_old_data_file_affects_only_its_own_records(
         contents = [*opened.scan_snapshots()]
     assert len(contents) > COLD / 2
     original = file.read_bytes()
-    second = contents[1].offset
+    with closing(Backup(backups_in(history.folder)[0])) as backup:
+        needed = {(snapshot.leaf, snapshot.hash) for snapshot in backup.contents}
+    second = next(each.offset for each in contents[1:] if (each.leaf, each.hash) in needed)
     for at in (*range(second, second + 32), second + 100):
         file.write_bytes(original[:at] + bytes((original[at] ^ 4,)) + original[at + 1 :])
         with closing(Backup(backups_in(history.folder)[0])) as backup:

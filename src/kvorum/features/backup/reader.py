@@ -18,7 +18,7 @@ from kvorum.features.backup.last_backup import LastBackup
 from kvorum.model.merkle import LEAVES, NO_LEAF, leaf_start, spans_of
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, with_local_dot
 from kvorum.overrides import override
-from kvorum.protocol.background_scheduler import RECORD_READ, RUN_SENT, Task
+from kvorum.protocol.background_scheduler import RECORD_READ, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature, MessageHandler
@@ -38,6 +38,8 @@ from kvorum.wire.messages.backup import (
 PAGE_ROWS_MAX: Final = 2_000
 PAGE_BYTES_MAX: Final = 512 << 10
 PAGES_MAX: Final = 64  # Maximum number of pages that are being read at the same time.
+# The cost of adding one record to a page and encoding it, in units of the background budget.
+RECORD_COPIED: Final = 2
 
 
 class BackupReader(Task, Feature):
@@ -144,7 +146,7 @@ class BackupReader(Task, Feature):
                 for key, copy in chunk:
                     rows.append((key, with_local_dot(copy, NO_LOCAL_DOT)))
                     size += len(key) + len(copy)
-                yield scanner.cost + len(chunk) * RUN_SENT
+                yield scanner.cost + len(chunk) * RECORD_COPIED
         self._send_page(client, query, rows, b"")
 
     def _send_page(
@@ -156,7 +158,8 @@ class BackupReader(Task, Feature):
     ) -> None:
         """Send a page, unless this node stopped serving one of its partitions during the read."""
         partitions = self._core.partitions
-        for number in [leaf >> partitions.ring.shift for leaf in query.leaves]:
+        shift = partitions.ring.shift
+        for number in sorted({leaf >> shift for leaf in query.leaves}):
             if partitions.owned[number] < 0:
                 problem = Overloaded(f"this node does not serve partition {number} at the moment")
                 client.refuse(query.request, problem)

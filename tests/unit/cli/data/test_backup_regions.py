@@ -10,9 +10,9 @@ from kvorum.backup.create import make_backup, notify_nodes
 from kvorum.backup.repository import Backup, BackupRepository, backups_in, find_backup
 from kvorum.backup.retention import remove_older
 from kvorum.errors import Overloaded
+from kvorum.features.backup.reader import BackupReader
 from kvorum.model.records.record import first_record
 from kvorum.testing import Cluster
-from kvorum.wire.messages.backup import CopyQuery
 from tests.support.cluster_time import set_cluster_time
 from tests.support.command_line import connect_commands_to
 from tests.support.records import dot, value
@@ -43,18 +43,21 @@ def test_backup_reads_an_unreplicated_write_from_the_region_that_accepted_it(clu
     assert b"order" in records_in(tmp_path)
 
 
-def test_backup_reports_a_region_as_missing_if_it_fails_to_send_records(cluster, tmp_path):
+def test_backup_reports_a_region_as_missing_if_it_fails_to_send_records(
+    cluster, tmp_path, monkeypatch
+):
     client = cluster.client("a")
     client.table("default").set("order", b"placed", w=3)
     write_only_in_us(cluster)
-    run = client._run
+    send_page = BackupReader._send_page
 
-    def refuse_in_us(ask):
-        if isinstance(ask.query, CopyQuery) and ask.target > 3:
-            raise Overloaded("busy")
-        return run(ask)
+    def refuse_in_us(reader, channel, query, *page):
+        if reader._core.me > 3:
+            channel.refuse(query.request, Overloaded("busy"))
+        else:
+            send_page(reader, channel, query, *page)
 
-    client._run = refuse_in_us
+    monkeypatch.setattr(BackupReader, "_send_page", refuse_in_us)
     assert make_backup(client, tmp_path, "test")[1].missing_regions == ["us"]
 
 
