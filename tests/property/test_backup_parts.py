@@ -3,7 +3,7 @@
 import pytest
 from hypothesis import given
 
-from kvorum.backup import restore
+from kvorum.backup import record_writer
 from kvorum.model.records.merge import merge
 from kvorum.model.records.record import check_record, head_of
 from tests.support.records import records
@@ -12,8 +12,8 @@ from tests.support.records import records
 @given(records.filter(lambda record: head_of(record)[4] > 0))
 def test_parts_of_split_record_merge_into_the_original(record: bytes) -> None:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(restore, "PART_BYTES", 0)
-        first, *others = restore.split_record(record)
+        patch.setattr(record_writer, "PART_BYTES", 0)
+        first, *others = record_writer.split_record(record)
     assert len(others) == head_of(record)[4] - 1
     for other in others:
         check_record(other)

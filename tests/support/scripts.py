@@ -21,6 +21,7 @@ ms, so the traces are the same on every machine. The commands are:
     range a k [r=3] [reverse]          Read all records of k, which are named k/1, k/2, ...
     delete a k [with X]                Delete k. Without X, the node reads the context first.
     again X                            Retry the put X with the same put id.
+    run a k/1 k/2                      Restore the records that a stores for these keys, as a run.
     consume                            Run the consumer until it is idle; trace only its requests.
     quietly 5s                         Run for the given time without a trace.
     deliver                            Run for 4 ms.
@@ -49,6 +50,7 @@ from pathlib import Path
 
 from msgspec import structs
 
+from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.ops.requests import Put
 from kvorum.config import NodeConfig
 from kvorum.features.rebalancing.feature import Rebalancing
@@ -62,6 +64,7 @@ from kvorum.simulator.runtime.machine import UNLIMITED_BYTES, Snapshot
 from kvorum.simulator.simulation import World, checker_of
 from kvorum.simulator.trace_formatter import TraceFormatter
 from kvorum.simulator.workloads.key_value import SimulatedClient, WorkloadOperation
+from kvorum.wire.messages.backup import RestoreAnswer, RestoreQuery
 
 MILLISECOND = 1_000
 BEGIN_US = 1_500  # The time for a request to reach its node and be started there.
@@ -314,6 +317,18 @@ class Stage:
             lambda session: self.client.read_range(operation, reverse, r, target)
         )
         self._begin(operation, words)
+
+    def _do_run(self, words: list[str], options: dict[str, str]) -> None:
+        target = self._member(words[0])
+        store = self.world.process(target).store
+        rows = []
+        for name in words[1:]:
+            key, _, sort_key = name.partition("/")
+            stored = store.get(self._engine_key(key) + sort_key.encode()) or b""
+            rows.append((key.encode(), sort_key.encode(), record_of(stored)))
+        run = ControlRequest(RestoreQuery(0, b"", rows), RestoreAnswer, "default", target=target)
+        self.client.call_session(lambda session: session.submit(run))
+        self._pass(BEGIN_US)
 
     def _do_put(self, words: list[str], options: dict[str, str]) -> None:
         ((name, value),) = [

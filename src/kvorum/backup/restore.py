@@ -11,39 +11,28 @@ Writing a record is idempotent, so an interrupted restore simply starts over. It
 again because their temporary names are derived from the backup.
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from hashlib import blake2b
 from time import sleep
-from typing import Any, Final, NamedTuple, cast
+from typing import Any, NamedTuple, cast
 
 from kvorum.backup.consumers import restore_consumers
 from kvorum.backup.data_file import BackupDamaged, BackupRow
 from kvorum.backup.manifest import BackupTable
+from kvorum.backup.record_writer import PAUSE_SECONDS, PROGRESS_TIMEOUT_SECONDS, RecordWriter
 from kvorum.backup.repository import Backup
 from kvorum.backup.users import RestoredUsers, restore_users
-from kvorum.client.arguments import PutOptions
 from kvorum.client.inspection_results import answers_in
 from kvorum.client.ops.control_requests import ControlRequest
-from kvorum.client.ops.requests import Put
 from kvorum.client.sync_client import Client
-from kvorum.errors import TRANSIENT_ERRORS, CommandFailed, KvorumError, NotAllowed, SettingsInvalid
+from kvorum.errors import CommandFailed, NotAllowed, SettingsInvalid
 from kvorum.model.cluster.regions import views_of
 from kvorum.model.cluster.topology import Member, Topology
-from kvorum.model.key_hashing import SECOND_HASH_OFFSET, SORT_KEY_OFFSET, TABLE_ID_OFFSET
-from kvorum.model.records.merge import dot_set_of, encode, values_by_dot
+from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET
 from kvorum.model.tables import DEFAULT_TABLE, FIXED_FOR_ATOMIC, TABLE_NAME, TableOptions
 from kvorum.retry import ProgressTimeout
-from kvorum.wire.client_frames import TOMBSTONE, WHOLE_RECORD
 from kvorum.wire.messages import TableAnswer, TableSet
 from kvorum.wire.messages.backup import HashesAnswer, HashesQuery
-
-BATCH_ROWS: Final = 2_000
-BATCH_BYTES: Final = 8 << 20
-# A record of more than this many bytes is split, and each of its siblings is restored by a separate
-# write.
-PART_BYTES: Final = 1 << 20
-PROGRESS_TIMEOUT_SECONDS: Final = 60.0  # The restore fails after this long without progress.
-PAUSE_SECONDS: Final = 0.2
 
 
 class Restored(NamedTuple):
@@ -63,8 +52,7 @@ class Restore:
         """Prepare the restore. ``progress`` is called with the number of records written so far."""
         self._client = client
         self._backup = backup
-        self._progress = progress
-        self._written = 0
+        self._writer = RecordWriter(client, progress)
         # Users are restored only with the whole backup, not with a single table.
         self.users = RestoredUsers([], [])
         self._damaged: list[str] = []
@@ -161,7 +149,7 @@ class Restore:
         return self._restored([new_name])
 
     def _restored(self, tables: list[str]) -> Restored:
-        return Restored(tables, self._written, self._damaged)
+        return Restored(tables, self._writer.written, self._damaged)
 
     # Methods that restore tables and their settings.
 
@@ -247,15 +235,7 @@ class Restore:
 
     def _write(self, targets: dict[str, str]) -> None:
         """Write the records of the tables in ``targets``, which maps table ids to destinations."""
-        batch: list[tuple[str, BackupRow]] = []
-        size = 0
-        for table, row in self._rows(targets):
-            batch.append((table, row))
-            size += len(row.record)
-            if len(batch) >= BATCH_ROWS or size >= BATCH_BYTES:
-                self._write_batch(batch)
-                batch, size = [], 0
-        self._write_batch(batch)
+        self._writer.write(self._rows(targets))
 
     def _rows(self, targets: dict[str, str]) -> Iterator[tuple[str, BackupRow]]:
         """Yield the records to write in file order, so that the files are read sequentially."""
@@ -272,62 +252,7 @@ class Restore:
             except BackupDamaged as error:
                 self._damaged.append(str(error))
 
-    def _write_batch(self, batch: list[tuple[str, BackupRow]]) -> None:
-        """Write a batch of records.
-
-        Transient failures are retried for as long as the restore makes progress.
-        """
-        timeout = ProgressTimeout(PROGRESS_TIMEOUT_SECONDS)
-        remaining = [
-            (table, row, part) for table, row in batch for part in split_record(row.record)
-        ]
-        while remaining:
-            results: list[Any] = self._client._run_many([_put(*write) for write in remaining], True)
-            failed = []
-            last_error = None
-            for write, result in zip(remaining, results, strict=True):
-                if isinstance(result, TRANSIENT_ERRORS):
-                    failed.append(write)
-                    last_error = result
-                elif isinstance(result, KvorumError):
-                    key = write[1].partition_key
-                    raise CommandFailed(f"the record of {key!r} cannot be written: {result}")
-            if failed and timeout.is_over(len(failed)):
-                raise CommandFailed(
-                    f"{last_error}. {self._written:,} records had been written; run the same "
-                    "command again when the cluster is healthy"
-                )
-            remaining = failed
-            if remaining:
-                sleep(PAUSE_SECONDS)
-        self._written += len(batch)
-        self._progress(self._written)
-
 
 def _owned(topology: Topology, member: Member) -> list[int]:
     entries = enumerate(topology.partitions)
     return [partition for partition, entry in entries if member.id in entry.owners]
-
-
-def _put(table: str, row: BackupRow, record: bytes) -> Put[Any]:
-    sort_key = row.engine_key[SORT_KEY_OFFSET:]
-    flags = TOMBSTONE | WHOLE_RECORD
-    return Put(table, row.partition_key, sort_key, record, b"", flags, PutOptions(retry=True))
-
-
-def split_record(record: bytes) -> Iterable[bytes]:
-    """Split a large record into one record per sibling; return a small record unchanged.
-
-    Each part keeps the causal history of the original record, except for the writes that created
-    the other siblings. No part therefore overwrites another, and merging the parts yields the
-    original record.
-    """
-    if len(record) <= PART_BYTES:
-        return [record]
-    seen, values = dot_set_of(record), values_by_dot(record)
-    if len(values) == 1:
-        return [record]
-    return [
-        encode(seen.without([other for other in values if other != dot]), {dot: value})
-        for dot, value in values.items()
-    ]

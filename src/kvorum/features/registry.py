@@ -8,6 +8,7 @@ from typing import Final
 
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.backup.reader import BackupReader
+from kvorum.features.backup.run_writer import RunWriter
 from kvorum.features.follow.feature import Consumers
 from kvorum.features.list_keys import KeyListing
 from kvorum.features.ranges.range_read import RangeReads
@@ -26,6 +27,7 @@ FEATURES: Final[tuple[FeatureType, ...]] = (
     Tracer,
     KeyListing,
     BackupReader,
+    RunWriter,
     AtomicTables,
     Rebalancing,
     Consumers,

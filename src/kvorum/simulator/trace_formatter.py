@@ -78,6 +78,7 @@ from kvorum.wire.messages.anti_entropy import (
     SubrangesQuery,
     SubrangesResponse,
 )
+from kvorum.wire.messages.backup import RestoreAnswer, RestoreQuery
 from kvorum.wire.messages.consumers import (
     CandidatesAnswer,
     CandidatesQuery,
@@ -235,6 +236,7 @@ class TraceFormatter:
                 or self._gossip(message, end)
                 or self._lag(message)
                 or _candidates(message)
+                or _restore(message)
             )
             lines = [line] if line else []
         way = f"{self.host(end.host)} → {self.host(end.other.host)}"
@@ -406,6 +408,15 @@ def _candidates(message: Control) -> str:
     if isinstance(message, CandidatesAnswer | LocalCandidates):
         keys = ", ".join(key.decode() for key, _, _ in message.candidates) or "none"
         return f"{type(message).__name__}: {keys}{', searching' if message.is_searching else ''}"
+    return ""
+
+
+def _restore(message: Control) -> str:
+    """Return the line for a message that restores a run of records, or an empty string."""
+    if isinstance(message, RestoreQuery):
+        return f"RestoreQuery: {len(message.rows)} records"
+    if isinstance(message, RestoreAnswer):
+        return f"RestoreAnswer: {'stored' if message.stored else 'not stored'}"
     return ""
 
 

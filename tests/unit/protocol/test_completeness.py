@@ -15,6 +15,7 @@ FROM_CLIENTS = {
     "AsideQuery", "AsideDiscard", "JoinQuery", "MemberChange", "RecoverQuery",
     "HashesQuery", "CopyQuery", "RangeQuery", "BulkPut", "UserList", "UserChange", "WaitQuery",
     "ChangesQuery", "AfterQuery", "ConsumerOpen", "ConsumerDrop", "ConsumerList", "CandidatesQuery",
+    "RestoreQuery",
 }  # fmt: skip
 FROM_MEMBERS = {
     "TablesUpdate", "TablesUpdated", "LocalRead", "LocalRecord",
@@ -39,7 +40,7 @@ TO_CLIENTS = {
     "KeysAnswer", "TraceAnswer", "LocalAnswer", "AsideAnswer", "AsideDiscarded",
     "TopologyNews", "JoinAnswer", "MemberChanged", "HashesAnswer",
     "CopyAnswer", "RangeAnswer", "BulkTaken", "UserAnswer", "WaitAnswer", "DynamoAnswer",
-    "ConsumerAnswer", "CandidatesAnswer",
+    "ConsumerAnswer", "CandidatesAnswer", "RestoreAnswer",
 }  # fmt: skip
 # Handled by a feature that only real server processes have, because it needs the event loop.
 TO_REAL_NODES = {"DynamoQuery"}

@@ -93,6 +93,7 @@ class NodeConnection:
         "supports_dynamodb",
         "supports_ranges",
         "supports_regions",
+        "supports_restore",
         "supports_waits",
         "target",
         "tls",
@@ -123,6 +124,7 @@ class NodeConnection:
         self.retry_window = 0
         self.supports_ranges = False  # Whether the node supports ``RangeQuery``.
         self.supports_waits = False  # Whether the node supports ``WaitQuery``.
+        self.supports_restore = False  # Whether the node supports ``RestoreQuery``.
         self.supports_consumers = False  # Whether the node supports ``table.follow()``.
         self.supports_after = False  # Whether the node supports ``AfterQuery``.
         self.supports_dynamodb = False  # Whether the node supports ``DynamoQuery``.
@@ -215,6 +217,7 @@ class NodeConnection:
         self.supports_ranges = welcome.ranges
         self.supports_waits = welcome.waits
         self.supports_after = welcome.after
+        self.supports_restore = welcome.restore
         self.supports_consumers = welcome.resolutions & SUPPORTS_CONSUMERS != 0
         self.supports_dynamodb = welcome.dynamodb
         self.supports_regions = welcome.topology_format >= REGIONS_FORMAT

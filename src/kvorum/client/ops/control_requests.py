@@ -52,6 +52,7 @@ from kvorum.wire.messages import (
     TopologyAnswer,
     TopologyQuery,
 )
+from kvorum.wire.messages.backup import RestoreQuery
 from kvorum.wire.messages.changes import WaitAnswer, WaitQuery
 from kvorum.wire.messages.consumers import ConsumerMessage
 from kvorum.wire.messages.membership_changes import (
@@ -138,6 +139,8 @@ class ControlRequest(Request[Answer]):
         if isinstance(query, WaitQuery) and not connection.supports_waits:
             return b""
         if isinstance(query, AfterQuery) and not connection.supports_after:
+            return b""
+        if isinstance(query, RestoreQuery) and not connection.supports_restore:
             return b""
         if isinstance(query, ConsumerMessage) and not connection.supports_consumers:
             return b""

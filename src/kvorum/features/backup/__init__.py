@@ -1,1 +1,1 @@
-"""The node's side of backups: serving records, and remembering the last backup."""
+"""The node's side of backups: serving and restoring records, and remembering the last backup."""

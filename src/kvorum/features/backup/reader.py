@@ -5,8 +5,8 @@ that it lacks, page by page. If the hashes are unchanged afterwards, the records
 consistent snapshot of those leaves. Reading records is background work and shares that budget. Hash
 queries are answered immediately.
 
-A restore needs no support from the nodes, because a client writes the records. Restored values keep
-their original expiry times, so a wrong clock cannot extend their life.
+In a restore, a client writes the records (``run_writer.py``). Restored values keep their original
+expiry times, so a wrong clock cannot extend their life.
 """
 
 from collections import deque

@@ -132,12 +132,12 @@ def _check_record(config: NodeConfig, n: int, put: PutRequest, table: TableSetti
             "kvorum version as the nodes"
         )
     else:
-        text = _record_error(record, table)
+        text = record_error(record, table)
     if text:
         raise NotWritten(BAD_REQUEST, text)
 
 
-def _record_error(record: bytes, table: TableSettings) -> str:
+def record_error(record: bytes, table: TableSettings) -> str:
     """Return the error text for an invalid whole record, or an empty string if it is valid."""
     try:
         check_record(record)

@@ -1,11 +1,18 @@
-"""Messages with which a client takes a backup, by reading complete records from each owner.
+"""Messages with which a client takes or restores a backup, by transferring complete records.
 
 A partition is divided into Merkle tree leaves (``model/merkle.py``). Their hashes tell the client
 which records it needs to fetch, and whether the records that it has fetched form a consistent
 snapshot.
 """
 
+from typing import Final
+
 from kvorum.wire.messages import Message
+
+# The limits of one ``RestoreQuery``: the number of rows, and the total size of their fields. A node
+# stores all rows in one step, and serves no other request in the meantime.
+RUN_ROWS_MAX: Final = 128
+RUN_BYTES_MAX: Final = 48 << 10
 
 
 class HashesQuery(Message, tag=94):
@@ -58,5 +65,25 @@ class CopyAnswer(Message, tag=97):
     next: bytes  # The start of the next page, or empty if this is the last page.
 
 
+class RestoreQuery(Message, tag=98):
+    """Client to owner: merges whole records of one partition into a table, on all owners.
+
+    The response is ``RestoreAnswer``. Send it only to nodes that set ``restore`` in ``Welcome``.
+    """
+
+    request: int
+    table_id: bytes
+    rows: list[tuple[bytes, bytes, bytes]]  # Partition key, sort key and record, in any order.
+
+
+class RestoreAnswer(Message, tag=99):
+    """The response to ``RestoreQuery``."""
+
+    request: int
+    # True if all owners have the records, on disk unless the table's durability is ``none``.
+    # Otherwise any of the records may have been stored, and the client must send each as a put.
+    stored: bool
+
+
 BackupQuery = HashesQuery | CopyQuery
-BackupMessage = BackupQuery | HashesAnswer | CopyAnswer
+BackupMessage = BackupQuery | HashesAnswer | CopyAnswer | RestoreQuery | RestoreAnswer

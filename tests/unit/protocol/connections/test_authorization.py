@@ -37,7 +37,7 @@ from kvorum.wire.client_frames import (
 from kvorum.wire.codec import decode_control, encode
 from kvorum.wire.framing import LENGTH_BYTES, REFUSED
 from kvorum.wire.messages import BulkPut, Message
-from kvorum.wire.messages.backup import CopyQuery, HashesQuery
+from kvorum.wire.messages.backup import CopyQuery, HashesQuery, RestoreQuery
 from kvorum.wire.messages.changes import WaitQuery
 from kvorum.wire.messages.consumers import CandidatesQuery, ConsumerDrop, ConsumerList, ConsumerOpen
 from kvorum.wire.messages.dynamodb import DynamoQuery
@@ -102,6 +102,7 @@ REQUESTS_AND_USERS: list[tuple[Message, tuple[str, ...]]] = [
     (AsideDiscard(1, []), OWN),
     (HashesQuery(1, [0]), OWN),
     (CopyQuery(1, [0]), OWN),
+    (RestoreQuery(1, ID, []), ADMIN),
     (JoinQuery(1, "d", "127.0.0.1", 1), OWN),
     (MemberChange(1, "a", "leave"), OWN),
     (RecoverQuery(1, []), OWN),

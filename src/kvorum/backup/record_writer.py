@@ -1,0 +1,192 @@
+"""Writes the records of a backup into the tables of a cluster.
+
+A restored table has a new id, so its keys have new positions on the ring, and the order of the
+backup's files is of no use. The records are therefore collected in large batches, grouped by their
+new partitions, and sent as runs (``features/backup/run_writer.py``).
+
+A record is sent as a put if its run was not stored for any reason, if it is too large for a run, if
+its table is atomic, or if a node runs an earlier release. Only puts are retried and report errors.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+from time import sleep
+from typing import Any, Final
+
+from kvorum.backup.data_file import BackupRow
+from kvorum.client.arguments import PutOptions
+from kvorum.client.ops.control_requests import ControlRequest
+from kvorum.client.ops.requests import Put
+from kvorum.client.sync_client import Client
+from kvorum.errors import TRANSIENT_ERRORS, CommandFailed, KvorumError
+from kvorum.model.key_hashing import SORT_KEY_OFFSET, begin_hash
+from kvorum.model.merkle import LEAVES
+from kvorum.model.records.merge import dot_set_of, encode, values_by_dot
+from kvorum.retry import ProgressTimeout
+from kvorum.wire.client_frames import TOMBSTONE, WHOLE_RECORD
+from kvorum.wire.messages.backup import RUN_BYTES_MAX, RUN_ROWS_MAX, RestoreAnswer, RestoreQuery
+
+# The size of a batch that is grouped by partition. Larger batches give longer runs.
+BATCH_ROWS: Final = 65_536
+BATCH_BYTES: Final = 32 << 20
+RUNS_IN_FLIGHT: Final = 24
+# Progress is reported after this many runs or puts.
+RUNS_PER_STEP: Final = 256
+PUTS_PER_STEP: Final = 2_000
+# A record of more than this many bytes is split, and each of its siblings is restored by a separate
+# write.
+PART_BYTES: Final = 1 << 20
+PROGRESS_TIMEOUT_SECONDS: Final = 60.0  # The restore fails after this long without progress.
+PAUSE_SECONDS: Final = 0.2
+
+
+class RecordWriter:
+    """Writes records unchanged, with all their version metadata."""
+
+    def __init__(self, client: Client, progress: Callable[[int], None]) -> None:
+        """``progress`` is called with the number of records written so far."""
+        self._client = client
+        self._progress = progress
+        self.written = 0
+
+    def write(self, rows: Iterable[tuple[str, BackupRow]]) -> None:
+        """Write each record into the table with the given name. Raises ``CommandFailed``."""
+        table_ids = {
+            table.name: table.table_id
+            for table in self._client.tables()
+            if table.options["resolution"] != "atomic"
+        }
+        for batch in _batches(rows):
+            for table, table_rows in batch.items():
+                if table in table_ids and self._supports_runs():
+                    self._write_runs(table, self._runs(table_ids[table], table_rows))
+                else:
+                    self._write_puts(table, table_rows)
+
+    def _supports_runs(self) -> bool:
+        connections = list(self._client._entered().routes.connections)
+        return all(connection.supports_restore for connection in connections if connection.ready)
+
+    def _runs(self, table_id: bytes, rows: list[BackupRow]) -> list[list[BackupRow]]:
+        """Group records into runs. A record that exceeds the size of a run is alone in its list."""
+        topology = self._client.topology
+        prepared = begin_hash(topology.hash_key, table_id)
+        leaves_per_partition = LEAVES // topology.ring_size
+        runs: list[list[BackupRow]] = []
+        # For each partition, the run that is being filled, and its size in bytes.
+        open_runs: dict[int, list[BackupRow]] = {}
+        sizes: dict[int, int] = {}
+        for row in rows:
+            hashing = prepared.copy()
+            hashing.update(row.partition_key)
+            position = hashing.digest()
+            partition = (position[0] << 8 | position[1]) // leaves_per_partition
+            size = _size_of(row)
+            run = open_runs.get(partition)
+            if run is None or len(run) == RUN_ROWS_MAX or sizes[partition] + size > RUN_BYTES_MAX:
+                run = open_runs[partition] = []
+                runs.append(run)
+                sizes[partition] = 0
+            run.append(row)
+            sizes[partition] += size
+        return runs
+
+    def _write_runs(self, table: str, runs: list[list[BackupRow]]) -> None:
+        # A put is cheaper than a run of one record, and has no size limit of its own.
+        remaining = [run[0] for run in runs if len(run) == 1]
+        runs = [run for run in runs if len(run) > 1]
+        for first in range(0, len(runs), RUNS_PER_STEP):
+            step = runs[first : first + RUNS_PER_STEP]
+            requests = [_run_request(table, run) for run in step]
+            responses = self._client._run_many(requests, True, RUNS_IN_FLIGHT)
+            declined: list[BackupRow] = []
+            for run, response in zip(step, responses, strict=True):
+                if isinstance(response, RestoreAnswer) and response.stored:
+                    self.written += len(run)
+                else:
+                    declined += run
+            self._write_puts(table, declined)
+            self._progress(self.written)
+        self._write_puts(table, remaining)
+
+    def _write_puts(self, table: str, rows: list[BackupRow]) -> None:
+        for first in range(0, len(rows), PUTS_PER_STEP):
+            step = rows[first : first + PUTS_PER_STEP]
+            self._put_all(table, step)
+            self.written += len(step)
+            self._progress(self.written)
+
+    def _put_all(self, table: str, rows: list[BackupRow]) -> None:
+        """Put records. Transient failures are retried for as long as the restore makes progress."""
+        timeout = ProgressTimeout(PROGRESS_TIMEOUT_SECONDS)
+        remaining = [(row, part) for row in rows for part in split_record(row.record)]
+        while remaining:
+            results = self._client._run_many([_put(table, *write) for write in remaining], True)
+            failed = []
+            last_error = None
+            for write, result in zip(remaining, results, strict=True):
+                if isinstance(result, TRANSIENT_ERRORS):
+                    failed.append(write)
+                    last_error = result
+                elif isinstance(result, KvorumError):
+                    key = write[0].partition_key
+                    raise CommandFailed(f"the record of {key!r} cannot be written: {result}")
+            if failed and timeout.is_over(len(failed)):
+                raise CommandFailed(
+                    f"{last_error}. {self.written:,} records had been written; run the same "
+                    "command again when the cluster is healthy"
+                )
+            remaining = failed
+            if remaining:
+                sleep(PAUSE_SECONDS)
+
+
+def _batches(rows: Iterable[tuple[str, BackupRow]]) -> Iterator[dict[str, list[BackupRow]]]:
+    """Collect records in batches of bounded size, and group each batch by table."""
+    batch: dict[str, list[BackupRow]] = {}
+    count = size = 0
+    for table, row in rows:
+        batch.setdefault(table, []).append(row)
+        count += 1
+        size += len(row.record)
+        if count >= BATCH_ROWS or size >= BATCH_BYTES:
+            yield batch
+            batch, count, size = {}, 0, 0
+    yield batch
+
+
+def _size_of(row: BackupRow) -> int:
+    """Return the total size of a record's partition key, sort key and contents."""
+    return len(row.partition_key) + len(row.engine_key) - SORT_KEY_OFFSET + len(row.record)
+
+
+def _run_request(table: str, run: list[BackupRow]) -> ControlRequest[RestoreAnswer]:
+    rows = [(row.partition_key, row.engine_key[SORT_KEY_OFFSET:], row.record) for row in run]
+    # The key of the first record makes the client choose an owner of the partition.
+    request = ControlRequest(RestoreQuery(0, b"", rows), RestoreAnswer, table, run[0].partition_key)
+    # A run may be waiting for the background budget, so do not send it to a second owner as well.
+    request.repeatable = False
+    return request
+
+
+def _put(table: str, row: BackupRow, record: bytes) -> Put[Any]:
+    sort_key = row.engine_key[SORT_KEY_OFFSET:]
+    flags = TOMBSTONE | WHOLE_RECORD
+    return Put(table, row.partition_key, sort_key, record, b"", flags, PutOptions(retry=True))
+
+
+def split_record(record: bytes) -> Iterable[bytes]:
+    """Split a large record into one record per sibling; return a small record unchanged.
+
+    Each part keeps the causal history of the original record, except for the writes that created
+    the other siblings. No part therefore overwrites another, and merging the parts yields the
+    original record.
+    """
+    if len(record) <= PART_BYTES:
+        return [record]
+    seen, values = dot_set_of(record), values_by_dot(record)
+    if len(values) == 1:
+        return [record]
+    return [
+        encode(seen.without([other for other in values if other != dot]), {dot: value})
+        for dot, value in values.items()
+    ]

@@ -1,0 +1,289 @@
+"""Stores the records of a restore in bulk, as sorted runs of one partition.
+
+An owner merges the run into its own store and sends it to the other owners, in the same way as
+anti-entropy does. It reports success only if *all* owners have stored the run, and have it on disk
+unless the table's durability is ``none``. That satisfies every write quorum, so this module needs
+no fallback nodes and no rules for moving partitions.
+
+In every other situation, such as an unreachable owner, a moving partition, an atomic table or an
+invalid record, the node responds that the run was not stored. The client then sends each record as
+a put, which handles that situation or explains the error. Storing a record twice is harmless.
+
+While the node serves gets or puts, runs share the background budget. Otherwise they are stored at
+full speed, because a restore into a new cluster has no clients to protect. Records keep their
+timestamps and expiry times, so the node's clock does not affect them.
+"""
+
+from collections import deque
+from collections.abc import Mapping
+from typing import Final
+
+from kvorum.model.key_hashing import engine_key
+from kvorum.model.quorum import Durability
+from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
+from kvorum.model.tables import TableSettings, is_internal
+from kvorum.model.users import AccessLevel
+from kvorum.overrides import override
+from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_SENT, RUN_RECEIVED, Task
+from kvorum.protocol.core import Core
+from kvorum.protocol.durability_queue import AwaitsDisk
+from kvorum.protocol.environment import ClientChannel
+from kvorum.protocol.feature import Feature
+from kvorum.protocol.request_handlers import RequestHandler, RequiredRight, right_for_table
+from kvorum.protocol.requests.cross_region_write import replicate_to_regions
+from kvorum.protocol.requests.replica_set import ReplicaSet
+from kvorum.protocol.requests.validation import record_error
+from kvorum.protocol.shared_state import SharedState
+from kvorum.wire.batch_client import OK, OP_HEADER_BYTES, ReplyHandler
+from kvorum.wire.codec import encode
+from kvorum.wire.messages import Message
+from kvorum.wire.messages.backup import RUN_BYTES_MAX, RUN_ROWS_MAX, RestoreAnswer, RestoreQuery
+from kvorum.wire.record_runs import pack_run
+
+QUEUED_RUNS_MAX: Final = 256
+# The cost of validating, hashing and encoding one record, in units of the background budget.
+RECORD_PREPARED: Final = 8
+# Runs are charged to the background budget for this long after the node has served a get or a put.
+BUSY_US: Final = 1_000_000
+
+
+def _table_admins(shared: SharedState, query: RestoreQuery) -> list[RequiredRight]:
+    """Require the same right as for a put of a whole record."""
+    return [right_for_table(shared, AccessLevel.ADMIN, query.table_id)]
+
+
+class RunWriter(Task, Feature):
+    """Responds to the ``RestoreQuery`` of a client that restores a backup."""
+
+    __slots__ = ("_busy_until", "_core", "_open", "_queued", "_requests_seen")
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self._queued: deque[tuple[ClientChannel, RestoreQuery]] = deque()
+        self._open: deque[_RunReplication] = deque()  # In the order of their deadlines.
+        # The number of gets and puts that the node had served when the previous run was stored.
+        self._requests_seen = 0
+        self._busy_until = 0
+
+    @override
+    def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
+        return {RestoreQuery: RequestHandler(self._on_query, _table_admins, is_counted=True)}
+
+    def _on_query(self, client: ClientChannel, query: RestoreQuery) -> None:
+        client.begin_request()
+        size = sum([len(key) + len(sort_key) + len(record) for key, sort_key, record in query.rows])
+        if (
+            not 0 < len(query.rows) <= RUN_ROWS_MAX
+            or size > RUN_BYTES_MAX
+            or len(self._queued) >= QUEUED_RUNS_MAX
+            # The rights of the user could not be checked if the table is unknown.
+            or self._core.registry.live(query.table_id) is None
+        ):
+            _decline(client, query)
+            return
+        self._queued.append((client, query))
+        self._core.background.wake(self)
+
+    @override
+    def work_for(self, allowance: int) -> int:
+        """Store the next run, and start its replication."""
+        if not self._queued:
+            return 0
+        cost = self._store(*self._queued.popleft())
+        return cost if self._has_clients() else 1
+
+    def _has_clients(self) -> bool:
+        env = self._core.env
+        requests = env.counters.gets + env.counters.puts + env.counters.replica_gets
+        if requests != self._requests_seen:
+            self._requests_seen = requests
+            self._busy_until = env.now + BUSY_US
+        return env.now < self._busy_until
+
+    def _store(self, client: ClientChannel, query: RestoreQuery) -> int:
+        """Store a run or decline it. Return the cost, including the work of the other owners."""
+        core = self._core
+        cost = len(query.rows) * RECORD_PREPARED
+        table = core.registry.live(query.table_id)
+        rows = self._stored_records(query, table) if table and not client.closed else []
+        if table is None or not rows or (replicas := self._replicas(rows[0][0], table)) is None:
+            _decline(client, query)
+            return cost
+        first = rows[0][0]
+        generation = core.partitions.owned[core.ring.partition_of_engine_key(first)]
+        operation = pack_run(rows, replicas.epoch, generation)
+        body = operation[OP_HEADER_BYTES + len(first) :]
+        core.replica.begin()
+        # This also refuses a run that has duplicate keys, or keys of several partitions.
+        if core.replica.on_run(body, replicas.epoch, generation) != OK:
+            _decline(client, query)
+            return cost
+        replication = _RunReplication(core, client, query.request, first, replicas, generation)
+        self._open.append(replication)
+        replication.begin(operation, table.durability != Durability.NONE)
+        if replicas.regions:
+            for key, stored in rows:
+                replicate_to_regions(core, key, stored, generation, replicas.regions)
+        core.schedule_sweep()
+        per_owner = len(rows) * RUN_RECEIVED + (len(body) >> BYTES_SHIFT)
+        return cost + replicas.n * per_owner + len(replicas.regions) * len(rows) * RECORD_SENT
+
+    def _stored_records(
+        self, query: RestoreQuery, table: TableSettings
+    ) -> list[tuple[bytes, bytes]]:
+        """Return the sorted engine keys with their stored records, or nothing if one is invalid."""
+        config, hash_key = self._core.config, self._core.ring.hash_key
+        rows = []
+        for partition_key, sort_key, record in query.rows:
+            if (
+                not 0 < len(partition_key) <= config.partition_key_bytes_max
+                or len(sort_key) > config.sort_key_bytes_max
+                or len(record) > config.value_bytes_max + config.context_bytes_max
+                or record_error(record, table)
+            ):
+                return []
+            key = engine_key(hash_key, table.id, partition_key, sort_key)
+            rows.append((key, encode_stored_record(NO_LOCAL_DOT, partition_key, record)))
+        rows.sort()
+        return rows
+
+    def _replicas(self, key: bytes, table: TableSettings) -> ReplicaSet | None:
+        """Return the key's replicas if this node is an owner, and all owners can store a run."""
+        core = self._core
+        if (
+            table.id not in core.registry.plain
+            or is_internal(table)
+            or core.partitions.owned[core.ring.partition_of_engine_key(key)] < 0
+        ):
+            return None
+        replicas = core.requests.replica_sets.of(key)
+        lacks_disk = core.store.volatile or replicas.volatile & replicas.owner_mask
+        if (
+            replicas.sets
+            or replicas.alive() != replicas.owner_mask
+            or not all(owner.link.ranges for owner in replicas.other_owners)
+            or (lacks_disk and table.durability != Durability.NONE)
+        ):
+            return None
+        return replicas
+
+    @override
+    def on_sweep(self) -> bool:
+        now = self._core.env.now
+        while self._open and (self._open[0].is_answered or self._open[0].deadline <= now):
+            self._open.popleft().respond(False)
+        return bool(self._open)
+
+    @property
+    @override
+    def has_pending_requests(self) -> bool:
+        return bool(self._queued or self._open)
+
+    @override
+    def on_stop(self) -> None:
+        while self._queued:
+            _decline(*self._queued.popleft())
+
+
+def _decline(client: ClientChannel, query: RestoreQuery) -> None:
+    client.answer(encode(RestoreAnswer(query.request, False)))
+
+
+class _RunReplication(ReplyHandler, AwaitsDisk):
+    """Sends a run that this node has stored to the other owners, and responds to the client."""
+
+    __slots__ = (
+        "_awaited",
+        "_client",
+        "_core",
+        "_generation",
+        "_key",
+        "_replicas",
+        "_request",
+        "deadline",
+        "is_answered",
+    )
+
+    def __init__(
+        self,
+        core: Core,
+        client: ClientChannel,
+        request: int,
+        key: bytes,
+        replicas: ReplicaSet,
+        generation: int,
+    ) -> None:
+        super().__init__()
+        self._core = core
+        self._client = client
+        self._request = request
+        self._key = key
+        self._replicas = replicas
+        self._generation = generation
+        self._awaited = replicas.owner_mask  # The owners that have not confirmed the run yet.
+        self.deadline = core.env.now + core.requests.timeout_us
+        self.is_answered = False
+
+    def begin(self, operation: bytes, wants_disk: bool) -> None:
+        self.wants_disk = wants_disk
+        is_large = len(operation) > self._core.env.large_bytes
+        for owner in self._replicas.other_owners:
+            if not (owner.large_link if is_large else owner.link).send_put_op(operation, self):
+                self.respond(False)
+        if not wants_disk or not self._core.when_durable.wait(self):
+            self.on_durable()
+
+    def respond(self, is_stored: bool) -> None:
+        """Respond to the client, unless that has been done."""
+        if not self.is_answered:
+            self.is_answered = True
+            self._client.answer(encode(RestoreAnswer(self._request, is_stored)))
+
+    def _confirm(self, bit: int) -> None:
+        self._awaited &= ~bit
+        if not self._awaited:
+            # The confirmations do not count if the partition has begun to move in the meantime, or
+            # if this node's replica has turned out to be stale.
+            core = self._core
+            partition = core.ring.partition_of_engine_key(self._key)
+            self.respond(
+                core.ring.partition_epoch(partition) <= self._replicas.epoch
+                and core.partitions.owned[partition] == self._generation
+            )
+
+    @override
+    def on_ok(self, peer: int) -> None:
+        if not self.wants_disk:
+            self._confirm(self._replicas.bits[peer])
+
+    @override
+    def on_disk(self, peer: int) -> None:
+        self._confirm(self._replicas.bits[peer])
+
+    @override
+    def on_durable(self) -> None:
+        self._confirm(self._replicas.my_bit)
+
+    @override
+    def on_record(self, peer: int, generation: int, record: bytes) -> None:
+        self.respond(False)
+
+    @override
+    def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
+        self.respond(False)
+
+    @override
+    def on_unresponsive(self, peer: int) -> None:
+        self.respond(False)
+
+    @override
+    def on_lost(self, peer: int) -> None:
+        self.respond(False)
+
+    @override
+    def on_log_refused(self) -> None:
+        self.respond(False)
+
+    @override
+    def on_disk_failed(self) -> None:
+        self.respond(False)
