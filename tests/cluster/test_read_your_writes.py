@@ -1,9 +1,19 @@
 """Checks that a read with ``after=`` waits for the only replica that has the write."""
 
+from collections.abc import Iterator
 from threading import Thread
 
+import pytest
+
 from kvorum.client.results import Found
-from tests.support.processes.cluster import RunningCluster
+from tests.support.processes.cluster import RunningCluster, running_cluster
+
+
+@pytest.fixture
+def on_disks() -> Iterator[RunningCluster]:
+    """Provide a cluster whose reads wait long enough for a node to start on a busy machine."""
+    with running_cluster(engine="lmdb", config={"request_timeout_ms": 25_000}) as cluster:
+        yield cluster
 
 
 def test_read_waits_for_the_restart_of_the_only_replica_that_has_the_write(

@@ -183,8 +183,9 @@ def shortage_text(available: int, diskless: int, w: int, disk_needed: int) -> st
             "are believed alive; nothing was written"
         )
     if (available & ~diskless).bit_count() < disk_needed:
+        disks = "the disk of 1 node" if disk_needed == 1 else f"the disks of {disk_needed} nodes"
         return (
-            f"this write must reach the disks of {disk_needed} nodes (w={w}), but only "
+            f"this write must reach {disks} (w={w}), but only "
             f"{(available & ~diskless).bit_count()} of the available nodes store data on disk; "
             "nothing was written"
         )
