@@ -72,7 +72,7 @@ build: $(RUNS)
 # Code that the simulation and the scripted tests reach counts as covered, as with unit tests.
 coverage: setup
 	$(BIN)/coverage erase
-	$(BIN)/coverage run -m pytest -n 2 -m "not long" tests/unit tests/property tests/scripts tests/simulation
+	$(BIN)/coverage run -m pytest -n 2 -k "not many_seeds" tests/unit tests/property tests/scripts tests/simulation
 	$(BIN)/coverage combine --quiet
 	$(BIN)/coverage report --include='src/kvorum/model/*,src/kvorum/protocol/*' --fail-under=95
 

@@ -39,27 +39,28 @@ class Stage:
 # these tests spend most of their time waiting for other processes.
 BY_FILE = ("-n", "2", "--dist", "loadfile")
 
+# Each of these two groups of folders has a quick stage, and a long stage for its tests that are
+# marked ``long``.
+IN_PROCESS = ("unit", "property", "golden", "scripts", "tidy", "portable")
+WITH_PROCESSES = ("conformance", "compatibility", "cluster", "docs")
+
 STAGES = (
     Stage(
         "lint",
         commands=(
             ("ruff", "check", "--quiet", "."),
             ("ruff", "format", "--check", "--quiet", "."),
-            ("python", "-m", "scripts.typecheck"),
+            ("python", "-m", "scripts.typecheck", "linux"),
             ("lint-imports", "--no-cache"),
         ),
     ),
-    Stage(
-        "unit",
-        folders=("unit", "property", "golden", "scripts", "tidy", "portable"),
-        pytest_options=("-n", "2"),
-    ),
+    Stage("unit", folders=IN_PROCESS, pytest_options=("-n", "2", "-m", "not long")),
     Stage("simulation", folders=("simulation",), pytest_options=("-n", "2", "-m", "not long")),
+    Stage("cluster", folders=WITH_PROCESSES, pytest_options=(*BY_FILE, "-m", "not long")),
     Stage(
-        "cluster",
-        folders=("conformance", "compatibility", "cluster", "docs"),
-        pytest_options=(*BY_FILE, "-m", "not long"),
+        "platforms", commands=(("python", "-m", "scripts.typecheck", "darwin", "win32"),), long=True
     ),
+    Stage("slow", folders=IN_PROCESS, pytest_options=("-n", "2", "-m", "long"), long=True),
     # One test runs seeds on all cores. Work stealing lets the other tests run alongside it.
     Stage(
         "seeds",
@@ -67,7 +68,7 @@ STAGES = (
         pytest_options=("-n", "2", "--dist", "worksteal", "-m", "long"),
         long=True,
     ),
-    Stage("faults", folders=("cluster",), pytest_options=(*BY_FILE, "-m", "long"), long=True),
+    Stage("faults", folders=WITH_PROCESSES, pytest_options=(*BY_FILE, "-m", "long"), long=True),
     # Drills assert on elapsed time, so they do not run in parallel.
     Stage("drill", folders=("drill",), long=True),
     # These tests check speed only on virtual time, so they can run in parallel.

@@ -1,4 +1,7 @@
-"""Run mypy for Linux and macOS, and for the modules that must work on Windows."""
+"""Run mypy for Linux and macOS, and for the modules that must work on Windows.
+
+``python -m scripts.typecheck linux`` checks only the named platforms.
+"""
 
 import subprocess
 import sys
@@ -28,8 +31,12 @@ OPTIONS: Final = {
 
 
 def main() -> int:
+    platforms = sys.argv[1:] or list(OPTIONS)
+    if not set(platforms) <= set(OPTIONS):
+        sys.exit(f"unknown platform; the platforms are {', '.join(OPTIONS)}")
     failed = False
-    for platform, options in OPTIONS.items():
+    for platform in platforms:
+        options = OPTIONS[platform]
         print(f"mypy for {platform}: ", end="", flush=True)
         # mypy discards a cache that was made for another platform, so each gets its own.
         cache = ".mypy_cache" if platform == sys.platform else f".mypy_cache/{platform}"

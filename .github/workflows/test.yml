@@ -36,7 +36,7 @@ jobs:
         with:
           python-version: ${{ matrix.python }}
       - run: make demo PYTHON=python
-      - run: make test PYTHON=python STAGES="unit simulation cluster"
+      - run: make test PYTHON=python STAGES="unit slow simulation cluster"
 
   # Nodes do not run on Windows, and the test suite needs them, so it has its own small suite.
   windows:

@@ -2,6 +2,7 @@
 
 from typing import Annotated, Any, get_args
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -57,6 +58,7 @@ def command_lines(draw: st.DrawFn) -> tuple[list[str], dict[str, Any]]:
     return [word for group in words for word in group], expected
 
 
+@pytest.mark.long
 @given(command_lines())
 def test_parser_returns_the_typed_values_in_any_order_and_spelling(
     line: tuple[list[str], dict[str, Any]],

@@ -88,6 +88,7 @@ def decode_or_none(read: Callable[[bytes], Any], text: bytes) -> Any:
         return None
 
 
+@pytest.mark.long
 @given(
     st.dictionaries(names, values),
     st.sampled_from([None, 1]),

@@ -5,6 +5,7 @@ can reach by writing and replicating. The laws need not hold for records that ca
 example two records that have the same dots but different values.
 """
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -90,6 +91,7 @@ def test_hint_merge_keeps_all_writes_and_the_strictest_requirements(hints: list[
     assert record == merge(record_of(first.copy), record_of(second.copy))
 
 
+@pytest.mark.long
 @given(hint_lists(2), dots)
 def test_hint_merge_keeps_the_id_of_the_local_write(hints: list[Hint], local_dot: bytes) -> None:
     first, second = hints

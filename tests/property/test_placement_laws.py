@@ -1,5 +1,6 @@
 """The initial placement of any cluster is balanced and zone-aware, and the ring agrees with it."""
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -67,6 +68,7 @@ def test_topology_is_deterministic_and_its_encoding_round_trips(
     assert decode_topology(encode_topology(topology)) == topology
 
 
+@pytest.mark.long
 @settings(max_examples=300)
 @given(st.data())
 def test_corrupted_topology_file_is_rejected_or_still_valid(data: st.DataObject) -> None:

@@ -303,6 +303,7 @@ def finish(cluster: ReapingCluster) -> None:
         cluster.settle()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("faults", [False, True], ids=["messages", "disks"])
 def test_tombstone_removal_neither_resurrects_deleted_values_nor_loses_live_ones(
     faults: bool,

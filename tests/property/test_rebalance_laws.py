@@ -1,5 +1,6 @@
 """Rebalancing plans are valid and move the fewest replicas, for any change of the members."""
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -48,6 +49,7 @@ def changes(draw: st.DrawFn) -> MembershipChange:
     )
 
 
+@pytest.mark.long
 @settings(max_examples=200)
 @given(changes())
 def test_rebalancing_plan_is_valid_and_planning_again_changes_nothing(
@@ -58,6 +60,7 @@ def test_rebalancing_plan_is_valid_and_planning_again_changes_nothing(
     assert change.plan(planned) == planned
 
 
+@pytest.mark.long
 @settings(max_examples=100)
 @given(changes(), st.data())
 def test_partly_executed_rebalancing_can_be_planned_again_and_completed(

@@ -55,6 +55,7 @@ def replay_bytes(content: bytes) -> list[Entry]:
     return replayed
 
 
+@pytest.mark.long
 @settings(max_examples=25)
 @given(frame_lists)
 def test_truncated_write_ahead_log_replays_its_complete_frames(frames: list[list[Entry]]) -> None:

@@ -127,6 +127,7 @@ def thresholds(**changed: int) -> Iterator[None]:
 KEY = SPACE_RECORDS + bytes(16) + TABLES[0] + bytes(8)
 
 
+@pytest.mark.long
 @settings(max_examples=300)
 @example(
     (4, 2),

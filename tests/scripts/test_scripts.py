@@ -18,6 +18,7 @@ def test_script_produces_its_golden_trace(path: Path, update_scripts: bool) -> N
     assert now == path.read_text(), "if the change is intended, rerun with --update-scripts"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "path", [path for path in SCRIPTS if path.stem not in NEED_FEATURES], ids=lambda path: path.stem
 )

@@ -58,6 +58,7 @@ def run_until_converged(world: World) -> None:
 
 
 # The seed determines which node starts the comparison.
+@pytest.mark.long
 @pytest.mark.parametrize(("seed", "answers"), [(2, True), (1, False)])
 def test_anti_entropy_steps_stay_within_budget_whichever_node_sends(
     monkeypatch: pytest.MonkeyPatch, seed: int, answers: bool
@@ -86,6 +87,7 @@ def test_anti_entropy_steps_stay_within_budget_whichever_node_sends(
     assert max(excess) < EXCESS
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("lacking", [1, 2])
 def test_receiving_records_uses_up_the_receivers_background_work_budget(
     monkeypatch: pytest.MonkeyPatch, lacking: int
@@ -109,6 +111,7 @@ def test_receiving_records_uses_up_the_receivers_background_work_budget(
     assert sent * RUN_RECEIVED <= units <= sent * RECORD_RECEIVED, "some came in runs"
 
 
+@pytest.mark.long
 def test_records_written_during_a_network_partition_cross_regions_once() -> None:
     """Both regions notice the difference while the other's first query is still in flight."""
     plan = Plan(

@@ -33,6 +33,7 @@ assert all((access, atomic, network, outcomes))
 QUICK_GENERATORS = (draw_afters, draw_cuts, draw_ranges, draw_users)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("mistake", "checker", "first", "draw"),
     [
@@ -54,6 +55,7 @@ def test_every_registered_bug_can_be_injected() -> None:
             mistake(patch)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_correct", [True, False])
 def test_checker_catches_an_unbounded_send_queue_between_nodes(
     is_correct: bool, monkeypatch: Patch
@@ -72,6 +74,7 @@ def test_checker_catches_an_unbounded_send_queue_between_nodes(
     assert any(failure.startswith("link bounds: ") for failure in failures) is not is_correct
 
 
+@pytest.mark.long
 def test_checker_catches_a_partition_move_that_ignores_progress_reports(monkeypatch: Patch) -> None:
     """The mistake shows only if a new member is isolated while it receives its partitions."""
     moves_without_progress_reports(monkeypatch)

@@ -32,6 +32,7 @@ def two_seeds(two_results: list[simulated.Result], monkeypatch: pytest.MonkeyPat
     return ["simulate", "--seeds", "2", "--from", "40"]
 
 
+@pytest.mark.long
 def test_trace_option_prints_the_trace_of_a_seed(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["simulate", "--seed", "5", "--trace"]) == OK
     output = capsys.readouterr().out
@@ -50,6 +51,7 @@ def test_regions_option_generates_clusters_with_two_regions(
     assert "regions eu us" in capsys.readouterr().out
 
 
+@pytest.mark.long
 def test_json_output_has_the_totals_of_all_seeds(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["simulate", "--seeds", "3", "--from", "40", "--processes", "2", "--json"]) == OK
     totals = json.loads(capsys.readouterr().out)
@@ -60,6 +62,7 @@ def test_json_output_has_the_totals_of_all_seeds(capsys: pytest.CaptureFixture[s
     assert totals["virtual_hours"] > 0
 
 
+@pytest.mark.long
 def test_workers_are_forked_before_the_caller_starts_threads() -> None:
     """The progress bar runs in a thread. A worker forked after that may deadlock on its lock."""
     before = multiprocessing.active_children()
@@ -101,6 +104,7 @@ def test_interrupted_run_prints_its_partial_results() -> None:
     assert int(totals.split()[0]) > 0
 
 
+@pytest.mark.long
 def test_a_failing_seed_is_printed_with_the_command_that_replays_it(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

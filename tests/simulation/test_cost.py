@@ -142,6 +142,7 @@ def test_pausing_a_node_suspends_its_busy_iteration(usual: int) -> None:
     assert node.latency_of(node.clients[0]) >= pause
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("offset", range(2))
 def test_guarantees_hold_on_slow_nodes(offset: int) -> None:
     plan = draw_plan(first_seed() + offset)

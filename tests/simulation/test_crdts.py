@@ -28,11 +28,13 @@ MISTAKES = (
 )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(1, 7))
 def test_crdts_lose_no_concurrent_change_under_faults(seed: int) -> None:
     assert Run(seed).result() == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("mistake", "expected"), MISTAKES)
 def test_checker_catches_crdt_mistake(mistake: Mistake, expected: str, monkeypatch: Patch) -> None:
     mistake(monkeypatch)
@@ -104,6 +106,7 @@ def write_again_after_a_node_has_hung() -> object:
         return cart.read()["book"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("scenario", "end", "mistake", "wrong_end"),
     [

@@ -3,6 +3,8 @@
 import re
 from pathlib import Path
 
+import pytest
+
 from kvorum.simulator.plans.generate import draw_plan
 from kvorum.simulator.run import run_plan
 from kvorum.simulator.trace_formatter import STATUS_NAMES
@@ -12,6 +14,7 @@ from tests.support.seeds import first_seed, traces
 COUNT = 2
 
 
+@pytest.mark.long
 def test_seed_gives_the_same_trace_regardless_of_hash_randomization() -> None:
     lines = traces(COUNT, PYTHONHASHSEED="1")
     assert lines == traces(COUNT, PYTHONHASHSEED="2")

@@ -1,5 +1,7 @@
 """Fault points in the simulator: a plan enables some, and they fire only during the workload."""
 
+import pytest
+
 from kvorum.fault_points import POINTS
 from kvorum.simulator.plans.generate import draw_plan
 from kvorum.simulator.plans.plan import Plan
@@ -25,6 +27,7 @@ def test_seed_enables_about_a_quarter_of_the_fault_points() -> None:
     assert 0.2 < live / (400 * len(POINTS)) < 0.3
 
 
+@pytest.mark.long
 def test_disabled_fault_point_is_never_hit() -> None:
     result = run_with_points(5, "repair.drop", "replica.answer_later")
     assert set(result.points) <= {"repair.drop", "replica.answer_later"}

@@ -182,6 +182,7 @@ def cluster() -> Iterator[Cluster]:
         yield running
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("has_mistake", [False, True])
 @pytest.mark.parametrize(("scenario", "mistake"), CASES)
 def test_copy_equals_the_table_only_without_the_mistake(
@@ -194,6 +195,7 @@ def test_copy_equals_the_table_only_without_the_mistake(
     assert scene.is_equal() is not has_mistake
 
 
+@pytest.mark.long
 def test_copy_equals_the_table_for_a_few_seeds() -> None:
     assert_seeds_pass(draw_follow, 3)
 

@@ -435,6 +435,7 @@ def test_scenario_violates_no_invariant(scenario: Scenario) -> None:
     assert scenario_failures(scenario) == set()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("scenario", "mistake", "expected"), SCENARIOS)
 def test_scenario_catches_its_deliberate_mistake(
     scenario: Scenario, mistake: Mistake, expected: str, monkeypatch: Patch

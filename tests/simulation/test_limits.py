@@ -27,6 +27,7 @@ def _every_node_has_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(UserRegistry, "__init__", start)
 
 
+@pytest.mark.long
 def test_guarantees_hold_for_a_throttled_table() -> None:
     first = first_seed()
     throttled = 0

@@ -114,6 +114,7 @@ def test_invalid_simulation_plan_file_is_rejected_with_a_reason(
         read_plan(TEXT.replace(old, new))
 
 
+@pytest.mark.long
 def test_generated_simulation_plans_cover_every_fault_and_cluster_size() -> None:
     plans = [draw_plan(seed) for seed in range(400)]
     assert {plan.members for plan in plans} == {*range(1, 10), *LARGE_CLUSTER_SIZES}
@@ -133,6 +134,7 @@ def test_generated_simulation_plans_cover_every_fault_and_cluster_size() -> None
     assert {len(plan.zones) for plan in plans} == {0, 2, 3}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", [kind for kind in FAULTS if kind not in REGION_FAULTS])
 def test_each_fault_is_injected_and_violates_no_invariant(kind: str) -> None:
     amount = {"clock_skew": 100_000, "clock_step": -100_000, "clock_far_off": SECOND * 3600}
@@ -146,6 +148,7 @@ def test_each_fault_is_injected_and_violates_no_invariant(kind: str) -> None:
     assert result.faults == {kind: 1}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", FAULTS)
 def test_each_fault_can_be_injected_into_a_single_in_memory_node(kind: str) -> None:
     fault = PlannedFault(SECOND, kind, 2, 2, SECOND, 1, dice=3)

@@ -320,6 +320,7 @@ MOVES: list[tuple[Callable[[Stage], None], Mistake, str]] = [
 ]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("scenario", "mistake", "expected"), MOVES)
 def test_partition_move_scenario_fails_only_with_its_deliberate_mistake(
     scenario: Callable[[Stage], None], mistake: Mistake, expected: str, monkeypatch: Patch

@@ -32,13 +32,16 @@ def check(result: Result) -> None:
     assert not result.failures, "\n".join([*result.failures, f"replay: {replay}"])
 
 
-@pytest.mark.parametrize("part", range(BATCHES))
+@pytest.mark.parametrize(
+    "part", [0, *(pytest.param(part, marks=pytest.mark.long) for part in range(1, BATCHES))]
+)
 def test_guarantees_hold_for_a_few_seeds(part: int) -> None:
     first = first_seed() + part * SEEDS_PER_BATCH
     for seed in range(first, first + SEEDS_PER_BATCH):
         check(run_seed(seed))
 
 
+@pytest.mark.long
 def test_guarantees_hold_with_two_regions() -> None:
     assert_seeds_pass(draw_regions, 5)
 

@@ -13,6 +13,7 @@ from kvorum.simulator.plans.shrink import kind_of
 from tests.simulation.mistakes.core import responds_at_the_first_ack
 
 
+@pytest.mark.long
 def test_failing_simulation_plan_shrinks_to_a_small_plan_that_still_fails(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -41,6 +42,7 @@ def test_failure_caused_by_an_exception_is_classified_by_exception_type() -> Non
     assert kind_of("lost: client1 put 3 was acknowledged") == "lost"
 
 
+@pytest.mark.long
 def test_passing_simulation_plan_is_not_shrunk(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

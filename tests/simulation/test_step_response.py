@@ -259,6 +259,7 @@ def test_p99_latency_less_than_doubles_while_a_node_joins() -> None:
     assert cluster.world.failures == []
 
 
+@pytest.mark.long
 def test_background_work_slows_down_under_load_and_recovers_afterwards() -> None:
     cluster = LoadedCluster(100, 500)
     for member in MEMBERS:
@@ -289,6 +290,7 @@ def test_background_work_slows_down_under_load_and_recovers_afterwards() -> None
     assert cluster.shares == [cluster.share_max] * 3
 
 
+@pytest.mark.long
 def test_empty_node_recovers_its_data_even_on_a_busy_machine() -> None:
     """Every loop iteration starts 100 ms late, which must not be blamed on background work."""
     cluster = LoadedCluster(RECORDS, 20)

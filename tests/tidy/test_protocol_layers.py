@@ -7,6 +7,8 @@ import ast
 import tomllib
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).resolve().parent.parent.parent
 PROTOCOL = ROOT / "src" / "kvorum" / "protocol"
 
@@ -58,6 +60,7 @@ def calls_upward(package: str, source: str) -> list[str]:
     ]
 
 
+@pytest.mark.long
 def test_no_subpackage_uses_a_component_of_a_higher_layer() -> None:
     calls = [
         f"{path.relative_to(ROOT)}:{call}"

@@ -16,6 +16,7 @@ from scripts import backend, compiled
 from tests.support.command_line import kvorum
 
 
+@pytest.mark.long
 def test_imports_of_compiled_modules_are_build_requirements() -> None:
     build_requirements = {backend.project_of(entry) for entry in backend.compilation_requirements()}
     owners = packages_distributions()

@@ -39,6 +39,7 @@ class AsyncMethods:
         return async_to_sync(getattr(self._cache, f"a{name}"))
 
 
+@pytest.mark.long
 class TestContract:
     @pytest.fixture(scope="class")
     @staticmethod

@@ -120,6 +120,7 @@ SCENARIOS: list[tuple[Callable[[Stage], None], Mistake, str]] = [
 ]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "scenario", [renewed_in_the_other_region, expired_everywhere, only_some_values_expire]
 )
@@ -127,6 +128,7 @@ def test_expiry_scenario_violates_no_invariant(scenario: Callable[[Stage], None]
     assert scenario_failures(scenario) == set()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("scenario", "mistake", "expected"), SCENARIOS)
 def test_expiry_scenario_catches_its_deliberate_mistake(
     scenario: Callable[[Stage], None], mistake: Mistake, expected: str, monkeypatch: Patch

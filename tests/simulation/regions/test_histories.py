@@ -378,6 +378,7 @@ def violations_of(scenario: Callable[[Stage], None]) -> set[str]:
     return scenario_failures(scenario, planner_disabled() if scenario in MANUAL_TOPOLOGY else None)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "scenario", dict.fromkeys([*(scenario for scenario, _, _ in SCENARIOS), *WITHOUT_MISTAKE])
 )
@@ -385,6 +386,7 @@ def test_region_scenario_violates_no_invariant(scenario: Callable[[Stage], None]
     assert violations_of(scenario) == set()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("scenario", "mistake", "expected"), SCENARIOS)
 def test_region_scenario_catches_its_deliberate_mistake(
     scenario: Callable[[Stage], None], mistake: Mistake, expected: str, monkeypatch: Patch

@@ -155,6 +155,7 @@ MISTAKES: list[tuple[Scenario, Mistake, str]] = [
 ]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("history", dict.fromkeys(history for history, _, _ in MISTAKES))
 def test_reported_lag_is_an_upper_bound_and_returns_to_normal(history: Scenario) -> None:
     stage = Stage()
@@ -165,6 +166,7 @@ def test_reported_lag_is_an_upper_bound_and_returns_to_normal(history: Scenario)
     assert stage.world.counts["writes checked against the lag"] > 0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("history", "mistake", "checker"), MISTAKES)
 def test_lag_checker_catches_each_deliberate_mistake(
     history: Scenario, mistake: Mistake, checker: str, monkeypatch: Patch
@@ -237,6 +239,7 @@ def test_lag_does_not_depend_on_wall_clocks(node: str) -> None:
     assert 0 < region_seen_by(stage, "b").incoming_lag < SECOND
 
 
+@pytest.mark.long
 def test_every_second_merkle_comparison_is_skipped_while_replication_is_healthy(
     monkeypatch: Patch,
 ) -> None:

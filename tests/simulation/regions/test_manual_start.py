@@ -1,5 +1,7 @@
 """Requests to a cluster of two regions whose nodes have just been started by hand."""
 
+import pytest
+
 from kvorum.protocol.requests.forward import NO_OWNER_REACHABLE
 from kvorum.simulator.checks.invariants import InvariantChecker
 from kvorum.simulator.run import run_plan
@@ -15,12 +17,14 @@ def early_requests():
     return plan
 
 
+@pytest.mark.long
 def test_checker_tolerates_refused_requests_while_replicas_are_initializing():
     result = run_plan(early_requests(), keep_trace=True)
     assert NO_OWNER_REACHABLE in result.text
     assert not result.failures
 
 
+@pytest.mark.long
 def test_checker_reports_refused_requests_once_replicas_have_initialized(monkeypatch):
     check_error = InvariantChecker.check_error
 

@@ -82,6 +82,7 @@ def leader_fails_after_a_region_is_added(stage: Stage) -> None:
     write_all(stage, "elected")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "history",
     [
@@ -98,6 +99,7 @@ def test_writes_are_streamed_to_the_current_remote_owners(history: Callable[[Sta
     assert not stage.world.failures
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("history", [region_is_added, remote_node_is_replaced])
 def test_checker_catches_a_leader_that_streams_to_outdated_remote_owners(
     history: Callable[[Stage], None], monkeypatch: Patch

@@ -12,6 +12,7 @@ from kvorum.backup.restore import Restore
 from kvorum.testing import Cluster
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("only_one_table", [False, True])
 def test_consumer_must_start_anew_after_a_restore(tmp_path: Path, only_one_table: bool) -> None:
     with Cluster() as cluster:

@@ -135,6 +135,7 @@ def is_written(details: tuple[object, ...]) -> bool:
     return isinstance(flags, int) and bool(flags & (os.O_WRONLY | os.O_RDWR))
 
 
+@pytest.mark.long
 def test_crash_at_any_step_of_pruning_damages_no_backup(
     history: History, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -243,6 +244,7 @@ def test_damaged_frame_in_an_old_data_file_affects_only_its_own_records(
         assert len([*history.folder.glob("*.old*")]) <= 3, "what is damaged, and the others"
 
 
+@pytest.mark.long
 def test_backups_remain_incremental_after_pruning(tmp_path: Path) -> None:
     history = History(tmp_path / "backups", {})
     with Cluster() as cluster:

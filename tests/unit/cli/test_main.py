@@ -75,6 +75,7 @@ SLOW_IMPORTS = {
 }  # fmt: skip
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("program", "unwanted"),
     [

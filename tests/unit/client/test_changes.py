@@ -54,6 +54,7 @@ def test_named_consumer_resumes_from_its_saved_position() -> None:
         )
 
 
+@pytest.mark.long
 def test_consumer_whose_changes_have_expired_gets_an_error() -> None:
     with Cluster() as cluster, kvorum.connect() as client:
         client.create_table("seats", resolution="atomic")
@@ -118,6 +119,7 @@ def test_change_feed_requires_an_atomic_table() -> None:
         next(client.table("default").changes())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("ahead", [False, True], ids=["below", "beyond"])
 def test_feed_position_from_another_cluster_is_rejected_until_it_is_reset(ahead: bool) -> None:
     """The position's log indexes are older than this cluster's, or newer because of

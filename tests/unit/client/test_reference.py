@@ -49,6 +49,7 @@ def test_reference_documents_each_method_with_its_arguments(
     ] == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", unasync.MADE)
 def test_generated_blocking_client_matches_the_asyncio_client(name: str) -> None:
     generated = (unasync.FOLDER / name).read_text()

@@ -3,6 +3,8 @@
 import subprocess
 import sys
 
+import pytest
+
 # msgspec caches type information on each class at first use, so every round reimports the classes.
 PROGRAM = """
 import sys
@@ -36,6 +38,7 @@ print("done")
 """
 
 
+@pytest.mark.long
 def test_threads_can_decode_their_first_topology_concurrently() -> None:
     done = subprocess.run(
         [sys.executable, "-c", PROGRAM], capture_output=True, text=True, check=False

@@ -47,6 +47,7 @@ table.set("alice", "text", ttl=3)  # type: ignore[arg-type]
 """
 
 
+@pytest.mark.long
 @pytest.mark.timeout(600)
 def test_mypy_accepts_correct_programs_and_finds_mistakes(tmp_path):
     command = [sys.executable, "-m", "mypy", "--strict", "-c", PROGRAM]

@@ -39,6 +39,7 @@ def test_fewer_nodes_are_out_of_balance_at_high_load_than_at_low_load() -> None:
     assert 0 < high < low / 2 < 0.2
 
 
+@pytest.mark.long
 def test_report_is_a_self_contained_html_page() -> None:
     sections = list(run_experiments(("6.2", "6.3", "growth"), effort=0.02, nodes=4, regions=2))
     assert [section.number for section in sections] == ["6.2", "6.2", "6.3", "", ""]
@@ -59,6 +60,7 @@ def test_unwritable_output_file_is_reported_before_experiments_run() -> None:
     assert (code, "No such file" in stderr) == (1, True)
 
 
+@pytest.mark.long
 def test_interrupted_growth_experiment_keeps_its_finished_results(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

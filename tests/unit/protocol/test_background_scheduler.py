@@ -1,5 +1,7 @@
 """Tests the background budget: small steps, and a time share that adapts to client latency."""
 
+import pytest
+
 from kvorum.config import NodeConfig
 from kvorum.protocol.background_scheduler import (
     ADJUST_INTERVAL_US,
@@ -169,6 +171,7 @@ def test_work_caused_by_a_background_task_counts_toward_the_background_budget():
     assert scenario.background.share > MAX_SHARE // 4, "the share is used, so it may grow"
 
 
+@pytest.mark.long
 def test_background_work_restarts_slowly_after_a_pause_if_clients_are_active():
     scenario = SchedulerScenario()
     scenario.background.wake(FixedWork(10))

@@ -242,6 +242,7 @@ def test_clock_skew_is_measured_only_within_the_local_region() -> None:
     assert not clocks.ours_is_skewed
 
 
+@pytest.mark.long
 def test_tombstone_is_not_purged_while_the_remote_region_is_unreachable() -> None:
     harness = connected_node()
     harness.put(w=1, durability=0, flags=TOMBSTONE, value=b"")

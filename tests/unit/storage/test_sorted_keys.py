@@ -17,6 +17,7 @@ class CountingKey(bytes):
         return bytes(self) < bytes(other)
 
 
+@pytest.mark.long
 def test_keeping_keys_sorted_after_a_few_writes_does_not_visit_every_key() -> None:
     """Visiting all keys after each write would take half a second with a million keys."""
     random = Random(1)

@@ -58,6 +58,7 @@ def mix_tasks_and_threads() -> None:
     asyncio.run(main())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("story", [share_a_client, use_a_client_per_thread, mix_tasks_and_threads])
 def test_same_seed_gives_the_same_trace_regardless_of_thread_scheduling(
     story: Callable[[], None],
@@ -166,6 +167,7 @@ def test_tls_and_invalid_cluster_arguments_are_rejected() -> None:
             Cluster(**wrong)
 
 
+@pytest.mark.long
 def test_busy_thread_does_not_block_the_simulation_forever() -> None:
     stop = threading.Event()
 

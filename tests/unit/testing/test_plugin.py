@@ -4,6 +4,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 TESTS = """
 import sys
 import pytest
@@ -43,6 +45,7 @@ def test_what_happened_is_shown(kvorum_cluster):
 """
 
 
+@pytest.mark.long
 def test_plugin_provides_a_cluster_fixture_and_reports_seed_and_trace(tmp_path: Path) -> None:
     (tmp_path / "test_theirs.py").write_text(TESTS)
     command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "--kvorum-seed", "7"]

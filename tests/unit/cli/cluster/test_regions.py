@@ -147,6 +147,7 @@ def test_prompt_in_json_mode_includes_the_warning_and_can_be_declined(
     assert listed("role") == {"eu": "primary", "us": "secondary"}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("successor", ["us", "asia"])
 def test_failover_makes_the_chosen_region_primary(
     start_cluster: StartCluster, successor: str

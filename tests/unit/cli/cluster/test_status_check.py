@@ -34,6 +34,7 @@ def reasons() -> list[str]:
     return list(result["reasons"])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("node", ["a", "e"])
 def test_status_check_fails_until_a_crashed_node_has_recovered(regions: Cluster, node: str) -> None:
     regions.lose_power(node)

@@ -93,6 +93,7 @@ def interrupt(records: int) -> None:
     raise KeyboardInterrupt
 
 
+@pytest.mark.long
 def test_restore_into_a_smaller_cluster_preserves_records_and_table_settings(
     terminal: Terminal, cluster: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:

@@ -128,6 +128,7 @@ def test_recent_backups_are_kept_even_if_the_local_clock_is_ahead(
     assert "clock" in terminal.stderr
 
 
+@pytest.mark.long
 def test_pruning_many_backups_needs_few_open_files(terminal, back_up, tmp_path):
     for number in range(24):
         back_up(-10, f"key-{number}")

@@ -29,6 +29,7 @@ def _modules(tmp_path, monkeypatch):
     sys.modules.pop("trigger_handlers", None)
 
 
+@pytest.mark.long
 def test_dead_letters_are_listed_retried_and_discarded(cluster):
     with kvorum.connect() as client:
         client.create_table("mails", resolution="atomic")

@@ -31,6 +31,7 @@ def run_with_answer(arguments: list[str], answer: bytes) -> tuple[int, bytes]:
     return process.returncode, seen
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("command", "answer", "expected"),
     [

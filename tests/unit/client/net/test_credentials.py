@@ -121,6 +121,7 @@ def test_ca_file_is_parsed_despite_changed_whitespace_and_encoding(tmp_path: Pat
         assert read_connection_config("a:1", str(file)).ca == CA + CA[:-1] + b"x"
 
 
+@pytest.mark.long
 def test_error_for_a_truncated_pem_file_says_that_it_was_copied_incompletely(
     tmp_path: Path,
 ) -> None:

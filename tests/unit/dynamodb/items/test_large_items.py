@@ -87,6 +87,7 @@ def test_exception_in_worker_thread_fails_only_its_own_request(
     assert node.call("UpdateItem", ADD).status == 200
 
 
+@pytest.mark.long
 def test_request_processed_in_thread_is_freed_without_garbage_collection() -> None:
     node = DynamoNode()
     node.boto3().create_table(**TABLE)

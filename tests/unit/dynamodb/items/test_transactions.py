@@ -322,6 +322,7 @@ def node_with_abandoned_transaction(steps: int, *changes: dict[str, Any]) -> Dyn
     return schedule.node
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("steps", range(1, 12))
 def test_stream_matches_table_after_transaction_coordinator_crashes(steps: int) -> None:
     node = node_with_abandoned_transaction(steps, balance_update(0, -1), balance_update(1, 1))
@@ -346,6 +347,7 @@ def test_retried_batch_is_applied_once_despite_abandoned_locks(steps: int) -> No
     assert stored["n"] == {"N": str(BALANCE + 5)}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(16))
 def test_transfers_preserve_total_balance_under_random_interleaving_and_crashes(
     seed: int, monkeypatch: pytest.MonkeyPatch

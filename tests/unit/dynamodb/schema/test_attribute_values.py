@@ -93,6 +93,7 @@ def decimals() -> st.SearchStrategy[Decimal]:
     )
 
 
+@pytest.mark.long
 @given(decimals(), decimals())
 def test_sortable_encoding_preserves_numeric_order(one: Decimal, other: Decimal) -> None:
     first, second = numbers.normal(str(one)), numbers.normal(str(other))

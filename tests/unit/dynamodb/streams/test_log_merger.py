@@ -44,6 +44,7 @@ def test_log_trimming_invalidates_old_iterators_but_not_new_ones(
         assert remaining == [numbers[2]]
 
 
+@pytest.mark.long
 def test_records_of_many_partitions_are_ordered_from_any_starting_position(
     table: StreamedTable,
 ) -> None:
@@ -68,6 +69,7 @@ def test_records_of_many_partitions_are_ordered_from_any_starting_position(
         assert next(since)["dynamodb"]["ApproximateCreationDateTime"] == time
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("limit", [1, 3, 10])
 def test_resuming_between_records_with_equal_timestamps_skips_none(
     table: StreamedTable, limit: int

@@ -74,6 +74,7 @@ def wrong_clocks(monkeypatch: pytest.MonkeyPatch) -> Random:
     return random
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(2))
 def test_all_consumers_receive_each_change_once_with_same_sequence_number(
     wrong_clocks: Random, monkeypatch: pytest.MonkeyPatch, seed: int

@@ -22,6 +22,7 @@ def table_at(cluster: Cluster, node: str) -> kvorum.Table:
     return kvorum.connect(cluster.address(node), only_given=True).table("default")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("reverse", [False, True])
 def test_range_query_reads_another_region_when_all_local_owners_are_down(reverse: bool) -> None:
     with Cluster(nodes=5, regions=("eu", "us")) as cluster:
@@ -33,6 +34,7 @@ def test_range_query_reads_another_region_when_all_local_owners_are_down(reverse
             assert [(record.sort_key.decode(), record.value) for record in records] == expected
 
 
+@pytest.mark.long
 def test_listing_reads_another_region_when_all_local_owners_are_down() -> None:
     with Cluster(nodes=5, regions=("eu", "us")) as cluster:
         owners = fill(cluster)

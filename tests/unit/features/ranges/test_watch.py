@@ -1,5 +1,7 @@
 """Watching a key: timeouts, limits, shutdown, and watches on nodes that do not own the key."""
 
+import pytest
+
 from kvorum.errors import OVERLOADED, QUORUM_NOT_MET, UNKNOWN_TABLE
 from kvorum.features.ranges import watch
 from kvorum.features.ranges.watch import KeyWatches
@@ -60,6 +62,7 @@ def test_watch_on_a_node_that_does_not_own_the_key_ends_after_one_second() -> No
     assert response_mark(harness) is None
 
 
+@pytest.mark.long
 def test_watches_are_limited_and_released_when_the_client_disconnects() -> None:
     harness = OneNode(count=1, n=1)
     send_watch(harness)

@@ -251,6 +251,7 @@ def forget_vote(world: PaxosCluster, member: int) -> None:
     world.crash(member)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("members", [2, 3])
 def test_each_epoch_has_one_topology_unless_an_acceptor_forgets_its_vote(members: int) -> None:
     assert count_forks(range(40), members, no_mistake) == 0

@@ -177,6 +177,7 @@ def clusters(draw: st.DrawFn) -> tuple[Topology, list[Member]]:
     ]
 
 
+@pytest.mark.long
 @settings(max_examples=60)
 @given(clusters(), st.integers(0, 1 << 32))
 def test_every_partition_reaches_its_target_through_valid_transitions(

@@ -149,6 +149,7 @@ def make_room(harness: OneNode, partition: int) -> None:
     harness.advance(2 * SECOND)
 
 
+@pytest.mark.long
 def test_paused_tombstone_scan_resumes_where_it_stopped() -> None:
     harness, partition = node_with_paused_scan()
     position = harness.node.feature(TombstoneReaper).scan.scanners[partition].at

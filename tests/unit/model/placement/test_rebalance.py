@@ -25,6 +25,7 @@ def moves(before: Sequence[PartitionPlacement], after: Sequence[PartitionPlaceme
     )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("count", "zones", "after_loss"),
     [(5, ("",), 0.93), (30, ("",), 0.96), (30, THREE, 0.93), (30, ("x", "y"), 0.93)],
@@ -57,6 +58,7 @@ def test_evaluation_detects_imbalance_and_zone_violations() -> None:
     assert report.shares[2].peers == 0
 
 
+@pytest.mark.long
 def test_each_join_moves_only_the_share_of_the_new_member() -> None:
     members = some_members(31)
     present = first_placement(members[:3], 3, PARTITIONS)
@@ -98,6 +100,7 @@ def change_first(owners: tuple[int, ...], fallbacks: tuple[int, ...]) -> Mistake
     return lambda planned: [PartitionPlacement(owners, fallbacks), *planned[1:]]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("mistake", "error"),
     [

@@ -215,6 +215,7 @@ def put(replica: OneReplica, value: bytes, context: bytes = b"") -> int:
     return replica.mint(KEY, PARTITION_KEY, SIBLINGS, context, False, 0, NOBODY, kind, value)
 
 
+@pytest.mark.long
 def test_two_maximum_size_siblings_fit_even_with_a_large_version_vector() -> None:
     config = NodeConfig()
     replica = OneReplica([])

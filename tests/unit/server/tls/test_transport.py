@@ -179,6 +179,7 @@ def test_exception_in_one_handshake_does_not_block_the_next(security: Security) 
     asyncio.run(run())
 
 
+@pytest.mark.long
 def test_corrupt_handshakes_deliver_no_data_and_do_not_block_event_loop(
     security: Security, monkeypatch: pytest.MonkeyPatch
 ) -> None:

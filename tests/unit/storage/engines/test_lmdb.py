@@ -65,6 +65,7 @@ def test_truncated_data_file_raises_a_clear_error(tmp_path: Path) -> None:
     engine.close()
 
 
+@pytest.mark.long
 def test_file_with_mostly_free_pages_is_compacted_on_open(tmp_path: Path) -> None:
     """Compaction tolerates a partial copy left by a killed process, and is skipped
     on a full disk.
