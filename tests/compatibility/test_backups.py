@@ -6,7 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from kvorum import BadRequest
 from kvorum.backup.create import make_backup
+from kvorum.backup.leaf_aliases import LeafAliases
 from kvorum.backup.manifest import read_manifest
 from kvorum.backup.repository import MARKER, Backup, BackupRepository, backups_in, check_backup
 from kvorum.backup.restore import Restore
@@ -43,7 +45,7 @@ def test_backup_of_an_old_release_restores_all_records(
             ]
 
 
-@pytest.mark.parametrize("name", ["format-1", "format-2", "with-users"])
+@pytest.mark.parametrize("name", ["format-1", "format-2", "with-users", "with-consumers"])
 def test_backup_folder_of_an_old_release_accepts_new_backups_and_pruning(
     name: str, tmp_path: Path
 ) -> None:
@@ -80,3 +82,35 @@ def test_backup_of_an_old_release_restores_users_with_their_limits_and_revoked_k
         users = cluster._machine("a").process.node.tables.users
         assert (users.users(), users.level("shop", "orders").name) == (["shop"], "WRITE")
         assert (users.user("shop").first, users.known("leaked").first) == (2, 11)
+
+
+@pytest.mark.parametrize(("number", "records"), [(0, 5), (1, 2)])
+def test_stored_backup_restores_the_names_of_consumers(
+    number: int, records: int, tmp_path: Path
+) -> None:
+    """The first backup also contains two receipts and a lease, and the second omits them."""
+    extract(FOLDER / "with-consumers.tar.xz", tmp_path)
+    path = backups_in(tmp_path / "with-consumers")[number]
+    with Cluster() as cluster, closing(Backup(path)) as backup:
+        manifest = backup.manifest
+        assert manifest.consumers == {manifest.tables[1]["id"]: ["search"]}
+        assert manifest.records == records
+        client = cluster.client()
+        assert Restore(client, backup).run().records == 2
+        table = client.table("orders")
+        with pytest.raises(BadRequest, match="restored from a backup"):
+            next(table.follow("search", timeout_seconds=0))
+        changes = table.follow("search", anew=True, timeout_seconds=0)
+        assert sorted(change.key for change in changes) == [b"alice", b"bob"]
+
+
+def test_stored_aliases_refer_to_the_leaves_of_the_newest_backup(tmp_path: Path) -> None:
+    extract(FOLDER / "with-consumers.tar.xz", tmp_path)
+    folder = tmp_path / "with-consumers"
+    with closing(Backup(backups_in(folder)[-1])) as backup:
+        known = {(snapshot.leaf, snapshot.hash): snapshot for snapshot in backup.contents}
+    with closing(BackupRepository(folder, backup.manifest.cluster)) as repository:
+        resolved = LeafAliases(repository).resolve(known)
+    assert known.keys().isdisjoint(resolved)
+    # The leaf of the lease has no other record.
+    assert sorted(snapshot.rows for snapshot in resolved.values()) == [0, 1, 1]

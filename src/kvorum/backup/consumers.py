@@ -1,8 +1,8 @@
-"""Saves the names of the consumers of ``follow()``, and makes them start anew after a restore.
+"""Saves the names of the consumers of ``follow()``, which start from the beginning after a restore.
 
-A consumer may have received changes that are newer than the backup. Its receipts are therefore not
-restored. If it simply received all keys again, it would keep the keys that the restored table
-lacks, so it is refused until its operator has emptied its copy and passes ``anew``.
+A consumer may have received changes that are newer than the backup. Its receipts are therefore
+neither saved nor restored. If it simply received all keys again, it would keep the keys that the
+restored table lacks, so it is refused until its operator has emptied its copy and passes ``anew``.
 """
 
 from collections.abc import Iterable
@@ -11,21 +11,35 @@ from kvorum.client.arguments import BYTES
 from kvorum.client.follow.requests import make_list_request
 from kvorum.client.follow.worker import Worker
 from kvorum.client.sync_client import Client
-from kvorum.model.consumers import consumer_of
+from kvorum.model.consumers import ConsumerId, consumer_of, internal_table_id
 
 
 def read_consumers(client: Client) -> dict[str, list[str]]:
     """Return the names of all consumers, by the hexadecimal id of their table."""
     names: dict[str, list[str]] = {}
-    if _supports_consumers(client):
-        for entry in client._run(make_list_request(None, with_backlog=False)).consumers:
-            if (consumer := consumer_of(entry.receipts_table)) is not None:
-                names.setdefault(consumer.table_id.hex(), []).append(consumer.name)
+    for consumer in _consumers(client):
+        names.setdefault(consumer.table_id.hex(), []).append(consumer.name)
     return names
 
 
+def read_internal_table_ids(client: Client) -> set[bytes]:
+    """Return the ids of the tables with the receipts and leases of all consumers."""
+    return {
+        internal_table_id(client.topology.hash_key, table)
+        for consumer in _consumers(client)
+        for table in (consumer.receipts_table, consumer.lease_table)
+    }
+
+
+def _consumers(client: Client) -> list[ConsumerId]:
+    if not _supports_consumers(client):
+        return []
+    entries = client._run(make_list_request(None, with_backlog=False)).consumers
+    return [consumer for entry in entries if (consumer := consumer_of(entry.receipts_table))]
+
+
 def restore_consumers(client: Client, table: str, names: Iterable[str]) -> None:
-    """Create the consumers of a restored table, in a state in which they must start anew."""
+    """Create the consumers of a restored table, so that they must start from the beginning."""
     if _supports_consumers(client):
         for name in names:
             Worker(client, table, name, BYTES).mark_restored()

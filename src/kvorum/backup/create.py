@@ -1,7 +1,7 @@
 """Creates a backup of a cluster: first all partitions, then table settings, then the manifest."""
 
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from kvorum.backup.consumers import read_consumers
 from kvorum.backup.data_file import BackupRow, DataFile, LeafSnapshot
 from kvorum.backup.files import is_full
+from kvorum.backup.leaf_aliases import LeafAliases
 from kvorum.backup.manifest import FORMAT, Manifest
 from kvorum.backup.partition_copier import (
     HASHES_TIMEOUT_US,
@@ -55,7 +56,10 @@ def make_backup(
         names = [*previous.files] if previous is not None else []
         file = DataFile(data, len(names), writes=True)
         names.append(file.path.name)
-        copies = _copy_all(client, file, previous, known, allow_incomplete, progress, min_w)
+        with _aliases_of(target) as aliases:
+            copies = _copy_all(
+                client, file, previous, known, aliases, allow_incomplete, progress, min_w
+            )
         snapshots = [snapshot for copy in copies for snapshot in copy.contents]
         used = sorted({snapshot.file for snapshot in snapshots})
         if file.number not in used:
@@ -149,11 +153,26 @@ def _new_data_file(target: BackupRepository) -> Iterator[Path]:
         raise
 
 
+@contextmanager
+def _aliases_of(target: BackupRepository) -> Iterator[LeafAliases]:
+    """Yield the folder's aliases, and save them afterward, even if the backup is interrupted."""
+    aliases = LeafAliases(target)
+    try:
+        yield aliases
+    except BaseException:
+        # Report the original error. Without the aliases, the next attempt merely copies more.
+        with suppress(OSError):
+            aliases.save()
+        raise
+    aliases.save()
+
+
 def _copy_all(
     client: Client,
     file: DataFile,
     previous: Backup | None,
     known: list[LeafSnapshot],
+    aliases: LeafAliases,
     allow_incomplete: bool,
     progress: Progress,
     min_w: int,
@@ -171,7 +190,14 @@ def _copy_all(
 
     try:
         copies = PartitionCopier(
-            client, file, [*known, *file.recover()], read, allow_incomplete, progress, min_w
+            client,
+            file,
+            [*known, *file.recover()],
+            aliases,
+            read,
+            allow_incomplete,
+            progress,
+            min_w,
         ).copy_all()
         file.sync()
         return copies

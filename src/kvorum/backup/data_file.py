@@ -3,6 +3,7 @@
 A **leaf snapshot** consists of the records that one leaf held at some moment. It is identified by
 the same hash that the owners compute for the leaf (``model/merkle.py``). By comparing hashes, a
 backup can tell which leaves are already stored in the file of an earlier or interrupted backup.
+``leaf_aliases.py`` covers the leaves whose hashes differ because a backup omits some records.
 
 Each snapshot is written as one or more frames of bounded size:
 
@@ -67,6 +68,11 @@ class LeafSnapshot(NamedTuple):
     offset: int
     size: int  # Size in the file, in bytes.
     hash: int
+
+
+def empty_snapshot(leaf: int) -> LeafSnapshot:
+    """Return the snapshot of a leaf that has no records to save. No file or index contains it."""
+    return LeafSnapshot(leaf, 0, 0, 0, 0, 0)
 
 
 class _Frame(NamedTuple):

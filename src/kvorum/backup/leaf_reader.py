@@ -10,27 +10,32 @@ they are written, and the pages of the other nodes wait until that leaf is compl
 """
 
 from bisect import bisect_left
-from collections.abc import Iterator
+from collections.abc import Iterator, Set
 from typing import Final, NamedTuple
 
-from kvorum.backup.data_file import DataFile, LeafSnapshot
+from kvorum.backup.data_file import DataFile, LeafSnapshot, empty_snapshot
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.sync_client import Client
 from kvorum.errors import KvorumError
-from kvorum.model.merkle import LEAVES, leaf_of, leaf_start
+from kvorum.model.key_hashing import table_id_of
+from kvorum.model.merkle import LEAVES, entry_hash, leaf_of, leaf_start
 from kvorum.wire.messages.backup import CopyAnswer, CopyQuery
 
 # A request lists at most this many leaves, because the node validates the list for every page.
 LEAVES_PER_REQUEST: Final = 1_024
 BUFFER_BYTES_MAX: Final = 4 << 20  # For each node.
 
+Rows = list[tuple[bytes, bytes]]  # Engine keys with their stored records.
+
 
 class Page(NamedTuple):
     """The result of one request to a member."""
 
     member: int
-    records: int  # The number of records that were received.
-    snapshots: list[LeafSnapshot]  # The leaves that this page has completed.
+    records: int  # The number of records that were received, not counting omitted ones.
+    # The leaves that this page has completed: the hash of all their records, including the omitted
+    # ones, and the snapshot.
+    leaves: list[tuple[int, LeafSnapshot]]
     error: KvorumError | None = None  # After an error, the member receives no further request.
 
 
@@ -43,7 +48,9 @@ class _Source:
         self._first = 0  # The index in ``_leaves`` at which the current request begins.
         self.request = self._request(b"")
         # The records of an incomplete leaf that have not been written yet.
-        self.buffered: list[tuple[bytes, bytes]] = []
+        self.buffered: Rows = []
+        # For each incomplete leaf, the combined hash of the records that were omitted.
+        self.omitted: dict[int, int] = {}
 
     def advance(self, response: CopyAnswer) -> bool:
         """Prepare the request for the next page. Return False if all leaves have been read."""
@@ -67,7 +74,9 @@ class _Source:
 class LeafReader:
     """Copies leaves from the nodes of a cluster into one data file."""
 
-    def __init__(self, client: Client, file: DataFile) -> None:
+    def __init__(self, client: Client, file: DataFile, omitted_tables: Set[bytes]) -> None:
+        """The records of the tables whose ids are in ``omitted_tables`` are not written."""
+        self._omitted_tables = omitted_tables
         self._client = client
         self._file = file
         # The source whose incomplete leaf is at the end of the file, and the number of that leaf.
@@ -100,15 +109,36 @@ class LeafReader:
             if source.advance(response):
                 sources.append(source)
                 client._submit([source.request], call)
-            yield Page(source.member, len(response.rows), self._write(source, response))
+            yield self._save(source, response)
 
     def _is_ready(self, source: _Source) -> bool:
         return source.request.done and self._writer in (None, source)
 
-    def _write(self, source: _Source, response: CopyAnswer) -> list[LeafSnapshot]:
-        """Write or buffer the records of a page, and return the leaves that are now complete."""
-        rows = source.buffered + response.rows
+    def _save(self, source: _Source, response: CopyAnswer) -> Page:
+        rows = self._filter(source, response.rows) if self._omitted_tables else response.rows
         open_leaf = leaf_of(response.next) if response.next else LEAVES
+        leaves = [
+            (snapshot.hash ^ source.omitted.pop(snapshot.leaf, 0), snapshot)
+            for snapshot in self._write(source, source.buffered + rows, open_leaf)
+        ]
+        # In these leaves, all records were omitted.
+        for leaf in [leaf for leaf in source.omitted if leaf < open_leaf]:
+            leaves.append((source.omitted.pop(leaf), empty_snapshot(leaf)))
+        return Page(source.member, len(rows), leaves)
+
+    def _filter(self, source: _Source, rows: Rows) -> Rows:
+        """Return the records to save, and add the hashes of the others to ``source.omitted``."""
+        saved: Rows = []
+        for row in rows:
+            if table_id_of(row[0]) in self._omitted_tables:
+                leaf = leaf_of(row[0])
+                source.omitted[leaf] = source.omitted.get(leaf, 0) ^ entry_hash(*row)
+            else:
+                saved.append(row)
+        return saved
+
+    def _write(self, source: _Source, rows: Rows, open_leaf: int) -> list[LeafSnapshot]:
+        """Write or buffer records, and return the snapshots of the leaves before ``open_leaf``."""
         complete = bisect_left(rows, (leaf_start(open_leaf),))
         rest = rows[complete:]
         is_continued = self._writer is source and open_leaf == self._open_leaf

@@ -25,7 +25,9 @@ from struct import unpack
 from time import monotonic, sleep
 from typing import Final, NamedTuple
 
+from kvorum.backup.consumers import read_internal_table_ids
 from kvorum.backup.data_file import BackupRow, DataFile, LeafSnapshot
+from kvorum.backup.leaf_aliases import LeafAliases
 from kvorum.backup.leaf_reader import LeafReader
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.sync_client import Client
@@ -73,6 +75,7 @@ class PartitionCopier:
         client: Client,
         file: DataFile,
         known: Iterable[LeafSnapshot],
+        aliases: LeafAliases,
         read: Callable[[LeafSnapshot], Iterator[BackupRow]],
         allow_incomplete: bool,
         progress: Progress,
@@ -93,8 +96,11 @@ class PartitionCopier:
         )  # Remote regions that did not respond, and that the backup no longer waits for.
         self._client = client
         self._file = file
-        self._reader = LeafReader(client, file)
+        self._reader = LeafReader(client, file, read_internal_table_ids(client))
+        # The snapshots by leaf and hash. A snapshot is also listed under each of its aliases.
         self._known = {(snapshot.leaf, snapshot.hash): snapshot for snapshot in known}
+        self._known |= aliases.resolve(self._known)
+        self._aliases = aliases
         self._read = read
         self._allow_incomplete = allow_incomplete
         self._leaves = LEAVES // client.topology.ring_size  # Number of leaves per partition.
@@ -117,6 +123,7 @@ class PartitionCopier:
             group = range(first, min(first + PARTITIONS_PER_GROUP, count))
             results = self._copy(group)
             copies += [results[partition] for partition in group]
+        self._aliases.remove_unused()
         return copies
 
     def _copy(self, partitions: Iterable[int]) -> dict[int, PartitionBackup]:
@@ -321,8 +328,11 @@ class PartitionCopier:
                 failed.add(page.member)
             self._records += page.records
             self._progress(self._percent, self._records)
-            for snapshot in page.snapshots:
-                self._known[snapshot.leaf, snapshot.hash] = snapshot
+            for node_hash, copied in page.leaves:
+                # Keep using an earlier snapshot if only omitted records have changed.
+                snapshot = self._known.setdefault((copied.leaf, copied.hash), copied)
+                self._known[snapshot.leaf, node_hash] = snapshot
+                self._aliases.add(node_hash, snapshot)
                 latest.setdefault(snapshot.leaf, {})[page.member] = snapshot
         return failed
 
@@ -336,6 +346,7 @@ class PartitionCopier:
             wanted = {
                 leaf_hash: self._known.get((leaf, leaf_hash)) for leaf_hash in hashes if leaf_hash
             }
+            self._aliases.mark_in_use(leaf, wanted)
             if None in wanted.values():
                 # This Merkle tree leaf changes faster than it can be copied. Use the latest
                 # snapshot from each owner, because together these snapshots contain all writes that
@@ -347,9 +358,9 @@ class PartitionCopier:
                         f"({self._last_error}); run the same command again"
                     )
                 wanted |= {snapshot.hash: snapshot for snapshot in latest_by_member.values()}
-            available = [snapshot for snapshot in wanted.values() if snapshot is not None]
+            available = {each.hash: each for each in wanted.values() if each and each.rows}
             if available:
-                snapshots.append(self._merged(available))
+                snapshots.append(self._merged([*available.values()]))
         return snapshots
 
     def _merged(self, snapshots: list[LeafSnapshot]) -> LeafSnapshot:

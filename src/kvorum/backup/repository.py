@@ -1,9 +1,10 @@
 """The folder that holds the backups of one cluster.
 
-    kvorum-backup.json   identifies the folder and its cluster; the writer locks this file
-    TIME.data            the records copied by the backup that started at TIME (``data_file.py``)
-    TIME.index           the location of each leaf's snapshot in this backup
-    TIME.json            the manifest; it is written last, so a backup without it is unfinished
+    kvorum-backup.json     identifies the folder and its cluster; the writer locks this file
+    kvorum-backup.aliases  optional; helps the next backup to be incremental (``leaf_aliases.py``)
+    TIME.data              the records copied by the backup that started at TIME (``data_file.py``)
+    TIME.index             the location of each leaf's snapshot in this backup
+    TIME.json              the manifest; it is written last, so a backup without it is unfinished
 
 Backups are incremental: a backup copies only the leaves that the previous one lacks, and lists the
 earlier files that it needs. The data of a finished backup never changes. ``retention.py`` describes
@@ -32,6 +33,7 @@ from kvorum.model.records.record import RecordInvalid, check_record
 from kvorum.operating_system import sync_file
 
 MARKER: Final = "kvorum-backup.json"
+ALIASES: Final = "kvorum-backup.aliases"
 # A backup scheduler locks this file, so that no second scheduler uses the same folder.
 CLAIM: Final = "kvorum-backup.service"
 # On file systems without flock, a writer creates this lock file instead of locking
