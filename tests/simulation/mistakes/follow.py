@@ -43,6 +43,16 @@ def forgets_an_overflow(patch: Patch) -> None:
     patch.setattr(_Partition, "overflow", lambda self: None)
 
 
+def waits_for_the_repair_of_a_damaged_receipt(patch: Patch) -> None:
+    original = Backlog._compare
+
+    def compare(self: Backlog, partition: _Partition, key: bytes) -> Any:
+        candidate = original(self, partition, key)
+        return None if candidate and candidate[2] == consumers.REDELIVER else candidate
+
+    patch.setattr(Backlog, "_compare", compare)
+
+
 def does_not_scan_at_expiry(patch: Patch) -> None:
     patch.setattr(_Partition, "expect_expiry", lambda self, at: None)
 

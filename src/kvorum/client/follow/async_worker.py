@@ -356,7 +356,7 @@ class AsyncWorker(Generic[V]):
         if not self.is_active:
             return []
         existing = {(key, sort_key): digest for key, sort_key, digest in answer.candidates}
-        states = await self._read(self._choose_keys(existing, limit))
+        states = await self._read(self._choose_keys(existing, limit), existing)
         due = {
             key: state
             for key, state in states.items()
@@ -405,8 +405,13 @@ class AsyncWorker(Generic[V]):
                 keys.append(key)
         return keys
 
-    async def _read(self, keys: list[RecordKey]) -> dict[RecordKey, _State]:
-        """Read records and receipts from a majority of owners. Unreadable keys are omitted."""
+    async def _read(
+        self, keys: list[RecordKey], candidates: dict[RecordKey, bytes]
+    ) -> dict[RecordKey, _State]:
+        """Read records and receipts from a majority of owners. Unreadable keys are omitted.
+
+        If an owner has reported a receipt as damaged and it cannot be read, the key is due.
+        """
         topology = self.client._entered().routes.topology
         r = None if topology is None or self._is_atomic else topology.n // 2 + 1
         sloppy = None if self._is_atomic else False
@@ -421,15 +426,21 @@ class AsyncWorker(Generic[V]):
         for key, get, found, receipt in zip(
             keys, gets[::2], results[::2], results[1::2], strict=True
         ):
-            if isinstance(found, KvorumError) or isinstance(receipt, KvorumError):
+            is_receipt_unread = isinstance(receipt, KvorumError)
+            if isinstance(found, KvorumError) or (
+                is_receipt_unread and candidates.get(key) != REDELIVER
+            ):
                 continue
             if get.table_id != self._opened.table_id:
                 raise UnknownTable(f"the name {self.table!r} now belongs to another table")
             # Do not report a delete only because the replicas that responded are still catching up.
-            if found or not found.may_miss_acknowledged:
+            if not found and found.may_miss_acknowledged:
+                continue
+            delivered, index = REDELIVER, 0
+            if not is_receipt_unread:
                 delivered = receipt.data[0] if receipt else NO_VALUE
                 index = max((version.clock for version in receipt._versions), default=0)
-                states[key] = _State(found, state_digest(found._versions), delivered, index)
+            states[key] = _State(found, state_digest(found._versions), delivered, index)
         for error in errors:
             if not states or not isinstance(error, RETRYABLE):
                 raise error

@@ -7,7 +7,7 @@ so a consumer that is away costs a bounded amount of memory and no background wo
 from itertools import islice
 from typing import Final
 
-from kvorum.model.consumers import NO_VALUE, state_digest
+from kvorum.model.consumers import NO_VALUE, REDELIVER, state_digest
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, SORT_KEY_OFFSET, TABLE_ID_OFFSET
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.crdt_counter import as_one_value
@@ -205,7 +205,8 @@ class Backlog(Task):
                 if candidate is not None:
                     (queue if is_found else partition.changed)[key] = None
                     is_existing = is_found and partition.in_first_scan
-                    candidates[key] = candidate if is_existing else (*candidate[:2], b"")
+                    keeps_digest = is_existing or candidate[2] == REDELIVER
+                    candidates[key] = candidate if keeps_digest else (*candidate[:2], b"")
                     if len(candidates) >= enough:
                         break
             if len(candidates) >= limit or not comparisons:
@@ -218,9 +219,13 @@ class Backlog(Task):
         """Return a key with its digest if it differs from its receipt. Raises ``EngineFailed``."""
         stored = self._read(key)
         receipt = self._read(_in_table(key, self.receipts_id))
-        if is_damaged(stored) or is_damaged(receipt):
-            return None  # The repair will note the key again.
+        if is_damaged(stored):
+            return None  # The repair or the next write will note the key again.
         digest = self._digest(partition, record_of(stored)) if stored else NO_VALUE
+        if is_damaged(receipt):
+            # If no replica can repair the receipt, only a delivery replaces it. Without a record,
+            # the key is unknown, because the engine key contains only its hash.
+            return (partition_key_of(stored), key[SORT_KEY_OFFSET:], REDELIVER) if stored else None
         delivered = Value(split_values(record_of(receipt))[0]).data if receipt else NO_VALUE
         if digest == delivered:
             return None

@@ -13,7 +13,8 @@ from kvorum.wire.messages import Message
 CANDIDATES_MAX: Final = 1000  # The highest ``limit`` of a ``CandidatesQuery``.
 # The partition key and sort key of a record that differs from its receipt. The third item is the
 # digest of the record if it was found by the owner's first scan and has not been written since,
-# and is empty otherwise. ``skip_existing`` skips only such states.
+# and is empty otherwise. ``skip_existing`` skips only such states. It is ``REDELIVER`` if the
+# owner's receipt is damaged.
 Candidate = tuple[bytes, bytes, bytes]
 
 
