@@ -13,9 +13,13 @@ from msgspec.structs import replace
 
 from kvorum import TEXT, QuorumNotMet
 from kvorum.client.follow.worker import Worker
-from kvorum.model.consumers import NO_VALUE
+from kvorum.model.consumers import DELIVERED_DOT, NO_VALUE
+from kvorum.model.quorum import Durability
 from kvorum.simulator.plans.generate_follow import draw_follow
+from kvorum.simulator.plans.plan import SECOND, Plan, PlannedWork, TablePlan
 from kvorum.simulator.run import run_follow
+from kvorum.simulator.simulation import World
+from kvorum.simulator.trace import Trace
 from kvorum.testing import Cluster
 from tests.simulation.mistakes import follow as mistakes
 from tests.simulation.mistakes.core import Patch
@@ -81,6 +85,21 @@ def more_writes_than_notes(scene: Scene) -> None:
         process.node.config = replace(process.node.config, consumer_notes_max=1)
     scene.drain()
     scene.table.put_many(((f"k{number}", "1") for number in range(100)), w=3)
+
+
+def receipt_is_damaged_on_all_replicas(scene: Scene) -> None:
+    scene.table.set("k0", "1")
+    scene.drain()
+    for _ in range(12):  # Fill the write buffers, so that the receipt reaches the engines.
+        scene.table.set("filler", "x" * 200_000)
+    scene.table.delete("filler")
+    scene.cluster.sleep(5)
+    for process in scene.cluster._world.running:
+        machine = process.machine
+        (key,) = (key for key, stored in machine.engine.records.items() if DELIVERED_DOT in stored)
+        machine.rot(key)
+    scene.restart()
+    scene.table.set("k0", "2")
 
 
 def value_expires(scene: Scene) -> None:
@@ -165,6 +184,7 @@ CASES: list[tuple[Scenario, Mistake]] = [
     (writes_arrive_by_repair, mistakes.notes_only_the_puts_that_it_coordinates),
     (receipt_arrives_after_the_comparison, mistakes.receipts_raise_no_note),
     (more_writes_than_notes, mistakes.forgets_an_overflow),
+    (receipt_is_damaged_on_all_replicas, mistakes.waits_for_the_repair_of_a_damaged_receipt),
     (value_expires, mistakes.does_not_scan_at_expiry),
     (notes_are_lost_in_a_crash, mistakes.does_not_scan_after_a_start),
     (tombstone_is_reaped_before_a_crash, mistakes.scans_only_the_records),
@@ -204,6 +224,54 @@ def test_copy_equals_the_table_for_a_few_seeds() -> None:
 @pytest.mark.parametrize("seed", [41, 2036])
 def test_failed_reads_of_the_engine_neither_hide_a_key_nor_stop_an_owner(seed: int) -> None:
     assert run_follow(seed).failures == []
+
+
+@pytest.mark.parametrize(
+    ("nodes", "wiped", "is_excused"),
+    [(1, "a", True), (3, "", False), (3, "a", False), (3, "ab", False), (3, "abc", True)],
+)
+def test_checker_excuses_a_key_only_if_its_receipt_was_lost_with_all_replicas(
+    nodes: int, wiped: str, is_excused: bool
+) -> None:
+    world = world_with_a_delivery(nodes)
+    for machine in world.machines.values():
+        if machine.name in wiped:
+            machine.kill()
+            machine.wipe()
+            machine.start()
+    assert is_delivery_forgotten(world) is is_excused
+
+
+def test_checker_does_not_excuse_a_receipt_that_vanishes_without_a_loss_of_data() -> None:
+    world = world_with_a_delivery(3)
+    assert world.follow is not None
+    (key,) = world.follow.consumers[0].losses._receipt_keys.values()
+    for process in world.running:
+        process.node.records.forget(key, process.stored(key))
+    assert not is_delivery_forgotten(world)
+
+
+def world_with_a_delivery(nodes: int) -> World:
+    """Return a cluster in which a consumer has received and confirmed the key ``k0``."""
+    table = TablePlan("default", nodes, nodes, Durability.ALL)
+    world = World(Plan(1, nodes, nodes, 4, (table,), followed=("default",)), Trace(False))
+    world.start()
+    world.schedule.run_until(SECOND)
+    assert world.follow is not None
+    world.follow.learn_tables()
+    client = world.add_client()
+    client.work(PlannedWork(0, 1, "put", "default"))
+    world.schedule.run_until(2 * SECOND)
+    assert world.follow.consumers[0].drain(client)
+    world.schedule.run_until(world.schedule.now + SECOND)
+    return world
+
+
+def is_delivery_forgotten(world: World) -> bool:
+    assert world.follow is not None
+    (consumer,) = world.follow.consumers
+    (key,) = consumer.copy
+    return consumer._is_forgotten(key)
 
 
 def test_seed_with_consumers_is_deterministic() -> None:

@@ -101,6 +101,7 @@ class History(OutcomeObserver):
         def watched(key: bytes, stored: bytes) -> None:
             if follow is not None and follow.owns(key):
                 put(key, stored)
+                follow.on_write(process, key, stored)
             elif key[0] == 1 and atomic is not None and atomic.owns(key):
                 put(key, stored)
                 atomic.on_record(process, key, stored)
@@ -122,6 +123,7 @@ class History(OutcomeObserver):
 
         def watched_delete(key: bytes) -> None:
             if follow is not None and follow.owns(key):
+                follow.on_write(process, key, None)
                 delete(key)
                 process.hints_shed = process.env.counters.hints_shed
             elif key[0] == 1 and atomic is not None and atomic.owns(key):

@@ -5,25 +5,29 @@ than their lease, often between a delivery and its receipt. All workers are gone
 converges and reaps its tombstones. Then one worker runs until it is idle, and the copy must equal
 the table.
 
-The copy may differ if faults beyond the guarantees have destroyed receipts or the lease.
+A key may differ only if a loss of data has destroyed the cluster's record of its last delivery
+(``checks/lost_deliveries.py``).
 """
 
 import logging
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from kvorum.client.arguments import BYTES
-from kvorum.client.follow.async_worker import AsyncWorker
+from kvorum.client.follow.async_worker import BATCH_KEYS, AsyncWorker
 from kvorum.client.follow.requests import RecordKey
 from kvorum.client.follow.results import LatestChange
 from kvorum.client.ops.requests import Get, make_get
 from kvorum.errors import KvorumError
 from kvorum.model.consumers import ConsumerId, internal_table_id
-from kvorum.model.key_hashing import table_id_of
+from kvorum.model.key_hashing import SPACE_RECORDS, table_id_of
+from kvorum.simulator.checks.lost_deliveries import Delivery, LostDeliveryChecker
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.runtime.coroutine_client import CoroutineClient
 from kvorum.simulator.workloads.key_value import SimulatedClient, key_name
 
 if TYPE_CHECKING:
+    from kvorum.simulator.runtime.process import Process
     from kvorum.simulator.simulation import World
 
 NAME: Final = "copy"
@@ -43,9 +47,13 @@ class SimulatedConsumer:
     def __init__(self, world: "World", table: str) -> None:
         self._world = world
         self.table = table
+        self._is_atomic = any(plan.atomic and plan.name == table for plan in world.plan.tables)
         self._random = world.schedule.random_for(f"consumer/{table}")
         self.copy: dict[RecordKey, tuple[bytes, ...]] = {}
         self._indexes: dict[RecordKey, int] = {}
+        self._requested_at: dict[int, int] = {}  # When each batch was requested, by its index.
+        self.losses = LostDeliveryChecker(world)
+        self.excused: list[RecordKey] = []  # The keys that differ because of a loss of data.
         self._processes: list[CoroutineClient] = []
         self._last_error = "it keeps receiving changes or standing by"
 
@@ -82,11 +90,20 @@ class SimulatedConsumer:
         worker.logger = SILENT
         return worker
 
+    async def _take(
+        self, worker: AsyncWorker[bytes], limit: int, wait: int
+    ) -> list[LatestChange[bytes]]:
+        requested_at = self._world.schedule.now
+        changes = await worker.take(limit, wait)
+        if changes:
+            self._requested_at.setdefault(changes[0].index, requested_at)
+        return changes
+
     async def _work(self, process: CoroutineClient, client: SimulatedClient) -> None:
         worker, random = self.worker(process), self._random
         while True:
             try:
-                changes = await worker.take(random.choice((1, 4, 256)), SECOND)
+                changes = await self._take(worker, random.choice((1, 4, 256)), SECOND)
                 for change in changes:
                     if not await self._survives(process, client):
                         return
@@ -133,7 +150,7 @@ class SimulatedConsumer:
         worker = self.worker(process)
         while True:
             try:
-                changes = await worker.take(wait=0)
+                changes = await self._take(worker, BATCH_KEYS, 0)
                 for change in changes:
                     self.apply(change)
                 if changes:
@@ -149,21 +166,43 @@ class SimulatedConsumer:
 
     def problems(self, client: SimulatedClient) -> list[str]:
         """Drain the consumer, and describe how its copy differs from the table."""
-        if not self.drain(client):
-            return [f"the consumer of {self.table} never becomes idle: {self._last_error}"]
-        problems = []
+        is_idle = self.drain(client)
+        problems, self.excused = [], []
+        has_corrupt_key = False
         for key in self._keys():
             get = make_get(self.table, *key, None, None)
             self._run(client, get)
             name = f"{self.table}/{b'/'.join(filter(None, key)).decode()}"
-            if get.error is not None:
+            if self._is_corrupt(name, get):
+                has_corrupt_key = True
+            elif get.error is not None:
                 problems.append(f"{name} cannot be read: {get.error}")
             elif (values := tuple(sorted(get.outcome().data))) != self.copy.get(key, ()):
+                if self._is_forgotten(key):
+                    self.excused.append(key)
+                    continue
                 problems.append(
                     f"the consumer has {[value[:24] for value in self.copy.get(key, ())]} for "
                     f"{name}, but the table has {[value[:24] for value in values]}"
                 )
+        # A worker keeps reporting an error while a key of its open batch cannot be read.
+        if not is_idle and not has_corrupt_key:
+            return [f"the consumer of {self.table} never becomes idle: {self._last_error}"]
         return problems
+
+    def _is_corrupt(self, name: str, get: Get[bytes]) -> bool:
+        """Return whether the table itself has no intact replica of a key."""
+        world = self._world
+        if world.atomic is not None and self._is_atomic:
+            has_rotted = "rot" in world.faults and world.atomic.may_have_lost_commits
+            return has_rotted and get.error is not None
+        return world.checks.is_corrupt_everywhere(name)
+
+    def _is_forgotten(self, key: RecordKey) -> bool:
+        index = self._indexes.get(key)
+        if index is None:
+            return False
+        return self.losses.is_forgotten(key, Delivery(index, self._requested_at[index]))
 
     def _run(self, client: SimulatedClient, get: Get[bytes]) -> None:
         client.call_session(lambda session: session.submit(get))
@@ -174,7 +213,7 @@ class SimulatedConsumer:
         """Return every key that the workloads may have written, or that was delivered."""
         world = self._world
         names = {key_name(number, world.plan.keys) for number in range(world.plan.keys)}
-        if any(table.atomic and table.name == self.table for table in world.plan.tables):
+        if self._is_atomic:
             names = {f"{kind}{number}" for kind in "kn" for number in range(world.plan.keys)}
         for write in world.history.writes.values():
             if write.table.name == self.table:
@@ -190,19 +229,39 @@ class FollowWorkload:
         self._world = world
         self.consumers = [SimulatedConsumer(world, table) for table in world.plan.followed]
         self.internal_ids: set[bytes] = set()
+        # By the id of an internal table: its checker, and the method that observes its records.
+        self._observers: dict[
+            bytes, tuple[LostDeliveryChecker, Callable[[Process, bytes, bytes], None]]
+        ] = {}
 
     def learn_tables(self) -> None:
         """Compute the ids of the consumers' internal tables, once the followed tables exist."""
         world = self._world
+        checkers = {consumer.table: consumer.losses for consumer in self.consumers}
         for process in world.running:
             for table in process.node.registry.tables():
                 consumer = ConsumerId(table.id, NAME, 0)
-                for name in (consumer.receipts_table, consumer.lease_table):
-                    self.internal_ids.add(internal_table_id(world.ring.hash_key, name))
+                receipts, lease = (
+                    internal_table_id(world.ring.hash_key, name)
+                    for name in (consumer.receipts_table, consumer.lease_table)
+                )
+                self.internal_ids.update((receipts, lease))
+                if checker := checkers.get(table.name):
+                    self._observers[receipts] = checker, checker.on_receipt
+                    self._observers[lease] = checker, checker.on_lease
 
     def owns(self, key: bytes) -> bool:
         """Return whether an engine key is that of a receipt or a lease, or of a hint for one."""
         return table_id_of(key) in self.internal_ids
+
+    def on_write(self, process: "Process", key: bytes, stored: bytes | None) -> None:
+        """Observe a write of a key for which ``owns`` is true. None stands for its removal."""
+        if key.startswith(SPACE_RECORDS) and table_id_of(key) in self._observers:
+            checker, on_record = self._observers[table_id_of(key)]
+            if stored is None:
+                checker.on_removed(process, key)
+            else:
+                on_record(process, key, stored)
 
     def begin(self, duration: int) -> None:
         self.learn_tables()
@@ -217,24 +276,21 @@ class FollowWorkload:
         world = self._world
         expiring = [table.name for table in world.plan.tables if table.ttl_seconds]
         for consumer in self.consumers:
+            if self._is_table_lost(consumer.table):
+                world.count("followed tables lost with their disks")
+                continue
             problems = consumer.problems(client)
             # A value may have expired between the end of the consumer's run and the comparison.
             for _ in range(EXPIRY_RETRIES if consumer.table in expiring else 0):
                 problems = problems and consumer.problems(client)
-            if not self._may_have_lost_receipts:
-                world.count("copies checked")
-                for problem in problems:
-                    world.fail(f"follow: {problem}")
-            else:
-                world.count(f"copies {'wrong' if problems else 'right'} after loss of data")
+            world.count("copies checked")
+            if consumer.excused:
+                world.count("copies with a delivery that was lost with its replicas")
+            for problem in problems:
+                world.fail(f"follow: {problem}")
 
-    @property
-    def _may_have_lost_receipts(self) -> bool:
-        """Whether all disks that had acknowledged a receipt or a lease may have lost it."""
+    def _is_table_lost(self, table: str) -> bool:
+        """Return whether the table itself was lost, in which case its workers raise an error."""
         world = self._world
-        if world.plan.volatile or world.ring.topology.removals:
-            return True
-        destroyed = sum(machine.destroyed_at >= 0 for machine in world.all_machines.values())
-        # A region that is being added may have a single owner for a partition.
-        tolerated = 0 if world.plan.founds_region else (world.plan.n - 1) // 2
-        return destroyed > tolerated
+        is_known = any(process.node.registry.by_name(table) for process in world.running)
+        return world.may_forget_tables and not is_known
