@@ -26,7 +26,7 @@ def join(cluster: RunningCluster, name: str) -> NodeProcess:
     return node
 
 
-def wait_until_settled(cluster: RunningCluster, *names: str) -> None:
+def wait_until_settled(cluster: RunningCluster, *names: str, timeout_seconds: float = 60) -> None:
     """Wait until exactly these nodes are members, all own partitions, and no
     partition is moving.
     """
@@ -41,7 +41,7 @@ def wait_until_settled(cluster: RunningCluster, *names: str) -> None:
         )
 
     with cluster.connect() as client:
-        wait_until(is_settled, f"the partitions do not get to {', '.join(names)}", 60)
+        wait_until(is_settled, f"the partitions do not get to {', '.join(names)}", timeout_seconds)
 
 
 def kill_planner(cluster: RunningCluster) -> None:

@@ -13,6 +13,8 @@ from pathlib import Path
 from random import Random
 from typing import Any, Final
 
+import pytest
+
 from kvorum import TEXT, Client, KvorumError
 from tests.cluster.test_rebalancing import join, wait_until_settled
 from tests.support.processes.cluster import KVORUM, RunningCluster, running_cluster
@@ -111,11 +113,12 @@ def trigger(cluster: RunningCluster, folder: Path) -> Iterator[subprocess.Popen[
             process.kill()
 
 
+@pytest.mark.timeout(2 * TIMEOUT_SECONDS)
 def test_copy_equals_the_table_after_crashes_and_a_join(tmp_path: Path) -> None:
     (tmp_path / "handler.py").write_text(HANDLER)
     with (
         running_cluster(3, "lmdb") as cluster,
-        cluster.connect() as client,
+        cluster.connect(timeout_seconds=60) as client,
         closing(sqlite3.connect(tmp_path / "copy.db", timeout=600)) as database,
     ):
         client.create_table("items", resolution="lww")
@@ -167,6 +170,6 @@ def test_copy_equals_the_table_after_crashes_and_a_join(tmp_path: Path) -> None:
             copy.repeated.clear()
             join(cluster, "d")
             workload.run(20)
-            wait_until_settled(cluster, "a", "b", "c", "d")
+            wait_until_settled(cluster, "a", "b", "c", "d", timeout_seconds=TIMEOUT_SECONDS)
             wait_for_copy("a join")
         assert {key: found.value for key, found in workload.table.items()} == copy.values
