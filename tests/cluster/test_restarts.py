@@ -10,11 +10,15 @@ from random import Random
 
 import pytest
 
+from kvorum.config import NodeConfig
 from kvorum.model.quorum import DurabilityName
+from kvorum.server.disk.datadir import open_data
 from kvorum.wire.messages import StatusAnswer
+from tests.support.fakes.summaries import assert_summary_matches_records
 from tests.support.processes.broken_node import break_nodes
 from tests.support.processes.cluster import RunningCluster, running_cluster
 from tests.support.processes.writers import Writers
+from tests.support.waiting import wait_until
 
 # A small flush limit makes the nodes flush their write buffers often.
 CONFIG = {"flush_bytes": 100_000, "request_timeout_ms": 2000}
@@ -63,3 +67,28 @@ def kill_nodes_one_at_a_time(cluster: RunningCluster, durability: DurabilityName
             store_ids.append(status.store_id)
     assert not writers.failed, writers.failed[:3]
     writers.check_promises()
+
+
+def test_node_killed_under_load_recovers_its_merkle_leaves_without_reading_all_records() -> None:
+    """The kill can interrupt a flush. The check opens the data directory as the next start does."""
+    with running_cluster(engine="lmdb", config={**CONFIG, "flush_bytes": 10_000}) as cluster:
+        with Writers(cluster, 2) as writers:
+            for _ in range(2):
+                writers.wait_for(150)
+                cluster.kill("c")
+                member = cluster.topology.members[2]
+                data = open_data(cluster.topology, member, cluster.data_dir("c"), "", NodeConfig())
+                try:
+                    assert assert_summary_matches_records(data.store)
+                finally:
+                    data.store.close_abruptly()
+                    data.close(0)
+                cluster.start_again("c")
+                assert not status_of(cluster, "c").leaves_stale
+        cluster.wait_until_ready(whole=True)
+        wait_until(
+            lambda: status_of(cluster, "c").counters["records_scanned"],
+            "c does not verify its records",
+        )
+        assert not status_of(cluster, "c").counters["leaves_mended"]
+        writers.check_promises()

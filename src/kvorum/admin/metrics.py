@@ -124,7 +124,7 @@ GAUGES: Final = (
         "partitions_unlisted",
         "partitions_unlisted",
         "partitions in which some tombstones (delete markers) are not yet queued for removal, "
-        "because the queue was full",
+        "because the queue was full, or because the node has not searched them since a crash",
     ),
     Gauge(
         "partitions_not_ready",

@@ -29,6 +29,8 @@ KEY_ENGINE: Final = b"\0\0engine"
 # The value is the node's start count and a write-ahead log position (u64 each). All writes up to
 # that position have been flushed to the engine.
 KEY_FLUSHED: Final = b"\0\0moved"
+# The header of the summary of all records, and the prefix of its blocks (``storage/summary.py``).
+KEY_SUMMARY: Final = b"\0\0summary"
 
 # Keys of the protocol. ``KEY_*`` are single keys, and ``SPACE_*`` are prefixes that are followed by
 # a number or an id.

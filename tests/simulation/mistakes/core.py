@@ -41,6 +41,7 @@ from kvorum.protocol.replicas.catch_up import CatchUp
 from kvorum.protocol.replicas.merge_remote import Merger
 from kvorum.protocol.replicas.reap_generations import ReapGenerations
 from kvorum.protocol.replicas.record_store import RecordStore
+from kvorum.protocol.replicas.record_summary import update_summary
 from kvorum.protocol.replicas.table_positions import TablePositions
 from kvorum.protocol.requests import get, put_replication
 from kvorum.protocol.requests.admission import Requests
@@ -416,7 +417,17 @@ def skips_the_merkle_update_in_a_merge(patch: Patch) -> None:
 
 @caught_by("unhealed")
 def trusts_merkle_leaves_after_a_crash(patch: Patch) -> None:
+    """A node that finds no stored leaves does not recompute them."""
     patch.setattr(MerkleTrees, "mark_all_stale", lambda trees: None)
+
+
+@caught_by("unhealed")
+def recovers_merkle_leaves_without_the_latest_writes(patch: Patch) -> None:
+    """The leaves from the last flush are used as they are, although the log has later writes."""
+    patch.setattr(
+        "kvorum.simulator.runtime.machine.update_summary",
+        lambda summary, changes: update_summary(summary, iter(())),
+    )
 
 
 @caught_by("unhealed")

@@ -29,6 +29,7 @@ from kvorum.protocol.node import Node
 from kvorum.protocol.replicas.catch_up import CatchUp
 from kvorum.protocol.replicas.partition_state import Partitions
 from kvorum.protocol.replicas.record_store import RecordStore
+from kvorum.protocol.replicas.record_summary import update_summary
 from kvorum.simulator.runtime.disk import Disk
 from kvorum.storage.engines.memory import DurableMemoryEngine, MemoryEngine
 from kvorum.storage.flush import drain, sync_now
@@ -381,6 +382,7 @@ class OneNode:
             member_id=self.me,
             member_name=member.name,
             draw=self.env.draw,
+            update_summary=update_summary,
         )
 
     def restart(self, clean: bool = True) -> "OneNode":

@@ -58,7 +58,7 @@ class TombstoneReaper(Feature):
     def on_checkpoint(self) -> None:
         # Mark the partitions with unfinished tombstone scans as due, so that the scans run again
         # when the node restarts.
-        self._core.records.due.update(dict.fromkeys(self.scan.scanners, NOW))
+        self._core.records.due.update(dict.fromkeys(self.scan.unfinished(), NOW))
 
     @override
     def describe(self, status: StatusAnswer) -> None:

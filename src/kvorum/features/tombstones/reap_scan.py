@@ -93,10 +93,23 @@ class ReapScan(Task):
             and (due == NOW or self._core.env.now >= self._paused_until.get(partition, 0))
         )
 
+    def unfinished(self) -> list[int]:
+        """Return the partitions that are being scanned, or that await a scan after a crash.
+
+        After a crash, the scrub's verification pass finds the removable records.
+        """
+        core = self._core
+        return [*self.scanners] + [
+            partition
+            for partition in core.scrub.unverified_partitions()
+            if core.partitions.role_in(partition) >= ReplicaRole.PENDING
+        ]
+
     @property
     def unlisted(self) -> int:
         """The number of partitions that may have removable records that no scan has listed yet."""
-        return len(self.scanners) + sum(at == NOW for at in self._core.records.due.values())
+        due_now = [partition for partition, at in self._core.records.due.items() if at == NOW]
+        return len({*self.unfinished(), *due_now})
 
     def _next(self) -> int:
         """Return a partition whose scan can continue, or -1 if there is none."""

@@ -1,10 +1,16 @@
 """Recomputes the leaves of the Merkle trees, and verifies every record on the way.
 
-Writes keep the leaves up to date (``model/merkle.py``), and a clean shutdown saves them in the
-checkpoint. After a crash they are unknown, so a background task reads all records and recomputes
-them while writes continue. The task then keeps running as a slow **scrub**: once per
+Writes keep the leaves up to date (``model/merkle.py``). A clean shutdown saves them in the
+checkpoint, and after a crash they come from the summary that is stored with each flush
+(``record_summary.py``). If there is neither, all leaves are stale, and a background task recomputes
+them from the records while writes continue. The task also runs as a slow **scrub**: once per
 ``scrub_interval_s`` it reads every record, verifies its checksum, and corrects and reports any
-wrong leaf.
+wrong leaf. A partition with a wrong leaf must catch up again, because the leaf may have hidden a
+difference from the other owners.
+
+After a crash, the scrub makes one **verification pass** over all records without pausing. The pass
+checks the recovered leaves, finds records that the crash has damaged, and finds the tombstones and
+expiring values, which the summary does not list. Reads and anti-entropy do not wait for it.
 
 A damaged record marks its leaf as stale. Once the leaf has been recomputed without that record, it
 differs from the other owners' leaves, so anti-entropy fetches the record from them.
@@ -14,15 +20,18 @@ The same scan rebuilds the table statistics if they are unknown (``table_stats.p
 
 from typing import Final
 
-from kvorum.model.key_hashing import SPACE_RECORDS
+from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.merkle import LEAF_BYTES, LEAVES, NO_LEAF, MerkleTrees, leaf_of, leaf_start
 from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import RECORD_READ, BackgroundScheduler, Task
+from kvorum.protocol.replicas.catch_up import CatchUp
 from kvorum.protocol.replicas.record_store import RecordStore
+from kvorum.protocol.replicas.record_summary import is_complete, load_summary, summarize
 from kvorum.protocol.replicas.scanner import ROWS_MAX, Scanner
 from kvorum.protocol.replicas.table_stats import EncodedTableStats
 from kvorum.protocol.shared_state import SharedState
 from kvorum.storage.engine import EngineFailed
+from kvorum.storage.summary import Summary
 
 # Maximum number of Merkle tree leaves that are recomputed in one step. In a small store, most
 # leaves are empty.
@@ -32,6 +41,9 @@ STEP_LEAVES: Final = 4_096
 SCRUB_LEAVES: Final = 64
 # Scanning 2**8 = 256 empty Merkle tree leaves costs one unit of background work.
 LEAVES_SHIFT: Final = 8
+# The verification pass leaves the background budget to catching up, but for at most this long after
+# the start, because catching up cannot finish while another owner is down.
+VERIFICATION_DELAY_MAX_US: Final = 10_000_000
 
 
 class Scrub(Task):
@@ -39,12 +51,16 @@ class Scrub(Task):
 
     __slots__ = (
         "_background",
+        "_catch_up",
+        "_is_summary_outdated",
         "_pause_us",
         "_quarantines",
         "_records",
         "_scanner",
         "_scrub_at",
         "_shared",
+        "_verified_to",
+        "_verify_by",
         "trees",
     )
 
@@ -52,15 +68,20 @@ class Scrub(Task):
         self,
         shared: SharedState,
         records: RecordStore,
+        catch_up: CatchUp,
         background: BackgroundScheduler,
         leaves: bytes,
         inventory: list[EncodedTableStats] | None,
     ) -> None:
-        """Load the Merkle leaves and table statistics from the checkpoint, or rebuild them."""
+        """Load the Merkle leaves and table statistics from the checkpoint or the summary.
+
+        If both lack them, start to rebuild them.
+        """
         self._shared = shared
         self._records = records
         self._background = background
-        store, records = shared.store, records
+        self._catch_up = catch_up
+        store = shared.store
         self._pause_us = max(
             shared.config.scrub_interval_s * 1_000_000 * SCRUB_LEAVES // LEAVES, 1_000
         )
@@ -72,25 +93,71 @@ class Scrub(Task):
         self._scrub_at = 0
         self._scanner = Scanner(store)
         self.trees: MerkleTrees = records.trees
+        # The Merkle leaf at which the verification pass continues, or ``LEAVES`` if it is done.
+        self._verified_to = LEAVES
+        self._verify_by = shared.env.now + VERIFICATION_DELAY_MAX_US
+        # Whether the stored summary lacks leaves or statistics, or has a leaf that proved wrong.
+        self._is_summary_outdated = False
+        if store.summaries is not None:
+            store.summaries.source = self._summarize
+            if store.start_count > 1:
+                self._load(leaves, inventory, store.summary)
+        shared.timers.at(shared.env.now + self._pause_us, self.on_timer)
+
+    def _load(
+        self, leaves: bytes, inventory: list[EncodedTableStats] | None, summary: Summary | None
+    ) -> None:
+        table_stats = self._records.table_stats
+        self._is_summary_outdated = summary is None or not is_complete(summary)
         if len(leaves) == LEAVES * LEAF_BYTES:
             self.trees.load(leaves)
-        elif store.start_count > 1 and not store.volatile:
-            self.trees.mark_all_stale()
-            inventory = None
-            background.wake(self)
-        if inventory is not None:
-            records.table_stats.load(inventory)
-        elif store.start_count > 1 and not store.volatile:
-            records.table_stats.reset_all()
-            background.wake(self)
-        shared.timers.at(shared.env.now + self._pause_us, self.on_timer)
+            if inventory is not None:
+                table_stats.load(inventory)
+            else:
+                table_stats.reset_all()
+        else:
+            self._verified_to = 0
+            if summary is not None:
+                load_summary(summary, self.trees, table_stats)
+            else:
+                self.trees.mark_all_stale()
+                table_stats.reset_all()
+        if self._verified_to < LEAVES or table_stats.is_partial:
+            self._background.wake(self)
+
+    def _summarize(self) -> Summary:
+        """Return the summary that the next flush stores."""
+        self._mark_damaged_leaves()
+        summary = summarize(self.trees, self._records.table_stats)
+        self._is_summary_outdated = not is_complete(summary)
+        return summary
+
+    def unverified_partitions(self) -> range:
+        """Return the partitions in which the verification pass has yet to look for tombstones."""
+        ring = self._shared.ring
+        return range(self._verified_to >> ring.shift, ring.partitions)
 
     def encoded(self) -> bytes:
         """Return the Merkle leaves for the checkpoint, or empty bytes if any must be recomputed."""
         return bytes(self.trees.encoded(0, LEAVES)) if not self.trees.stale_count else b""
 
+    def on_probe_interval(self) -> None:
+        """Look for newly damaged records, and resume the work that was waiting."""
+        self.check_quarantine()
+        if self._may_verify:
+            self._background.wake(self)
+        is_known = not self.trees.stale_count and self._records.table_stats.is_exact
+        if self._is_summary_outdated and is_known:
+            # A node with few writes might not flush for days, and a crash would repeat the rebuild.
+            self._shared.store.buffer.flush_requested = True
+
     def check_quarantine(self) -> None:
         """Schedule the recomputation of the Merkle leaves that contain newly damaged records."""
+        self._mark_damaged_leaves()
+        if self.trees.stale_count:
+            self._background.wake(self)
+
+    def _mark_damaged_leaves(self) -> None:
         buffer = self._shared.store.buffer
         new = buffer.quarantine_count - self._quarantines
         if new:
@@ -103,8 +170,13 @@ class Scrub(Task):
                 if key[:1] == SPACE_RECORDS:
                     self._records.table_stats.on_damaged(key)
                     self.trees.mark_stale(leaf_of(key))
-        if self.trees.stale_count:
-            self._background.wake(self)
+
+    @property
+    def _may_verify(self) -> bool:
+        """Whether the verification pass is unfinished, and need not wait for catching up."""
+        return self._verified_to < LEAVES and (
+            not self._catch_up.count or self._shared.env.now >= self._verify_by
+        )
 
     def on_timer(self) -> None:
         """Start verifying the records in the next block of Merkle tree leaves.
@@ -138,6 +210,8 @@ class Scrub(Task):
                 self._begin(stale, known if known >= 0 else LEAVES)
             elif inventory.is_partial:
                 self._begin(leaf_of(inventory.counted_to + b"\0\0"), LEAVES)
+            elif self._may_verify:
+                self._begin(self._verified_to, LEAVES)
             else:
                 return 0
         first, start = self._leaf, scanner.at
@@ -154,8 +228,15 @@ class Scrub(Task):
             self.check_quarantine()
             scanner.stop()
             return scanner.cost
-        wrong = trees.add_scanned(rows, scanner.at) + inventory.scanned(rows, start, scanner.at)
+        wrong = trees.add_scanned(rows, scanner.at)
+        reached = LEAVES if scanner.at >= SPACE_HINTS else self._leaf
+        if first <= self._verified_to < reached:
+            self._verified_to = reached
         if wrong:
+            self._on_wrong_leaves(first, reached)
+        wrong += inventory.scanned(rows, start, scanner.at)
+        if wrong:
+            self._is_summary_outdated = shared.store.summaries is not None
             shared.env.counters.leaves_mended += wrong
             shared.env.report("leaves_mended", count=wrong, first_leaf=first)
         track = self._records.track_for_reaping
@@ -164,6 +245,14 @@ class Scrub(Task):
         shared.env.counters.records_scanned += len(rows)
         settled = (LEAVES if scanner.done else self._leaf) - first
         return scanner.cost + (min(settled, STEP_LEAVES) >> LEAVES_SHIFT)
+
+    def _on_wrong_leaves(self, first: int, end: int) -> None:
+        """Repeat the work that relied on a range of leaves, of which some were wrong."""
+        shift = self._shared.ring.shift
+        for partition in range(first >> shift, (end - 1 >> shift) + 1):
+            self._catch_up.on_record_lost(partition)
+        # A change that the leaves have missed is probably missing from the counts too.
+        self._records.table_stats.is_estimate = True
 
     @property
     def _leaf(self) -> int:

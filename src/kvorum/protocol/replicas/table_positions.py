@@ -63,15 +63,20 @@ class TablePositions:
         self._prefixes = _swapped(array("I", noted))
         # Length of the sorted, duplicate-free part of the array. New ring positions are appended
         # after that part.
-        self._sorted_count = len(self._prefixes)
+        self._sorted_count = 0
         # For a large table, one bit for each Merkle leaf that might contain records of the table.
         # The bitmap is empty while positions are tracked individually.
         self._leaves = bytearray(leaves)
         self._last = -1  # The prefix (upper 32 bits) of the ring position that was added last.
 
-    def encoded(self) -> tuple[bytes, bytes]:
-        """Return the prefixes (32 bits each) and the bitmap of leaves. One of the two is empty."""
-        self._sort()
+    def encoded(self, sort: bool = True) -> tuple[bytes, bytes]:
+        """Return the prefixes (32 bits each) and the bitmap of leaves. One of the two is empty.
+
+        Earlier releases can load only sorted prefixes. Without ``sort``, new prefixes stay at the
+        end, so that successive results have a common beginning.
+        """
+        if sort:
+            self._sort()
         return _swapped(self._prefixes[:]).tobytes(), bytes(self._leaves)
 
     @property

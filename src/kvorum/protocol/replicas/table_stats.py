@@ -3,10 +3,10 @@
 Every write updates the statistics. A table's size is therefore known without a scan, and the cost
 of listing a table depends on its own size rather than on the size of the store.
 
-A clean shutdown saves the statistics in the checkpoint. If they are unknown, for example after a
-crash, the task that recomputes the Merkle trees rebuilds them. During the rebuild, only the records
-below ``counted_to`` have been counted, and only writes below that key change the counts. Likewise,
-any position at or after ``found_to`` may hold records of any table.
+Every flush stores the statistics (``record_summary.py``), and so does a clean shutdown. If they are
+unknown after a restart, the task that recomputes the Merkle trees rebuilds them. During the
+rebuild, only the records below ``counted_to`` have been counted, and only writes below that key
+change the counts. Likewise, any position at or after ``found_to`` may hold records of any table.
 """
 
 from typing import Final
@@ -232,12 +232,20 @@ class TableStatsIndex:
 
     # Checkpoints.
 
-    def encoded(self) -> list[EncodedTableStats] | None:
-        """Return the statistics for the checkpoint, or None if they must be rebuilt."""
-        if self.is_estimate or self.is_partial or self.found_to < SPACE_HINTS:
+    @property
+    def is_exact(self) -> bool:
+        """Whether the counts and positions of all tables are known, and are not estimates."""
+        return not self.is_estimate and not self.is_partial and self.found_to >= SPACE_HINTS
+
+    def encoded(self, sort: bool = True) -> list[EncodedTableStats] | None:
+        """Return the statistics for the checkpoint, or None if they must be rebuilt.
+
+        See ``TablePositions.encoded`` for ``sort``.
+        """
+        if not self.is_exact:
             return None
         return [
-            (table_id, *self.of(table_id), *stats.positions.encoded())
+            (table_id, *self.of(table_id), *stats.positions.encoded(sort))
             for table_id, stats in self._tables.items()
             if not stats.positions.is_empty
         ]
@@ -247,6 +255,8 @@ class TableStatsIndex:
         for table_id, records, size, noted, leaves in encoded:
             stats = self._tables[table_id] = _TableStats()
             stats.records, stats.bytes = records, size
+            # The number of tombstones is not saved. That only makes table scans seek less often.
+            self._entries += records
             stats.positions = TablePositions(noted, leaves)
 
 

@@ -16,6 +16,7 @@ from kvorum.config import NodeConfig
 from kvorum.errors import KvorumError, NotNow, SettingsInvalid
 from kvorum.model.cluster.topology import Member, Topology, encode_topology
 from kvorum.operating_system import has_file_open, sync_directory
+from kvorum.protocol.replicas.record_summary import update_summary
 from kvorum.server.crash_marker import CrashMarker
 from kvorum.server.disk.engine_registry import VOLATILE, find_engine, open_engine
 from kvorum.server.disk.filesystem import (
@@ -264,6 +265,7 @@ def _open(
         draw=os.urandom,
         freeze_bytes=min(config.flush_bytes, config.overlay_bytes_max // 2),
         limit_bytes=config.overlay_bytes_max,
+        update_summary=update_summary,
     )
 
 

@@ -15,6 +15,7 @@ from kvorum.model.key_hashing import SPACE_RECORDS
 from kvorum.model.keyspace import BEYOND_HINTS, SPACE_LOG
 from kvorum.overrides import override
 from kvorum.protocol.replicas.catch_up import mark_first_store
+from kvorum.protocol.replicas.record_summary import update_summary
 from kvorum.protocol.topology.sync import newest_topology
 from kvorum.simulator.runtime.disk import Disk
 from kvorum.simulator.runtime.fault_points import SimulatedFaults
@@ -32,6 +33,9 @@ if TYPE_CHECKING:
 EPOCH: Final = 1_767_225_600_000_000
 START_RETRY_US: Final = 300_000  # Delay before a failed start is retried.
 UNLIMITED_BYTES: Final = 1 << 40
+# One in this many starts ignores the stored summary of the records, as an earlier release does, so
+# that the node must recompute its Merkle leaves.
+SUMMARY_LOSS_PERIOD: Final = 4
 
 
 class SimulatedEngine(DurableMemoryEngine):
@@ -109,6 +113,7 @@ class Machine:
         self.should_run = (
             True  # Whether the node is meant to run, and so is restarted after it dies.
         )
+        self._start_attempts = 0
         self.has_left = False  # Whether the member has been decommissioned.
         self.is_declared_lost = False  # Whether the member's region has been declared lost.
         self.paused = False
@@ -185,6 +190,8 @@ class Machine:
         world.network.power_on(self.member)
         if self.volatile:
             self.engine = MemoryEngine()
+        self._start_attempts += 1
+        keeps_summary = (self._start_attempts + self.member) % SUMMARY_LOSS_PERIOD != 0
         try:
             store = open_store(
                 None if self.volatile else self.disk,
@@ -196,6 +203,7 @@ class Machine:
                 freeze_bytes=plan.freeze_bytes,
                 limit_bytes=plan.limit_bytes,
                 faults=self.faults,
+                update_summary=update_summary if keeps_summary else None,
             )
         except OSError as error:
             self.tell(f"cannot start: {error}")

@@ -1,15 +1,20 @@
-"""Tests that Merkle leaves are recomputed after a crash, after corruption, and periodically."""
+"""Tests that Merkle leaves are recovered after a crash, recomputed if stale, and verified."""
+
+from typing import Any
 
 import pytest
 
 from kvorum.config import NodeConfig
 from kvorum.model.key_hashing import SPACE_HINTS
+from kvorum.model.keyspace import KEY_SUMMARY
 from kvorum.model.merkle import LEAF_BYTES, LEAVES, MerkleTrees, leaf_of
 from kvorum.model.records.record import first_record
 from kvorum.protocol.background_scheduler import STEP_UNITS_MAX
-from kvorum.protocol.replicas.scrub import STEP_LEAVES, Scrub
+from kvorum.protocol.replicas.record_store import NOW
+from kvorum.protocol.replicas.scrub import STEP_LEAVES, VERIFICATION_DELAY_MAX_US, Scrub
 from kvorum.storage import write_buffer
-from kvorum.storage.engine import EngineFailed
+from kvorum.storage.engine import EngineFailed, Rows
+from kvorum.storage.flush import drain
 from tests.support.fakes.recording import OneNode
 from tests.support.records import dot, value
 
@@ -38,8 +43,10 @@ class ScrubScenario:
         """Whether all leaves are up to date and match the stored records."""
         return not self.trees.stale_count and bytes(self.trees.encoded(0, LEAVES)) == self.leaves
 
-    def crash_and_restart(self) -> "ScrubScenario":
+    def crash_and_restart(self, has_summary: bool = True) -> "ScrubScenario":
         self.harness.sync()
+        if not has_summary:
+            self.harness.engine.commit([], [KEY_SUMMARY], [])
         self.harness.restart(clean=False)
         return self
 
@@ -65,7 +72,103 @@ def test_checkpoint_with_wrong_number_of_leaves_is_ignored() -> None:
     scenario.harness.sync()
     assert scenario.harness.store.close_clean(0, b"\x92\xc4\x03abc\xc4\x00")
     scenario.harness.start()
+    assert scenario.leaves_are_correct, "the leaves come from the summary"
+    assert scenario.scrub.unverified_partitions()
+
+
+@pytest.mark.parametrize("records", [20, 400])
+def test_restart_after_a_crash_reads_only_the_records_that_recent_writes_replaced(
+    records: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    scenario = ScrubScenario(records)
+    assert drain(scenario.harness.store.buffer)
+    recent = scenario.harness.hold(b"k3")
+    scenario.leaves = bytes(scenario.trees.encoded(0, LEAVES))
+    engine, read = type(scenario.harness.engine), []
+    get, scan = engine.get, engine.scan
+
+    def watched_scan(*arguments: Any) -> Rows:
+        rows = scan(*arguments)
+        read.extend(key for key, _ in rows)
+        return rows
+
+    monkeypatch.setattr(engine, "get", lambda self, key: read.append(key) or get(self, key))
+    monkeypatch.setattr(engine, "scan", watched_scan)
+    scenario.crash_and_restart()
+    assert [key for key in read if key in scenario.keys] == [recent]
+    assert scenario.leaves_are_correct
+    assert scenario.harness.node.records.table_stats.records == records
+
+
+def test_rebuilt_leaves_are_stored_even_if_the_node_receives_no_writes() -> None:
+    scenario = ScrubScenario().crash_and_restart(has_summary=False)
     assert scenario.trees.stale_count == LEAVES
+    buffer = scenario.harness.store.buffer
+    assert drain(buffer)
+    scenario.harness.advance(3 * SECOND)
+    assert buffer.wants_freeze
+    assert drain(buffer)
+    scenario.harness.advance(3 * SECOND)
+    assert not buffer.wants_freeze, "one flush is enough"
+    assert scenario.crash_and_restart().leaves_are_correct
+
+
+def test_leaf_of_a_damaged_record_is_still_stale_after_a_crash() -> None:
+    scenario = ScrubScenario()
+    scenario.harness.damage(scenario.keys[0])
+    assert scenario.harness.store.get(scenario.keys[0]) == b""
+    scenario.harness.hold(b"another key")
+    assert drain(scenario.harness.store.buffer)
+    scenario.crash_and_restart()
+    assert scenario.trees.stale_count == 1
+    assert scenario.trees.stale[leaf_of(scenario.keys[0])]
+
+
+# The verification pass after a crash.
+
+
+def test_partition_catches_up_again_if_the_recovered_leaves_hid_a_lost_record() -> None:
+    scenario = ScrubScenario()
+    harness, lost = scenario.harness, scenario.keys[7]
+    assert drain(harness.store.buffer)
+    harness.engine.commit([], [lost], [])
+    assert scenario.crash_and_restart().leaves_are_correct, "nothing reveals the loss yet"
+    assert not harness.node.catch_up.count
+    harness.advance(SECOND)
+    assert harness.env.counters.leaves_mended == 1
+    assert not scenario.trees.leaves[leaf_of(lost)]
+    assert harness.node.partitions.behind[harness.ring.partition_of_engine_key(lost)]
+    assert harness.node.records.table_stats.is_estimate
+
+
+def test_verification_waits_for_catching_up_but_not_for_long() -> None:
+    scenario = ScrubScenario().crash_and_restart()
+    harness = scenario.harness
+    harness.node.catch_up.await_all()
+    harness.advance(VERIFICATION_DELAY_MAX_US - SECOND)
+    assert harness.env.counters.records_scanned == 0
+    assert harness.node.status(1).partitions_unlisted == harness.ring.partitions
+    harness.advance(4 * SECOND)
+    assert harness.env.counters.records_scanned == len(scenario.keys)
+    assert harness.node.status(1).partitions_unlisted == 0
+    assert not harness.node.background.busy
+
+
+@pytest.mark.parametrize("is_interrupted", [False, True])
+def test_tombstones_are_found_after_a_crash(is_interrupted: bool) -> None:
+    """A clean shutdown must not forget that the verification pass was unfinished."""
+    harness = OneNode()
+    key = harness.hold(b"deleted", first_record(value(dot(8, 1), tombstone=True)))
+    harness.sync()
+    harness.restart(clean=False)
+    if is_interrupted:
+        harness.sync()
+        harness.restart(clean=True)
+        assert harness.node.records.due[harness.ring.partition_of_engine_key(key)] == NOW
+    else:
+        assert not harness.node.records.candidate_count
+        harness.advance(SECOND // 2)
+        assert harness.node.records.candidate_count == 1
 
 
 # Corruption and engine failures.
@@ -85,7 +188,8 @@ def test_corrupt_hint_does_not_make_a_merkle_leaf_stale() -> None:
 def test_scrub_waits_for_next_timer_after_an_engine_failure(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    scenario = ScrubScenario(config=NodeConfig(scrub_interval_s=1_024)).crash_and_restart()
+    scenario = ScrubScenario(config=NodeConfig(scrub_interval_s=1_024))
+    scenario.crash_and_restart(has_summary=False)
     attempts = scenario.fail_reads(monkeypatch)
     assert scenario.scrub.work_for(STEP_UNITS_MAX) == 0
     assert attempts

@@ -3,6 +3,7 @@
 from random import Random
 
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS, TABLE_ID_OFFSET
+from kvorum.model.keyspace import KEY_SUMMARY
 from kvorum.model.records.record import first_record
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.model.tables import DEFAULT_TABLE_ID
@@ -47,12 +48,14 @@ def actual_sizes(harness: OneNode) -> list[tuple[int, int]]:
 def test_table_sizes_stay_correct_under_random_writes_and_crashes() -> None:
     random = Random(1)
     harness = OneNode()
-    for clean in (True, False, True):
+    for clean, has_summary in ((True, True), (False, True), (False, False), (True, True)):
         write(harness, random)
         assert tracked_sizes(harness) == actual_sizes(harness)
         harness.sync()
+        if not has_summary:
+            harness.engine.commit([], [KEY_SUMMARY], [])
         harness.restart(clean)
-        if not clean:
+        if not has_summary:
             assert tracked_sizes(harness) != actual_sizes(harness)
             while harness.node.scrub.work_for(STEP):
                 # These writes land both before and after the position of the scan.

@@ -1,0 +1,100 @@
+"""The Merkle leaves and table statistics, as the summary that is stored with each flush.
+
+``storage/summary.py`` stores the summary, and after a restart supplies the writes that are newer.
+This module defines the summary's sections, and applies those writes to it in the same way as
+``RecordStore`` did before the restart. docs/reference/storage.md describes the format.
+
+The summary also records what is unknown. A leaf that was stale is stale again after the restart,
+and statistics that were incomplete or only estimated are rebuilt (``scrub.py``).
+"""
+
+import struct
+from typing import Final
+
+import msgspec
+
+from kvorum.model.key_hashing import SPACE_HINTS
+from kvorum.model.merkle import EMPTY_LEAVES, LEAVES, NO_LEAF, MerkleTrees, leaf_of, leaf_start
+from kvorum.protocol.replicas.table_stats import TableStatsIndex
+from kvorum.storage.summary import Changes, RangeDrop, Summary
+
+LEAF_HASHES: Final = b"leaves"
+STALE_LEAVES: Final = b"stale"
+TABLE_COUNTS: Final = b"tables"
+# A table id follows each of the next two names. The positions of each table are a section of their
+# own, so that the growth of one table does not shift the blocks of all others.
+TABLE_PREFIXES: Final = b"prefixes/"
+TABLE_BITMAP: Final = b"bitmap/"
+
+# The id, record count and size of each table, or None if the statistics are unknown.
+_decode_counts: Final = msgspec.msgpack.Decoder(list[tuple[bytes, int, int]] | None).decode
+
+
+def summarize(trees: MerkleTrees, table_stats: TableStatsIndex) -> Summary:
+    """Return the summary of a store that has these Merkle leaves and table statistics."""
+    summary = {LEAF_HASHES: bytes(trees.encoded(0, LEAVES))}
+    if trees.stale_count:
+        summary[STALE_LEAVES] = bytes(trees.stale)
+    tables = table_stats.encoded(sort=False)
+    counts = None if tables is None else [table[:3] for table in tables]
+    summary[TABLE_COUNTS] = msgspec.msgpack.encode(counts)
+    for table_id, _, _, prefixes, bitmap in tables or []:
+        summary[(TABLE_BITMAP if bitmap else TABLE_PREFIXES) + table_id] = bitmap or prefixes
+    return summary
+
+
+def load_summary(summary: Summary, trees: MerkleTrees, table_stats: TableStatsIndex) -> None:
+    """Load a summary into new Merkle trees and table statistics."""
+    trees.load(summary.get(LEAF_HASHES, EMPTY_LEAVES))
+    for leaf, is_stale in enumerate(summary.get(STALE_LEAVES, b"")):
+        if is_stale:
+            trees.mark_stale(leaf)
+    counts = _decode_counts(summary[TABLE_COUNTS]) if summary else []
+    if counts is None:
+        table_stats.reset_all()
+        return
+    for table_id, records, size in counts:
+        prefixes = summary.get(TABLE_PREFIXES + table_id, b"")
+        bitmap = summary.get(TABLE_BITMAP + table_id, b"")
+        table_stats.load([(table_id, records, size, prefixes, bitmap)])
+
+
+def is_complete(summary: Summary) -> bool:
+    """Return whether a summary has all leaves and statistics, so that none must be rebuilt."""
+    return STALE_LEAVES not in summary and _decode_counts(summary[TABLE_COUNTS]) is not None
+
+
+def update_summary(summary: Summary, changes: Changes) -> Summary | None:
+    """Return the summary of a store after some changes to its records.
+
+    Returns None if a record is malformed, because that must not prevent the store from opening.
+    """
+    trees, table_stats = MerkleTrees(), TableStatsIndex()
+    load_summary(summary, trees, table_stats)
+    for change in changes:
+        if isinstance(change, RangeDrop):
+            _drop(change, trees, table_stats)
+            continue
+        try:
+            trees.change(*change)
+            table_stats.change(*change)
+        except (IndexError, struct.error):
+            return None
+    return summarize(trees, table_stats)
+
+
+def _drop(drop: RangeDrop, trees: MerkleTrees, table_stats: TableStatsIndex) -> None:
+    first = leaf_of(drop.lo + b"\0\0")
+    end = LEAVES if drop.hi >= SPACE_HINTS else leaf_of(drop.hi + b"\0\0")
+    # A partition consists of entire leaves. Any other range may leave records in its outer leaves.
+    if drop.lo > leaf_start(first):
+        trees.mark_stale(first)
+        table_stats.is_estimate = True
+        first += 1
+    if drop.hi > leaf_start(end):
+        trees.mark_stale(end)
+        table_stats.is_estimate = True
+    if first < end:
+        if any(trees.leaves[first:end]) or trees.first_stale(first, end) != NO_LEAF:
+            table_stats.is_estimate = True  # The dropped records cannot be subtracted.
+        trees.clear(first, end)

@@ -1,0 +1,238 @@
+"""Stores a summary of all records with each flush, so that a restart need not read the records.
+
+The **summary** consists of named sections of bytes, whose meaning only the protocol knows
+(``protocol/replicas/record_summary.py``). It describes the records at one position of the
+write-ahead log (WAL), namely the end of the memtable that was frozen last.
+
+**The summary is committed before the memtable's first chunk.** A flush consists of several commits,
+so a crash can leave any part of it in the engine. With this order, the engine never has a write
+that is newer than the summary. Replaying the WAL up to the summary's position therefore yields
+exactly the records that the summary describes. For each later entry, the store can still read the
+record that the entry replaces, which is what an update of the summary needs.
+
+**A summary is valid only for the start that directly follows the one that wrote it.** It names the
+nonce of its start, and every release replaces that nonce in the identity file before it writes to
+the engine. So if an earlier release, which does not update the summary, has opened the store in
+between, the summary is ignored. Each start commits the updated summary under its own nonce.
+
+Sections are stored in blocks, and a flush writes only the blocks that have changed.
+"""
+
+from collections.abc import Callable, Iterator
+from typing import Final, NamedTuple
+
+import msgspec
+from xxhash import xxh3_64
+
+from kvorum.model.keyspace import KEY_SUMMARY, SPACE_HINTS, SPACE_RECORDS
+from kvorum.storage.engine import Commit, Engine, EngineFailed, EngineFull, Ranges, Rows
+from kvorum.storage.wal_replay import DROP, PUT
+from kvorum.storage.write_buffer import WriteBuffer, add_checksum, strip_checksum
+
+FORMAT: Final = 1
+# Smaller blocks would reduce the bytes that a small flush writes, but would add rows to a large
+# flush, which changes nearly all blocks.
+BLOCK_BYTES: Final = 1024
+# The header and all blocks have keys from ``KEY_SUMMARY`` up to this key.
+BEYOND_SUMMARY: Final = KEY_SUMMARY + b"\xff"
+SCAN_ROWS: Final = 1024
+_ZEROS: Final = bytes(BLOCK_BYTES)
+
+# The sections by name. A summary without sections describes a store without records.
+Summary = dict[bytes, bytes]
+
+
+class RecordChange(NamedTuple):
+    """A put or delete of a record. None means no record, and ``b""`` an unreadable record."""
+
+    key: bytes
+    old: bytes | None
+    new: bytes | None
+
+
+class RangeDrop(NamedTuple):
+    """The removal of all records with ``lo <= key < hi``."""
+
+    lo: bytes
+    hi: bytes
+
+
+Changes = Iterator[RecordChange | RangeDrop]
+# A function that applies changes to a summary, and returns None if the result is unknown.
+UpdateSummary = Callable[[Summary, Changes], Summary | None]
+
+
+class _Header(msgspec.Struct, array_like=True):
+    format: int
+    nonce: bytes  # The nonce of the start that wrote the summary.
+    position: int
+    sections: list[tuple[bytes, int]]  # The name and length of each section.
+    digest: int  # A hash of all sections, which reveals a missing or outdated block.
+
+
+class SummaryWriter:
+    """Turns each new summary into a commit that contains only the changed blocks."""
+
+    __slots__ = ("_nonce", "_stored", "block_count", "source")
+
+    def __init__(self, nonce: bytes, stored: Summary | None) -> None:
+        """``stored`` is the summary in the engine, or None if the engine has no valid one."""
+        self._nonce = nonce
+        self._stored = stored
+        # The number of blocks in the engine.
+        self.block_count = sum(len(_blocks(content)) for content in (stored or {}).values())
+        # Returns the current summary. It is set by the component that observes all writes. Without
+        # a source, the next flush removes the stored summary.
+        self.source: Callable[[], Summary] | None = None
+
+    def on_open(self, engine: Engine, summary: Summary | None, position: int) -> None:
+        """Store the summary under this start's nonce, before the replayed entries are flushed.
+
+        If the summary is unknown or cannot be stored, the engine keeps the header of an earlier
+        start, which no later start accepts.
+        """
+        if summary is None:
+            self._forget()
+            return
+        try:
+            engine.commit(*self._commit_for(summary, position))
+        except EngineFull:
+            self._forget()
+
+    def on_freeze(self, position: int) -> Commit | None:
+        """Return the commit that must precede the flush of all writes up to ``position``."""
+        if self.source is not None:
+            return self._commit_for(self.source(), position)
+        if self._stored is None:
+            return None
+        self._forget()
+        return [(KEY_SUMMARY, BEYOND_SUMMARY)], [], []
+
+    def _commit_for(self, summary: Summary, position: int) -> Commit:
+        """Return the commit that stores a summary, and assume that it will be applied."""
+        drops: Ranges = [(KEY_SUMMARY, BEYOND_SUMMARY)] if self._stored is None else []
+        stored = self._stored or {}
+        deletes: list[bytes] = []
+        puts: Rows = []
+        for name in stored | summary:
+            before, after = stored.get(name, b""), summary.get(name, b"")
+            if before != after:
+                old, new = _blocks(before), _blocks(after)
+                deletes += [_block_key(name, at) for at in old if at not in new]
+                puts += [(_block_key(name, at), new[at]) for at in new if new[at] != old.get(at)]
+                self.block_count += len(new) - len(old)
+        sections = [(name, len(content)) for name, content in summary.items()]
+        header = _Header(FORMAT, self._nonce, position, sections, _digest(summary))
+        puts.append((KEY_SUMMARY, msgspec.msgpack.encode(header)))
+        self._stored = summary
+        return drops, deletes, [(key, add_checksum(key, value)) for key, value in sorted(puts)]
+
+    def _forget(self) -> None:
+        """Assume nothing about the blocks in the engine, so that the next commit replaces all."""
+        self._stored = None
+        self.block_count = 0
+
+
+class SummaryReplay:
+    """Replays the WAL into a write buffer, and brings the stored summary up to date with it."""
+
+    __slots__ = ("_buffer", "_next_position", "_position", "_tail", "stored")
+
+    def __init__(self, buffer: WriteBuffer, first_position: int) -> None:
+        """``first_position`` is the position of the oldest entry in the WAL."""
+        self._buffer = buffer
+        self._next_position = first_position
+        # The summary in the engine, or None if there is no valid one, and its WAL position.
+        self.stored: Summary | None = None
+        self._position = 0
+        self._tail: list[tuple[int, bytes, bytes]] = []  # The entries after that position.
+
+    def begin_new_store(self) -> None:
+        """Start from the summary of an empty store, provided that the engine is in fact empty."""
+        if not self._buffer.engine.scan(b"", SPACE_HINTS, 1):
+            self.stored = {}
+
+    def read_summary(self, nonce: bytes) -> None:
+        """Start from the summary in the engine, if the start with this nonce has written it."""
+        self.stored, self._position = _read(self._buffer.engine, nonce)
+
+    def apply(self, operation: int, key: bytes, value: bytes) -> None:
+        """Apply the next WAL entry, or keep it for ``finish`` if it is newer than the summary."""
+        if self.stored is not None and self._next_position > self._position:
+            self._tail.append((operation, key, value))
+        else:
+            self._buffer.apply_replayed(operation, key, value)
+        self._next_position += 1
+
+    def finish(self, last_position: int, update: UpdateSummary | None) -> Summary | None:
+        """Apply the remaining entries, and return the summary of the result if it is known."""
+        changes = self._apply_tail()
+        summary = None
+        # The WAL can end before the summary's position, for example if an operator has truncated
+        # it. The summary then includes writes that the store might not have.
+        has_all_entries = self._position + len(self._tail) == last_position
+        if update is not None and self.stored is not None and has_all_entries:
+            summary = update(self.stored, changes)
+        for _ in changes:
+            pass  # Apply the entries that ``update`` has not consumed.
+        return summary
+
+    def _apply_tail(self) -> Changes:
+        """Apply the kept entries one at a time, so that only one replaced record is in memory."""
+        buffer = self._buffer
+        for operation, key, value in self._tail:
+            if operation == DROP:
+                lo, hi = max(key, SPACE_RECORDS), min(value, SPACE_HINTS)
+                if lo < hi:
+                    yield RangeDrop(lo, hi)
+            elif key.startswith(SPACE_RECORDS):
+                yield RecordChange(key, buffer.get(key), value if operation == PUT else None)
+            buffer.apply_replayed(operation, key, value)
+
+
+def _read(engine: Engine, nonce: bytes) -> tuple[Summary | None, int]:
+    """Return the summary that the start ``nonce`` wrote and its position, or None and 0.
+
+    A summary that is unreadable for any reason counts as missing, because the node can recompute it
+    from the records.
+    """
+    try:
+        encoded = strip_checksum(KEY_SUMMARY, engine.get(KEY_SUMMARY) or b"")
+        header = msgspec.msgpack.decode(encoded, type=_Header)
+        if header.format != FORMAT or header.nonce != nonce:
+            return None, 0
+        blocks: dict[bytes, bytes] = {}
+        start = KEY_SUMMARY + b"\0"
+        while rows := engine.scan(start, BEYOND_SUMMARY, SCAN_ROWS):
+            blocks |= {key: strip_checksum(key, value) for key, value in rows}
+            start = rows[-1][0] + b"\0"
+    except (EngineFailed, msgspec.DecodeError):
+        return None, 0
+    summary = {
+        name: b"".join(
+            blocks.get(_block_key(name, at), _ZEROS[: length - at])
+            for at in range(0, length, BLOCK_BYTES)
+        )
+        for name, length in header.sections
+    }
+    return (summary, header.position) if _digest(summary) == header.digest else (None, 0)
+
+
+def _blocks(content: bytes) -> dict[int, bytes]:
+    """Return a section's blocks by offset. Blocks of zeros are not stored, and are omitted."""
+    return {
+        at: block
+        for at in range(0, len(content), BLOCK_BYTES)
+        if not _ZEROS.startswith(block := content[at : at + BLOCK_BYTES])
+    }
+
+
+def _block_key(name: bytes, offset: int) -> bytes:
+    return KEY_SUMMARY + b"/" + name + offset.to_bytes(4, "big")
+
+
+def _digest(summary: Summary) -> int:
+    digest = xxh3_64()
+    for content in summary.values():
+        digest.update(content)
+    return digest.intdigest()

@@ -1,0 +1,68 @@
+"""A release opens a data directory of the current code, and the current code then takes it back."""
+
+import os
+import shutil
+from pathlib import Path
+
+import pytest
+
+from kvorum.config import NodeConfig
+from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, founding_view, make_topology
+from kvorum.server.disk.datadir import open_data
+from tests.compatibility.make import extract
+from tests.support.processes.cluster import RunningCluster
+from tests.support.processes.ports import free_port_range
+from tests.support.waiting import wait_until
+
+RECORDS = 60
+
+
+def put_and_kill(cluster: RunningCluster, keys: range, value: bytes) -> None:
+    cluster.wait_until_ready(whole=True)
+    with cluster.connect() as client:
+        table = client.table("default")
+        for key in keys:
+            table.put(f"key {key}", value * 200, context=table.get(f"key {key}").context)
+    cluster.kill("a")
+
+
+def test_merkle_leaves_are_recomputed_after_a_release_has_changed_the_records(
+    release: Path, tmp_path: Path
+) -> None:
+    """No release updates the stored summary, so the summary must not be trusted afterwards."""
+    extract(release / "source.tar.xz", tmp_path / "source")
+    member = Member(1, "a", "127.0.0.1", free_port_range(1))
+    topology = founding_view(make_topology((member,), 1, 16, os.urandom(ENTROPY_BYTES)))
+    settings, folder = tmp_path / "settings.toml", tmp_path / "cluster"
+    settings.write_text("flush_bytes = 10_000\n")
+    folder.mkdir()
+
+    def has_summary(data: Path) -> bool:
+        copy = shutil.copytree(data, tmp_path / "copy")
+        opened = open_data(topology, member, copy, "lmdb", NodeConfig())
+        opened.close(0)
+        shutil.rmtree(copy)
+        return opened.store.summary is not None
+
+    with RunningCluster(topology, folder, "lmdb", ["--config", str(settings)]) as cluster:
+        node = cluster.processes["a"]
+        node.start()
+        put_and_kill(cluster, range(RECORDS), b"current")
+        assert has_summary(node.data)
+        with pytest.MonkeyPatch.context() as environment:
+            environment.setenv("PYTHONPATH", str(tmp_path / "source"))
+            node.start()
+        put_and_kill(cluster, range(RECORDS // 2, 2 * RECORDS), b"release")
+        assert not has_summary(node.data)
+        node.start()
+        cluster.wait_until_ready(whole=True)
+        with cluster.connect() as client:
+            table = client.table("default")
+            wait_until(
+                lambda: client.status("a").counters["records_scanned"] >= 2 * RECORDS,
+                "the node has not read all records",
+            )
+            assert not client.status("a").counters["leaves_mended"]
+            for key in range(2 * RECORDS):
+                writer = b"current" if key < RECORDS // 2 else b"release"
+                assert table.get(f"key {key}").value == writer * 200
