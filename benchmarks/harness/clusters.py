@@ -148,13 +148,14 @@ def kvorum_cluster(
     source: Path | None = None,
     under: Sequence[str] = (),
     regions: Sequence[str] = ("",),
+    init_options: Sequence[str] = (),
 ) -> Iterator[Cluster]:
     """Run kvorum nodes through the command line, with their data under ``folder``.
 
     ``api`` is the option of an HTTP API to enable: ``--http`` or ``--dynamodb``. ``source`` is a
     directory with a kvorum package to run instead of the installed one. ``under`` is a command that
     wraps each node, such as valgrind with its options. Nodes are assigned to ``regions``
-    round-robin.
+    round-robin. ``init_options`` are passed to ``kvorum init``.
     """
     environment = os.environ | ({"PYTHONPATH": str(source)} if source else {})
     free = free_ports(2 * count)
@@ -163,7 +164,7 @@ def kvorum_cluster(
     topology = folder / "topology.json"
     command = [sys.executable, "-m", "kvorum"]
     subprocess.run(
-        [*command, "init", topology, *_node_options(names, ports, regions)],
+        [*command, "init", topology, *_node_options(names, ports, regions), *init_options],
         check=True,
         stdout=subprocess.DEVNULL,
         env=environment,

@@ -17,7 +17,7 @@ from benchmarks.harness.clusters import limit_cluster
 from benchmarks.harness.load import Load, Step
 from benchmarks.harness.micro_case import Case
 from benchmarks.harness.results import ROOT, machine
-from benchmarks.maintenance import backups, idle, importing, refill, upkeep
+from benchmarks.maintenance import backups, idle, importing, refill, scan, upkeep
 from benchmarks.maintenance import small_table as beside
 from benchmarks.requests import (
     atomic,
@@ -146,6 +146,14 @@ def test_backups_benchmark_removes_expired_backups(tmp_path: Path):
 
     assert row["kept"] < row["made"] < row["read_whole"]
     assert 0 < row["times_data_and_changes"] < 2
+
+
+def test_scan_benchmark_compares_two_partition_counts(tmp_path: Path):
+    plan = scan.Plan(small=2, large=30, partitions=16, rounds=1, cpu_seconds=0.02)
+    rows = scan.run(plan, Console(quiet=True), tmp_path)
+
+    assert [row["items"] for row in rows] == [2, 30]
+    assert all(row["CPU ratio"] > 0 and row["reads with 4"] >= 4 for row in rows)
 
 
 def test_small_table_benchmark_measures_each_operation(tmp_path: Path):
