@@ -6,33 +6,48 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 import msgspec
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from kvorum.dynamodb.api_call import ApiCall, Steps
 from kvorum.dynamodb.store.table_scan import ring_segment_start, walk_ring
 from kvorum.features.atomic.leader_scan import LeaderScanResult
+from kvorum.features.atomic.occupancy import Occupancy
 from kvorum.model.key_hashing import MAX_PARTITIONS, SPACE_RECORDS, partition_range
 
 OWN, OTHER = b"own", b"other"
 CHUNK_RECORDS = 64  # The number of records, of any table, that a node reads for one response.
 PARTITIONS = 128
 SHIFT = (MAX_PARTITIONS // PARTITIONS).bit_length() - 1
+OCCUPIED_MAX = 5
+
+
+def partition_of(key: bytes) -> int:
+    return (key[1] << 8 | key[2]) >> SHIFT
 
 
 class FakeNodes:
     """Fake nodes that serve scan requests from sorted records, and count the records read."""
 
-    def __init__(self, records: dict[bytes, bytes]) -> None:
+    def __init__(self, records: dict[bytes, bytes], local_size: int = 1 << 30) -> None:
         self.keys = sorted(records)
         self.records = records
         self.read = 0
+        self.requests = 0
+        self.queries = 0
         ring = SimpleNamespace(
             partitions=PARTITIONS,
-            partition_of_engine_key=lambda key: (key[1] << 8 | key[2]) >> SHIFT,
+            partition_of_engine_key=partition_of,
             partition_range=lambda partition: partition_range(partition, SHIFT),
         )
-        node = SimpleNamespace(ring=ring)
+        node = SimpleNamespace(
+            ring=ring,
+            records=SimpleNamespace(
+                table_stats=SimpleNamespace(of=lambda table: (local_size, local_size))
+            ),
+            feature=lambda kind: SimpleNamespace(occupancy=self),
+        )
         self.connection = SimpleNamespace(turns=SimpleNamespace(node=node))
 
     def scan_request(
@@ -42,11 +57,26 @@ class FakeNodes:
             first, last = bisect_left(self.keys, start), bisect_left(self.keys, end)
             keys = self.keys[first : min(last, first + CHUNK_RECORDS)]
             self.read += len(keys)
+            self.requests += 1
             reached = keys[-1] + b"\0" if len(keys) == CHUNK_RECORDS else end
             rows = [(key, b"") for key in keys if self.records[key] == table]
             return msgspec.msgpack.encode(LeaderScanResult(start, reached, rows))
 
         return answer
+
+    def find(self, table: bytes, first: int, on_done: Callable[[Occupancy], None]) -> None:
+        """Report the next few occupied partitions, so that a scan needs several queries."""
+        self.queries += 1
+        numbers = {partition_of(key) for key in self.keys if self.records[key] == table}
+        occupied = sorted(number for number in numbers if number >= first)[:OCCUPIED_MAX]
+        end = occupied[-1] + 1 if len(occupied) == OCCUPIED_MAX else PARTITIONS
+        on_done(Occupancy(occupied, end))
+
+    def wait_for(self, start: Callable[[Callable[[Occupancy], None]], None]) -> Steps[Occupancy]:
+        results: list[Occupancy] = []
+        start(results.append)
+        yield
+        return results[0]
 
     def send_all(self, requests: list[Callable[[], bytes]]) -> Steps[list[bytes]]:
         yield
@@ -56,7 +86,9 @@ class FakeNodes:
         yield
 
 
-def walk(nodes: FakeNodes, low: bytes, high: bytes, limit: int) -> list[bytes]:
+def walk(
+    nodes: FakeNodes, low: bytes, high: bytes, limit: int, wants_all: bool = False
+) -> list[bytes]:
     keys: list[bytes] = []
 
     def take(read: LeaderScanResult) -> Steps[bool]:
@@ -64,7 +96,7 @@ def walk(nodes: FakeNodes, low: bytes, high: bytes, limit: int) -> list[bytes]:
         keys.extend(key for key, _ in read.rows)
         return len(keys) >= limit
 
-    for _ in walk_ring(cast(ApiCall, cast(Any, nodes)), OWN, low, high, take):
+    for _ in walk_ring(cast(ApiCall, cast(Any, nodes)), OWN, low, high, take, wants_all):
         pass
     return keys
 
@@ -80,9 +112,21 @@ crowds = st.dictionaries(
 )
 
 
-@given(crowds, st.integers(0, 5), st.integers(1, 5), st.integers(1, 2000))
+@given(
+    crowds,
+    st.integers(0, 5),
+    st.integers(1, 5),
+    st.integers(1, 2000),
+    st.sampled_from([0, 1 << 30]),
+    st.booleans(),
+)
 def test_ring_scan_returns_each_record_once_and_in_order(
-    crowds: dict[int, tuple[int, int]], segment: int, segments: int, limit: int
+    crowds: dict[int, tuple[int, int]],
+    segment: int,
+    segments: int,
+    limit: int,
+    local_size: int,
+    wants_all: bool,
 ) -> None:
     records = {
         position(partition, number): OTHER if number % every else OWN
@@ -91,8 +135,8 @@ def test_ring_scan_returns_each_record_once_and_in_order(
     }
     low, high = (ring_segment_start(min(segment + more, segments), segments) for more in (0, 1))
     expected = [key for key in sorted(records) if low <= key < high and records[key] == OWN]
-    nodes = FakeNodes(records)
-    keys = walk(nodes, low, high, limit)
+    nodes = FakeNodes(records, local_size)
+    keys = walk(nodes, low, high, limit, wants_all)
     assert keys == expected[: len(keys)]
     assert len(keys) >= min(limit, len(expected))
     assert nodes.read <= len(records)
@@ -106,3 +150,12 @@ def test_page_of_a_large_table_reads_few_extra_records() -> None:
         < 1000 + CHUNK_RECORDS
     )
     assert nodes.read < 2000
+    assert nodes.queries == 0
+
+
+@pytest.mark.parametrize(("local_size", "empty_reads"), [(3, 0), (1 << 30, 1)])
+def test_scan_of_a_sparse_table_skips_empty_partitions(local_size: int, empty_reads: int) -> None:
+    records = {position(partition, 0): OWN for partition in (9, 70, PARTITIONS - 1)}
+    nodes = FakeNodes(records, local_size)
+    assert walk(nodes, ring_segment_start(0, 1), ring_segment_start(1, 1), 1000) == list(records)
+    assert (nodes.queries, nodes.requests) == (1, len(records) + empty_reads)

@@ -36,6 +36,7 @@ ms, so the traces are the same on every machine. The commands are:
     skew a 8s                          Set the node's wall clock ahead.
     save a | restore a                 Copy the disk, or kill the node and restore the copy.
     save a image                       Copy the disk with its inodes, like a machine image.
+    occupancy a seats                  Find the partitions in which an atomic table has records.
     propose a                          Propose a topology in which a has a different weight.
     show k                             Print each node's replica or hint for k.
     gossip                             Also trace membership gossip from here on.
@@ -53,6 +54,8 @@ from msgspec import structs
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.ops.requests import Put
 from kvorum.config import NodeConfig
+from kvorum.features.atomic.feature import AtomicTables
+from kvorum.features.atomic.occupancy import Occupancy
 from kvorum.features.rebalancing.feature import Rebalancing
 from kvorum.features.rebalancing.transitions import successor_of
 from kvorum.model.key_hashing import engine_key
@@ -329,6 +332,18 @@ class Stage:
         run = ControlRequest(RestoreQuery(0, b"", rows), RestoreAnswer, "default", target=target)
         self.client.call_session(lambda session: session.submit(run))
         self._pass(BEGIN_US)
+
+    def _do_occupancy(self, words: list[str], options: dict[str, str]) -> None:
+        """Make a node find the partitions in which an atomic table may have records."""
+        process = self.world.process(self._member(words[0]))
+        table = process.node.registry.by_name(words[1])
+        assert table is not None
+
+        def show(found: Occupancy) -> None:
+            self._add_line(f"{words[0]}: occupied partitions {found.occupied}")
+
+        queries = process.node.feature(AtomicTables).occupancy
+        process.run_turn(partial(queries.find, table.id, 0, show))
 
     def _do_put(self, words: list[str], options: dict[str, str]) -> None:
         ((name, value),) = [

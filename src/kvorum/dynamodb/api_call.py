@@ -343,6 +343,18 @@ class ApiCall(HttpExchange):
         self.connection.turns.begin()
         self._run_next_step()
 
+    def wait_for(self, start: Callable[[Callable[[T], None]], None]) -> Steps[T]:
+        """Call ``start`` with a callback, and return the value that the callback receives."""
+        results: list[T] = []
+
+        def on_done(result: T) -> None:
+            results.append(result)
+            self.connection.turns.loop.call_soon(self._resume)
+
+        start(on_done)
+        yield
+        return results[0]
+
     def compute(self, content: bytes, work: Callable[[], T], times: int = 1) -> Steps[T]:
         """Return the result of the pure function ``work``, using a thread if ``content`` is large.
 

@@ -17,6 +17,7 @@ class PeerFeatures:
         "any_first_index",
         "commands",
         "formats",
+        "occupancy",
         "ranges",
         "reports_lag",
         "resolutions",
@@ -35,6 +36,7 @@ class PeerFeatures:
         # Whether the member accepts Raft logs that begin at an arbitrary index.
         self.any_first_index: dict[int, bool] = {}
         self.reports_lag: dict[int, bool] = {}  # Whether the member responds to ``LagProbe``.
+        self.occupancy: dict[int, bool] = {}  # Whether the member responds to ``OccupancyQuery``.
         self.commands: dict[int, str] = {}  # The command line that restarts the member.
 
     def learn_hello(self, hello: Hello) -> None:
@@ -55,6 +57,7 @@ class PeerFeatures:
         self.resolutions[member] = welcome.resolutions
         self.any_first_index[member] = welcome.any_row
         self.reports_lag[member] = welcome.reports_lag
+        self.occupancy[member] = welcome.occupancy
 
     def resolutions_of(self, member: int) -> int:
         """Return the conflict resolution modes that a member supports, or 0 if they are unknown.

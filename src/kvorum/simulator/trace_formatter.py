@@ -100,6 +100,7 @@ from kvorum.wire.messages.gossip import (
     TopologyPush,
 )
 from kvorum.wire.messages.lag import LagProbe, LagReport, Step, TargetState
+from kvorum.wire.messages.occupancy import OccupancyQuery, OccupancyResponse
 from kvorum.wire.messages.raft import RequestVote, RequestVoteResponse
 from kvorum.wire.messages.ranges import (
     RangeAnswer,
@@ -230,6 +231,7 @@ class TraceFormatter:
             line = (
                 _anti_entropy(message)
                 or _election(message)
+                or _occupancy(message)
                 or _reaping(message, self.key, self.host)
                 or _range(message, self._found)
                 or self._after(message)
@@ -445,6 +447,14 @@ def _anti_entropy(message: Control) -> str:
         case _:
             return ""
     return f"AntiEntropy: {text}"
+
+
+def _occupancy(message: Control) -> str:
+    """Return the line for a message that finds a table's empty partitions, or an empty string."""
+    if isinstance(message, OccupancyResponse):
+        occupied = ", ".join(map(str, message.occupied)) or "none"
+        return f"OccupancyResponse: {occupied if message.end else 'cannot tell'}"
+    return "OccupancyQuery" if isinstance(message, OccupancyQuery) else ""
 
 
 def _election(message: Control) -> str:

@@ -31,7 +31,7 @@ FROM_MEMBERS = {
     "RecordsQuery", "RecordsResponse", "SubrangesQuery", "SubrangesResponse",
     "MoveProgressReport", "MoveProgressQuery", "Prepare", "Promise", "Accept", "Accepted",
     "RequestVote", "RequestVoteResponse", "RaftWakeUp", "RaftTerms", "ChangesQuery",
-    "ChangesAnswer",
+    "ChangesAnswer", "OccupancyQuery", "OccupancyResponse",
     "LagProbe", "LagReport", "LocalCandidatesQuery", "LocalCandidates",
     "ControlRefused",  # Received by a node that sent a request on behalf of one of its clients.
 }  # fmt: skip

@@ -514,4 +514,4 @@ def _read_ring(call: ApiCall, page: _PageBuilder, low: bytes, high: bytes) -> St
         return (yield from _add_to_page(call, page, read))
 
     source = page.table.id if page.index is None else page.index.id
-    yield from walk_ring(call, source, low, high, take)
+    yield from walk_ring(call, source, low, high, take, wants_all=not page.limit)

@@ -1,10 +1,15 @@
 """Scans all items of a storage table in ring order."""
 
+from bisect import bisect_left
+from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from kvorum.dynamodb.api_call import ApiCall, Steps
+from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.leader_scan import LeaderScanResult, decode_scan_result
+from kvorum.features.atomic.occupancy import Occupancy
 from kvorum.model.key_hashing import POSITION_BYTES, SPACE_RECORDS
 
 PARTITIONS_AT_ONCE: Final = 32  # Maximum number of partitions that are read in parallel.
@@ -14,20 +19,64 @@ GROWTH_FACTOR: Final = 4
 # page holds 1 MB.
 BYTES_AT_ONCE: Final = 256 << 10
 ROWS_PER_YIELD: Final = 64  # The scan yields to the event loop after this many records.
+# Asking which partitions are empty does not pay if fewer than this many remain to be read.
+QUERY_PARTITIONS_MIN: Final = 8
 POSITIONS: Final = 1 << 8 * POSITION_BYTES
 
 
 class _PendingRange:
     """The key range of one partition that has not been scanned yet."""
 
-    __slots__ = ("end", "read", "start")
+    __slots__ = ("end", "may_be_empty", "read", "start")
 
-    def __init__(self, start: bytes, end: bytes) -> None:
-        self.start = start
-        self.end = end
+    def __init__(self, partition_range: tuple[bytes, bytes], low: bytes, high: bytes) -> None:
+        self.start = max(low, partition_range[0])
+        self.end = min(high, partition_range[1])
+        # Whether the range began at the start of its partition and has had no record so far.
+        self.may_be_empty = low.rstrip(b"\0") <= partition_range[0]
         # The records that were last read from this range. They are buffered until all earlier
         # ranges have been processed.
         self.read: LeaderScanResult | None = None
+
+
+class _Partitions:
+    """The partitions that a scan has yet to read, without those that are known to be empty."""
+
+    def __init__(
+        self, call: ApiCall, table: bytes, low: bytes, high: bytes, is_sparse: bool
+    ) -> None:
+        self._call = call
+        self._table = table
+        self._low = low
+        self._high = high
+        self._ring = ring = call.connection.turns.node.ring
+        # The partitions from ``_next`` up to ``_end`` (exclusive) have not been considered yet.
+        self._next = ring.partition_of_engine_key(low)
+        self._end = bisect_left(
+            range(ring.partitions), high, key=lambda number: ring.partition_range(number)[0]
+        )
+        # The unread partitions before ``_next`` that may have records.
+        self._occupied: deque[int] = deque()
+        # Whether many partitions are probably empty. Otherwise, an occupancy query would be wasted.
+        self.is_sparse = is_sparse
+
+    def take(self, count: int) -> Steps[list[_PendingRange]]:
+        """Return the ranges of up to ``count`` next partitions. The list is empty at the end."""
+        while not self._occupied and self._next < self._end:
+            if self.is_sparse and self._end - self._next >= QUERY_PARTITIONS_MIN:
+                occupancy = self._call.connection.turns.node.feature(AtomicTables).occupancy
+                find = partial(occupancy.find, self._table, self._next)
+                found: Occupancy = yield from self._call.wait_for(find)
+                self._occupied.extend(number for number in found.occupied if number < self._end)
+                self._next = found.end
+            else:
+                self._occupied.extend(range(self._next, min(self._next + count, self._end)))
+                self._next += count
+        numbers = [self._occupied.popleft() for _ in range(min(count, len(self._occupied)))]
+        return [
+            _PendingRange(self._ring.partition_range(number), self._low, self._high)
+            for number in numbers
+        ]
 
 
 def ring_segment_start(part: int, parts: int) -> bytes:
@@ -42,30 +91,30 @@ def walk_ring(
     low: bytes,
     high: bytes,
     consume: Callable[[LeaderScanResult], Steps[bool]],
+    wants_all: bool = False,
 ) -> Steps[None]:
     """Pass the slices of a table between two engine keys to ``consume``, until it returns True.
 
     Several partitions are read in parallel, because each holds only a few records of a small table.
     Responses are buffered and processed in ring order, so no record is read twice. If a slice ends
     before it reaches any record of the table, the partition's next slice is requested without
-    waiting for the earlier partitions.
+    waiting for the earlier partitions. Partitions in which no owner has a record of the table are
+    skipped (``features/atomic/occupancy.py``).
+
+    ``wants_all`` says that ``consume`` is not expected to stop early if the table is small.
     """
     if low.ljust(len(high), b"\0") >= high:
         # The range is empty, which happens if the previous page stopped exactly at the end of the
         # range. ``low`` is padded for the comparison, because it can be shorter than ``high``.
         return
-    ring = call.connection.turns.node.ring
-    partition = ring.partition_of_engine_key(low)
-    at_once = 1
+    # The size of this node's part of the table only guides the first requests, so it may be wrong.
+    node = call.connection.turns.node
+    local_records, local_bytes = node.records.table_stats.of(table)
+    partitions = _Partitions(call, table, low, high, local_records < node.ring.partitions // 2)
+    at_once = PARTITIONS_AT_ONCE if wants_all and local_bytes <= BYTES_AT_ONCE else 1
     rows_consumed = 0
     while True:
-        parts: list[_PendingRange] = []
-        while partition < ring.partitions and len(parts) < at_once:
-            first, end = ring.partition_range(partition)
-            if first >= high:
-                break
-            parts.append(_PendingRange(max(low, first), min(high, end)))
-            partition += 1
+        parts = yield from partitions.take(at_once)
         if not parts:
             return
         size = 0
@@ -75,11 +124,13 @@ def walk_ring(
                 if (yield from consume(read)):
                     return
                 rows_consumed += len(read.rows)
+                if read.rows:
+                    parts[0].may_be_empty = False
                 has_more = read.end < parts[0].end
                 if has_more:
                     parts[0].start, parts[0].read = read.end, None
                 else:
-                    del parts[0]
+                    partitions.is_sparse |= parts.pop(0).may_be_empty
                 if has_more or rows_consumed >= ROWS_PER_YIELD:
                     rows_consumed = 0
                     yield from call.pause(0)  # Let other requests run.

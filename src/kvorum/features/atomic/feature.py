@@ -15,6 +15,7 @@ from collections.abc import Callable, Mapping
 
 from kvorum.errors import Refused
 from kvorum.features.atomic.change_feed_relay import ChangeFeedRelay, RemoteConsumer
+from kvorum.features.atomic.occupancy import OccupancyQueries
 from kvorum.features.atomic.raft.log_drain import LogDrain
 from kvorum.features.atomic.requests import AtomicRequests
 from kvorum.model.quorum import Resolution
@@ -26,13 +27,14 @@ from kvorum.protocol.request_handlers import RequestHandler, readers
 from kvorum.wire.batch_client import LATER, OP_APPEND_ENTRIES, OTHER_EPOCH
 from kvorum.wire.messages import ControlRefused, Message, StatusAnswer
 from kvorum.wire.messages.changes import ChangesAnswer, ChangesQuery
+from kvorum.wire.messages.occupancy import OccupancyQuery, OccupancyResponse
 from kvorum.wire.messages.raft import RaftTerms, RaftWakeUp, RequestVote, RequestVoteResponse
 
 
 class AtomicTables(Feature):
     """The node feature that serves atomic tables."""
 
-    __slots__ = ("_replica", "_ring", "feeds", "groups", "relay", "requests")
+    __slots__ = ("_replica", "_ring", "feeds", "groups", "occupancy", "relay", "requests")
 
     def __init__(self, core: Core) -> None:
         self._replica = core.replica
@@ -40,6 +42,7 @@ class AtomicTables(Feature):
         self.requests = AtomicRequests(core)
         self.groups = self.requests.groups
         self.feeds = self.requests.feeds
+        self.occupancy = OccupancyQueries(core, self.groups)
         self.relay = ChangeFeedRelay(core.env, core.timers, self.groups.primary_region)
         if not (self.groups.primary_region.is_here or self.groups.primary_region.is_moving_here):
             # Only the primary region keeps Raft logs. Drop any logs that are left over because the
@@ -58,6 +61,8 @@ class AtomicTables(Feature):
             RequestVoteResponse: handler,
             RaftWakeUp: handler,
             RaftTerms: handler,
+            OccupancyQuery: self.occupancy.on_query,
+            OccupancyResponse: self.occupancy.on_response,
             ChangesQuery: self._on_member_query,
             ChangesAnswer: self._on_changes_response,
             ControlRefused: self.relay.on_refused,

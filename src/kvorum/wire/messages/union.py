@@ -38,6 +38,7 @@ from kvorum.wire.messages.handoff import HandoffMessage
 from kvorum.wire.messages.lag import LagProbe, LagReport
 from kvorum.wire.messages.listing import KeysAnswer, KeysQuery, LocalKeysQuery, LocalKeysResponse
 from kvorum.wire.messages.membership_changes import MembershipMessage
+from kvorum.wire.messages.occupancy import OccupancyQuery, OccupancyResponse
 from kvorum.wire.messages.paxos import PaxosMessage
 from kvorum.wire.messages.raft import RaftMessage
 from kvorum.wire.messages.ranges import RangeAnswer, RangeQuery
@@ -90,6 +91,8 @@ Control = (
     | WaitQuery
     | WaitAnswer
     | RaftMessage
+    | OccupancyQuery
+    | OccupancyResponse
     | UserMessage
     | ChangesQuery
     | ChangesAnswer

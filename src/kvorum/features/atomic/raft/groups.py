@@ -250,6 +250,18 @@ class RaftGroups:
         self.active_logs[partition] = None
         return log
 
+    def may_have_unapplied(self, table_id: bytes) -> list[int]:
+        """Return the partitions whose logs may have changes of a table that the store lacks.
+
+        This includes the logs whose entries are unknown, and those that may have lost entries.
+        """
+        return list(self._stored_states) + [
+            log.partition
+            for log in self._logs.values()
+            if not (log.is_readable and log.is_voting)
+            or (log.unapplied and log.has_unapplied_changes(table_id))
+        ]
+
     def _put_id_time(self) -> int:
         """Return the current time on the clock that measures the age of retried puts.
 

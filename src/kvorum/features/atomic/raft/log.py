@@ -46,6 +46,7 @@ from kvorum.features.atomic.raft.entry import (
     records_of,
     term_and_time,
 )
+from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET
 from kvorum.model.keyspace import SPACE_RAFT_STATE
 from kvorum.model.records.record import NO_PUT_ID
 from kvorum.model.records.stored_record import record_offset
@@ -351,6 +352,14 @@ class RaftLog:
         if index > self.applied_index:
             return self.unapplied[index - self.applied_index - 1][0]
         return self._store.get(self._key(index)) or b""
+
+    def has_unapplied_changes(self, table_id: bytes) -> bool:
+        """Return whether an entry that has not been applied yet changes a record of a table."""
+        return any(
+            key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET] == table_id
+            for _, changes in self.unapplied
+            for key, _ in changes
+        )
 
     def term_at(self, index: int) -> int:
         """Return the term of the entry at an index, or 0 if the entry cannot be read."""
