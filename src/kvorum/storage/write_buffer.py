@@ -374,7 +374,11 @@ class WriteBuffer:
             frozen_keys = frozen.order.between(lo, hi, limit, reverse)
             if len(frozen_keys) == limit:
                 lo, hi = _up_to(frozen_keys[-1], lo, hi, reverse)
-        merged = dict(engine_rows if self._trusted else self._checked(engine_rows))
+        intact = engine_rows if self._trusted else self._checked(engine_rows)
+        has_drops = bool(active.drops) or (frozen is not None and bool(frozen.drops))
+        if not (active_keys or frozen_keys or has_drops):
+            return intact, lo, hi  # The memtables change nothing in this range.
+        merged = dict(intact)
         if frozen is not None:
             _mask(merged, frozen.drops)
             for key in frozen_keys:
