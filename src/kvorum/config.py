@@ -64,6 +64,7 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     background_latency_limit_ms: int = 20
     background_share_min_percent: int = 5
     background_share_max_percent: int = 40
+    background_share_idle_percent: int = 100
     reap_interval_ms: int = 1_000
     replace_after_s: int = 600
     consumer_notes_max: int = 256
@@ -193,7 +194,13 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         "background_share_min_percent": (
             "Minimum share of the node's time for background work, such as anti-entropy."
         ),
-        "background_share_max_percent": "Maximum share of the node's time for background work.",
+        "background_share_max_percent": (
+            "Maximum share of the node's time for background work while the node serves requests."
+        ),
+        "background_share_idle_percent": (
+            "Share of the node's time for long background work, such as a refill, while the node "
+            "serves no gets or puts. A value below `background_share_max_percent` has no effect."
+        ),
         "exchange_interval_ms": (
             "Interval at which the node compares its records with another replica "
             "(anti-entropy). This interval applies while the comparisons find no differences."
@@ -324,3 +331,5 @@ def check_config(config: NodeConfig) -> None:
             "background_share_max_percent must be at most 90, and at least "
             "background_share_min_percent"
         )
+    if config.background_share_idle_percent > 100:
+        raise SettingsInvalid("background_share_idle_percent must be at most 100")

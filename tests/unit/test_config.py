@@ -42,6 +42,7 @@ def test_zero_or_negative_setting_is_rejected(name: str) -> None:
         ({"batch_bytes_max": 64 << 20}, "batch_bytes_max must be at most 34603008"),
         ({"reconnect_first_ms": 2_001}, "at least reconnect_first_ms"),
         ({"background_share_max_percent": 91}, "must be at most 90"),
+        ({"background_share_idle_percent": 101}, "must be at most 100"),
         ({"background_share_min_percent": 41}, "at least background_share_min_percent"),
         ({"probe_interval_ms": 1_667}, "at least 3 times probe_interval_ms"),
         ({"probe_timeout_ms": 251}, "at least twice probe_timeout_ms"),

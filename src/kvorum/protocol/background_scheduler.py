@@ -19,6 +19,11 @@ latency that a client sees.
 - If there are no requests, the share is at its maximum.
 - After an idle period, work starts with the minimum share if there are requests.
 
+**Idle nodes.** If the tasks keep a node busy for a whole interval in which it serves no get or put,
+neither as a coordinator nor as a replica, the node is *idle*. The share then rises to
+``background_share_idle_percent``, and steps are larger. The first request ends this at once, and
+waits for at most one such step.
+
 **Charges.** Background work also causes work outside its own steps, such as storing the records
 that this node has requested. That work is charged to the budget too. Otherwise two nodes that each
 send as much as their budget allows would overload the node that receives.
@@ -37,6 +42,7 @@ from kvorum.protocol.shared_state import SharedState
 
 # Maximum amount of background work in one event loop iteration. One unit is about one microsecond.
 STEP_UNITS_MAX: Final = 400
+IDLE_STEP_UNITS_MAX: Final = 4_000  # The same limit while the node serves no requests.
 # The scheduler waits until the budget allows at least this many units of background work (about one
 # microsecond each).
 STEP_UNITS_MIN: Final = 50
@@ -106,7 +112,9 @@ class BackgroundScheduler:
         "_due",
         "_floor",
         "_gathered_since",
+        "_idle_share",
         "_refilled_at",
+        "_served_at_adjustment",
         "_share_max",
         "_shared",
         "_target",
@@ -123,6 +131,9 @@ class BackgroundScheduler:
         self._target = config.background_latency_limit_ms * 1000 // 2
         self._floor = config.background_share_min_percent * FULL_SHARE // 100
         self._share_max = config.background_share_max_percent * FULL_SHARE // 100
+        self._idle_share = max(
+            config.background_share_idle_percent * FULL_SHARE // 100, self._share_max
+        )
         self._active: deque[Task] = deque()
         self._armed = False
         self._due = 0  # The time for which the next run is scheduled.
@@ -141,6 +152,8 @@ class BackgroundScheduler:
         self._charged = 0
         # The sum of ``spent`` and ``_charged`` when the background budget was last adjusted.
         self._used_at_adjustment = 0
+        # The result of ``_served`` when the background budget was last adjusted.
+        self._served_at_adjustment = 0
 
     def wake(self, task: Task) -> None:
         """Schedule a task that has work to do."""
@@ -160,10 +173,22 @@ class BackgroundScheduler:
         latencies.clear()
         self._adjusted_at = self._gathered_since = now
         self._used_at_adjustment = self.spent + self._charged
+        self._served_at_adjustment = self._served()
+
+    def _served(self) -> int:
+        """Return how many reads and writes of single records this node has served as a replica."""
+        env = self._shared.env
+        counters = env.counters
+        return counters.replica_gets + counters.replica_puts + counters.hints_taken - env.bulk_puts
+
+    def _has_requests(self) -> bool:
+        """Return whether this node has served a request since the share was last adjusted."""
+        return bool(self._shared.env.latencies) or self._served() != self._served_at_adjustment
 
     def charge(self, units: int) -> None:
         """Charge the budget for work that tasks have caused outside their own steps."""
-        self._tokens -= units
+        if self.share < FULL_SHARE:
+            self._tokens -= units
         self._charged += units
 
     def charge_received(self, records: int, time: int) -> None:
@@ -188,6 +213,8 @@ class BackgroundScheduler:
         now = self._shared.env.now
         if now - self._adjusted_at >= ADJUST_INTERVAL_US:
             self._adjust_share(now)
+        elif self.share > self._share_max and self._has_requests():
+            self.share = self._share_max
         self._refill(now)
         active = self._active
         visits = 0
@@ -212,20 +239,29 @@ class BackgroundScheduler:
         earned = (now - self._refilled_at) * self.share // FULL_SHARE
         overdue = min(now - self._due, DELAY_CREDIT_MAX_US) * self.share // FULL_SHARE
         self._refilled_at = now
-        self._tokens = min(self._tokens + earned, STEP_UNITS_MAX + overdue)
+        if self.share == FULL_SHARE:
+            # Costs are only estimates, so they must not limit work that may use all of the time.
+            self._tokens = IDLE_STEP_UNITS_MAX
+        elif self.share > self._share_max:
+            self._tokens = min(self._tokens + earned, IDLE_STEP_UNITS_MAX)
+        else:
+            self._tokens = min(self._tokens + earned, STEP_UNITS_MAX + overdue)
 
     def _adjust_share(self, now: int) -> None:
         """Adjust the share of time for background work to the latencies of recent requests."""
+        self.share = min(self.share, self._share_max)
         earned = (now - self._adjusted_at) * self.share // FULL_SHARE
         used = self.spent + self._charged
         used_since = used - self._used_at_adjustment
         self._adjusted_at = now
         self._used_at_adjustment = used
+        is_idle = not self._has_requests() and used_since * 4 >= earned
+        self._served_at_adjustment = self._served()
         latencies = self._shared.env.latencies
         if not latencies:
             self._gathered_since = now
             self.p99 = -1
-            self.share = self._share_max
+            self.share = self._idle_share if is_idle else self._share_max
             return
         target = self._target
         samples = sorted(latencies)

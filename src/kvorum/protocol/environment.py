@@ -141,6 +141,8 @@ class Environment(ABC):
 
     def __init__(self, config: "NodeConfig") -> None:
         self.counters = Counters()
+        # How many of the records in ``counters.replica_puts`` arrived in bulk.
+        self.bulk_puts = 0
         self.latencies: list[int] = []  # Latencies of recently completed requests, in microseconds.
         # Records longer than this many bytes are sent over a separate connection, so that they do
         # not delay small ones.

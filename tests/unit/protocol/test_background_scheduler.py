@@ -7,6 +7,7 @@ from kvorum.protocol.background_scheduler import (
     ADJUST_INTERVAL_US,
     FULL_SHARE,
     IDLE_RESET_US,
+    IDLE_STEP_UNITS_MAX,
     STEP_UNITS_MAX,
     BackgroundScheduler,
     Task,
@@ -67,13 +68,59 @@ def test_background_work_runs_in_small_steps_and_uses_its_time_share():
     scenario = SchedulerScenario()
     task = FixedWork(10**9)
     scenario.background.wake(task)
-    scenario.run(SECOND)
+    scenario.run(SECOND, LOW_LATENCY_US)
     assert max(scenario.slices) <= STEP_UNITS_MAX
     assert (
         0.8 * MAX_SHARE / FULL_SHARE
         < scenario.background.spent / SECOND
         < 1.01 * MAX_SHARE / FULL_SHARE
     )
+
+
+def busy_without_requests(config: NodeConfig | None = None) -> SchedulerScenario:
+    scenario = SchedulerScenario(config)
+    scenario.background.wake(FixedWork(10**12, step_cost=100))
+    scenario.run(ADJUST_INTERVAL_US + 2_000)
+    scenario.slices.clear()
+    return scenario
+
+
+def test_long_work_uses_all_the_time_of_a_node_without_requests():
+    scenario = busy_without_requests()
+    scenario.background.charge(10**9)
+    scenario.env.counters.replica_puts += 500
+    scenario.env.bulk_puts += 500
+    scenario.run(10_000)
+    assert scenario.slices == [IDLE_STEP_UNITS_MAX] * 10
+
+
+@pytest.mark.parametrize(("percent", "share"), [(60, 600), (10, MAX_SHARE)])
+def test_share_of_a_node_without_requests_can_be_limited(percent: int, share: int):
+    scenario = busy_without_requests(NodeConfig(background_share_idle_percent=percent))
+    scenario.run(SECOND)
+    assert 0.8 * share < sum(scenario.slices) * FULL_SHARE / SECOND < 1.01 * share
+
+
+@pytest.mark.parametrize("counter", ["", "replica_gets", "replica_puts", "hints_taken"])
+def test_first_request_ends_the_idle_share_at_once(counter: str):
+    """An empty ``counter`` stands for a request that this node coordinates."""
+    scenario = busy_without_requests()
+    assert scenario.background.share == FULL_SHARE
+    if counter:
+        setattr(scenario.env.counters, counter, 1)
+    else:
+        scenario.env.latencies.append(LOW_LATENCY_US)
+    scenario.run(ADJUST_INTERVAL_US + 10_000)
+    assert scenario.background.share == MAX_SHARE
+    assert max(scenario.slices) < 2 * STEP_UNITS_MAX
+
+
+def test_occasional_work_does_not_get_the_idle_share():
+    scenario = SchedulerScenario()
+    for _ in range(20):
+        scenario.background.wake(FixedWork(1_000))
+        scenario.run(SECOND // 10)
+        assert scenario.background.share == MAX_SHARE
 
 
 def test_zero_cost_steps_do_not_block_the_event_loop():

@@ -465,6 +465,10 @@ class ReapGenerations:
         """Whether this node remembers any recently removed version."""
         return bool(self._reaped)
 
+    def reaped_lately_near(self, key: bytes) -> bool:
+        """Return whether this node remembers any recently removed version in a key's partition."""
+        return self._partition_of(key) in self._reaped
+
     # Stale replicas.
     def _retire(self, partition: int, generation: int, dropped: int) -> None:
         """Set aside the local replica, because it has missed a tombstone removal.

@@ -216,7 +216,8 @@ class ReplicaHandler(BatchHandler):
             rows = [row for row in rows if table_id_of(row[0]) not in self._dropped]
         if not rows:
             return OK
-        if self._generations.reaped_lately or self._holds_any(rows[0][0], rows[-1][0]):
+        first = rows[0][0]
+        if self._generations.reaped_lately_near(first) or self._holds_any(first, rows[-1][0]):
             for key, copy in rows:
                 if not self._merger.merge_received(key, copy):
                     self._refusal = self._buffer.unavailable_reason
@@ -263,6 +264,7 @@ class ReplicaHandler(BatchHandler):
                 "versions"
             )
         self._env.counters.replica_puts += len(rows)
+        self._env.bulk_puts += len(rows)
         return OK
 
     def _refuse_run(self, text: str) -> int:
