@@ -10,7 +10,7 @@ from kvorum.protocol.anti_entropy.merkle_diff import (
     LEAVES_MAX,
     QUERY_COST,
     READ_ALLOWANCE_MIN,
-    ReplicaReader,
+    Row,
 )
 from kvorum.protocol.anti_entropy.repair_batch import RepairBatch
 from kvorum.protocol.anti_entropy.sessions import AntiEntropy
@@ -68,19 +68,19 @@ def test_anti_entropy_steps_stay_within_budget_whichever_node_sends(
     # The number of records sent in response to a query (True), or because the peer requested them
     # (False).
     sent = {True: 0, False: 0}
-    real_step, real_ship = AntiEntropy.work_for, ReplicaReader.add_to_batch
+    real_step, real_ship = AntiEntropy.work_for, RepairBatch.add
 
     def work_for(self: AntiEntropy, allowance: int) -> int:
         cost = real_step(self, allowance)
         excess.append(cost - allowance)
         return cost
 
-    def ship(self: ReplicaReader, shipment: RepairBatch, key: bytes, copy: bytes | None) -> int:
-        sent[shipment.in_runs] += 1
-        return real_ship(self, shipment, key, copy)
+    def ship(self: RepairBatch, partition: int, rows: list[Row], generation: int) -> list[int]:
+        sent[self.in_runs] += len(rows)
+        return real_ship(self, partition, rows, generation)
 
     monkeypatch.setattr(AntiEntropy, "work_for", work_for)
-    monkeypatch.setattr(ReplicaReader, "add_to_batch", ship)
+    monkeypatch.setattr(RepairBatch, "add", ship)
     world.machines[1].start()
     run_until_converged(world)
     assert sent[answers] > RECORDS // 2

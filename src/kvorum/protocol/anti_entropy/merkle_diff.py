@@ -22,6 +22,11 @@ another region always have the maximum size.
 a leaf is split into *subranges* of keys (``SubrangesQuery``). Each subrange is compared by a single
 hash, and keys are listed only for the subranges that differ.
 
+**Bulk transfers.** A node that lacks many records runs diffs with several peers at once, which are
+paced by ``bulk_transfers.py``. One peer may fill leaves that another diff has already found to
+differ. That diff notices it when a query finds nothing to repair, and compares the changed leaves
+again instead of listing their keys.
+
 **Thorough diffs.** A diff that is needed for catching up, or for verifying the replication lag,
 skips the second comparison. A partition that a diff could not compare completely is *uncertain*. A
 diff visits the partitions in order, so each one counts as synced as soon as the diff has passed it,
@@ -34,6 +39,7 @@ from typing import Final, TypeAlias, TypeVar
 
 from kvorum.model.key_hashing import SORT_KEY_OFFSET, SPACE_RECORDS, table_id_of
 from kvorum.model.merkle import LEAVES, MerkleTrees, entry_hash, leaf_of, leaf_start, spans_of
+from kvorum.protocol.anti_entropy.bulk_transfers import BULK_RECORDS_MIN, WAIT_US, BulkTransfers
 from kvorum.protocol.anti_entropy.repair_batch import RepairBatch
 from kvorum.protocol.background_scheduler import (
     BYTES_SHIFT,
@@ -128,6 +134,7 @@ class ReplicaReader:
         "partitions",
         "records",
         "shared",
+        "transfers",
         "trees",
     )
 
@@ -146,6 +153,7 @@ class ReplicaReader:
         self.background = background
         self.env = shared.env
         self._scanner = Scanner(shared.store)
+        self.transfers = BulkTransfers(shared)
         self.trees: MerkleTrees = records.trees
         self.block_shift = min(shared.ring.shift, BLOCK_SHIFT)
 
@@ -205,7 +213,10 @@ class ReplicaReader:
                 return rows, lo, cost
             limit = min(rows_max - len(rows), (cost_max - cost) // RECORD_READ + 1)
             scanner.begin(lo, hi)
-            rows += [row for row in scanner.read(limit) if not self.is_dropped(row[0])]
+            chunk = scanner.read(limit)
+            if self.shared.registry.dropped_ids:
+                chunk = [row for row in chunk if not self.is_dropped(row[0])]
+            rows += chunk
             cost += scanner.cost
             if not scanner.done:
                 return rows, scanner.at, cost
@@ -214,28 +225,53 @@ class ReplicaReader:
     def add_to_batch(self, batch: RepairBatch, key: bytes, stored: bytes | None) -> int:
         """Add a local record to a repair batch, unless it must not be sent. Return the cost."""
         partition = self.partition_of(leaf_of(key))
+        if stored:
+            return self._add_partition(batch, partition, [(key, stored)])
+        # The record was removed or damaged after it was compared.
+        self._may_send(batch, partition, 1)
+        return 1
+
+    def add_sorted(self, batch: RepairBatch, rows: list[Row]) -> int:
+        """Add records that are sorted by key, like ``add_to_batch`` does with each of them."""
+        cost = first = 0
+        while first < len(rows):
+            partition = self.partition_of(leaf_of(rows[first][0]))
+            _, end_key = self.shared.ring.partition_range(partition)
+            end = bisect_left(rows, (end_key,), first)
+            cost += self._add_partition(batch, partition, rows[first:end])
+            first = end
+        return cost
+
+    def _may_send(self, batch: RepairBatch, partition: int, count: int) -> bool:
+        """Return whether records of a partition may be sent to the batch's peer.
+
+        If the partition cannot be synced now, ``count`` records are counted as failed.
+        """
         if batch.peer in self.shared.ring.keepers(partition):
-            # Skip the record if the peer is a former owner that is handing over its data, because
-            # such a peer accepts no more records.
-            return 1
-        generation = self.partitions.synced[partition]
-        if generation < 0:
-            batch.failed += 1
-        if generation < 0 or not stored:
-            # The partition cannot be synced now, or the record was removed or damaged after it was
-            # compared.
-            return 1
+            # The peer is a former owner that is handing over its data, and accepts no more records.
+            return False
+        if self.partitions.synced[partition] < 0:
+            batch.failed += count
+            return False
+        return True
+
+    def _add_partition(self, batch: RepairBatch, partition: int, rows: list[Row]) -> int:
+        """Add sorted records of one partition to a repair batch, and return the cost."""
+        if not self._may_send(batch, partition, len(rows)):
+            return len(rows)
+        records = self.records
         if self.shared.ring.remote_entries:
-            # If the value expired long ago, discard its data before sending the record, because the
+            # If a value expired long ago, discard its data before sending the record, because the
             # peer might already have discarded that data.
-            stored = self.records.drop_data(key, stored)
-        # If this record is a tombstone, the peer might have removed its own copy already. Make the
+            rows = [(key, records.drop_data(key, stored)) for key, stored in rows]
+        # If a record is a tombstone, the peer might have removed its own copy already. Make the
         # tombstone a candidate for removal on this node too.
-        self.records.track_for_reaping(key, stored)
-        size = batch.add(key, stored, generation)
-        self.env.counters.exchange_sent += 1
-        self.env.counters.exchange_bytes += size
-        return (RUN_SENT if batch.in_runs else RECORD_SENT) + (size >> BYTES_SHIFT)
+        records.track_all_for_reaping(rows)
+        sizes = batch.add(partition, rows, self.partitions.synced[partition])
+        self.env.counters.exchange_sent += len(rows)
+        self.env.counters.exchange_bytes += sum(sizes)
+        cost = len(rows) * (RUN_SENT if batch.in_runs else RECORD_SENT)
+        return cost + sum([size >> BYTES_SHIFT for size in sizes])
 
     def get(self, key: bytes) -> bytes | None:
         """Return the stored record for a key, or None if there is none or its table was dropped."""
@@ -279,7 +315,6 @@ class MerkleDiff:
         "_size_factor",
         "_supports_bulk",
         "_supports_subranges",
-        "_thorough",
         "_work",
         "failed",
         "finished",
@@ -289,6 +324,7 @@ class MerkleDiff:
         "progress_at",
         "reached",
         "repaired",
+        "thorough",
         "uncertain",
         "undelivered",
         "waiting",
@@ -314,7 +350,7 @@ class MerkleDiff:
         self.member = member
         self._busy_leaves = busy_leaves
         self.number = number
-        self._thorough = thorough
+        self.thorough = thorough
         self._resume = resume
         self._first = first
         self._is_remote = reader.shared.ring.is_remote(member)
@@ -457,6 +493,7 @@ class MerkleDiff:
             reader.env.counters.exchange_leaves += len(leaves)
             if leaves:
                 yield from self._repair_leaves(sorted(leaves))
+                reader.transfers.release(self.member)
         self._reach(LEAVES)
 
     def _find_leaves(self, blocks: list[int]) -> Work[list[int]]:
@@ -471,13 +508,13 @@ class MerkleDiff:
         suspects: dict[int, int] = {}
         for first in [block << shift for block in blocks]:
             end = first + (1 << shift)
-            if self._thorough and self._supports_bulk and reader.is_empty(first, end):
+            if self.thorough and self._supports_bulk and reader.is_empty(first, end):
                 suspects.update(dict.fromkeys(range(first, end), 0))
             else:
                 leaves += range(first, end)
         differences = yield from self._compare_leaves(leaves)
         suspects |= {leaf: difference for leaf, difference in differences.items() if difference}
-        if self._thorough or not suspects:
+        if self.thorough or not suspects:
             return list(suspects)
         self.pause_until = compared_at + RECHECK_DELAY_US
         yield 1
@@ -535,6 +572,10 @@ class MerkleDiff:
         ranges = [(start, leaf_start(LEAVES))]
         # A Merkle leaf that has more records than one query can list, or -1 if there is none.
         large_leaf = -1
+        # This node's hash of each leaf when the leaf was last found to differ.
+        compared = {leaf: reader.trees.leaves[leaf] for leaf in leaves}
+        leaves_max = BULK_LEAVES_SENT_MAX if self._supports_bulk else KEYS_MAX
+        is_bulk = False  # Whether the peer sent many records in response to the last query.
         while True:
             while len(ranges) > 1 and start >= ranges[-1][1]:
                 ranges.pop()
@@ -548,29 +589,17 @@ class MerkleDiff:
             if self._supports_subranges and leaves[0] == large_leaf and len(ranges) == 1:
                 ranges = yield from self._find_ranges(large_leaf, start)
                 continue
-            queried = leaves[: BULK_LEAVES_SENT_MAX if self._supports_bulk else KEYS_MAX]
-            spans, keys_max = spans_of(queried, 0), KEYS_MAX * self._size_factor
+            queried = leaves[:leaves_max]
             limit = min(leaf_start(queried[-1] + 1), ranges[-1][1])
-            rows, end, cost = reader.read_records(spans, start, limit, self._allowance, keys_max)
-            while self._is_remote and end < limit and len(rows) < keys_max:
-                self.progress_at = reader.env.now
-                yield cost
-                more, end, cost = reader.read_records(
-                    spans, end, limit, self._allowance, keys_max - len(rows)
-                )
-                rows += more
+            yield from self._wait_for_turn(start, limit, is_bulk)
+            rows, end, cost = yield from self._read_keys(spans_of(queried, 0), start, limit)
             if end < leaf_start(leaves[0] + 1) and start > leaf_start(leaves[0]):
                 large_leaf = leaves[0]
             if end < leaf_start(queried[-1]):
                 del queried[bisect_left(queried, leaf_of(end) + (end > leaf_start(leaf_of(end)))) :]
             hashes = [entry_hash(key, stored) for key, stored in rows]
             keys = [key for key, _ in rows]
-            budget = (
-                reader.background.share * max(self._round_trip_us, BULK_BUDGET_US) // FULL_SHARE
-            )
-            self._bulk_records_max = (
-                max(budget // RUN_RECEIVED, KEYS_MAX) if self._supports_bulk else 0
-            )
+            self._bulk_records_max = self._affordable_records() if self._supports_bulk else 0
             query = RecordsQuery(
                 self.number, queried, start, end, keys, pack_hashes(hashes), self._bulk_records_max
             )
@@ -585,7 +614,69 @@ class MerkleDiff:
                 # otherwise repeat the same query forever.
                 raise InvalidDiffResponse
             start = response.end
+            is_bulk = self._supports_bulk and response.sent >= BULK_RECORDS_MIN
+            if self._supports_bulk:
+                leaves_max = _next_leaves_max(queried, response.end, is_bulk and start < end)
             yield from self._send(response)
+            if (
+                self.thorough
+                and len(keys) >= KEYS_MAX // 2
+                and not (response.sent or response.wanted)
+            ):
+                yield from self._skip_filled_leaves(leaves, compared)
+
+    def _read_keys(
+        self, spans: list[tuple[int, int]], start: bytes, limit: bytes
+    ) -> Work[tuple[list[Row], bytes, int]]:
+        """Read the local records for one query. The result is that of ``read_records``.
+
+        For a peer in another region, reading continues over several steps until the query is full.
+        """
+        reader, keys_max = self._reader, KEYS_MAX * self._size_factor
+        rows, end, cost = reader.read_records(spans, start, limit, self._allowance, keys_max)
+        while self._is_remote and end < limit and len(rows) < keys_max:
+            self.progress_at = reader.env.now
+            yield cost
+            more, end, cost = reader.read_records(
+                spans, end, limit, self._allowance, keys_max - len(rows)
+            )
+            rows += more
+        return rows, end, cost
+
+    def _wait_for_turn(self, start: bytes, end: bytes, is_bulk: bool) -> Work[None]:
+        """Wait until this diff may query a range of keys (see ``bulk_transfers.py``)."""
+        env, transfers = self._reader.env, self._reader.transfers
+        transfers.release(self.member)
+        while (claimed := transfers.is_claimed(start, end)) or (
+            is_bulk and transfers.is_flush_behind
+        ):
+            if claimed:
+                # Another diff is making progress, because its claim would otherwise expire.
+                self.progress_at = env.now
+            self.pause_until = env.now + WAIT_US
+            yield 1
+        if is_bulk:
+            transfers.claim(self.member, start, end)
+
+    def _affordable_records(self) -> int:
+        """Return how many records the background budget allows the peer to send for one query."""
+        share = self._reader.background.share
+        if share == FULL_SHARE:
+            return BULK_RECORDS_MAX
+        budget = share * max(self._round_trip_us, BULK_BUDGET_US) // FULL_SHARE
+        return max(budget // RUN_RECEIVED, KEYS_MAX)
+
+    def _skip_filled_leaves(self, leaves: list[int], compared: dict[int, int]) -> Work[None]:
+        """Remove the leaves that no longer differ, because another peer has sent their records.
+
+        Only leaves whose hash has changed from the one in ``compared`` are compared again.
+        """
+        hashes = self._reader.trees.leaves
+        changed = [leaf for leaf in leaves[:BULK_LEAVES_SENT_MAX] if hashes[leaf] != compared[leaf]]
+        if changed:
+            compared |= {leaf: hashes[leaf] for leaf in changed}
+            differences = yield from self._compare_leaves(changed)
+            leaves[:] = [leaf for leaf in leaves if differences.get(leaf) != 0]
 
     def _find_ranges(self, leaf: int, start: bytes) -> Work[list[tuple[bytes, bytes]]]:
         """Compare a Merkle leaf with many records in parts, beginning at key ``start``.
@@ -650,6 +741,18 @@ class MerkleDiff:
             self.waiting = False
             self.progress_at = self._reader.env.now
             self._resume(self)
+
+
+def _next_leaves_max(queried: list[int], reached: bytes, was_cut_short: bool) -> int:
+    """Return how many leaves to list in the next query to a peer that supports bulk transfers.
+
+    If the peer could send the records of only the first few leaves, listing all the others again in
+    every query would cost more than the records do.
+    """
+    if not was_cut_short:
+        return BULK_LEAVES_SENT_MAX
+    covered = bisect_left(queried, leaf_of(reached + b"\0\0"))
+    return min(max(2 * covered, KEYS_MAX), BULK_LEAVES_SENT_MAX)
 
 
 def is_record_key(key: bytes) -> bool:

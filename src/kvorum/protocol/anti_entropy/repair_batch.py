@@ -36,6 +36,7 @@ class RepairBatch:
         "pending",
         "sent",
         "shared",
+        "size",
     )
 
     def __init__(
@@ -50,29 +51,37 @@ class RepairBatch:
         self._run_bytes = 0
         self._run_partition = 0
         self._run_generation = 0
+        self.size = 0  # Total size in bytes of the records that were added.
         self.pending = 0  # Number of records that have no response yet.
         self.sent = 0  # Number of records that were delivered.
         self.failed = 0  # Number of records that were refused or lost.
 
-    def add(self, key: bytes, stored: bytes, generation: int) -> int:
-        """Send a record, or buffer it to be sent in bulk. Returns the record's size in bytes."""
-        self.pending += 1
-        stored = with_local_dot(stored, NO_LOCAL_DOT)
-        size = len(key) + len(stored)
-        if self.shared.env.faults.hit("exchange.record_lost"):
-            self.finish(False)
-        elif self.in_runs and size < RUN_BYTES:
-            partition = self.shared.ring.partition_of_engine_key(key)
-            if partition != self._run_partition or generation != self._run_generation:
-                self._send_run()
-                self._run_partition, self._run_generation = partition, generation
-            self._run.append((key, stored))
-            self._run_bytes += size
-            if self._run_bytes >= RUN_BYTES:
-                self._send_run()
-        elif not _RecordDelivery(self, key).send(stored, generation):
-            self.finish(False)
-        return size
+    def add(self, partition: int, rows: list[tuple[bytes, bytes]], generation: int) -> list[int]:
+        """Send sorted records of one partition, or buffer them to be sent in bulk.
+
+        Returns the size of each record in bytes.
+        """
+        self.pending += len(rows)
+        if partition != self._run_partition or generation != self._run_generation:
+            self._send_run()
+            self._run_partition, self._run_generation = partition, generation
+        is_injected = self.shared.env.faults.hit
+        sizes: list[int] = []
+        for key, local in rows:
+            stored = with_local_dot(local, NO_LOCAL_DOT)
+            size = len(key) + len(stored)
+            sizes.append(size)
+            if is_injected("exchange.record_lost"):
+                self.finish(False)
+            elif self.in_runs and size < RUN_BYTES:
+                self._run.append((key, stored))
+                self._run_bytes += size
+                if self._run_bytes >= RUN_BYTES:
+                    self._send_run()
+            elif not _RecordDelivery(self, key).send(stored, generation):
+                self.finish(False)
+        self.size += sum(sizes)
+        return sizes
 
     def _send_run(self) -> None:
         rows, self._run = self._run, []

@@ -6,10 +6,12 @@ abandoned. If a key query shows that the peer lacks records, the responder first
 as the budget allows, and responds only after the peer has acknowledged them.
 """
 
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
 from kvorum.model.merkle import LEAVES, entry_hash, leaf_of, spans_of
+from kvorum.protocol.anti_entropy.bulk_transfers import BULK_RECORDS_MIN
 from kvorum.protocol.anti_entropy.merkle_diff import (
     BLOCKS_MAX,
     BULK_LEAVES_ACCEPTED_MAX,
@@ -20,6 +22,7 @@ from kvorum.protocol.anti_entropy.merkle_diff import (
     SIZE_FACTOR_MAX,
     SUBRANGES_MAX,
     ReplicaReader,
+    Row,
     Work,
     is_record_key,
     pack_hashes,
@@ -46,6 +49,9 @@ DiffQuery = BlocksQuery | LeavesQuery | RecordsQuery | SubrangesQuery
 READ_SHARE: Final = 3
 # After working on a query for this long, this node stops and responds with the results so far.
 RESPONSE_DEADLINE_US: Final = 1_000_000
+# After sending this many bytes of records for a query, this node stops and responds. This bounds
+# the memory that a bulk transfer of large records needs on both nodes.
+RESPONSE_BYTES_MAX: Final = 4 << 20
 # A peer's Merkle tree comparison is assumed to be still running for this long after the peer's last
 # query.
 PEER_DIFF_ACTIVE_US: Final = 2_000_000
@@ -54,10 +60,21 @@ PEER_DIFF_ACTIVE_US: Final = 2_000_000
 class AntiEntropyResponder:
     """Responds to the Merkle diff queries of all peers."""
 
-    __slots__ = ("_active_at", "_allowance", "_member", "_open", "_waiting", "_work", "reader")
+    __slots__ = (
+        "_active_at",
+        "_allowance",
+        "_member",
+        "_on_refilling",
+        "_open",
+        "_waiting",
+        "_work",
+        "reader",
+    )
 
-    def __init__(self, reader: ReplicaReader) -> None:
+    def __init__(self, reader: ReplicaReader, on_refilling: Callable[[int], None]) -> None:
+        """``on_refilling`` receives each member that has fetched a key range that it lacked."""
         self.reader = reader
+        self._on_refilling = on_refilling
         self._open: dict[int, DiffQuery] = {}  # The outstanding query of each member.
         # The members whose query has not been started yet, oldest first.
         self._waiting: dict[int, None] = {}
@@ -222,16 +239,10 @@ class AntiEntropyResponder:
             rows, end, cost = reader.read_records(
                 spans, end, query.end, self._allowance // READ_SHARE, remaining
             )
-            for key, stored in rows:
-                local_hash, peer_hash = entry_hash(key, stored), theirs.pop(key, None)
-                if peer_hash == local_hash:
-                    continue
-                if peer_hash is not None:
-                    wanted.append(key)
-                    hashes.append(local_hash)
-                cost += reader.add_to_batch(batch, key, stored)
+            cost += reader.add_sorted(batch, _differing(rows, theirs, wanted, hashes))
             remaining -= len(rows)
-            if end >= query.end or remaining <= 0 or reader.env.now - began > RESPONSE_DEADLINE_US:
+            is_full = remaining <= 0 or batch.size >= RESPONSE_BYTES_MAX
+            if end >= query.end or is_full or reader.env.now - began > RESPONSE_DEADLINE_US:
                 break
             yield cost or 1
         wanted += [key for key in theirs if key < end and self._lacks(key, leaves)]
@@ -257,3 +268,30 @@ class AntiEntropyResponder:
             self._active_at[member] = self.reader.env.now
             response.sent, response.failed = batch.sent, batch.failed
             self.reader.env.send(member, response)
+            if batch.sent >= BULK_RECORDS_MIN and not query.keys:
+                self._on_refilling(member)
+
+
+def _differing(
+    rows: list[Row], theirs: dict[bytes, int], wanted: list[bytes], hashes: list[int]
+) -> list[Row]:
+    """Return the rows that the peer lacks or has in another version.
+
+    ``theirs`` has the peer's hashes by key, and the keys of ``rows`` are removed from it. For each
+    record of which the peer has another version, the key is appended to ``wanted`` and this node's
+    hash to ``hashes``.
+    """
+    if not theirs:
+        return rows
+    differing: list[Row] = []
+    for row in rows:
+        key, stored = row
+        peer_hash = theirs.pop(key, None)
+        if peer_hash is not None:
+            local_hash = entry_hash(key, stored)
+            if peer_hash == local_hash:
+                continue
+            wanted.append(key)
+            hashes.append(local_hash)
+        differing.append(row)
+    return differing

@@ -246,7 +246,7 @@ class AntiEntropy(Task):
         self._interval_us = shared.config.exchange_interval_ms * 1000
         self._number = first_request_number(shared.env)
         self._ready: deque[MerkleDiff] = deque()  # The diffs that are ready to run their next step.
-        self._responder = AntiEntropyResponder(self._reader)
+        self._responder = AntiEntropyResponder(self._reader, self._on_refilling)
         self.sessions: dict[int, AntiEntropySession] = {}
         self.lag = ReplicationLag(shared, partitions, catch_up, hints, self)
         # For each partition, the members with which this node runs anti-entropy.
@@ -470,6 +470,19 @@ class AntiEntropy(Task):
         diff, is_catching_up = session.diff, self._catch_up.waits_for(session.member)
         if diff is not None and not (diff.repaired or is_catching_up or session.comparisons):
             session.diff = None
+
+    def _on_refilling(self, member: int) -> None:
+        """Abandon this node's routine Merkle diff with a peer that is fetching records in bulk.
+
+        The peer's diff repairs both sides, and much faster. This node's diff would only list keys
+        that the peer is about to fetch.
+        """
+        session = self.sessions.get(member)
+        if session is None or session.is_remote:
+            return
+        if session.diff is not None and not session.diff.thorough:
+            session.diff = None
+            session.schedule_by(self.env.now + self._interval_us)
 
     def _on_digest(self, session: AntiEntropySession, theirs: AntiEntropyDigest) -> None:
         env, epoch = self.env, self._shared.ring.epoch

@@ -233,6 +233,16 @@ class RecordStore:
         if actor_count(copy, offset) > self._actors_usual:
             self._add_candidate(self.many_actors, key)
 
+    def track_all_for_reaping(self, rows: list[tuple[bytes, bytes]]) -> None:
+        """Call ``track_for_reaping`` for those of the records that need it."""
+        for key, copy in rows:
+            head = record_head(copy)
+            if (
+                head >> FLAGS_SHIFT & REAPABLE_FLAGS
+                or head >> ENTRIES_SHIFT & 0xFFFF > self._actors_usual
+            ):
+                self.track_for_reaping(key, copy)
+
     def track_scanned(self, key: bytes, copy: bytes, expired_by: int) -> None:
         """Make a scanned record a candidate for removal if it has a tombstone or has expired.
 

@@ -40,7 +40,8 @@ class BatchScenario:
         for key in self.keys[:count]:
             stored = self.harness.store.get(key)
             assert stored
-            self.batch.add(key, stored, FIRST_GENERATION)
+            partition = self.harness.ring.partition_of_engine_key(key)
+            self.batch.add(partition, [(key, stored)], FIRST_GENERATION)
         return self
 
     def sealed(self) -> "BatchScenario":
