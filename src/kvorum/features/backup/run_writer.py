@@ -9,9 +9,9 @@ In every other situation, such as an unreachable owner, a moving partition, an a
 invalid record, the node responds that the run was not stored. The client then sends each record as
 a put, which handles that situation or explains the error. Storing a record twice is harmless.
 
-While the node serves gets or puts, runs share the background budget. Otherwise they are stored at
-full speed, because a restore into a new cluster has no clients to protect. Records keep their
-timestamps and expiry times, so the node's clock does not affect them.
+Runs are background work. The node that receives a run from the client charges its budget for the
+work of all owners, because they take turns in that role. Records keep their timestamps and expiry
+times, so the node's clock does not affect them.
 """
 
 from collections import deque
@@ -43,8 +43,6 @@ from kvorum.wire.record_runs import pack_run
 QUEUED_RUNS_MAX: Final = 256
 # The cost of validating, hashing and encoding one record, in units of the background budget.
 RECORD_PREPARED: Final = 8
-# Runs are charged to the background budget for this long after the node has served a get or a put.
-BUSY_US: Final = 1_000_000
 
 
 def _table_admins(shared: SharedState, query: RestoreQuery) -> list[RequiredRight]:
@@ -55,15 +53,12 @@ def _table_admins(shared: SharedState, query: RestoreQuery) -> list[RequiredRigh
 class RunWriter(Task, Feature):
     """Responds to the ``RestoreQuery`` of a client that restores a backup."""
 
-    __slots__ = ("_busy_until", "_core", "_open", "_queued", "_requests_seen")
+    __slots__ = ("_core", "_open", "_queued")
 
     def __init__(self, core: Core) -> None:
         self._core = core
         self._queued: deque[tuple[ClientChannel, RestoreQuery]] = deque()
         self._open: deque[_RunReplication] = deque()  # In the order of their deadlines.
-        # The number of gets and puts that the node had served when the previous run was stored.
-        self._requests_seen = 0
-        self._busy_until = 0
 
     @override
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
@@ -89,16 +84,7 @@ class RunWriter(Task, Feature):
         """Store the next run, and start its replication."""
         if not self._queued:
             return 0
-        cost = self._store(*self._queued.popleft())
-        return cost if self._has_clients() else 1
-
-    def _has_clients(self) -> bool:
-        env = self._core.env
-        requests = env.counters.gets + env.counters.puts + env.counters.replica_gets
-        if requests != self._requests_seen:
-            self._requests_seen = requests
-            self._busy_until = env.now + BUSY_US
-        return env.now < self._busy_until
+        return self._store(*self._queued.popleft())
 
     def _store(self, client: ClientChannel, query: RestoreQuery) -> int:
         """Store a run or decline it. Return the cost, including the work of the other owners."""

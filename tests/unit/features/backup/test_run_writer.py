@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
-from kvorum.features.backup.run_writer import BUSY_US, QUEUED_RUNS_MAX
+from kvorum.features.backup.run_writer import QUEUED_RUNS_MAX
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.records.merge import merge
 from kvorum.model.records.record import first_record, lww_record
@@ -175,22 +175,18 @@ def test_run_is_declined_unless_all_owners_can_store_it() -> None:
     assert_declined(harness, [(harness.owned_key(owned=False), b"", RECORD)])
 
 
-def test_runs_use_the_background_budget_only_while_the_node_has_clients() -> None:
+def test_runs_wait_for_the_background_budget() -> None:
     harness = OneNode(count=1, n=1)
     rows = [(b"alice", b"%d" % number, RECORD) for number in range(RUN_ROWS_MAX)]
-
-    def runs_stored_in_5_ms() -> int:
-        client = RecordingPort()
-        for _ in range(10):
-            harness.question(RestoreQuery(5, DEFAULT_TABLE_ID, rows), client)
-        harness.advance(5 * MILLISECOND)
-        harness.sync()
-        return len(client.take())
-
-    harness.get(b"bob")
-    assert runs_stored_in_5_ms() <= 2
-    harness.advance(2 * BUSY_US)
-    assert runs_stored_in_5_ms() == 10
+    for _ in range(10):
+        harness.question(RestoreQuery(5, DEFAULT_TABLE_ID, rows))
+    harness.advance(5 * MILLISECOND)
+    harness.sync()
+    stored_at_first = len(harness.client.take())
+    assert 1 <= stored_at_first <= 2
+    harness.advance(500 * MILLISECOND)
+    harness.sync()
+    assert len(harness.client.take()) == 10 - stored_at_first
 
 
 def test_queue_of_runs_is_limited_and_is_declined_at_shutdown() -> None:
