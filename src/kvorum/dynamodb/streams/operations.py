@@ -7,6 +7,7 @@ small table (see ``shard_reader.py``).
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from binascii import Error as Base64Error
 from collections.abc import Iterable
+from functools import wraps
 from operator import itemgetter
 from typing import Annotated, Any, Final, Literal
 
@@ -22,7 +23,7 @@ from kvorum.dynamodb.store.catalog import DynamoTable, StreamRecord, TableRecord
 from kvorum.dynamodb.store.log_reader import FEW_LOGS, LOG_INDEX_MAX, LOGS_AT_ONCE
 from kvorum.dynamodb.streams.records import FIRST_RUN, PAGE_DIGITS, sequence_number
 from kvorum.dynamodb.streams.shard_order import order_of, partitions_of, shards_of
-from kvorum.dynamodb.streams.shard_reader import RECORDS_MAX, ShardReader
+from kvorum.dynamodb.streams.shard_reader import RECORDS_MAX, ShardReader, StreamEnded
 from kvorum.dynamodb.tables.deleted_tables import find_deleted_table, list_deleted_tables
 from kvorum.dynamodb.tables.index_definitions import described_keys
 from kvorum.dynamodb.tables.operations import arn_of
@@ -243,6 +244,20 @@ def _stream_summaries(
 # Shard iterators.
 
 
+def _repeated_if_stream_ended(operation: Operation) -> Operation:
+    """Run an operation again, with the stream's end, if it finds that the stream was disabled."""
+
+    @wraps(operation)
+    def repeated(call: ApiCall) -> Steps[bytes]:
+        try:
+            return (yield from operation(call))
+        except StreamEnded:
+            return (yield from operation(call))
+
+    return repeated
+
+
+@_repeated_if_stream_ended
 def get_shard_iterator(call: ApiCall) -> Steps[bytes]:
     """GetShardIterator: return an iterator for the requested position in a shard."""
     request = decode(GetShardIterator, call.body)
@@ -289,6 +304,7 @@ def _iterator_of(call: ApiCall, reader: ShardReader, name: str, label: str, shar
 # Records.
 
 
+@_repeated_if_stream_ended
 def get_records(call: ApiCall) -> Steps[bytes]:
     """GetRecords: return the records that are available now, which may be none."""
     request = decode(GetRecords, call.body)

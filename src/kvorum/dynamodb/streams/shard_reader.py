@@ -31,6 +31,7 @@ from kvorum.dynamodb.streams.records import (
 )
 from kvorum.dynamodb.streams.shard_order import Run, ShardOrder, StoredPage
 from kvorum.features.atomic.raft.entry import term_and_time
+from kvorum.model.users import AccessLevel
 
 RECORDS_MAX: Final = 1000  # Maximum number of records in one response.
 SEARCH_TIME_US: Final = 1_000_000  # How long one request searches for the next record.
@@ -44,8 +45,12 @@ PASSES_PER_ENTRY: Final = (
 NumberedEntry = tuple[str, StreamLogEntry]  # A log entry with its sequence number.
 
 
+class StreamEnded(Exception):
+    """The reader's description of the stream was outdated, because the stream has been disabled."""
+
+
 class ShardReader:
-    """Reads a shard for one request."""
+    """Reads a shard for one request. Its methods can raise ``StreamEnded``."""
 
     __slots__ = (
         "_call", "_env", "_legacy_counts", "_logs", "_order", "_stream", "_table", "has_order",
@@ -184,6 +189,8 @@ class ShardReader:
         entries = yield from self._logs.next(limit, until, is_exact=True)
         if not self.has_order:
             entries = [entry for entry in entries if entry.time < begun]
+            if entries:
+                yield from self._confirm_enabled()
         for entry in entries:
             logs[entry.partition - self._order.partitions[0]].entries.popleft()
         for log, end in zip(logs, ends, strict=True):
@@ -235,10 +242,26 @@ class ShardReader:
     def _append(
         self, last: StoredPage, time: int, runs: list[Run], positions: list[int]
     ) -> Steps[StoredPage | None]:
+        yield from self._confirm_enabled()
         appended = yield from self._order.append(last, time, runs, positions)
         if self._stream.ended:
             yield from self._order.expire(self._stream.ended)
         return appended
+
+    def _confirm_enabled(self) -> Steps[None]:
+        """Raise ``StreamEnded`` if the entries that were read may lie beyond the stream's end.
+
+        The stream's description comes from a cache, so another node may have disabled the stream.
+        If the stream is still enabled now, the entries were written before it was disabled.
+        """
+        if self._stream.ended:
+            return
+        catalog, name = self._call.api.catalog, self._table.name
+        _, record = yield from catalog.read(self._call, name, AccessLevel.READ)
+        streams = [] if record is None else record.streams
+        if not any(stream.label == self._stream.label and not stream.ended for stream in streams):
+            catalog.forget(name)
+            raise StreamEnded
 
     # Changes whose order is known.
 

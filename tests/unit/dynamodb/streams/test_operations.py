@@ -123,6 +123,24 @@ def test_stream_read_obeys_the_limit_parameter(table: StreamedTable) -> None:
     )
 
 
+@pytest.mark.parametrize("first_call", ["GetRecords", "GetShardIterator"])
+def test_node_with_cached_description_returns_no_write_made_after_disabling(
+    table: StreamedTable, first_call: str
+) -> None:
+    table.put(1)
+    iterators = table.iterators()
+    cache = table.node.api.catalog._open
+    while_enabled = cache["things"]
+    table.set_stream(False)
+    table.put(2)
+    cache["things"] = while_enabled  # As on a node other than the one that disabled the stream.
+    if first_call == "GetShardIterator":
+        assert not list(table.follow(table.iterators("LATEST")))
+    assert event_names_and_keys(table.follow(iterators)) == [("INSERT", "1")]
+    table.node.pass_time(2_000_000)
+    assert event_names_and_keys(table.follow(table.iterators())) == [("INSERT", "1")]
+
+
 def test_stream_contains_only_changes_made_while_enabled() -> None:
     table = StreamedTable("")
     table.put(1)
