@@ -7,7 +7,16 @@ import pytest
 from tests.support.scripts import run_script
 
 SCRIPTS = sorted(Path(__file__).parent.rglob("*.script"))
-NEED_FEATURES = ("after", "atomic", "follow", "range", "reaping", "reaping_waits", "restore")
+NEED_FEATURES = (
+    "after",
+    "atomic",
+    "follow",
+    "list",
+    "range",
+    "reaping",
+    "reaping_waits",
+    "restore",
+)
 
 
 @pytest.mark.parametrize("path", SCRIPTS, ids=lambda path: path.stem)

@@ -19,6 +19,7 @@ ms, so the traces are the same on every machine. The commands are:
                                        With "retry", the client tries another owner if a fails.
     get a k [as X] [r=3] [after X]     Get through a. With "after", the result must include X.
     range a k [r=3] [reverse]          Read all records of k, which are named k/1, k/2, ...
+    list                               List the records of the table.
     delete a k [with X]                Delete k. Without X, the node reads the context first.
     again X                            Retry the put X with the same put id.
     run a k/1 k/2                      Restore the records that a stores for these keys, as a run.
@@ -67,6 +68,7 @@ from kvorum.simulator.runtime.machine import UNLIMITED_BYTES, Snapshot
 from kvorum.simulator.simulation import World, checker_of
 from kvorum.simulator.trace_formatter import TraceFormatter
 from kvorum.simulator.workloads.key_value import SimulatedClient, WorkloadOperation
+from kvorum.simulator.workloads.listing import SimulatedListing
 from kvorum.wire.messages.backup import RestoreAnswer, RestoreQuery
 
 MILLISECOND = 1_000
@@ -344,6 +346,11 @@ class Stage:
 
         queries = process.node.feature(AtomicTables).occupancy
         process.run_turn(partial(queries.find, table.id, 0, show))
+
+    def _do_list(self, words: list[str], options: dict[str, str]) -> None:
+        table = self._operation("list", "").table
+        SimulatedListing(self.client, table, None).advance()
+        self._pass(BEGIN_US)
 
     def _do_put(self, words: list[str], options: dict[str, str]) -> None:
         ((name, value),) = [

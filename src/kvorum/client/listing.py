@@ -1,4 +1,4 @@
-"""Paginated reads: the keys of a table, its records, and the range of records under one key.
+"""Paginated reads: the keys of a table, and the range of records under one key.
 
 Each page contains the position at which the next page starts, and any node can continue from it. A
 failed page can therefore be retried on another node without skipping or repeating anything.
@@ -23,7 +23,7 @@ from kvorum.client.arguments import (
     sort_key_bytes,
 )
 from kvorum.client.ops.control_requests import ControlRequest
-from kvorum.client.ops.requests import Get, Request, decode_found, make_get
+from kvorum.client.ops.requests import decode_found
 from kvorum.client.results import Found
 from kvorum.errors import (
     TRANSIENT_ERRORS,
@@ -42,9 +42,6 @@ PAGE_KEYS: Final = 1000  # The largest page size that nodes accept.
 PAGE_ROWS: Final = 1000  # The page size of a range read.
 # The listing fails after this many consecutive attempts to fetch the same page.
 ATTEMPTS: Final = 4
-READ_FIRST_COUNT: Final = 32  # Records to read in the first batch, when their size is unknown.
-READ_COUNT_MAX: Final = 1000
-READ_BYTES: Final = 8 << 20  # Target size of the values that are held in memory at once.
 
 
 class Record(NamedTuple, Generic[V]):
@@ -81,12 +78,12 @@ def make_keys_request(table: str, prefix: bytes, start: bytes) -> ControlRequest
 class Listing:
     """Pages through the keys of a table that begin with a prefix, in ring order."""
 
-    __slots__ = ("_failures", "_page", "_prefix", "_start", "_table", "_table_id", "done")
+    __slots__ = ("_failures", "_page", "_table", "_table_id", "done", "prefix", "start")
 
     def __init__(self, table: str, prefix: Key) -> None:
         self._table = table
-        self._prefix = key_bytes(prefix) if prefix else b""
-        self._start = b""
+        self.prefix = key_bytes(prefix) if prefix else b""
+        self.start = b""  # The position of the next page, or empty for the beginning of the ring.
         # The table id from the first page. A different id on a later page means that the table was
         # dropped and created again.
         self._table_id = b""
@@ -96,7 +93,7 @@ class Listing:
 
     def next_page(self) -> ControlRequest[KeysAnswer]:
         """Return the request for the next page. Pass its result to ``read_page``."""
-        self._page = make_keys_request(self._table, self._prefix, self._start)
+        self._page = make_keys_request(self._table, self.prefix, self.start)
         return self._page
 
     def read_page(self, result: KeysAnswer | KvorumError) -> list[KeyPair]:
@@ -105,16 +102,24 @@ class Listing:
         if isinstance(result, KvorumError):
             self._note_failure(result)
             return []
-        self._table_id = self._table_id or self._page.table_id
-        if self._page.table_id != self._table_id:
-            raise UnknownTable(f"table {self._table!r} was dropped while its keys were listed")
-        if result.text and result.start == self._start:
+        self.check_table(self._page.table_id)
+        if result.text and result.start == self.start:
             self._note_failure(QuorumNotMet(result.text))
         else:
             self._failures = 0
-        self._start = result.start
-        self.done = not result.start
+        self.skip_to(result.start)
         return result.keys
+
+    def check_table(self, table_id: bytes) -> None:
+        """Raise ``UnknownTable`` if a page belongs to another table than the earlier pages."""
+        self._table_id = self._table_id or table_id
+        if table_id != self._table_id:
+            raise UnknownTable(f"table {self._table!r} was dropped while its keys were listed")
+
+    def skip_to(self, start: bytes) -> None:
+        """Continue at the position ``start``, or end the listing if ``start`` is empty."""
+        self.start = start
+        self.done = not start
 
     def _note_failure(self, error: KvorumError) -> None:
         """Count a failure, and raise the error if it is permanent or no attempts are left."""
@@ -146,73 +151,6 @@ class KeyWalk(Listing):
                 self._last = key
                 keys.append(key_of(key, self._as_text))
         return keys
-
-
-class RecordWalk:
-    """Lists the records of a table and reads their values.
-
-    The next page of keys is fetched while values are being read. The number of records per batch
-    adapts to their size, to limit memory use.
-    """
-
-    __slots__ = (
-        "_as_text", "_codec", "_count", "_gets", "_listing", "_page_requested", "_pairs", "_plain",
-        "_r", "_sloppy", "_table",
-    )  # fmt: skip
-
-    def __init__(
-        self,
-        table: str,
-        prefix: Key,
-        r: int | None,
-        sloppy: bool | None,
-        codec: Codec[Any],
-        plain: bool,
-    ) -> None:
-        """If ``plain`` is true, records that have a sort key are skipped."""
-        self._table = table
-        self._r = r
-        self._sloppy = sloppy
-        self._codec = codec
-        self._as_text = codec is not BYTES
-        self._plain = plain
-        self._listing = Listing(table, prefix)
-        self._pairs: list[KeyPair] = []  # Keys that were listed but not yet read.
-        self._count = READ_FIRST_COUNT
-        self._gets: list[Get[Any]] = []
-        self._page_requested = False
-
-    def next_requests(self) -> list[Request[Any]]:
-        """Return the next requests, or an empty list when the listing is complete.
-
-        Pass their results to ``read_page``.
-        """
-        pairs = self._pairs[: self._count]
-        del self._pairs[: self._count]
-        self._gets = [
-            make_get(self._table, key, sort_key, self._r, self._sloppy, self._codec)
-            for key, sort_key in pairs
-        ]
-        self._page_requested = len(self._pairs) < self._count and not self._listing.done
-        return [self._listing.next_page(), *self._gets] if self._page_requested else [*self._gets]
-
-    def read_page(self, results: list[Any]) -> list[Record[Any]]:
-        """Return the records that were read, except those deleted since they were listed."""
-        if self._page_requested:
-            listed = self._listing.read_page(results[0])
-            self._pairs += [pair for pair in listed if not (self._plain and pair[1])]
-        records: list[Record[Any]] = []
-        largest = 1
-        for get, found in zip(self._gets, results[self._page_requested :], strict=True):
-            if isinstance(found, KvorumError):
-                raise found
-            largest = max(largest, get.answer_bytes)
-            if found:
-                key = key_of(get.partition_key, self._as_text)
-                records.append(Record(key, key_of(get.sort_key, self._as_text), found))
-        if self._gets:
-            self._count = max(1, min(2 * self._count, READ_COUNT_MAX, READ_BYTES // largest))
-        return records
 
 
 def range_query(

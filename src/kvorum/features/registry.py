@@ -15,6 +15,7 @@ from kvorum.features.ranges.range_read import RangeReads
 from kvorum.features.ranges.watch import KeyWatches
 from kvorum.features.read_your_writes import ReadYourWrites
 from kvorum.features.rebalancing.feature import Rebalancing
+from kvorum.features.record_pages import RecordPages
 from kvorum.features.request_tracing import Tracer
 from kvorum.features.tombstones.feature import TombstoneReaper
 from kvorum.protocol.node import FeatureType
@@ -26,6 +27,7 @@ FEATURES: Final[tuple[FeatureType, ...]] = (
     ReadYourWrites,
     Tracer,
     KeyListing,
+    RecordPages,
     BackupReader,
     RunWriter,
     AtomicTables,

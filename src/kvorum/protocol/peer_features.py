@@ -19,6 +19,7 @@ class PeerFeatures:
         "formats",
         "occupancy",
         "ranges",
+        "record_pages",
         "reports_lag",
         "resolutions",
         "volatile",
@@ -37,6 +38,7 @@ class PeerFeatures:
         self.any_first_index: dict[int, bool] = {}
         self.reports_lag: dict[int, bool] = {}  # Whether the member responds to ``LagProbe``.
         self.occupancy: dict[int, bool] = {}  # Whether the member responds to ``OccupancyQuery``.
+        self.record_pages: dict[int, bool] = {}  # Whether the member supports ``PageCheckQuery``.
         self.commands: dict[int, str] = {}  # The command line that restarts the member.
 
     def learn_hello(self, hello: Hello) -> None:
@@ -58,6 +60,7 @@ class PeerFeatures:
         self.any_first_index[member] = welcome.any_row
         self.reports_lag[member] = welcome.reports_lag
         self.occupancy[member] = welcome.occupancy
+        self.record_pages[member] = welcome.record_pages
 
     def resolutions_of(self, member: int) -> int:
         """Return the conflict resolution modes that a member supports, or 0 if they are unknown.

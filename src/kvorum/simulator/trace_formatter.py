@@ -119,6 +119,12 @@ from kvorum.wire.messages.reaping import (
     ReapPrepare,
     ReapPrepareResponse,
 )
+from kvorum.wire.messages.record_pages import (
+    PageCheckQuery,
+    PageCheckResponse,
+    RecordPageAnswer,
+    RecordPageQuery,
+)
 from kvorum.wire.messages.union import Control
 from kvorum.wire.record_runs import unpack_run
 
@@ -234,6 +240,7 @@ class TraceFormatter:
                 or _occupancy(message)
                 or _reaping(message, self.key, self.host)
                 or _range(message, self._found)
+                or _record_page(message, self._found)
                 or self._after(message)
                 or self._gossip(message, end)
                 or self._lag(message)
@@ -536,6 +543,24 @@ def _range(message: Control, shown: Callable[[Found], str]) -> str:
     if isinstance(message, RangeAnswer):
         rows = [f"{_text(key)}: {shown(decode_found(found))}" for key, found in message.rows]
         return f"Rows {', '.join(rows) or 'none'}"
+    return ""
+
+
+def _record_page(message: Control, shown: Callable[[Found], str]) -> str:
+    """Return the line for a message about a page of records. ``shown`` formats a record."""
+    if isinstance(message, RecordPageQuery):
+        return "RecordPageQuery"
+    if isinstance(message, RecordPageAnswer):
+        rows = [
+            f"{_text(key)}: {shown(decode_found(found)) if found else 'needs a get'}"
+            for key, _, found in message.rows
+        ]
+        return f"RecordPageAnswer: {', '.join(rows) or 'no rows'}"
+    if isinstance(message, PageCheckQuery):
+        return f"PageCheckQuery: {len(message.hashes)} hashes"
+    if isinstance(message, PageCheckResponse):
+        result = "refused" if message.unmatched is None else f"{len(message.unmatched)} differ"
+        return f"PageCheckResponse: {result}"
     return ""
 
 

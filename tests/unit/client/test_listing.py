@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from kvorum.client.arguments import BYTES
-from kvorum.client.listing import KeyWalk, RecordWalk
+from kvorum.client.listing import KeyWalk
 from kvorum.errors import BadRequest, UnknownTable
 from kvorum.wire.messages.listing import KeysAnswer, KeysQuery
 from tests.support.fakes.scripted_session import SECOND, ScriptedIoAdapter
@@ -61,14 +61,3 @@ def test_listing_fails_if_the_table_is_dropped_and_recreated() -> None:
             walk.read_page(KeysAnswer(0, [], b"\1x"))
     with pytest.raises(UnknownTable, match="was dropped"):
         walk.read_page(KeysAnswer(0, [], b""))
-
-
-def test_listing_reads_fewer_records_at_a_time_if_values_are_large() -> None:
-    walk = RecordWalk("default", b"", None, None, BYTES, False)
-    walk.next_requests()
-    walk.read_page([KeysAnswer(0, [(b"%d" % number, b"") for number in range(1000)], b"")])
-    gets: list[Any] = walk.next_requests()
-    first = len(gets)
-    gets[0].answer_bytes = 4 << 20
-    assert walk.read_page([()] * first) == []
-    assert len(walk.next_requests()) == 2 < first

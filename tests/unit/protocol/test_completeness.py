@@ -15,11 +15,11 @@ FROM_CLIENTS = {
     "AsideQuery", "AsideDiscard", "JoinQuery", "MemberChange", "RecoverQuery",
     "HashesQuery", "CopyQuery", "RangeQuery", "BulkPut", "UserList", "UserChange", "WaitQuery",
     "ChangesQuery", "AfterQuery", "ConsumerOpen", "ConsumerDrop", "ConsumerList", "CandidatesQuery",
-    "RestoreQuery",
+    "RestoreQuery", "RecordPageQuery",
 }  # fmt: skip
 FROM_MEMBERS = {
     "TablesUpdate", "TablesUpdated", "LocalRead", "LocalRecord",
-    "LocalKeysQuery", "LocalKeysResponse",
+    "LocalKeysQuery", "LocalKeysResponse", "PageCheckQuery", "PageCheckResponse",
     "GenerationStates", "GenerationQuery", "GenerationState", "ReapPrepare", "ReapPrepareResponse",
     "ReapCommit", "ReapCommitted", "ReapDrop",
     "Probe", "ProbeAck", "ProbeRequest", "ProbeRelayed", "ProbeNack", "PushPull",
@@ -40,7 +40,7 @@ TO_CLIENTS = {
     "KeysAnswer", "TraceAnswer", "LocalAnswer", "AsideAnswer", "AsideDiscarded",
     "TopologyNews", "JoinAnswer", "MemberChanged", "HashesAnswer",
     "CopyAnswer", "RangeAnswer", "BulkTaken", "UserAnswer", "WaitAnswer", "DynamoAnswer",
-    "ConsumerAnswer", "CandidatesAnswer", "RestoreAnswer",
+    "ConsumerAnswer", "CandidatesAnswer", "RestoreAnswer", "RecordPageAnswer",
 }  # fmt: skip
 # Handled by a feature that only real server processes have, because it needs the event loop.
 TO_REAL_NODES = {"DynamoQuery"}

@@ -36,7 +36,7 @@ from kvorum.cli.framework.output import out, records_text, typed_bytes
 from kvorum.cli.framework.stdio import long_output
 from kvorum.client.api.crdt_types import document_of
 from kvorum.client.listing import Record
-from kvorum.client.results import EPOCH, oldest_first
+from kvorum.client.results import EPOCH, oldest_first, plain_value_of
 from kvorum.client.sync_client import Client
 from kvorum.errors import CommandFailed, NotAllowed, SettingsInvalid, UnknownTable
 from kvorum.model.quorum import Resolution
@@ -174,10 +174,14 @@ def atomic_output(file: str) -> Iterator[Callable[[bytes], object]]:
 
 def record_line(record: Record[bytes]) -> bytes:
     """Return a record as one line of JSON."""
-    document: dict[str, Any] = {"key": _json_text(record.key)}
-    if record.sort_key:
-        document["sort_key"] = _json_text(record.sort_key)
-    found = record.found
+    key, sort_key, found = record
+    document: dict[str, Any] = {"key": _json_text(key)}
+    if sort_key:
+        document["sort_key"] = _json_text(sort_key)
+    plain_value = plain_value_of(found)
+    if plain_value is not None:
+        document["value"] = _json_text(plain_value)
+        return msgspec.json.encode(document) + b"\n"
     if found.resolution >= Resolution.SET:
         document[found.resolution.name.lower()] = document_of(found)
         if found.expires_at is not None:

@@ -33,10 +33,11 @@ from kvorum.client.arguments import (
     timeout_microseconds,
     wait_microseconds,
 )
-from kvorum.client.listing import KeyWalk, RangeWalk, Record, RecordWalk, range_query
+from kvorum.client.listing import KeyWalk, RangeWalk, Record, range_query
 from kvorum.client.ops import control_requests, multi_request, requests
 from kvorum.client.ops.requests import Call, Request
 from kvorum.client.ops.runtime import AsyncRuntime
+from kvorum.client.record_listing import RecordWalk
 from kvorum.client.results import AnyTable, Found, Stored
 from kvorum.errors import BadRequest, KvorumError
 from kvorum.model.quorum import DurabilityName
@@ -640,12 +641,13 @@ class AsyncTableCalls(AnyTable[V]):
     ) -> AsyncIterator[tuple[Any, Found[V]]]:
         """Yield a ``(key, Found)`` pair for each key that begins with ``prefix``.
 
-        Keys are listed as in ``keys``, and read as in ``get`` with ``r`` and ``sloppy``. Records
-        that have a sort key are skipped; use ``records`` to include them.
+        Keys are listed as in ``keys``, and each value is as up to date as a ``get`` with ``r`` and
+        ``sloppy`` would return it. Records that have a sort key are skipped; use ``records`` to
+        include them.
         """
         walk = RecordWalk(self.name, prefix, r, sloppy, self._values, True)
-        while batch := walk.next_requests():
-            for record in walk.read_page(await self._client._run_many(batch, True)):
+        while (records := await self._next_records(walk)) is not None:
+            for record in records:
                 yield record.key, record.found
 
     async def records(
@@ -654,12 +656,22 @@ class AsyncTableCalls(AnyTable[V]):
         """Yield a ``Record`` for each record whose key begins with ``prefix``.
 
         Unlike ``items``, this includes records that have a sort key. Keys are listed as in
-        ``keys``, and read as in ``get`` with ``r`` and ``sloppy``.
+        ``keys``, and each value is as up to date as a ``get`` with ``r`` and ``sloppy`` would
+        return it.
         """
         walk = RecordWalk(self.name, prefix, r, sloppy, self._values, False)
-        while batch := walk.next_requests():
-            for record in walk.read_page(await self._client._run_many(batch, True)):
+        while (records := await self._next_records(walk)) is not None:
+            for record in records:
                 yield record
+
+    async def _next_records(self, walk: RecordWalk) -> Iterable[Record[V]] | None:
+        """Run the next requests of a listing. Return their records, or None at the end."""
+        client = self._client
+        if walk.pause_us:
+            await client._sleep(walk.pause_us)
+        routes = client._entered().routes
+        batch = walk.next_requests(routes)
+        return walk.read_page(await client._run_many(batch, True), routes) if batch else None
 
     async def range(
         self,

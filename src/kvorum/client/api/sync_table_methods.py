@@ -28,10 +28,11 @@ from kvorum.client.arguments import (
     timeout_microseconds,
     wait_microseconds,
 )
-from kvorum.client.listing import KeyWalk, RangeWalk, Record, RecordWalk, range_query
+from kvorum.client.listing import KeyWalk, RangeWalk, Record, range_query
 from kvorum.client.ops import control_requests, multi_request, requests
 from kvorum.client.ops.requests import Call, Request
 from kvorum.client.ops.runtime import Runtime
+from kvorum.client.record_listing import RecordWalk
 from kvorum.client.results import AnyTable, Found, Stored
 from kvorum.errors import BadRequest, KvorumError
 from kvorum.model.quorum import DurabilityName
@@ -634,12 +635,13 @@ class TableCalls(AnyTable[V]):
     ) -> Iterator[tuple[Any, Found[V]]]:
         """Yield a ``(key, Found)`` pair for each key that begins with ``prefix``.
 
-        Keys are listed as in ``keys``, and read as in ``get`` with ``r`` and ``sloppy``. Records
-        that have a sort key are skipped; use ``records`` to include them.
+        Keys are listed as in ``keys``, and each value is as up to date as a ``get`` with ``r`` and
+        ``sloppy`` would return it. Records that have a sort key are skipped; use ``records`` to
+        include them.
         """
         walk = RecordWalk(self.name, prefix, r, sloppy, self._values, True)
-        while batch := walk.next_requests():
-            for record in walk.read_page(self._client._run_many(batch, True)):
+        while (records := self._next_records(walk)) is not None:
+            for record in records:
                 yield record.key, record.found
 
     def records(
@@ -648,11 +650,21 @@ class TableCalls(AnyTable[V]):
         """Yield a ``Record`` for each record whose key begins with ``prefix``.
 
         Unlike ``items``, this includes records that have a sort key. Keys are listed as in
-        ``keys``, and read as in ``get`` with ``r`` and ``sloppy``.
+        ``keys``, and each value is as up to date as a ``get`` with ``r`` and ``sloppy`` would
+        return it.
         """
         walk = RecordWalk(self.name, prefix, r, sloppy, self._values, False)
-        while batch := walk.next_requests():
-            yield from walk.read_page(self._client._run_many(batch, True))
+        while (records := self._next_records(walk)) is not None:
+            yield from records
+
+    def _next_records(self, walk: RecordWalk) -> Iterable[Record[V]] | None:
+        """Run the next requests of a listing. Return their records, or None at the end."""
+        client = self._client
+        if walk.pause_us:
+            client._sleep(walk.pause_us)
+        routes = client._entered().routes
+        batch = walk.next_requests(routes)
+        return walk.read_page(client._run_many(batch, True), routes) if batch else None
 
     def range(
         self,

@@ -92,6 +92,7 @@ class NodeConnection:
         "supports_consumers",
         "supports_dynamodb",
         "supports_ranges",
+        "supports_record_pages",
         "supports_regions",
         "supports_restore",
         "supports_waits",
@@ -128,6 +129,7 @@ class NodeConnection:
         self.supports_consumers = False  # Whether the node supports ``table.follow()``.
         self.supports_after = False  # Whether the node supports ``AfterQuery``.
         self.supports_dynamodb = False  # Whether the node supports ``DynamoQuery``.
+        self.supports_record_pages = False  # Whether the node supports ``RecordPageQuery``.
         self.supports_regions = False  # Whether the node supports regions.
         self.opened_at = 0
         self.next_address_at = 0  # When to try the host name's next address, or 0 once connected.
@@ -220,6 +222,7 @@ class NodeConnection:
         self.supports_restore = welcome.restore
         self.supports_consumers = welcome.resolutions & SUPPORTS_CONSUMERS != 0
         self.supports_dynamodb = welcome.dynamodb
+        self.supports_record_pages = welcome.record_pages
         self.supports_regions = welcome.topology_format >= REGIONS_FORMAT
         self.last_received_at = now
         round_trip = now - self.opened_at

@@ -69,7 +69,8 @@ class Routes:
         # The ids of the atomic tables. Their gets go to the Raft leader instead of the nearest
         # owner.
         self.atomic: dict[bytes, None] = {}
-        self._owned_by: list[tuple[int, ...]] = []  # The owners of each partition.
+        # The owners of each partition in the client's region.
+        self.owners_by_partition: list[tuple[int, ...]] = []
         # The owners of each partition, with those in the client's zone first.
         self._nearest: list[tuple[int, ...]] = []
         # Connections that routing needs, and that the session should open.
@@ -185,12 +186,12 @@ class Routes:
         self.remote_members = {
             member.id: None for member in topology.members if member.region != region
         }
-        self._owned_by = [entry.owners for entry in entries_of(topology, region)]
+        self.owners_by_partition = [entry.owners for entry in entries_of(topology, region)]
         if self.zone:
             near = {member.id for member in topology.members if member.zone == self.zone}
             self._nearest = [
                 tuple(sorted(owners, key=lambda owner: owner not in near))
-                for owners in self._owned_by
+                for owners in self.owners_by_partition
             ]
 
     def reconsider_region(self, connection: NodeConnection) -> None:
@@ -365,16 +366,29 @@ class Routes:
         """
         topology = self.topology
         if topology is None or not request.partition_key:
-            return ()
+            return request.preferred_members()
         number = self._partition_of(topology, request)
         if self._nearest and not request.is_write and request.table_id not in self.atomic:
             return self._nearest[number]
-        owners = self._owned_by[number]
+        owners = self.owners_by_partition[number]
         if self._leaders:
             leader = self._leaders.get((request.table_id, number), 0)
             if leader in owners:
                 return leader, *[owner for owner in owners if owner != leader]
         return owners
+
+    def rotated_owners(self, partition: int, turn: int) -> tuple[int, ...]:
+        """Return a partition's owners in an order that spreads consecutive turns over them.
+
+        Owners in the client's zone come first.
+        """
+        owners = sorted(self.owners_by_partition[partition])
+        first = turn % len(owners)
+        owners = owners[first:] + owners[:first]
+        if self.zone and self.topology is not None:
+            near = {member.id for member in self.topology.members if member.zone == self.zone}
+            owners.sort(key=lambda owner: owner not in near)
+        return tuple(owners)
 
     def _partition_of(self, topology: Topology, request: Request[Any]) -> int:
         prefix_hash = self._hashes.get(request.table_id)

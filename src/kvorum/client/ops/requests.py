@@ -248,6 +248,10 @@ class Request(Generic[T]):
         """Return whether a request with an unknown outcome can safely be resent to its node."""
         return False
 
+    def preferred_members(self) -> tuple[int, ...]:
+        """Return the members that should serve a request that has no key, with the best first."""
+        return ()
+
     def mark_unsent(self) -> None:
         """Treat the request as never sent, because the node has not executed it and never will.
 

@@ -337,7 +337,8 @@ class RangeChunkCoordinator(RestartableRead):
 
     def row_payload(self, flags: int, replica_ids: bytes, key: bytes, record: bytes) -> bytes:
         """Return the payload of the response that a get of ``key`` would receive."""
-        return response_frame(self, flags, replica_ids, key, record)[LENGTH_BYTES:]
+        frame = response_frame(self.core, self.table, self.request, flags, replica_ids, key, record)
+        return frame[LENGTH_BYTES:]
 
     # Finishing the read.
 

@@ -18,6 +18,8 @@ Each failure message begins with the name of its checker:
   node's Merkle trees or statistics do not match its records.
 - ``missed``: a get that claims to be complete missed a write, although its read quorum overlaps
   the write quorum and an acknowledging owner still has the write.
+- ``listing``: a listing of records repeated a key, or omitted one that all its owners have
+  (``workloads/listing.py``).
 - ``unequal``: replicas differ even after every key has been read and repaired.
 - ``strict``: a fallback node was counted for a put that requires a strict quorum.
 - ``hint dropped``: a hint was removed before its owner had the record on disk.

@@ -40,6 +40,7 @@ from kvorum.simulator.checks.key_history import OK, REFUSED, UNKNOWN, Write
 from kvorum.simulator.checks.read_your_writes import check_get_after
 from kvorum.simulator.plans.plan import FIRST_CLIENT, SECRET, PlannedWork, TablePlan
 from kvorum.simulator.runtime.client_io import SimulatedIoAdapter
+from kvorum.simulator.workloads.listing import SimulatedListing
 from kvorum.wire.client_frames import FALLBACK_READ, MAY_MISS, READ_FIRST
 from kvorum.wire.messages import TableAnswer
 from kvorum.wire.messages.ranges import RangeAnswer
@@ -145,6 +146,9 @@ class SimulatedClient(SimulatedIoAdapter):
             self.get_after(operation)
         elif operation.kind == "range":
             self.read_range(operation, operation.random.random() < 0.5)
+        elif operation.kind == "list":
+            r = operation.random.choice((None, operation.random.randint(1, self.world.plan.n)))
+            self.world.schedule.after(0, SimulatedListing(self, operation.table, r).advance)
         else:
             self._put(operation, self.contexts.get(operation.name), b"")
 

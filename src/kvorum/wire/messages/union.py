@@ -44,6 +44,12 @@ from kvorum.wire.messages.raft import RaftMessage
 from kvorum.wire.messages.ranges import RangeAnswer, RangeQuery
 from kvorum.wire.messages.read_your_writes import AfterQuery
 from kvorum.wire.messages.reaping import ReapMessage
+from kvorum.wire.messages.record_pages import (
+    PageCheckQuery,
+    PageCheckResponse,
+    RecordPageAnswer,
+    RecordPageQuery,
+)
 from kvorum.wire.messages.stale_copies import StaleCopyMessage
 from kvorum.wire.messages.tracing import TraceMessage
 from kvorum.wire.messages.users import UserMessage
@@ -82,6 +88,10 @@ Control = (
     | KeysAnswer
     | LocalKeysQuery
     | LocalKeysResponse
+    | RecordPageQuery
+    | RecordPageAnswer
+    | PageCheckQuery
+    | PageCheckResponse
     | StaleCopyMessage
     | BackupMessage
     | RangeQuery

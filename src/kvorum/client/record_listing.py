@@ -1,0 +1,359 @@
+"""Lists the records of a table with their values, for ``items``, ``records`` and exports.
+
+The client divides the next part of the ring into ranges of about one page each, and requests them
+from their owners in parallel (``features/record_pages.py``). It yields the records in ring order,
+so all its progress is described by one position.
+
+If the page at that position fails or is declined, the client lists the next keys from the same
+position (``listing.py``), reads them with gets, and then tries pages again. This is how it deals
+with older nodes, unavailable owners and moving partitions, and how it finds the error to report.
+
+Like the classes in ``listing.py``, these do no I/O.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any, Final
+
+from kvorum.client.arguments import BYTES, Codec, Key, quorum, sloppy_code
+from kvorum.client.listing import ATTEMPTS, Listing, Record, key_of
+from kvorum.client.ops.control_requests import ControlRequest
+from kvorum.client.ops.requests import Get, Request, decode_found, make_get
+from kvorum.client.results import Found
+from kvorum.errors import KvorumError, Throttled
+from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
+from kvorum.overrides import override
+from kvorum.wire.codec import ClientAnswer, MessageInvalid
+from kvorum.wire.messages.record_pages import (
+    FULL_PAGE,
+    RecordPageAnswer,
+    RecordPageQuery,
+    RecordRow,
+)
+
+if TYPE_CHECKING:
+    from kvorum.client.core.node_connection import NodeConnection
+    from kvorum.client.core.routing import Routes
+
+# Ranges are planned in *points*, which are the upper 32 bits of a ring position.
+POINT_BYTES: Final = 4
+RING_POINTS: Final = 1 << 8 * POINT_BYTES
+PARALLEL_PAGES: Final = 6  # The maximum number of pages that are requested at once.
+# The maximum number of pages that are kept until the records before them have been read.
+HELD_PAGES_MAX: Final = 2 * PARALLEL_PAGES
+# Ranges are sized to fill this much of a page, so that few of them need a second request.
+TARGET_FILL: Final = FULL_PAGE * 3 // 4
+# A page ends where the owners change. If that leaves less than this fraction of a page, listing the
+# keys of many partitions at once and getting each record takes fewer round trips.
+SPARSE_FRACTION: Final = 64
+# Pages are low-priority work, so a slow response is normal. A page is also requested from a second
+# node after this time, or after an eighth of it if the first node has sent nothing at all.
+PAGE_HEDGE_DELAY_US: Final = 8_000_000
+READ_FIRST_COUNT: Final = 32  # Records to get in the first batch, when their size is unknown.
+READ_COUNT_MAX: Final = 1000
+READ_BYTES: Final = 8 << 20  # Target size of the values of one batch of gets.
+THROTTLED_PAUSE_MIN_US: Final = 100_000
+
+
+def _point_of(position: bytes) -> int:
+    if position >= SPACE_HINTS:
+        return RING_POINTS
+    return int.from_bytes(position[1 : 1 + POINT_BYTES].ljust(POINT_BYTES, b"\0"))
+
+
+def _position_of(point: int) -> bytes:
+    """Return a point's position. At the start of a partition, it is the same as on the nodes."""
+    if point >= RING_POINTS:
+        return SPACE_HINTS
+    return SPACE_RECORDS + point.to_bytes(POINT_BYTES).removesuffix(b"\0\0")
+
+
+class PageRequest(ControlRequest[RecordPageAnswer]):
+    """The request for one page of records, which goes to one of the given owners if possible."""
+
+    __slots__ = ("_owners", "_remote_members")
+
+    def __init__(
+        self, query: RecordPageQuery, table: str, owners: tuple[int, ...], routes: Routes
+    ) -> None:
+        ControlRequest.__init__(self, query, RecordPageAnswer, table)
+        self.hedge_delay_us = PAGE_HEDGE_DELAY_US
+        self._owners = owners
+        self._remote_members = routes.remote_members
+
+    @override
+    def preferred_members(self) -> tuple[int, ...]:
+        return self._owners
+
+    @override
+    def frame(self, number: int, connection: NodeConnection, lowest_open: int) -> bytes:
+        # A node in another region may lack this client's latest writes. Gets decide whether the
+        # client has to use that region.
+        if not connection.supports_record_pages or connection.member in self._remote_members:
+            return b""
+        return ControlRequest.frame(self, number, connection, lowest_open)
+
+    @override
+    def read(self, payload: bytes, message: ClientAnswer | None) -> RecordPageAnswer:
+        answer = ControlRequest.read(self, payload, message)
+        if not self.query.start <= answer.end <= self.query.end:
+            raise MessageInvalid("a page of records ends outside the requested range")
+        return answer
+
+
+class PagePlanner:
+    """Decides which ranges of the ring to request, and keeps the pages that arrive early."""
+
+    __slots__ = ("_fill", "_held", "_parallel", "_points", "_turn")
+
+    def __init__(self) -> None:
+        self._held: dict[bytes, RecordPageAnswer] = {}  # Pages by their first position.
+        # The points that recent pages have covered, and the sum of their fills. The weight of a
+        # page is halved with each later page.
+        self._points = 0
+        self._fill = 0
+        self._parallel = 1  # One page at a time, until a node has served one.
+        self._turn = 0  # Counts requests, so that the owners of a range take turns.
+
+    @property
+    def _width(self) -> int:
+        """The number of points in a range that is expected to fill a page."""
+        return max(1, self._points * TARGET_FILL // self._fill) if self._fill else RING_POINTS
+
+    def plan(self, start: bytes, routes: Routes) -> list[tuple[bytes, bytes, tuple[int, ...]]]:
+        """Return the next ranges from ``start`` on that are not held, each with its owners."""
+        held = self._held = {first: page for first, page in self._held.items() if first >= start}
+        count = max(1, min(self._parallel, HELD_PAGES_MAX - len(held)))
+        ranges: list[tuple[bytes, bytes, tuple[int, ...]]] = []
+        while start < SPACE_HINTS and len(ranges) < count:
+            if start in held:
+                start = held[start].end
+                continue
+            end = _position_of(self._end_of_range(_point_of(start), routes))
+            end = min([end, *(first for first in held if first > start)])
+            partition = _point_of(start) * len(routes.owners_by_partition) // RING_POINTS
+            self._turn += 1
+            ranges.append((start, end, routes.rotated_owners(partition, self._turn)))
+            start = end
+        return ranges
+
+    def _end_of_range(self, start: int, routes: Routes) -> int:
+        """Return the point at which a page is expected to be full, or the owners change."""
+        owners = routes.owners_by_partition
+        size = RING_POINTS // len(owners)
+        end = min(start + self._width, RING_POINTS)
+        first_owners = sorted(owners[start // size])
+        for partition in range(start // size + 1, (end - 1) // size + 1):
+            if sorted(owners[partition]) != first_owners:
+                return partition * size
+        return end
+
+    def is_sparse(self, start: bytes, routes: Routes) -> bool:
+        """Return whether the owners change so soon after ``start`` that pages are nearly empty."""
+        size = RING_POINTS // len(routes.owners_by_partition)
+        point = _point_of(start) // size * size
+        end = self._end_of_range(point, routes)
+        return end < RING_POINTS and (end - point) * SPARSE_FRACTION < self._width
+
+    def add(self, start: bytes, page: RecordPageAnswer) -> None:
+        """Keep a page that a node has served."""
+        self._held[start] = page
+        self._points = self._points // 2 + _point_of(page.end) - _point_of(start) + 1
+        self._fill = self._fill // 2 + max(page.fill, 1)
+        self._parallel = PARALLEL_PAGES
+
+    def take(self, start: bytes) -> RecordPageAnswer | None:
+        """Remove and return the page that begins at ``start``, if there is one."""
+        return self._held.pop(start, None)
+
+    def slow_down(self) -> None:
+        """Request a single page next, because further pages would probably be wasted."""
+        self._parallel = 1
+
+
+class RecordWalk:
+    """Lists the records of a table and reads their values.
+
+    The client runs the requests from ``next_requests``, passes their results to ``read_page``, and
+    sleeps for ``pause_us``. The number of gets per batch adapts to the size of the records, to
+    limit memory use.
+    """
+
+    __slots__ = (
+        "_codec",
+        "_count",
+        "_gets",
+        "_keys_requested",
+        "_listing",
+        "_needs_keys",
+        "_pages",
+        "_plain",
+        "_planner",
+        "_r",
+        "_rows",
+        "_sloppy",
+        "_table",
+        "_throttled_rounds",
+        "pause_us",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        table: str,
+        prefix: Key,
+        r: int | None,
+        sloppy: bool | None,
+        codec: Codec[Any],
+        plain: bool,
+    ) -> None:
+        """If ``plain`` is true, records that have a sort key are skipped."""
+        sloppy_code(sloppy)  # Reject an invalid argument even if no get is needed.
+        self._table = table
+        self._r = quorum("r", r)
+        self._sloppy = sloppy
+        self._codec = codec
+        self._plain = plain
+        # Holds the position up to which records have been listed, by pages of either kind.
+        self._listing = Listing(table, prefix)
+        self._planner = PagePlanner()
+        self._rows: list[RecordRow] = []  # Records that were listed but not yet returned.
+        self._count = READ_FIRST_COUNT
+        self._needs_keys = False  # Whether the listing continues with a page of keys.
+        # The requests of the current round.
+        self._keys_requested = False
+        self._pages: list[PageRequest] = []
+        self._gets: list[Get[Any]] = []
+        self._throttled_rounds = 0  # Consecutive rounds that a rate limit has left without result.
+        self.pause_us = 0
+
+    def next_requests(self, routes: Routes) -> list[Request[Any]]:
+        """Return the next requests, or an empty list when the listing is complete."""
+        unread = [row for row in self._rows if not row[2]]
+        self._gets = [
+            make_get(self._table, key, sort_key, self._r or None, self._sloppy, self._codec)
+            for key, sort_key, _ in unread[: self._count]
+        ]
+        self._pages, self._keys_requested = [], False
+        if self._listing.done or len(unread) >= self._count:
+            return [*self._gets]
+        if self._needs_keys or not _may_request_pages(routes):
+            self._keys_requested = True
+            return [self._listing.next_page(), *self._gets]
+        for start, end, owners in self._planner.plan(self._position, routes):
+            prefix = self._listing.prefix
+            query = RecordPageQuery(0, b"", prefix, start, end, not self._plain, self._r)
+            self._pages.append(PageRequest(query, self._table, owners, routes))
+        return [*self._pages, *self._gets]
+
+    @property
+    def _position(self) -> bytes:
+        return self._listing.start or _position_of(0)
+
+    def read_page(self, results: list[Any], routes: Routes) -> Iterator[Record[Any]]:
+        """Return the records that were read, except those deleted since they were listed."""
+        before = self._listing.start, len(self._rows)
+        first_get = len(results) - len(self._gets)
+        if self._keys_requested:
+            self._add_keys(results[0])
+        else:
+            self._add_pages(results[:first_get])
+        if self._take_pages() and not self._listing.done:
+            self._needs_keys = self._planner.is_sparse(self._position, routes)
+            if self._needs_keys:
+                self._planner.slow_down()
+        found = self._found_by_gets(results[first_get:])
+        rows = self._take_rows(len(found))
+        self._pace(results, bool(rows) or before != (self._listing.start, len(self._rows)))
+        return self._records(rows, iter(found))
+
+    def _add_keys(self, result: Any) -> None:
+        if isinstance(result, Throttled):
+            return
+        pairs = self._listing.read_page(result)
+        self._rows += [(key, sort, b"") for key, sort in pairs if not (self._plain and sort)]
+        # After a failure, request the keys again, so that the listing's attempts run out quickly.
+        self._needs_keys = isinstance(result, KvorumError) or bool(result.text)
+
+    def _add_pages(self, results: list[Any]) -> None:
+        """Keep the pages that were served. The others are requested again when their turn comes."""
+        for request, result in zip(self._pages, results, strict=True):
+            if not isinstance(result, KvorumError) and result.end > request.query.start:
+                self._listing.check_table(request.table_id)
+                self._planner.add(request.query.start, result)
+        if results and not isinstance(results[0], Throttled):
+            first = results[0]
+            self._needs_keys = isinstance(first, KvorumError) or first.end == self._position
+            if self._needs_keys:
+                self._planner.slow_down()
+
+    def _take_pages(self) -> bool:
+        """Move the position across the pages that follow it. Return whether there were any."""
+        has_moved = False
+        while not self._listing.done and (page := self._planner.take(self._position)) is not None:
+            self._rows += page.rows
+            self._listing.skip_to(b"" if page.end == SPACE_HINTS else page.end)
+            has_moved = True
+        return has_moved
+
+    def _found_by_gets(self, results: list[Any]) -> list[Found[Any]]:
+        """Return the results of the gets before the first throttled one, and raise other errors."""
+        found: list[Found[Any]] = []
+        for result in results:
+            if isinstance(result, Throttled):
+                self._count = max(1, len(found))
+                return found
+            if isinstance(result, KvorumError):
+                raise result
+            found.append(result)
+        if found:
+            largest = max(1, *(get.answer_bytes for get in self._gets))
+            self._count = max(1, min(2 * self._count, READ_COUNT_MAX, READ_BYTES // largest))
+        return found
+
+    def _take_rows(self, gets: int) -> list[RecordRow]:
+        """Remove and return the first rows, as far as ``gets`` results of gets complete them."""
+        unread = [index for index, row in enumerate(self._rows) if not row[2]]
+        end = unread[gets] if gets < len(unread) else len(self._rows)
+        rows, self._rows = self._rows[:end], self._rows[end:]
+        return rows
+
+    def _pace(self, results: list[Any], has_progressed: bool) -> None:
+        """Wait for a rate limit, or raise ``Throttled`` if waiting has not helped."""
+        errors = [result for result in results if isinstance(result, Throttled)]
+        self._throttled_rounds = self._throttled_rounds + 1 if errors and not has_progressed else 0
+        if self._throttled_rounds >= ATTEMPTS:
+            raise errors[0]
+        if errors:
+            self._planner.slow_down()
+        self.pause_us = max(
+            (max(error.wait_ms * 1000, THROTTLED_PAUSE_MIN_US) for error in errors), default=0
+        )
+
+    def _records(
+        self, rows: list[RecordRow], by_get: Iterator[Found[Any]]
+    ) -> Iterator[Record[Any]]:
+        """Decode rows one at a time, so that the garbage collector sees few live objects."""
+        codec = self._codec
+        for key, sort_key, payload in rows:
+            found = decode_found(payload, codec, key) if payload else next(by_get)
+            if not found.data:
+                continue
+            if codec is BYTES:
+                yield Record(key, sort_key, found)
+            else:
+                yield Record(key_of(key, True), key_of(sort_key, True), found)
+
+
+def _may_request_pages(routes: Routes) -> bool:
+    """Return whether the client knows its region, and is connected to a node that serves pages."""
+    return (
+        bool(routes.owners_by_partition)
+        and not routes.undecided
+        and any(
+            connection.ready
+            and connection.supports_record_pages
+            and connection.member not in routes.remote_members
+            for connection in routes.connections
+        )
+    )

@@ -1,0 +1,396 @@
+"""Reads the records of a table page by page, so that a listing needs no get for each key.
+
+An owner scans a range of its replica, and sends the hashes of the records to ``r - 1`` other
+owners. If they all store the same record, a get from these owners would return exactly that record,
+so the page contains the response of that get. For any other record, and for a large one, the page
+contains only the key. The client reads such a record with a get, which also repairs it. As in a
+listing of keys (``list_keys.py``), a record that the scanning owner lacks is omitted.
+
+On an atomic table, all owners in the primary region must have the same record. One of them is the
+leader, which applies a write before it acknowledges it.
+
+This module handles only the case in which enough owners are available and have caught up. In every
+other case the node declines the page, and the client lists the keys and gets each record. Fallback
+nodes, other regions, and the errors of a failed read are therefore left to gets.
+
+Scanning is background work and shares that budget. No state is kept between pages, so a restore or
+a dropped table simply affects the next page. A page whose partitions move is declined. Clocks
+matter only for values that expire.
+"""
+
+from collections import deque
+from collections.abc import Mapping
+from functools import partial
+from typing import Final
+
+from kvorum.errors import BadRequest, Overloaded
+from kvorum.model.cluster.regions import primary_region_of
+from kvorum.model.key_hashing import SORT_KEY_OFFSET, SPACE_HINTS, SPACE_RECORDS
+from kvorum.model.merkle import entry_hash
+from kvorum.model.quorum import RequestSettings, Resolution
+from kvorum.model.records.record import holds_value
+from kvorum.model.records.stored_record import HEAD_BYTES, record_offset
+from kvorum.overrides import override
+from kvorum.protocol.background_scheduler import RECORD_READ, Task
+from kvorum.protocol.core import Core
+from kvorum.protocol.environment import ClientChannel, first_request_number
+from kvorum.protocol.feature import Feature, MessageHandler
+from kvorum.protocol.replicas.scanner import ROWS_MAX
+from kvorum.protocol.replicas.table_scanner import TableScanner
+from kvorum.protocol.request_handlers import RequestHandler, readers
+from kvorum.protocol.requests.get import response_frame
+from kvorum.protocol.requests.quorum_read import RESPONSE_FLAGS
+from kvorum.storage.engine import EngineFailed
+from kvorum.wire.codec import encode
+from kvorum.wire.framing import LENGTH_BYTES
+from kvorum.wire.messages import Message
+from kvorum.wire.messages.record_pages import (
+    FULL_PAGE,
+    PageCheckQuery,
+    PageCheckResponse,
+    RecordPageAnswer,
+    RecordPageQuery,
+    RecordRow,
+)
+
+PAGE_BYTES_MAX: Final = 512 << 10  # A page is complete as soon as its rows have this many bytes.
+# A page is also complete when its scan has cost this many units of background work, so that the
+# client sees progress even if few records match.
+SCAN_COST_MAX: Final = 4096 * RECORD_READ
+# A check stops at this cost, and reports the remaining hashes as unmatched. It can cost more than
+# the page did, because the checking owner may have more records in the range.
+CHECK_COST_MAX: Final = 2 * SCAN_COST_MAX
+RECORD_BYTES_MAX: Final = 64 << 10  # The client reads a larger record with a get.
+ROW_COST: Final = 3  # The cost of encoding one record for the client, in units of background work.
+CHECK_TIMEOUT_US: Final = 2_000_000  # How long to wait for the other owners to check a page.
+# Maximum number of pages that this node reads for its clients at the same time. Checks on behalf of
+# other owners have a separate limit of the same size.
+PAGES_MAX: Final = 64
+
+
+class _Page:
+    """One attempt to read a page for a client, with a fixed choice of other owners."""
+
+    __slots__ = (
+        "awaited", "client", "cost", "epoch", "query", "refused_by", "replica_ids", "row_of_hash",
+        "rows", "scanner", "size", "table",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        client: ClientChannel,
+        query: RecordPageQuery,
+        table: RequestSettings,
+        scanner: TableScanner,
+        epoch: int,
+    ) -> None:
+        self.client = client
+        self.query = query
+        self.table = table
+        self.scanner = scanner
+        self.epoch = epoch  # The version of the topology under which the owners were chosen.
+        self.awaited: list[int] = []  # The other owners that have yet to check the page.
+        self.refused_by: list[int] = []  # The owners that refused to check an earlier attempt.
+        self.replica_ids = b""  # The encoded ids of this node and the other chosen owners.
+        self.rows: list[RecordRow] = []
+        # The index of each row that has a value, by the hash of its record.
+        self.row_of_hash: dict[int, int] = {}
+        self.size = 0
+        self.cost = 0
+
+    @property
+    def fill(self) -> int:
+        """How full the page is, in thousandths."""
+        return max(self.size * FULL_PAGE // PAGE_BYTES_MAX, self.cost * FULL_PAGE // SCAN_COST_MAX)
+
+
+class _Check:
+    """A comparison of another owner's page with this node's records."""
+
+    __slots__ = ("cost", "member", "query", "scanner", "unmatched")
+
+    def __init__(self, member: int, query: PageCheckQuery, scanner: TableScanner) -> None:
+        self.member = member
+        self.query = query
+        self.scanner = scanner
+        self.unmatched = dict.fromkeys(query.hashes)
+        self.cost = 0
+
+
+class RecordPages(Task, Feature):
+    """Reads pages of records for this node's clients, and checks the pages of other owners."""
+
+    __slots__ = ("_checks", "_core", "_number", "_pending", "_scans", "open")
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self._number = first_request_number(core.env)
+        self._scans: deque[_Page] = deque()  # The pages that are being scanned, oldest first.
+        # The pages that other owners are checking, by request number.
+        self._pending: dict[int, _Page] = {}
+        self._checks: deque[_Check] = deque()
+        self.open = 0  # Number of pages in progress for clients.
+
+    @override
+    def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
+        return {RecordPageQuery: RequestHandler(self.on_query, readers, is_counted=True)}
+
+    @override
+    def message_handlers(self) -> Mapping[type[Message], MessageHandler]:
+        return {PageCheckQuery: self.on_check_query, PageCheckResponse: self.on_check_response}
+
+    @override
+    def work_for(self, allowance: int) -> int:
+        """Read one chunk. Checks come first, because they complete pages."""
+        if self._checks:
+            return self._advance_check(min(allowance // RECORD_READ + 1, ROWS_MAX))
+        if self._scans:
+            return self._advance_scan(min(allowance // (RECORD_READ + ROW_COST) + 1, ROWS_MAX))
+        return 0
+
+    def _partition_of(self, position: bytes) -> int:
+        return self._core.ring.partition_of_engine_key(position.ljust(3, b"\0"))
+
+    def _counts_for_reads(self, start: bytes, end: bytes, epoch: int) -> bool:
+        """Return whether this node's replicas from ``start`` to ``end`` count toward a read quorum.
+
+        They do not count if their owners have changed since the topology version ``epoch``.
+        """
+        partitions, ring = self._core.partitions, self._core.ring
+        first = self._partition_of(start)
+        last = self._partition_of(end) if end < SPACE_HINTS else ring.partitions - 1
+        if last > first and end <= ring.partition_range(last)[0]:
+            last -= 1  # The range ends where this partition begins.
+        covered = slice(first, last + 1)
+        return (
+            min(partitions.owned[covered]) >= 0
+            and not any(partitions.behind[covered])
+            and max(partitions.epochs[covered]) <= epoch
+        )
+
+    # Client requests.
+
+    def on_query(self, client: ClientChannel, query: RecordPageQuery) -> None:
+        """Validate a client's query and start reading its page."""
+        table = RequestSettings(self._core.tables.live(query.table_id))
+        if not SPACE_RECORDS < query.start < query.end <= SPACE_HINTS:
+            raise BadRequest("the start and end of a page must be ring positions, in this order")
+        if self.open >= PAGES_MAX:
+            raise Overloaded(
+                f"this node is already reading {self.open} pages of records, which is its limit; "
+                "retry later"
+            )
+        self.open += 1
+        self._begin(client, query, table, [])
+
+    def _begin(
+        self,
+        client: ClientChannel,
+        query: RecordPageQuery,
+        table: RequestSettings,
+        refused_by: list[int],
+    ) -> None:
+        """Choose the other owners and queue the scan, or decline the page."""
+        core = self._core
+        end = self._readable_end(query, table)
+        scanner = TableScanner(core.store, core.records.table_stats, table.id, query.start, end)
+        page = _Page(client, query, table, scanner, core.ring.epoch)
+        peers = None if scanner.done else self._choose_peers(query, table, refused_by)
+        if peers is None:
+            self._decline(page)
+            return
+        replicas = core.requests.replica_sets.of(query.start.ljust(3, b"\0"))
+        page.awaited, page.refused_by = peers, refused_by
+        page.replica_ids = replicas.encoded_ids(
+            sum(replicas.bits[member] for member in (core.me, *peers))
+        )
+        self._scans.append(page)
+        core.background.wake(self)
+
+    def _readable_end(self, query: RecordPageQuery, table: RequestSettings) -> bytes:
+        """Return the position up to which this node can read with one choice of other owners."""
+        core = self._core
+        ring, partitions = core.ring, core.partitions
+        is_atomic = table.resolution is Resolution.ATOMIC
+        first = self._partition_of(query.start)
+        owners = sorted(ring.owners(first))
+        for partition in range(first, ring.partitions):
+            start = ring.partition_range(partition)[0]
+            if (
+                start >= query.end
+                or partitions.owned[partition] < 0
+                or partitions.behind[partition]
+                or sorted(ring.owners(partition)) != owners
+                # The partition has moved without the data of a dead owner. A get tells the client
+                # whether it may miss writes because of that.
+                or ring.entries[partition].passed
+                # The leader of a moving partition need not be one of its current owners.
+                or (is_atomic and ring.others(partition))
+            ):
+                return min(start, query.end)
+        return query.end
+
+    def _choose_peers(
+        self, query: RecordPageQuery, table: RequestSettings, refused_by: list[int]
+    ) -> list[int] | None:
+        """Return the other owners that must check a page, or None if the page must be declined."""
+        core = self._core
+        topology = core.ring.topology
+        replicas = core.requests.replica_sets.of(query.start.ljust(3, b"\0"))
+        is_atomic = table.resolution is Resolution.ATOMIC
+        if not 0 <= query.r <= (1 if is_atomic else core.ring.n):
+            return None  # The client's gets will report the invalid quorum.
+        if is_atomic and primary_region_of(topology.members, topology.voters) != core.ring.region:
+            return None
+        others = replicas.other_owners
+        if replicas.can_be_replaced and not any(owner.link.alive for owner in others):
+            return None  # The other nodes may have replaced this node without its knowledge.
+        able = [
+            owner
+            for owner in others
+            if owner.is_responsive
+            and owner.member not in refused_by
+            and core.peer_features.record_pages.get(owner.member, False)
+        ]
+        # Within a zone, each owner prefers the one with the next higher id, so that all owners
+        # check equally many pages.
+        able.sort(key=lambda owner: (owner.zone_penalty_us, owner.member < core.me, owner.member))
+        needed = (replicas.n if is_atomic else min(query.r or table.r, replicas.n)) - 1
+        return [owner.member for owner in able[:needed]] if len(able) >= needed else None
+
+    def _advance_scan(self, records: int) -> int:
+        """Read up to ``records`` records for the oldest page, and return the cost."""
+        page = self._scans[0]
+        scanner, rows_before = page.scanner, len(page.rows)
+        stored_records = None if page.client.closed else self._read(scanner, records, page.epoch)
+        if stored_records is None:
+            self._decline(self._scans.popleft())
+            return scanner.cost
+        self._add_rows(page, stored_records)
+        page.cost += scanner.cost
+        cost = scanner.cost + (len(page.rows) - rows_before) * ROW_COST
+        if scanner.done or page.fill >= FULL_PAGE:
+            self._request_checks(self._scans.popleft())
+        return cost
+
+    def _read(
+        self, scanner: TableScanner, records: int, epoch: int
+    ) -> list[tuple[bytes, bytes]] | None:
+        """Return the next chunk of a scan, or None if it cannot count toward a read quorum."""
+        start = scanner.at
+        try:
+            stored_records = scanner.read(records)
+        except EngineFailed:
+            return None  # The client's listing of keys will use another owner, or report the error.
+        return stored_records if self._counts_for_reads(start, scanner.at, epoch) else None
+
+    def _add_rows(self, page: _Page, stored_records: list[tuple[bytes, bytes]]) -> None:
+        """Add a row for each record that matches the query and has a value."""
+        core, table, rows = self._core, page.table, page.rows
+        prefix, with_sort_keys = page.query.prefix, page.query.with_sort_keys
+        flags, wall = RESPONSE_FLAGS[table.resolution], core.clocks.wall
+        for key, stored in stored_records:
+            offset = record_offset(stored)
+            partition_key, sort_key = stored[HEAD_BYTES:offset], key[SORT_KEY_OFFSET:]
+            if (
+                (sort_key and not with_sort_keys)
+                or not partition_key.startswith(prefix)
+                or not holds_value(stored, offset, wall)
+            ):
+                continue
+            payload = b""
+            if len(stored) <= RECORD_BYTES_MAX:
+                page.row_of_hash[entry_hash(key, stored)] = len(rows)
+                frame = response_frame(
+                    core, table, 0, flags, page.replica_ids, key, stored[offset:]
+                )
+                payload = frame[LENGTH_BYTES:]
+            rows.append((partition_key, sort_key, payload))
+            page.size += len(partition_key) + len(sort_key) + len(payload)
+
+    def _request_checks(self, page: _Page) -> None:
+        """Send the hashes of a scanned page to the other owners."""
+        if not page.awaited or not page.row_of_hash:
+            self._deliver(page)
+            return
+        core = self._core
+        self._number += 1
+        start, end, hashes = page.query.start, page.scanner.at, list(page.row_of_hash)
+        check = PageCheckQuery(self._number, page.table.id, start, end, page.epoch, hashes)
+        for member in page.awaited:
+            if not core.env.send(member, check):
+                self._retry_without(page, member)
+                return
+        self._pending[check.request] = page
+        core.timers.at(core.env.now + CHECK_TIMEOUT_US, partial(self._on_timeout, check.request))
+
+    def on_check_response(self, member: int, response: PageCheckResponse) -> None:
+        """Remove the values that an owner has not confirmed, and send the page if it is done."""
+        page = self._pending.get(response.request)
+        if page is None or member not in page.awaited:
+            return
+        if response.unmatched is None:
+            self._retry_without(self._pending.pop(response.request), member)
+            return
+        for record_hash in response.unmatched:
+            index = page.row_of_hash.get(record_hash)
+            if index is not None:
+                partition_key, sort_key, _ = page.rows[index]
+                page.rows[index] = (partition_key, sort_key, b"")
+        page.awaited.remove(member)
+        if not page.awaited:
+            self._deliver(self._pending.pop(response.request))
+
+    def _retry_without(self, page: _Page, member: int) -> None:
+        """Read a page again with other owners. Its rows name the owners that were chosen."""
+        self._begin(page.client, page.query, page.table, [*page.refused_by, member])
+
+    def _on_timeout(self, request: int) -> None:
+        page = self._pending.pop(request, None)
+        if page is not None:
+            self._decline(page)
+
+    def _deliver(self, page: _Page) -> None:
+        query, end = page.query, page.scanner.at
+        if self._counts_for_reads(query.start, end, page.epoch):
+            self._respond(page, RecordPageAnswer(query.request, page.rows, end, page.fill))
+        else:
+            self._decline(page)
+
+    def _decline(self, page: _Page) -> None:
+        self._respond(page, RecordPageAnswer(page.query.request, [], page.query.start))
+
+    def _respond(self, page: _Page, answer: RecordPageAnswer) -> None:
+        self.open -= 1
+        if not page.client.closed:
+            page.client.send(encode(answer))
+
+    # Checks for other owners.
+
+    def on_check_query(self, member: int, query: PageCheckQuery) -> None:
+        """Queue a check for another owner, or refuse it."""
+        core = self._core
+        if (
+            len(self._checks) >= PAGES_MAX
+            or not SPACE_RECORDS < query.start < query.end <= SPACE_HINTS
+        ):
+            core.env.send(member, PageCheckResponse(query.request, None))
+            return
+        stats = core.records.table_stats
+        scanner = TableScanner(core.store, stats, query.table_id, query.start, query.end)
+        self._checks.append(_Check(member, query, scanner))
+        core.background.wake(self)
+
+    def _advance_check(self, records: int) -> int:
+        """Compare up to ``records`` records for the oldest check, and return the cost."""
+        check = self._checks[0]
+        scanner, unmatched = check.scanner, check.unmatched
+        stored_records = self._read(scanner, records, check.query.epoch)
+        for key, stored in stored_records or ():
+            unmatched.pop(entry_hash(key, stored), None)
+        check.cost += scanner.cost
+        if stored_records is None or scanner.done or check.cost >= CHECK_COST_MAX:
+            self._checks.popleft()
+            result = None if stored_records is None else list(unmatched)
+            self._core.env.send(check.member, PageCheckResponse(check.query.request, result))
+        return scanner.cost
