@@ -45,6 +45,7 @@ from kvorum.wire.messages.listing import KeysQuery
 from kvorum.wire.messages.membership_changes import JoinQuery, MemberChange, RecoverQuery
 from kvorum.wire.messages.ranges import RangeQuery
 from kvorum.wire.messages.read_your_writes import AfterQuery
+from kvorum.wire.messages.record_pages import RecordPageQuery
 from kvorum.wire.messages.stale_copies import AsideDiscard, AsideQuery
 from kvorum.wire.messages.tracing import TraceQuery
 from kvorum.wire.messages.union import Control
@@ -87,6 +88,7 @@ REQUESTS_AND_USERS: list[tuple[Message, tuple[str, ...]]] = [
     (wire.ExplainQuery(1, ID, b"k", NONE), READ),
     (wire.LocalQuery(1, ID, [(b"k", NONE)]), READ),
     (KeysQuery(1, ID, NONE, NONE, 1), READ),
+    (RecordPageQuery(1, ID, NONE, NONE, NONE, True, 0), READ),
     (RangeQuery(1, ID, b"k", NONE, None, False, 1, False), READ),
     (WaitQuery(1, ID, b"k", NONE), READ),
     (AfterQuery(1, ID, b"k", NONE, b"context"), READ),
