@@ -4,6 +4,7 @@ SIGKILL does not affect data in the write-ahead log. Every write that a node ack
 durability level ``os`` or ``disk`` must be present after its restart.
 """
 
+import shutil
 import time
 from pathlib import Path
 from random import Random
@@ -69,26 +70,30 @@ def kill_nodes_one_at_a_time(cluster: RunningCluster, durability: DurabilityName
     writers.check_promises()
 
 
-def test_node_killed_under_load_recovers_its_merkle_leaves_without_reading_all_records() -> None:
-    """The kill can interrupt a flush. The check opens the data directory as the next start does."""
+def test_node_killed_under_load_recovers_its_merkle_leaves_without_reading_all_records(
+    tmp_path: Path,
+) -> None:
+    """The kill can interrupt a flush. The check opens a copy of the directory as a start does."""
     with running_cluster(engine="lmdb", config={**CONFIG, "flush_bytes": 10_000}) as cluster:
         with Writers(cluster, 2) as writers:
-            for _ in range(2):
-                writers.wait_for(150)
-                cluster.kill("c")
-                member = cluster.topology.members[2]
-                data = open_data(cluster.topology, member, cluster.data_dir("c"), "", NodeConfig())
-                try:
-                    assert assert_summary_matches_records(data.store)
-                finally:
-                    data.store.close_abruptly()
-                    data.close(0)
-                cluster.start_again("c")
-                assert not status_of(cluster, "c").leaves_stale
+            writers.wait_for(200)
+            cluster.kill("c")
+            writers.wait_for(20)
+        copy = shutil.copytree(cluster.data_dir("c"), tmp_path / "copy")
+        data = open_data(cluster.topology, cluster.topology.members[2], copy, "", NodeConfig())
+        try:
+            assert assert_summary_matches_records(data.store)
+        finally:
+            data.close(0)
+        cluster.start_again("c")
+        assert not status_of(cluster, "c").leaves_stale
         cluster.wait_until_ready(whole=True)
         wait_until(
-            lambda: status_of(cluster, "c").counters["records_scanned"],
-            "c does not verify its records",
+            lambda: not status_of(cluster, "c").partitions_unlisted,
+            "c has not verified its records",
         )
-        assert not status_of(cluster, "c").counters["leaves_mended"]
+        status = status_of(cluster, "c")
+        assert status.counters["records_scanned"]
+        assert not status.counters["leaves_mended"]
+        assert status.records >= len(writers.written)
         writers.check_promises()

@@ -78,7 +78,10 @@ class CrashingNode:
                         commit.commit_chunk()
                     buffer.retire()
         self.commits_left = -1
-        self.harness.store.close_abruptly()
+        if random.random() < 0.15:
+            assert self.harness.store.close_clean(0)
+        else:
+            self.harness.store.close_abruptly()
         if random.random() < 0.5:
             self.harness.disk.crash(random)  # A power loss, which discards unsynced log entries.
 

@@ -2,7 +2,7 @@
 
 The **summary** consists of named sections of bytes, whose meaning only the protocol knows
 (``protocol/replicas/record_summary.py``). It describes the records at one position of the
-write-ahead log (WAL), namely the end of the memtable that was frozen last.
+write-ahead log (WAL), usually the end of the memtable that was frozen last.
 
 **The summary is committed before the memtable's first chunk.** A flush consists of several commits,
 so a crash can leave any part of it in the engine. With this order, the engine never has a write
@@ -19,6 +19,7 @@ Sections are stored in blocks, and a flush writes only the blocks that have chan
 """
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 import msgspec
@@ -107,6 +108,19 @@ class SummaryWriter:
             return None
         self._forget()
         return [(KEY_SUMMARY, BEYOND_SUMMARY)], [], []
+
+    def on_close(self, buffer: WriteBuffer) -> None:
+        """Store the summary at a clean shutdown, so that the next start need not update it.
+
+        All writes must be durable. This is only an optimization, because the previous summary
+        remains valid if the commit is skipped or fails.
+        """
+        # The summary of a frozen memtable may not have been committed yet, and the next summary
+        # would build on its blocks.
+        if self.source is None or buffer.empty or buffer.frozen is not None or buffer.refusal:
+            return
+        with suppress(EngineFailed):
+            buffer.engine.commit(*self._commit_for(self.source(), buffer.position))
 
     def _commit_for(self, summary: Summary, position: int) -> Commit:
         """Return the commit that stores a summary, and assume that it will be applied."""

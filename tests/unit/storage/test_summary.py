@@ -79,6 +79,22 @@ def test_update_receives_the_later_writes_of_records_with_the_records_that_they_
     assert scenario.changes == [], "the start has stored the updated summary"
 
 
+@pytest.mark.parametrize("is_flushing", [False, True])
+def test_clean_shutdown_stores_the_summary_unless_it_interrupts_a_flush(is_flushing: bool) -> None:
+    scenario, newer = Scenario(), {b"first": b"newer"}
+    store = scenario.store
+    store.summaries.source = lambda: newer
+    store.put(b"\1key", b"newer")
+    if is_flushing:
+        assert store.end_turn()
+        assert store.buffer.freeze()
+    assert store.close_clean(0)
+    scenario.open()
+    assert scenario.store.summary == (SUMMARY if is_flushing else newer)
+    assert len(scenario.changes) == is_flushing
+    assert scenario.store.get(b"\1key") == b"newer"
+
+
 def test_flush_writes_only_the_header_and_the_blocks_that_changed() -> None:
     writer = SummaryWriter(b"nonce", SUMMARY)
     assert writer.block_count == 5, "a block of zeros is not stored"
