@@ -6,6 +6,7 @@ Messages contain addresses and the names of nodes and tables, but no keys, value
 from __future__ import annotations
 
 import sys
+from functools import cache
 from typing import TYPE_CHECKING, Any, Final
 
 from kvorum.client.core.observer import SessionObserver
@@ -13,6 +14,8 @@ from kvorum.client.telemetry.operation_names import operation_name
 from kvorum.overrides import override
 
 if TYPE_CHECKING:
+    from logging import Logger
+
     from kvorum.client.core.node_connection import NodeConnection
     from kvorum.client.ops.requests import Request
     from kvorum.model.cluster.topology import Topology
@@ -24,12 +27,22 @@ INFO: Final = 20
 WARNING: Final = 30
 
 
+@cache
+def _logger() -> Logger:
+    """Return the logger, and look it up only once.
+
+    ``getLogger`` takes a global lock, which stays locked if Ctrl-C strikes at the wrong moment. The
+    next thread to log an event would then block, and it holds the session's mutex while it logs.
+    """
+    logger: Logger = sys.modules["logging"].getLogger(LOGGER_NAME)
+    return logger
+
+
 def _log(level: int, message: str, *arguments: object) -> None:
     # Importing ``logging`` would slow down the start of every script. If the application has not
     # imported it, or another thread is still importing it, then no handler can exist.
-    get_logger = getattr(sys.modules.get("logging"), "getLogger", None)
-    if get_logger is not None:
-        logger = get_logger(LOGGER_NAME)
+    if hasattr(sys.modules.get("logging"), "getLogger"):
+        logger = _logger()
         # Without a handler, Python would print warnings to stderr.
         if logger.hasHandlers():
             logger.log(level, message, *arguments, stacklevel=2)

@@ -89,3 +89,16 @@ _log(WARNING, "configured")
 """
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
     assert done.stderr == "WARNING:kvorum.client:configured\n"
+
+
+def test_events_are_logged_without_the_global_lock_that_ctrl_c_can_leave_locked(
+    kvorum_cluster, client, log, monkeypatch
+):
+    looked_up = []
+    with monkeypatch.context() as patch:
+        patch.setattr(logging, "getLogger", looked_up.append)
+        kvorum_cluster.kill("b")
+        for number in range(20):
+            client.table("default").get(f"key{number}")
+    assert messages(log, logging.WARNING)
+    assert not looked_up
