@@ -47,6 +47,7 @@ def test_hints_stored_by_a_release_are_delivered_after_the_upgrade(
         assert client.status("a").counters["hints_handed"]
 
 
+@pytest.mark.long
 def test_records_and_contexts_of_a_release_remain_valid_after_the_upgrade(
     upgraded: RunningCluster, expected: list[dict[str, Any]]
 ) -> None:

@@ -20,6 +20,7 @@ from tests.support.waiting import wait_until
 OPERATIONS = 26
 
 
+@pytest.mark.long
 def test_admin_port_conforms_to_its_openapi_document(tmp_path: Path) -> None:
     with running_cluster(nodes=1, admin=True) as cluster:
         node = cluster.processes["a"]
@@ -29,6 +30,7 @@ def test_admin_port_conforms_to_its_openapi_document(tmp_path: Path) -> None:
         assert "Traceback" not in node.log.read_text()
 
 
+@pytest.mark.long
 def test_responses_of_a_degraded_cluster_match_the_schema() -> None:
     """The cluster has siblings, a tombstone, binary values, a dead node, and hints
     for that node.

@@ -187,6 +187,7 @@ def test_child_forked_in_a_signal_handler_does_not_steal_the_response_of_its_par
 # gevent.
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("patches", ["", "thread=False"])
 def test_greenlets_can_share_a_client_that_was_used_before_monkey_patching(node, patches):
     run(

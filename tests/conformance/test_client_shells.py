@@ -260,6 +260,7 @@ def test_client_reconnects_after_an_idle_connection_was_closed(node: FakeNode, k
         assert node.values[b"alice"] == b"2"
 
 
+@pytest.mark.long
 @each_client
 @pytest.mark.parametrize("reset", [False, True])
 def test_put_needs_no_retry_if_the_node_restarted_while_the_client_was_idle(

@@ -62,12 +62,14 @@ def check_batches(name: str, location: str, last: int) -> None:
         engine.close()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", FILE_ENGINES)
 def test_every_commit_survives_sigkill(name: str, tmp_path: Path) -> None:
     location = str(tmp_path / "engine")
     check_batches(name, location, write_until_killed(name, location))
 
 
+@pytest.mark.long
 @requires("mariadb")
 # PyMySQL leaves the socket of a failed connection attempt to the garbage collector.
 @pytest.mark.filterwarnings(
@@ -103,6 +105,7 @@ def mariadb() -> Iterator[MariaDb]:
         yield server
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("setting", "wrong", "right"),
     [
@@ -172,6 +175,7 @@ def test_mysql_stats_and_bounded_scans_do_not_fetch_all_values(mariadb: MariaDb)
     engine.close()
 
 
+@pytest.mark.long
 def test_mysql_engine_checks_record_size_against_the_packet_size_limit(
     mariadb: MariaDb, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -232,6 +236,7 @@ open_engine(sys.argv[1], sys.argv[2], "").close()
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", FILE_ENGINES)
 def test_running_out_of_file_descriptors_is_a_transient_error(name: str, tmp_path: Path) -> None:
     command = [sys.executable, "-c", NO_FILES, name, str(tmp_path / "engine")]
@@ -245,6 +250,7 @@ def filled(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[str
     return request.param, tmp_path
 
 
+@pytest.mark.long
 def test_flipped_bit_never_yields_a_wrong_value(filled: tuple[str, Path]) -> None:
     name, folder = filled
     with start("damage", name, str(folder), "1", str(FLIPS)) as child:
@@ -329,6 +335,7 @@ print("closed", flush=True)
 """
 
 
+@pytest.mark.long
 @requires("compiler")
 @pytest.mark.parametrize("name", FILE_ENGINES)
 @requires("linux")
@@ -365,6 +372,7 @@ def test_io_errors_never_cause_a_wrong_value_or_a_falsely_acknowledged_commit(
     engine.close()
 
 
+@pytest.mark.long
 @requires("tmpfs-mounts")
 @pytest.mark.parametrize("name", FILE_ENGINES)
 def test_engine_recovers_from_a_full_disk_without_data_loss(name: str, tmp_path: Path) -> None:

@@ -258,6 +258,7 @@ class EngineAgainstDict(RuleBasedStateMachine):
             self.patch.undo()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "examples"),
     {"memory": 30, "lmdb": 25, "bdb": 4, "mysql": 2, "rocksdb": 4, "sqlite": 4}.items(),

@@ -478,6 +478,7 @@ def test_client_discovers_all_nodes_from_one_address(cluster: RunningCluster, ke
         assert coordinators == {1, 2, 3}
 
 
+@pytest.mark.long
 def test_bulk_get_of_large_values_stays_within_the_output_limit() -> None:
     # The node's output limit per client is far smaller than the total size of the responses.
     config = {"client_output_bytes_max": 4 << 20}
@@ -493,6 +494,7 @@ def test_bulk_get_of_large_values_stays_within_the_output_limit() -> None:
             assert "bad_frames" not in node.log_tail()
 
 
+@pytest.mark.long
 def test_reads_and_retried_writes_succeed_after_a_node_is_killed(
     cluster: RunningCluster, client: Any, key: str
 ) -> None:

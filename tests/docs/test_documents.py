@@ -210,24 +210,30 @@ class Shell:
             process.wait()
 
 
+# The pages of the manual whose code blocks are run, with the minimum number of blocks.
+PAGES_WITH_BLOCKS = {
+    "docs/tutorial.md": 15,
+    "docs/concepts.md": 6,
+    "docs/data.md": 11,
+    "docs/triggers.md": 8,
+    "docs/lookups.md": 10,
+    "docs/import.md": 5,
+    "docs/testing.md": 8,
+    "docs/operate/backup.md": 5,
+    "docs/operate/cluster.md": 1,
+    "docs/operate/monitor.md": 3,
+    "docs/operate/status.md": 3,
+    "docs/operate/regions.md": 9,
+    "docs/reference/python.md": 3,
+    "docs/reference/http.md": 16,
+}
+
+
 @pytest.mark.parametrize(
     ("document", "at_least"),
     [
         ("README.md", 8),
-        ("docs/tutorial.md", 15),
-        ("docs/concepts.md", 6),
-        ("docs/data.md", 11),
-        ("docs/triggers.md", 8),
-        ("docs/lookups.md", 10),
-        ("docs/import.md", 5),
-        ("docs/testing.md", 8),
-        ("docs/operate/backup.md", 5),
-        ("docs/operate/cluster.md", 1),
-        ("docs/operate/monitor.md", 3),
-        ("docs/operate/status.md", 3),
-        ("docs/operate/regions.md", 9),
-        ("docs/reference/python.md", 3),
-        ("docs/reference/http.md", 16),
+        *(pytest.param(*page, marks=pytest.mark.long) for page in PAGES_WITH_BLOCKS.items()),
     ],
 )
 def test_code_blocks_produce_the_documented_output(
@@ -239,6 +245,7 @@ def test_code_blocks_produce_the_documented_output(
         assert shell.run(text) >= at_least
 
 
+@pytest.mark.long
 def test_every_example_runs() -> None:
     scripts = {path.name for path in (ROOT / "examples").glob("*.py")}
     assert set(EXAMPLES) == {name for name in scripts if not name.startswith("web_")}
@@ -254,6 +261,7 @@ def test_every_example_runs() -> None:
             assert (result.stdout, result.stderr) == (expected, "")
 
 
+@pytest.mark.long
 def test_shopping_cart_script_works_with_bash_and_curl() -> None:
     with running_cluster(http=True) as cluster:
         result = subprocess.run(

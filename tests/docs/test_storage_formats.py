@@ -4,6 +4,8 @@ import ast
 import re
 from pathlib import Path
 
+import pytest
+
 from kvorum.model import keyspace as stored_keys
 
 ROOT = Path(__file__).resolve().parent.parent.parent
@@ -23,6 +25,7 @@ def named_keys() -> dict[str, str]:
     return modules
 
 
+@pytest.mark.long
 def test_all_named_storage_keys_are_defined_in_one_module() -> None:
     keys = named_keys()
     assert len(keys) >= 10

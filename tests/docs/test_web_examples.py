@@ -9,6 +9,8 @@ from pathlib import Path
 from urllib.error import HTTPError, URLError
 from urllib.request import Request, urlopen
 
+import pytest
+
 from tests.support.processes.cluster import running_cluster
 from tests.support.processes.ports import free_port_range
 from tests.support.waiting import wait_until
@@ -58,6 +60,7 @@ def send_request(
             return error.code, error.read().decode(), ""
 
 
+@pytest.mark.long
 def test_fastapi_example_serves_shopping_carts(tmp_path: Path) -> None:
     with serving(tmp_path, "uvicorn", f"--app-dir={EXAMPLES}", "web_fastapi:app") as url:
         assert send_request("PUT", f"{url}/carts/alice/book?quantity=2")[0] == 204
@@ -67,6 +70,7 @@ def test_fastapi_example_serves_shopping_carts(tmp_path: Path) -> None:
         assert send_request("GET", f"{url}/carts/bob")[:2] == (200, "{}")
 
 
+@pytest.mark.long
 def test_flask_example_keeps_the_session_after_login(tmp_path: Path) -> None:
     with serving(tmp_path, "flask", f"--app={EXAMPLES / 'web_flask'}", "run") as url:
         status, _, cookie = send_request("POST", f"{url}/login", b"name=alice")
