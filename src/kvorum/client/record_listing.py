@@ -13,7 +13,7 @@ Like the classes in ``listing.py``, these do no I/O.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
 from kvorum.client.arguments import BYTES, Codec, Key, quorum, sloppy_code
@@ -54,6 +54,9 @@ READ_FIRST_COUNT: Final = 32  # Records to get in the first batch, when their si
 READ_COUNT_MAX: Final = 1000
 READ_BYTES: Final = 8 << 20  # Target size of the values of one batch of gets.
 THROTTLED_PAUSE_MIN_US: Final = 100_000
+
+# A partition key, a sort key, and either a get response from a page or the result of a get.
+ReadRow = tuple[bytes, bytes, bytes | Found[Any]]
 
 
 def _point_of(position: bytes) -> int:
@@ -250,8 +253,8 @@ class RecordWalk:
     def _position(self) -> bytes:
         return self._listing.start or _position_of(0)
 
-    def read_page(self, results: list[Any], routes: Routes) -> Iterator[Record[Any]]:
-        """Return the records that were read, except those deleted since they were listed."""
+    def read_page(self, results: list[Any], routes: Routes) -> list[ReadRow]:
+        """Return the rows that have been read. ``records_of`` decodes them."""
         before = self._listing.start, len(self._rows)
         first_get = len(results) - len(self._gets)
         if self._keys_requested:
@@ -265,7 +268,8 @@ class RecordWalk:
         found = self._found_by_gets(results[first_get:])
         rows = self._take_rows(len(found))
         self._pace(results, bool(rows) or before != (self._listing.start, len(self._rows)))
-        return self._records(rows, iter(found))
+        by_get = iter(found)
+        return [row if row[2] else (row[0], row[1], next(by_get)) for row in rows]
 
     def _add_keys(self, result: Any) -> None:
         if isinstance(result, Throttled):
@@ -330,19 +334,17 @@ class RecordWalk:
             (max(error.wait_ms * 1000, THROTTLED_PAUSE_MIN_US) for error in errors), default=0
         )
 
-    def _records(
-        self, rows: list[RecordRow], by_get: Iterator[Found[Any]]
-    ) -> Iterator[Record[Any]]:
-        """Decode rows one at a time, so that the garbage collector sees few live objects."""
-        codec = self._codec
-        for key, sort_key, payload in rows:
-            found = decode_found(payload, codec, key) if payload else next(by_get)
-            if not found.data:
-                continue
-            if codec is BYTES:
-                yield Record(key, sort_key, found)
-            else:
-                yield Record(key_of(key, True), key_of(sort_key, True), found)
+
+def records_of(rows: Iterable[ReadRow], codec: Codec[Any]) -> Iterator[Record[Any]]:
+    """Decode rows one at a time, so that the garbage collector sees few live objects."""
+    for key, sort_key, result in rows:
+        found = decode_found(result, codec, key) if isinstance(result, bytes) else result
+        if not found.data:
+            continue  # The record was deleted after it was listed.
+        if codec is BYTES:
+            yield Record(key, sort_key, found)
+        else:
+            yield Record(key_of(key, True), key_of(sort_key, True), found)
 
 
 def _may_request_pages(routes: Routes) -> bool:

@@ -342,19 +342,6 @@ def oldest_first(found: Found[V]) -> list[Sibling[V]]:
     return sorted(found.siblings, key=lambda sibling: (sibling.clock, sibling.dot))
 
 
-def plain_value_of(found: Found[bytes]) -> bytes | None:
-    """Return the value of a key that has one version, with no content type and no expiry.
-
-    Returns None for any other key, and for sets and maps. This is much faster than inspecting
-    ``Found.siblings``.
-    """
-    versions = found._versions
-    if len(versions) != 1 or found._flags >> RESOLUTION_SHIFT >= Resolution.SET:
-        return None
-    version = versions[0]
-    return None if version.tombstone or version.content_type or version.expiry else version.data
-
-
 class AnyTable(Generic[V]):
     """The base class of ``Table`` and ``AsyncTable``. ``name`` is the table's name."""
 

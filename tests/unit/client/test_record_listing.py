@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 import kvorum
+from kvorum.cli.data.export import _json_lines, record_line
 from kvorum.client import record_listing
 from kvorum.client.record_listing import HELD_PAGES_MAX, PARALLEL_PAGES, RecordWalk
 from kvorum.client.telemetry.operation_names import operation_name
@@ -66,6 +67,15 @@ def test_listing_reads_pages_from_all_nodes_in_parallel_and_in_key_order(cluster
     assert len({found.coordinator for _, found in items}) == 3
 
 
+def test_export_requests_the_next_pages_before_it_writes_the_previous_ones(cluster):
+    client = cluster.client()
+    lines = _json_lines(client, "default", b"")
+    first = next(lines)
+    assert not client._entered().is_idle()
+    cluster.sleep(60)  # The output is blocked for longer than the client's timeout.
+    assert [first, *lines] == list(map(record_line, client.table("default").records()))
+
+
 def test_asyncio_client_reads_pages(cluster, rounds):
     async def read():
         async with kvorum.aconnect() as client:
@@ -92,12 +102,18 @@ def test_page_returns_what_a_get_returns(cluster, rounds, kind):
                 client.counters(kind)[key].add(number)
             else:
                 table.put(name, b"%d" % number, sort_key=sort_key, content_type="text/plain")
+    # A single element must not be mistaken for a plain value.
+    if kind == "set":
+        client.sets(kind)["z"].add("1")
+    elif kind == "map":
+        client.maps(kind)["z"].update(a=1)
     table.delete("deleted")
-    expected = [(b"plain", b""), (b"sorted", b"1")]
+    expected = [(b"plain", b""), (b"sorted", b"1")] + [(b"z", b"")] * (kind in ("set", "map"))
     if kind in ("siblings", "lww", "atomic"):
         table.put("expired", b"", ttl_seconds=1)
         table.put("expiring", b"", ttl_seconds=1000)
-        expected.insert(0, (b"expiring", b""))
+        table.put("bare", b"\xff", sort_key="1")
+        expected[:0] = [(b"bare", b"1"), (b"expiring", b"")]
     cluster.sleep(3)
     records = sorted(table.records(), key=lambda record: record.key)
     assert set(total(rounds)) == {"record_page"}
@@ -107,6 +123,7 @@ def test_page_returns_what_a_get_returns(cluster, rounds, kind):
         for name in ("siblings", "context", "resolution", "known", "may_miss_acknowledged"):
             assert getattr(found, name) == getattr(got, name)
     assert b"sorted" not in dict(table.items())
+    assert list(_json_lines(client, kind, b"")) == list(map(record_line, table.records()))
 
 
 @pytest.mark.parametrize("options", [{"r": 4}, {"r": 0}, {"sloppy": "yes"}])

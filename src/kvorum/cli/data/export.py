@@ -35,8 +35,11 @@ from kvorum.cli.framework.common_options import (
 from kvorum.cli.framework.output import out, records_text, typed_bytes
 from kvorum.cli.framework.stdio import long_output
 from kvorum.client.api.crdt_types import document_of
+from kvorum.client.arguments import BYTES
 from kvorum.client.listing import Record
-from kvorum.client.results import EPOCH, oldest_first, plain_value_of
+from kvorum.client.ops.requests import decode_bare_value
+from kvorum.client.record_listing import PageRequest, ReadRow, RecordWalk, records_of
+from kvorum.client.results import EPOCH, oldest_first
 from kvorum.client.sync_client import Client
 from kvorum.errors import CommandFailed, NotAllowed, SettingsInvalid, UnknownTable
 from kvorum.model.quorum import Resolution
@@ -45,6 +48,7 @@ from kvorum.model.tables import DEFAULT_TABLE
 FormatName = Literal["jsonl", "csv"]
 CELLS: Final = ("key", "sort_key", "value")  # The columns that can contain arbitrary bytes.
 COLUMNS: Final = (*CELLS, "content_type", "expires_at", "sibling", "encoding")
+BUFFER_BYTES: Final = 256 << 10  # The size of the writes to an uncompressed file.
 QUOTED: Final = "quoted"
 BASE64: Final = "base64"
 _ENCODING_WORDS: Final = frozenset((*CELLS, BASE64, QUOTED))
@@ -106,13 +110,12 @@ def export(
                 )
             scanned = dynamodb_tables.scan(client, items, typed_bytes(prefix))
             lines: Iterator[bytes] = map(dynamodb_tables.item_line, scanned)
+        elif is_csv:
+            write((BOM_UTF8 if for_spreadsheet else b"") + csv_line(COLUMNS))
+            records = client.table(table).records(prefix=typed_bytes(prefix))
+            lines = (csv_lines(record, for_spreadsheet) for record in records)
         else:
-            if is_csv:
-                write((BOM_UTF8 if for_spreadsheet else b"") + csv_line(COLUMNS))
-            lines = (
-                csv_lines(record, for_spreadsheet) if is_csv else record_line(record)
-                for record in client.table(table).records(prefix=typed_bytes(prefix))
-            )
+            lines = _json_lines(client, table, typed_bytes(prefix))
         for line in lines:
             write(line)
             count += 1
@@ -161,7 +164,9 @@ def atomic_output(file: str) -> Iterator[Callable[[bytes], object]]:
     target = path if direct else path.with_name(f"{path.name}.{os.getpid()}.part")
     try:
         is_compressed = file.lower().endswith(".gz")
-        with gzip.open(target, "wb") if is_compressed else target.open("wb") as stream:
+        with (
+            gzip.open(target, "wb") if is_compressed else target.open("wb", BUFFER_BYTES) as stream
+        ):
             yield stream.write
         if not direct:
             target.replace(path)
@@ -172,16 +177,59 @@ def atomic_output(file: str) -> Iterator[Callable[[bytes], object]]:
             target.unlink(missing_ok=True)
 
 
+def _json_lines(client: Client, table: str, prefix: bytes) -> Iterator[bytes]:
+    """Yield the ``record_line`` of each record of a table.
+
+    Most records have one value without metadata. They are encoded straight from the node's
+    response, because building a ``Record`` would take more time than everything else.
+    """
+    walk = RecordWalk(client.table(table).name, prefix, None, None, BYTES, False)
+    for rows in _read_ahead(client, walk):
+        for row in rows:
+            key, sort_key, result = row
+            value = decode_bare_value(result) if isinstance(result, bytes) else None
+            if value is None:
+                yield from map(record_line, records_of([row], BYTES))
+            else:
+                document = _key_document(key, sort_key)
+                document["value"] = _json_text(value)
+                yield msgspec.json.encode(document) + b"\n"
+
+
+def _read_ahead(client: Client, walk: RecordWalk) -> Iterator[list[ReadRow]]:
+    """Yield the rows of a listing, while the nodes already read the next pages.
+
+    Gets are not sent ahead, because the export fails if one of them times out while the output is
+    blocked. A page that fails is only read again.
+    """
+    routes = client._entered().routes
+    rows: list[ReadRow] = []
+    while batch := walk.next_requests(routes):
+        if all(isinstance(request, PageRequest) for request in batch):
+            call = client._call()
+            client._submit(batch, call)
+            yield rows
+            client._wait(call, batch)
+            results = [request.error or request.result for request in batch]
+        else:
+            yield rows
+            results = client._run_many(batch, True)
+        rows = walk.read_page(results, routes)
+        if walk.pause_us:
+            client._sleep(walk.pause_us)
+    yield rows
+
+
+def _key_document(key: bytes, sort_key: bytes) -> dict[str, Any]:
+    if sort_key:
+        return {"key": _json_text(key), "sort_key": _json_text(sort_key)}
+    return {"key": _json_text(key)}
+
+
 def record_line(record: Record[bytes]) -> bytes:
     """Return a record as one line of JSON."""
-    key, sort_key, found = record
-    document: dict[str, Any] = {"key": _json_text(key)}
-    if sort_key:
-        document["sort_key"] = _json_text(sort_key)
-    plain_value = plain_value_of(found)
-    if plain_value is not None:
-        document["value"] = _json_text(plain_value)
-        return msgspec.json.encode(document) + b"\n"
+    document = _key_document(record.key, record.sort_key)
+    found = record.found
     if found.resolution >= Resolution.SET:
         document[found.resolution.name.lower()] = document_of(found)
         if found.expires_at is not None:

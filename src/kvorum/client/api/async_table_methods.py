@@ -37,7 +37,7 @@ from kvorum.client.listing import KeyWalk, RangeWalk, Record, range_query
 from kvorum.client.ops import control_requests, multi_request, requests
 from kvorum.client.ops.requests import Call, Request
 from kvorum.client.ops.runtime import AsyncRuntime
-from kvorum.client.record_listing import RecordWalk
+from kvorum.client.record_listing import ReadRow, RecordWalk, records_of
 from kvorum.client.results import AnyTable, Found, Stored
 from kvorum.errors import BadRequest, KvorumError
 from kvorum.model.quorum import DurabilityName
@@ -646,8 +646,8 @@ class AsyncTableCalls(AnyTable[V]):
         include them.
         """
         walk = RecordWalk(self.name, prefix, r, sloppy, self._values, True)
-        while (records := await self._next_records(walk)) is not None:
-            for record in records:
+        while (rows := await self._next_rows(walk)) is not None:
+            for record in records_of(rows, self._values):
                 yield record.key, record.found
 
     async def records(
@@ -660,12 +660,12 @@ class AsyncTableCalls(AnyTable[V]):
         return it.
         """
         walk = RecordWalk(self.name, prefix, r, sloppy, self._values, False)
-        while (records := await self._next_records(walk)) is not None:
-            for record in records:
+        while (rows := await self._next_rows(walk)) is not None:
+            for record in records_of(rows, self._values):
                 yield record
 
-    async def _next_records(self, walk: RecordWalk) -> Iterable[Record[V]] | None:
-        """Run the next requests of a listing. Return their records, or None at the end."""
+    async def _next_rows(self, walk: RecordWalk) -> list[ReadRow] | None:
+        """Run the next requests of a listing. Return the new rows, or None at the end."""
         client = self._client
         if walk.pause_us:
             await client._sleep(walk.pause_us)

@@ -35,7 +35,8 @@ from kvorum.client.arguments import (
 )
 from kvorum.client.results import LEVEL_NAMES, Ack, Found, Stored
 from kvorum.errors import Conflict, KvorumError, OutcomeUnknown, Refused, TooLarge
-from kvorum.model.records.record import Value, value_end
+from kvorum.model.quorum import Resolution
+from kvorum.model.records.record import Value, bare_value_at, value_end
 from kvorum.model.tables import DEFAULT_TABLE, DEFAULT_TABLE_ID
 from kvorum.overrides import override
 from kvorum.wire.client_frames import (
@@ -48,6 +49,7 @@ from kvorum.wire.client_frames import (
     PUT_OK_HEAD_BYTES,
     READ_FIRST,
     REPEATABLE,
+    RESOLUTION_SHIFT,
     TOMBSTONE,
     TOUCH,
     get_frame,
@@ -64,6 +66,7 @@ if TYPE_CHECKING:
     from kvorum.client.core.node_connection import NodeConnection
 
 VALUE_BYTES_MAX: Final = 1 << 30
+SET: Final = Resolution.SET
 # After these timeouts, a request that is safe to repeat is also sent to the next node. A late
 # response from the first node is still accepted. The timeout is longer for a node that is usually
 # slow (see ``NodeConnection.adaptive_timeout_us``).
@@ -611,6 +614,20 @@ def decode_found(payload: bytes, codec: Codec[Any] = BYTES, key: bytes = b"") ->
         codec,
         key,
     )
+
+
+def decode_bare_value(payload: bytes) -> bytes | None:
+    """Return the value in a get response that has one value, with no content type and no expiry.
+
+    Returns None for any other response, and for a set or map. This is much faster than
+    ``decode_found``.
+    """
+    if len(payload) < GET_OK_HEAD_BYTES:
+        return None
+    _, flags, count, _, _, replica_count, context_length = unpack_get_ok(payload, 0)
+    if count != 1 or flags >> RESOLUTION_SHIFT >= SET:
+        return None
+    return bare_value_at(payload, GET_OK_HEAD_BYTES + 2 * replica_count + context_length)
 
 
 def _once_per_put(versions: list[Value]) -> list[Value]:

@@ -458,6 +458,18 @@ def holds_value(data: bytes, offset: int, wall: int) -> bool:
     return False
 
 
+def bare_value_at(data: bytes, offset: int) -> bytes | None:
+    """Return the bytes of the value that extends from ``offset`` to the end of ``data``.
+
+    Returns None if it is a tombstone, has an expiry or a content type, or has another length.
+    """
+    start = offset + VALUE_HEAD_BYTES
+    if start > len(data):
+        return None
+    expiry, length, flags, type_length = _unpack_expiry_lengths(data, offset)
+    return None if expiry or flags or type_length or start + length != len(data) else data[start:]
+
+
 def _flags_of(value: bytes) -> int:
     """Return the record flags that an encoded value requires."""
     # Byte 52 of a value holds its flags, and bytes 24 to 31 hold its expiry.

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from kvorum.client.arguments import BYTES
 from kvorum.client.listing import Record
 from kvorum.client.ops.requests import Request
-from kvorum.client.record_listing import RecordWalk
+from kvorum.client.record_listing import RecordWalk, records_of
 from kvorum.errors import TRANSIENT_ERRORS, UnknownTable
 from kvorum.model.key_hashing import engine_key, table_id_of
 from kvorum.simulator.plans.plan import TablePlan
@@ -51,11 +51,11 @@ class SimulatedListing:
         self._table_id = self._table_id or batch[0].table_id
         results = [request.error or request.result for request in batch]
         try:
-            records = list(self._walk.read_page(results, self._client.session.routes))
+            rows = self._walk.read_page(results, self._client.session.routes)
         except (*TRANSIENT_ERRORS, UnknownTable) as error:
             self._world.count(f"listing {type(error).__name__}")
             return
-        for record in records:
+        for record in records_of(rows, BYTES):
             self._check(record)
         self._world.schedule.after(self._walk.pause_us, self.advance)
 
