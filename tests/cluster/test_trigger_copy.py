@@ -22,7 +22,7 @@ from tests.support.waiting import wait_until
 
 CHANGES: Final = int(os.environ.get("KVORUM_TEST_CHANGES", "2000"))
 KEYS: Final = CHANGES // 2
-CHUNK: Final = 100
+CHUNK: Final = max(100, CHANGES // 100)  # The changes that are sent together.
 TIMEOUT_SECONDS: Final = 60 + CHANGES / 200
 HANDLER: Final = """
 import sqlite3
@@ -52,7 +52,8 @@ class Workload:
         for _ in range(max(1, CHANGES * percent // 100 // CHUNK)):
             keys = [f"key {number}" for number in self._random.sample(range(KEYS), CHUNK)]
             values = {key: f"{key} at {self.changes}" for key in keys}
-            deleted, expiring, kept = keys[:15], keys[15:25], keys[25:]
+            first, second = CHUNK * 15 // 100, CHUNK * 25 // 100
+            deleted, expiring, kept = keys[:first], keys[first:second], keys[second:]
             self._apply(deleted, self.table.delete_many)
             self._set({key: values[key] for key in expiring}, ttl_seconds=2)
             self._set({key: values[key] for key in kept})
