@@ -2,11 +2,12 @@
 
 import json
 import signal
+import ssl
 import subprocess
 import sys
 import threading
 import time
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import boto3
@@ -18,15 +19,22 @@ from aws_lambda_powertools.utilities.batch import (
 )
 
 import kvorum
+from kvorum.admin.consumer_status import log_triggers
 from kvorum.cli.node.child_processes import LocalCluster
 from kvorum.client.dynamodb import DynamoRequest
+from kvorum.client.locks.lease_record import LeaseRecord
 from kvorum.client.net.credentials import format_connection_url, read_ca
-from kvorum.server.tls.certificates import new_cluster
+from kvorum.server.tls.certificates import issue, new_cluster
 from kvorum.testing.dynamodb import dynamodb_node
 from kvorum.testing.processes import running
 from kvorum.triggers import DeadLetters, TriggerResult, run_trigger, verify_webhook
+from kvorum.triggers.event import Event
 from kvorum.triggers.sources import dynamodb_stream
+from kvorum.triggers.sources.change_feed import ChangeFeedSource
+from kvorum.triggers.targets.webhook import WebhookTarget, WebhookUrl
 from tests.support.command_line import kvorum as command
+from tests.support.processes.broken_node import break_nodes
+from tests.support.waiting import wait_until
 
 SECRET = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
 STREAM = {"StreamEnabled": True, "StreamViewType": "NEW_AND_OLD_IMAGES"}
@@ -44,17 +52,23 @@ def client(node):
         yield client
 
 
-@pytest.fixture
-def dynamodb(node):
+@contextmanager
+def resource_at(endpoint_url):
     resource = boto3.resource(
         "dynamodb",
-        endpoint_url=node.endpoint_url,
+        endpoint_url=endpoint_url,
         region_name="us-east-1",
         aws_access_key_id="testing",
         aws_secret_access_key="testing",
     )
-    yield resource
-    resource.meta.client.close()
+    with closing(resource.meta.client):
+        yield resource
+
+
+@pytest.fixture
+def dynamodb(node):
+    with resource_at(node.endpoint_url) as resource:
+        yield resource
 
 
 @pytest.fixture(autouse=True)
@@ -137,6 +151,47 @@ def test_function_follows_a_table_to_its_next_stream_and_notices_a_long_absence(
     assert [change.key for change in seen] == ["b"]
 
 
+def test_stream_with_two_shards_is_delivered_in_order_and_its_backlog_is_listed(
+    tmp_path, monkeypatch
+):
+    break_nodes(monkeypatch, tmp_path, "use_small_shards")
+    with (
+        running(LocalCluster, 1, "memory", n=1, partitions=4, dynamodb=True) as cluster,
+        kvorum.connect(cluster.addresses) as client,
+        resource_at(f"http://{cluster.processes['a'].dynamodb}") as dynamodb,
+    ):
+        orders = create(dynamodb, "orders", StreamSpecification=STREAM)
+        keys, seen = [f"key {number}" for number in range(24)], []
+
+        def write(*versions):
+            for version in versions:
+                for key in keys:
+                    orders.put_item(Item={"id": key, "n": version})
+
+        def has_delivered(count):
+            run_trigger(client.table("dynamodb.orders"), "t", seen.append, until_idle=True)
+            return len(seen) >= count
+
+        def backlog():
+            options = ["--table", "dynamodb.orders", "--nodes", cluster.addresses[0], "--json"]
+            (trigger,) = json.loads(command("consumer", "list", *options).out)
+            assert (trigger["name"], trigger["is_exact"]) == ("trigger/t", False)
+            return trigger["backlog"]
+
+        write(1, 2)
+        wait_until(lambda: has_delivered(48), "changes are missing")
+        lease = client.table("kvorum.leases")["trigger/dynamodb.orders/t"]
+        shards = json.loads(LeaseRecord.decode(lease).payload)["shards"].values()
+        assert [bool(shard["sequence_number"]) for shard in shards] == [True, True]
+        assert backlog() is None
+        write(3)
+        wait_until(lambda: backlog() == 24, "the backlog does not cover both shards")
+        wait_until(lambda: has_delivered(72), "changes are missing after a restart")
+        for key in keys:
+            versions = [change.value["n"]["N"] for change in seen if change.key == key]
+            assert versions == ["1", "2", "3"]
+
+
 def test_node_without_stream_operations_is_reported_as_too_old(client, dynamodb, monkeypatch):
     create(dynamodb, "old", StreamSpecification=STREAM)
     # The node refuses this unknown operation as an earlier release refuses the real one.
@@ -148,7 +203,7 @@ def test_node_without_stream_operations_is_reported_as_too_old(client, dynamodb,
 
 
 @contextmanager
-def webhook(respond):
+def webhook(respond, tls=None):
     class Handler(BaseHTTPRequestHandler):
         def do_POST(self):
             body = self.rfile.read(int(self.headers["Content-Length"]))
@@ -157,10 +212,12 @@ def webhook(respond):
                 self.end_headers()
 
     with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        if tls is not None:
+            server.socket = tls.wrap_socket(server.socket, server_side=True)
         thread = threading.Thread(target=server.serve_forever, args=(0.02,))
         thread.start()
         try:
-            yield f"http://127.0.0.1:{server.server_port}/hook"
+            yield f"{'http' if tls is None else 'https'}://127.0.0.1:{server.server_port}/hook"
         finally:
             server.shutdown()
             thread.join()
@@ -196,6 +253,51 @@ def test_webhook_is_signed_and_only_its_rejections_make_dead_letters(node, clien
         assert verify_webhook(SECRET, headers, body)
         assert not verify_webhook(SECRET, headers, body + b" ")
         assert not verify_webhook("another secret, long enough", headers, body)
+
+
+@contextmanager
+def https_webhook(host, folder, monkeypatch, *, is_trusted=True):
+    """Yield the URL of a webhook whose certificate names ``host``, and the requests to it."""
+    authority = new_cluster()
+    (folder / "server.pem").write_bytes(b"".join(issue(authority, "hook", [host])))
+    trusted = authority if is_trusted else new_cluster()
+    (folder / "ca.pem").write_text(ssl.DER_cert_to_PEM_cert(trusted.trusted))
+    monkeypatch.setenv("SSL_CERT_FILE", str(folder / "ca.pem"))
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(folder / "server.pem")
+    requests = []
+
+    def respond(headers, body):
+        requests.append((headers, body))
+        return 204
+
+    with webhook(respond, tls) as url:
+        yield url, requests
+
+
+def test_https_webhook_receives_signed_changes(node, client, tmp_path, monkeypatch):
+    client.create_table("accounts", resolution="atomic")
+    client.table("accounts")["ann"] = b"1"
+    (tmp_path / "hook.key").write_text(SECRET)
+    with https_webhook("127.0.0.1", tmp_path, monkeypatch) as (url, requests):
+        options = ["--url", url, "--secret-file", str(tmp_path / "hook.key"), "--until-idle"]
+        result = command("trigger", "crm", "--table", "accounts", "--nodes", node.address, *options)
+    assert result.code == 0
+    ((headers, body),) = requests
+    assert [(change["key"], change["value"]) for change in json.loads(body)] == [("ann", 1)]
+    assert verify_webhook(SECRET, headers, body)
+
+
+@pytest.mark.parametrize(("host", "is_trusted"), [("127.0.0.1", False), ("crm.example", True)])
+def test_https_webhook_with_a_wrong_certificate_receives_nothing_and_counts_as_an_outage(
+    client, tmp_path, monkeypatch, host, is_trusted
+):
+    source = ChangeFeedSource(client, "accounts", "crm", kvorum.JSON, anew=False)
+    with https_webhook(host, tmp_path, monkeypatch, is_trusted=is_trusted) as (url, requests):
+        target = WebhookTarget(WebhookUrl.parse(url), b"key", source, timeout_seconds=60)
+        with pytest.raises(kvorum.Later, match="certificate verify failed"):
+            target.deliver([Event(b"ann", b"", "1", (b"1",))])
+    assert requests == []
 
 
 def test_signature_matches_the_standard_webhooks_example_until_it_is_old(monkeypatch):
@@ -274,6 +376,12 @@ def test_each_missing_right_is_reported_at_the_start(tmp_path):
                 level = "read" if table == "jobs" else "write"
                 admin.change_user("worker", "set", rights={table: level})
             assert run_trigger(client.table("jobs"), "t", print, until_idle=True).handled == 1
+            admin.change_user("worker", "set", rights={"kvorum.*": "none", "kvorum.leases": "none"})
+            (unlisted,) = log_triggers(client, admin.tables())
+            assert (unlisted.name, unlisted.backlog) == ("trigger/*", None)
+            listing = command("consumer", "list", "--table", "jobs", "--nodes", url)
+            assert (listing.code, "triggers on atomic" in listing.err) == (0, True)
+            admin.change_user("worker", "set", rights={"kvorum.leases": "write"})
             admin.change_user("worker", "set", rights={"kvorum.dead-letters": "read"})
             with pytest.raises(kvorum.NotAllowed, match="stores its dead letters"):
                 run_trigger(client.table("jobs"), "t", print, until_idle=True)

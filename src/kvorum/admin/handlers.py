@@ -7,7 +7,12 @@ from prometheus_client.exposition import choose_encoder
 
 from kvorum.admin import item_browser
 from kvorum.admin.cluster_client import Cluster
-from kvorum.admin.consumer_status import consumer_document
+from kvorum.admin.consumer_status import (
+    Consumer,
+    TriggerBacklogs,
+    async_log_triggers,
+    consumer_document,
+)
 from kvorum.admin.explain import explain_document
 from kvorum.admin.json_views import (
     context_from_text,
@@ -37,7 +42,7 @@ from kvorum.http.exchange import HttpResponse
 from kvorum.http.query_string import int_parameter
 from kvorum.model.dynamodb_names import PREFIX
 from kvorum.model.quorum import Resolution
-from kvorum.model.tables import DEFAULT_TABLE
+from kvorum.model.tables import DEFAULT_TABLE, LEASES
 from kvorum.server.process import RunningNode
 
 # The largest value that is returned. The admin port is not meant for downloads.
@@ -51,7 +56,8 @@ class Api:
         self._node = node
         self.cluster = cluster
         self.software = node.turns.node.software
-        self._registry = make_registry(node)
+        self.triggers = TriggerBacklogs(cluster)
+        self._registry = make_registry(node, self._scrape_triggers)
 
     # Health checks and metrics.
 
@@ -83,6 +89,18 @@ class Api:
         accepted = request.headers.get(b"accept", b"").decode("latin-1")
         encode, content_type = choose_encoder(accepted)
         return answer_of(content_type, encode(self._registry))
+
+    def _scrape_triggers(self) -> list[Consumer]:
+        """Return the last count of the triggers that read logs, and start the next one.
+
+        Only one node of each region reports them, so that the region's metrics can be added up.
+        """
+        core = self._node.turns.node
+        if core.me not in core.ring.owners(0)[:1] or core.registry.by_name(LEASES) is None:
+            self.triggers.latest = []
+        else:
+            self.triggers.refresh()
+        return self.triggers.latest
 
     # Requests about this node.
 
@@ -137,7 +155,8 @@ class Api:
 
     async def consumers(self, request: Request) -> HttpResponse:
         client = await self.cluster.client()
-        return json_response([consumer_document(consumer) for consumer in await client.consumers()])
+        consumers = [consumer_document(consumer) for consumer in await client.consumers()]
+        return json_response(consumers + await async_log_triggers(client))
 
     async def explain(self, request: Request) -> HttpResponse:
         requested = _requested_key(request)

@@ -265,6 +265,7 @@ class Scrape(NamedTuple):
     # exported even then.
     engine: EngineStats | None
     consumers: list[Consumer]
+    triggers: list[Consumer]  # The triggers on atomic and DynamoDB tables.
 
 
 # Pairs of label values and a value. A histogram's value is a pair of buckets and sum.
@@ -578,13 +579,13 @@ def _local_consumers(node: RunningNode) -> list[Consumer]:
 
 def _consumer_backlogs(scrape: Scrape) -> Samples:
     """Yield the known backlogs. An unknown backlog has no sample, because it is not zero."""
-    for consumer in scrape.consumers:
+    for consumer in scrape.consumers + scrape.triggers:
         if consumer.backlog is not None:
             yield (consumer.table, consumer.name), consumer.backlog
 
 
 def _consumer_exactness(scrape: Scrape) -> Samples:
-    for consumer in scrape.consumers:
+    for consumer in scrape.consumers + scrape.triggers:
         yield (consumer.table, consumer.name), float(consumer.is_exact)
 
 
@@ -600,9 +601,10 @@ CONSUMERS: Final = (
         "consumer_backlog_keys",
         "gauge",
         ("table", "consumer"),
-        "changed keys that are known to be waiting for delivery to a change feed consumer. Each "
-        "partition is counted only by the first node in its list of owners. Absent if the "
-        "number is unknown",
+        "changed keys that are known to be waiting for delivery to a consumer. Each partition is "
+        "counted only by the first node in its list of owners. For a trigger on an atomic or "
+        "DynamoDB table, one node of each region counts all changes. Absent if the number is "
+        "unknown",
         _consumer_backlogs,
     ),
     MetricDefinition(
@@ -616,7 +618,7 @@ CONSUMERS: Final = (
         "consumer_idle_seconds",
         "gauge",
         ("table", "consumer"),
-        "time since a change feed consumer last asked this node for changes; infinite if the "
+        "time since a consumer of `follow()` last asked this node for changes; infinite if the "
         "consumer has not asked since the node started",
         _consumer_idle_times,
     ),
@@ -653,10 +655,12 @@ def describe() -> list[MetricDefinition]:
     return [metric._replace(name=PREFIX + metric.name) for metric in metrics]
 
 
-def make_registry(node: RunningNode) -> CollectorRegistry:
+def make_registry(
+    node: RunningNode, triggers: Callable[[], list[Consumer]] = list
+) -> CollectorRegistry:
     """Return the metrics of the node, of its process and of Python's garbage collector."""
     registry = CollectorRegistry(auto_describe=False)
-    registry.register(NodeCollector(node))
+    registry.register(NodeCollector(node, triggers))
     ProcessCollector(registry=registry)
     GCCollector(registry=registry)
     return registry
@@ -665,8 +669,9 @@ def make_registry(node: RunningNode) -> CollectorRegistry:
 class NodeCollector(Collector):
     """Converts the node's state to metrics at each scrape."""
 
-    def __init__(self, node: RunningNode) -> None:
+    def __init__(self, node: RunningNode, triggers: Callable[[], list[Consumer]]) -> None:
         self._node = node
+        self._triggers = triggers
         self._metrics = describe()
 
     @override
@@ -675,7 +680,7 @@ class NodeCollector(Collector):
         with suppress(EngineFailed):
             engine = self._node.opened.engine.stats()
         consumers = _local_consumers(self._node)
-        scrape = Scrape(self._node, self._node.status(), engine, consumers)
+        scrape = Scrape(self._node, self._node.status(), engine, consumers, self._triggers())
         for metric in self._metrics:
             family = FAMILIES[metric.kind](metric.name, metric.meaning, labels=metric.labels)
             for labels, value in metric.read(scrape):

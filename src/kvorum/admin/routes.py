@@ -258,7 +258,7 @@ ROUTES: Final[dict[str, dict[str, AdminOperation]]] = {
     "/api/consumers": {
         "GET": AdminOperation(
             "consumers",
-            "List the consumers of change feeds, with their backlogs",
+            "List the consumers of follow() and the triggers, with their backlogs",
             list[Consumer],
             Api.consumers,
             (),

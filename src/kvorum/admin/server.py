@@ -104,6 +104,7 @@ class AdminPort(HttpServer):
     @override
     async def close(self) -> None:
         await super().close()
+        await self._api.triggers.close()
         await self._cluster.close()
 
     @override

@@ -2,6 +2,7 @@
 
 from prometheus_client.parser import text_string_to_metric_families
 
+from kvorum.triggers import run_trigger
 from tests.support.fakes.admin_page import FakeCluster, serve_admin_page
 from tests.support.processes.browser import open_browser
 from tests.support.processes.cluster import RunningCluster
@@ -10,15 +11,17 @@ from tests.support.requirements import requires
 from tests.support.waiting import wait_until
 
 
-def scrape(cluster: RunningCluster) -> dict[str, list[float]]:
-    """Return the values of all nodes for the table ``followed``, by metric."""
+def scrape(
+    cluster: RunningCluster, table: str = "followed", name: str = "search"
+) -> dict[str, list[float]]:
+    """Return the values of all nodes for one consumer, by metric."""
     values: dict[str, list[float]] = {}
     for node in cluster.processes.values():
         for family in text_string_to_metric_families(ask(node.admin, "/metrics").body.decode()):
             for sample in family.samples:
-                if sample.labels == {"table": "followed", "consumer": "search"}:
-                    name = sample.name.removeprefix("kvorum_consumer_")
-                    values.setdefault(name, []).append(sample.value)
+                if sample.labels == {"table": table, "consumer": name}:
+                    metric = sample.name.removeprefix("kvorum_consumer_")
+                    values.setdefault(metric, []).append(sample.value)
     return values
 
 
@@ -43,6 +46,25 @@ def test_backlog_metrics_of_all_nodes_add_up_to_the_backlog(cluster: RunningClus
         assert min(scrape(cluster)["idle_seconds"]) < float("inf")
         client.drop_table("followed")
         wait_until(lambda: not scrape(cluster), "a dropped consumer is still exported")
+
+
+def test_one_node_reports_a_trigger_on_an_atomic_table(cluster: RunningCluster) -> None:
+    with cluster.connect() as client:
+        client.create_table("jobs", resolution="atomic")
+        jobs = client.table("jobs")
+        jobs["a"] = b"0"
+        run_trigger(jobs, "mail", lambda change: None, until_idle=True)
+        jobs["a"], jobs["b"] = b"1", b"2"
+        expected = {"backlog_keys": [2], "backlog_exact": [1]}
+        wait_until(lambda: scrape(cluster, "jobs", "trigger/mail") == expected, "no count of 2")
+
+        def listed() -> list[tuple[str, int]]:
+            consumers = ask(cluster.processes["b"].admin, "/api/consumers").json()
+            return [(consumer["name"], consumer["backlog"]) for consumer in consumers]
+
+        wait_until(lambda: listed() == [("trigger/mail", 2)], "the page does not list the trigger")
+        client.drop_table("jobs")
+        wait_until(lambda: not scrape(cluster, "jobs", "trigger/mail"), "it is still exported")
 
 
 @requires("chromium")

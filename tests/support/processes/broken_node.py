@@ -85,6 +85,13 @@ def poll_certificate_often() -> None:
     node_identity.FILE_CHECK_SECONDS = 0.2
 
 
+def use_small_shards() -> None:
+    """Give a stream one shard for every two partitions, so that a small cluster has several."""
+    from kvorum.dynamodb.streams import shard_order
+
+    shard_order.SHARD_PARTITIONS = 2
+
+
 BREAKS: dict[str, Callable[[], None]] = {
     each.__name__: each
     for each in (
@@ -95,6 +102,7 @@ BREAKS: dict[str, Callable[[], None]] = {
         fail_on_two_keys,
         replay_wal_forever,
         poll_certificate_often,
+        use_small_shards,
     )
 }
 

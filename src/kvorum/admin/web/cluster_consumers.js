@@ -1,5 +1,5 @@
 "use strict";
-/* The section that lists the consumers of follow(). It is hidden if there are none. */
+/* The section that lists the consumers of follow() and the triggers. It is hidden if there are none. */
 
 function formatBacklog({ backlog, is_exact }) {
   return backlog === null ? "unknown" : `${is_exact ? "" : "at least "}${formatCount(backlog)}`;
@@ -10,7 +10,7 @@ function renderConsumers() {
   updateRows($("consumers"), state.consumers.map(consumer => [
     { text: consumer.name, className: "wide" },
     { text: consumer.table, label: "Table" },
-    numberCell(formatBacklog(consumer), "Backlog (keys)"),
+    numberCell(formatBacklog(consumer), "Backlog"),
     numberCell(consumer.idle_us === null ? "unknown" : `${formatDuration(consumer.idle_us / 1e6)} ago`, "Last active"),
   ]));
 }

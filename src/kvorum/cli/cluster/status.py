@@ -7,7 +7,13 @@ from typing import Annotated, Final
 from msgspec import to_builtins
 
 from kvorum.admin.availability import atomic_outages
-from kvorum.admin.consumer_status import Consumer, activity_text, backlog_text, consumer_document
+from kvorum.admin.consumer_status import (
+    Consumer,
+    activity_text,
+    backlog_text,
+    consumer_document,
+    log_triggers,
+)
 from kvorum.admin.fault_tolerance import margin_of
 from kvorum.admin.json_views import duration_text, table_document
 from kvorum.admin.rebalance_progress import moves_of, moves_text
@@ -129,7 +135,7 @@ def _show_status(nodes: str, counters: bool, members: bool) -> None:
         topology = client.topology
         _check_rights(statuses)
         tables = client.tables()
-        consumers = _consumers_of(client)
+        consumers = _consumers_of(client, tables)
     documents = [table_document(table, topology) for table in tables]
     states = states_of(topology, statuses)
     margin = margin_of(topology, tables, available_members(topology, states))
@@ -217,12 +223,13 @@ def _tables_text(tables: list[TableDescription]) -> str:
     return f"table sizes (records, bytes): {', '.join(parts)}" if parts else "all tables are empty"
 
 
-def _consumers_of(client: Client) -> list[Consumer] | KvorumError:
+def _consumers_of(client: Client, tables: list[TableDescription]) -> list[Consumer] | KvorumError:
     """Describe the consumers. An error is returned, so that it cannot hide the other results."""
     try:
-        return [consumer_document(consumer) for consumer in client.consumers()]
+        consumers = [consumer_document(consumer) for consumer in client.consumers()]
     except KvorumError as error:
         return error
+    return consumers + log_triggers(client, tables)
 
 
 def _show_consumers(consumers: list[Consumer] | KvorumError) -> None:

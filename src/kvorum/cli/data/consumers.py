@@ -2,7 +2,12 @@
 
 from typing import Annotated
 
-from kvorum.admin.consumer_status import activity_text, backlog_text, consumer_document
+from kvorum.admin.consumer_status import (
+    activity_text,
+    backlog_text,
+    consumer_document,
+    log_triggers,
+)
 from kvorum.cli.framework.common_options import (
     DEFAULT_NODES,
     Nodes,
@@ -12,7 +17,8 @@ from kvorum.cli.framework.common_options import (
     utf8,
 )
 from kvorum.cli.framework.output import out, require_consent
-from kvorum.errors import BadRequest
+from kvorum.errors import BadRequest, NotAllowed
+from kvorum.triggers.backlog import logged_tables
 
 
 def list_consumers(
@@ -24,13 +30,23 @@ def list_consumers(
     """List the consumers that follow tables, and how many keys each has yet to receive.
 
     A consumer is created by follow() in Python, and by kvorum trigger or kvorum watch on a table
-    that is not atomic. Readers of change feeds and DynamoDB streams are not listed.
+    that is not atomic. A trigger on an atomic or DynamoDB table is listed as trigger/NAME, with the
+    number of changes that it has left. Other readers of change feeds and streams are not listed.
 
     The backlog is "at least N" or "unknown" if the nodes have not counted all keys, for example
     because there are very many, or because the table is being written to.
     """
     with connect_to(nodes) as client:
-        consumers = [consumer_document(consumer) for consumer in client.consumers(table)]
+        try:
+            tables = client.tables()
+        except NotAllowed as error:
+            if table is None:
+                raise
+            out.note(f"triggers on atomic and DynamoDB tables are not listed, because {error}")
+            tables = []
+        is_dynamodb = table is not None and logged_tables(tables).get(table, False)
+        followers = [] if is_dynamodb else client.consumers(table)
+        consumers = [*map(consumer_document, followers), *log_triggers(client, tables, table)]
     out.json(consumers)
     out.table(
         ["table", "consumer", ">backlog", "last active"],
@@ -55,6 +71,11 @@ def drop(
 
     The command asks for confirmation. If there is no terminal, for example in a script, pass --yes.
     """
+    if name.startswith("trigger/"):
+        raise BadRequest(
+            f"{name} is a trigger on an atomic or DynamoDB table, which stores only a position. To "
+            'delete that position, see "Remove a trigger" in the manual'
+        )
     with connect_to(nodes) as client:
         consumers = {consumer.name: consumer for consumer in client.consumers(table)}
         if name not in consumers:

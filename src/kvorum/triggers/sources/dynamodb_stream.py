@@ -47,6 +47,14 @@ class StreamPosition(msgspec.Struct):
     shards: dict[str, ShardPosition]
 
 
+def iterator_request(position: StreamPosition, shard: str) -> dict[str, Any]:
+    """Return the GetShardIterator request for the unhandled records of a shard."""
+    request = {"StreamArn": position.stream_arn, "ShardId": shard}
+    if number := position.shards[shard].sequence_number:
+        return request | {"ShardIteratorType": "AFTER_SEQUENCE_NUMBER", "SequenceNumber": number}
+    return request | {"ShardIteratorType": "TRIM_HORIZON"}
+
+
 class _IteratorExpired(Exception):
     """A shard iterator was not used for 15 minutes, for example while the target was down."""
 
@@ -198,15 +206,7 @@ class DynamoDBStreamSource(LeasedSource):
                 "the trigger is more than a day behind, so some unhandled changes may already "
                 f"have been removed from the stream of {self.table}. {START_OVER}"
             )
-        start = {"ShardIteratorType": "TRIM_HORIZON"}
-        if progress.sequence_number:
-            start = {
-                "ShardIteratorType": "AFTER_SEQUENCE_NUMBER",
-                "SequenceNumber": progress.sequence_number,
-            }
-        response = self._call(
-            "GetShardIterator", StreamArn=position.stream_arn, ShardId=shard, **start
-        )
+        response = self._call("GetShardIterator", **iterator_request(position, shard))
         return str(response["ShardIterator"])
 
     def _event_of(self, record: dict[str, Any], stream_arn: str) -> Event:

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from kvorum import Client, Overloaded
 from kvorum.features.follow import backlog
 from kvorum.testing import Cluster
+from kvorum.triggers import run_trigger
 from tests.support.command_line import Terminal, connect_commands_to
 from tests.unit.client.follow.test_follow import nodes
 
@@ -114,6 +115,35 @@ def test_backlog_that_cannot_be_counted_is_unknown(
     assert terminal.stdout.splitlines()[1] == b"default\ttail\tunknown\tunknown"
     assert terminal.run("consumer", "list", "--json") == 0
     assert json.loads(terminal.stdout)[0]["backlog"] is None
+
+
+def test_trigger_on_an_atomic_table_is_listed_with_its_unhandled_changes(
+    cluster: Cluster, terminal: Terminal, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client = cluster.client()
+    client.create_table("jobs", resolution="atomic")
+    jobs = client.table("jobs")
+    jobs["a"] = b"0"
+    run_trigger(jobs, "mail", lambda change: None, until_idle=True)
+
+    def listed(*options: str) -> list[bytes]:
+        assert terminal.run("consumer", "list", *options) == 0
+        return terminal.stdout.splitlines()[1:]
+
+    assert listed() == [b"jobs\ttrigger/mail\t0\tunknown"]
+    for value in (b"1", b"2", b"3"):
+        jobs["a"] = value
+    cluster.sleep(1)
+    assert terminal.run("status") == 0
+    assert b"consumer trigger/mail of table jobs: backlog 3," in terminal.stdout
+    assert listed("--table", "default") == []
+    with monkeypatch.context() as patch:
+        patch.setattr("kvorum.features.atomic.change_feed.RESPONSE_BYTES", 1)
+        assert listed("--table", "jobs") == [b"jobs\ttrigger/mail\tat least 1\tunknown"]
+    client.table("kvorum.consumers").set("jobs/trigger/mail", b"not a position")
+    assert listed() == [b"jobs\ttrigger/mail\tunknown\tunknown"]
+    assert terminal.run("delete", "jobs/trigger/mail", "--table", "kvorum.consumers") == 0
+    assert listed() == []
 
 
 def test_status_works_if_the_consumers_cannot_be_listed(
