@@ -16,7 +16,7 @@ from kvorum.http.connection import HttpConnection
 from kvorum.overrides import override
 from kvorum.protocol.connections.authorization import Caller
 from kvorum.protocol.connections.inbound import InboundSession
-from kvorum.protocol.environment import ClientChannel
+from kvorum.protocol.environment import ClientChannel, begin_request, end_request
 from kvorum.protocol.requests.validation import TOO_MANY_IN_FLIGHT
 from kvorum.server.net.connection import InboundConnection
 from kvorum.server.node_driver import NodeDriver
@@ -133,7 +133,7 @@ class NativeCalls:
         limit = self._turns.node.config.requests_in_flight_per_client_max
         if client.in_flight >= limit or not self._api.reserve_body_bytes(len(body)):
             raise Overloaded(TOO_MANY_IN_FLIGHT)
-        client.begin_request()
+        begin_request(client)
         self.open_count += 1
         connection = _SingleCall(self._api, partial(self._finish, client, on_response))
         call = ApiCall(self._api, connection, headers, operation)
@@ -146,7 +146,7 @@ class NativeCalls:
     def _finish(
         self, client: ClientChannel, on_response: OnResponse, status: int, body: bytes
     ) -> None:
-        client.end_request()
+        end_request(client)
         self.open_count -= 1
         if not client.closed:
             on_response(status, body)

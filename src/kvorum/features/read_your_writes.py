@@ -27,7 +27,7 @@ from kvorum.model.quorum import RequestSettings
 from kvorum.model.records.causal_context import ContextInvalid, check_context, has_seen
 from kvorum.overrides import override
 from kvorum.protocol.core import Core
-from kvorum.protocol.environment import ClientChannel, refused
+from kvorum.protocol.environment import ClientChannel, begin_request, refused
 from kvorum.protocol.feature import Feature
 from kvorum.protocol.request_handlers import RequestHandler, readers
 from kvorum.protocol.requests.get import GetCoordinator
@@ -397,7 +397,7 @@ class ReadYourWrites(Feature):
         core.env.counters.gets += 1
         if requests.is_full(client):
             raise Overloaded(TOO_MANY_IN_FLIGHT)
-        client.begin_request()
+        begin_request(client)
         get = ReadYourWritesGet(
             core,
             client,

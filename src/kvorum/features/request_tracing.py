@@ -20,7 +20,7 @@ from kvorum.model.key_hashing import TABLE_ID_BYTES
 from kvorum.model.users import AccessLevel
 from kvorum.overrides import override
 from kvorum.protocol.core import Core
-from kvorum.protocol.environment import ClientChannel
+from kvorum.protocol.environment import ClientChannel, begin_request
 from kvorum.protocol.feature import Feature
 from kvorum.protocol.request_handlers import RequestHandler, RequiredRight, right_for_table
 from kvorum.protocol.requests.put import PutCoordinator
@@ -351,7 +351,7 @@ class Tracer(Feature):
             return
         trace = RequestTrace(self._core, self.open, client, request)
         self.open[trace] = None
-        client.begin_request()
+        begin_request(client)
         trace.start(payload)
         self._core.schedule_sweep()
 

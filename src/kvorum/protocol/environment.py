@@ -68,21 +68,9 @@ class ClientChannel(ABC):
         """Respond to a control request with the reason why it was refused."""
         self.send(refused(request, error))
 
-    def begin_request(self) -> None:
-        """Count a request that was admitted, and whose response will be sent later.
-
-        The count limits the client's concurrent requests, and keeps a stopping node from closing
-        the connection. Every call must be matched by one call of ``answer`` or ``end_request``.
-        """
-        self.in_flight += 1
-
-    def end_request(self) -> None:
-        """Stop counting an admitted request. The caller sends the response, if there is one."""
-        self.in_flight -= 1
-
     def answer(self, frame: bytes) -> None:
         """Complete an admitted request, and send its response unless the connection is closed."""
-        self.end_request()
+        end_request(self)
         if not self.closed:
             self.send(frame)
 
@@ -92,6 +80,24 @@ class ClientChannel(ABC):
         A negative ``size`` releases an earlier reservation.
         """
         self.awaited_bytes += size
+
+
+# The next two functions are not methods, because ``ClientChannel`` allows interpreted subclasses.
+# Compiled code would have to look up such a method by its name for every request.
+
+
+def begin_request(client: ClientChannel) -> None:
+    """Count a request that was admitted, and whose response will be sent later.
+
+    The count limits the client's concurrent requests, and keeps a stopping node from closing the
+    connection. Every call must be matched by one call of ``client.answer`` or ``end_request``.
+    """
+    client.in_flight += 1
+
+
+def end_request(client: ClientChannel) -> None:
+    """Stop counting an admitted request. The caller sends the response, if there is one."""
+    client.in_flight -= 1
 
 
 def refused(request: int, error: Refused) -> bytes:

@@ -32,6 +32,7 @@ from kvorum.protocol.anti_entropy.merkle_diff import MerkleDiff, Work
 from kvorum.protocol.anti_entropy.sessions import AntiEntropy
 from kvorum.protocol.clock_monitor import PeerClocks
 from kvorum.protocol.durability_queue import AwaitsDisk, DurabilityQueue
+from kvorum.protocol.environment import end_request
 from kvorum.protocol.hints.eviction import Eviction
 from kvorum.protocol.hints.handoff import Handoff, HintDelivery
 from kvorum.protocol.hints.hint_store import Hints
@@ -342,7 +343,7 @@ def supersedes_versions_outside_the_context(patch: Patch) -> None:
 def refuses_a_put_whose_outcome_is_unknown(patch: Patch) -> None:
     def answer(self: PutCoordinator, why: str) -> None:
         self.answered = True
-        self.client.end_request()
+        end_request(self.client)
         if not self.client.closed:
             self.client.send(refused_frame(self.request, QUORUM_NOT_MET, why))
 

@@ -36,7 +36,7 @@ from kvorum.model.records.record import HEAD_BYTES, Value
 from kvorum.model.records.stored_record import record_offset
 from kvorum.overrides import override
 from kvorum.protocol.core import Core
-from kvorum.protocol.environment import ClientChannel, refused
+from kvorum.protocol.environment import ClientChannel, begin_request, refused
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.client_frames import (
     DEFAULT,
@@ -380,7 +380,7 @@ class ChangeFeeds:
             )
             client.send(refused_frame(number, QUORUM_NOT_MET, text))
         else:
-            client.begin_request()
+            begin_request(client)
             core.forwarder.forward(client, number, payload, [owner])
 
     # Reading the local logs.

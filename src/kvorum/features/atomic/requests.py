@@ -65,7 +65,7 @@ from kvorum.model.records.stored_record import (
 )
 from kvorum.overrides import override
 from kvorum.protocol.core import Core
-from kvorum.protocol.environment import ClientChannel, record_latency
+from kvorum.protocol.environment import ClientChannel, begin_request, record_latency
 from kvorum.protocol.feature import TableKind
 from kvorum.protocol.outcomes import allowing_for_write, count_response, refuse
 from kvorum.protocol.replicas.version_writer import NotWritten
@@ -217,7 +217,7 @@ class AtomicRequests(TableKind):
             self.env.counters.overloads += 1
             refuse(self._core, client, payload, OVERLOADED, TOO_MANY_IN_FLIGHT)
             return
-        client.begin_request()
+        begin_request(client)
         self.in_flight += 1
         self.route(request)
 

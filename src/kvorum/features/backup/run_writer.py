@@ -27,7 +27,7 @@ from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_SENT, RUN_RECEIVED, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.durability_queue import AwaitsDisk
-from kvorum.protocol.environment import ClientChannel
+from kvorum.protocol.environment import ClientChannel, begin_request
 from kvorum.protocol.feature import Feature
 from kvorum.protocol.request_handlers import RequestHandler, RequiredRight, right_for_table
 from kvorum.protocol.requests.cross_region_write import replicate_to_regions
@@ -65,7 +65,7 @@ class RunWriter(Task, Feature):
         return {RestoreQuery: RequestHandler(self._on_query, _table_admins, is_counted=True)}
 
     def _on_query(self, client: ClientChannel, query: RestoreQuery) -> None:
-        client.begin_request()
+        begin_request(client)
         size = sum([len(key) + len(sort_key) + len(record) for key, sort_key, record in query.rows])
         if (
             not 0 < len(query.rows) <= RUN_ROWS_MAX

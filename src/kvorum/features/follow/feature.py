@@ -14,7 +14,7 @@ from kvorum.model.tables import CONSUMERS, TableSettings
 from kvorum.model.users import MONITOR, AccessLevel
 from kvorum.overrides import override
 from kvorum.protocol.core import Core
-from kvorum.protocol.environment import ClientChannel
+from kvorum.protocol.environment import ClientChannel, begin_request, end_request
 from kvorum.protocol.feature import Feature, MessageHandler
 from kvorum.protocol.replicas.partition_state import ANY_COMPLETE_REPLICA
 from kvorum.protocol.request_handlers import RequestHandler, RequiredRight, readers
@@ -113,7 +113,7 @@ class Consumers(Feature):
     def _on_open(self, client: ClientChannel, request: ConsumerOpen) -> None:
         tables = self._core.tables
         if not tables.are_known:
-            client.begin_request()
+            begin_request(client)
             tables.when_known(partial(self._open_late, client, request))
             return
         consumer = self._named(request.table_id, request.name)
@@ -128,7 +128,7 @@ class Consumers(Feature):
 
     def _open_late(self, client: ClientChannel, request: ConsumerOpen) -> None:
         """Handle a request that had to wait until this node had synced its tables."""
-        client.end_request()
+        end_request(client)
         if client.closed:
             return
         try:

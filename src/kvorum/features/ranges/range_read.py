@@ -30,7 +30,13 @@ from kvorum.model.records.record import RecordInvalid, check_layout, holds_value
 from kvorum.model.records.stored_record import record_of
 from kvorum.overrides import override
 from kvorum.protocol.core import Core
-from kvorum.protocol.environment import ClientChannel, count_duration, record_latency, refused
+from kvorum.protocol.environment import (
+    ClientChannel,
+    begin_request,
+    count_duration,
+    record_latency,
+    refused,
+)
 from kvorum.protocol.feature import Feature
 from kvorum.protocol.outcomes import count_refused_query
 from kvorum.protocol.replicas.partition_state import FIRST_GENERATION
@@ -442,7 +448,7 @@ class RangeReads(Feature):
         except Refused:
             self._core.env.counters.range_pages_refused += 1
             raise
-        client.begin_request()
+        begin_request(client)
         self.open += 1
         key = self._core.requests.locator.engine_key(query.table_id, query.partition_key, b"")
         page = RangePage(self, client, query, key)

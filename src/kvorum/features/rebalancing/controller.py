@@ -34,7 +34,7 @@ from kvorum.model.cluster.topology import TOPOLOGY_FORMAT, Member, Topology, Wor
 from kvorum.model.cluster.topology_history import with_note
 from kvorum.model.keyspace import KEY_TOPOLOGY
 from kvorum.protocol.core import Core
-from kvorum.protocol.environment import ClientChannel
+from kvorum.protocol.environment import ClientChannel, begin_request
 from kvorum.protocol.replicas.partition_state import ReplicaRole, is_agreed
 from kvorum.protocol.tables.table_service import CONFIRM_TIMEOUT_US
 from kvorum.wire.messages.membership_changes import (
@@ -343,7 +343,7 @@ class RebalanceController:
             self._edits.append(RegionPromotion(client, message, now))
         else:
             self._edits.append(MemberUpdate(client, message, now))
-        client.begin_request()
+        begin_request(client)
         self._try_edits()
         self.wake()
 
@@ -474,7 +474,7 @@ class RebalanceController:
         request = RecoverQuery(request.request, request.without, regions)
         recovery = Recovery(client, request, core.env.now)
         if recovery.is_applied(topology):
-            client.begin_request()
+            begin_request(client)
             self._finish_when_known(recovery, topology)
             return
         check_removal(topology, regions, core.me, self._find_answering())
@@ -484,7 +484,7 @@ class RebalanceController:
         if core.fencing.by is None and is_agreed(topology):
             self._poll_voters(recovery)
         else:
-            client.begin_request()
+            begin_request(client)
             self._recover_now(recovery)
 
     def _recover_now(self, recovery: Recovery) -> None:
@@ -529,7 +529,7 @@ class RebalanceController:
         This is done before members are declared lost.
         """
         core = self._core
-        recovery.client.begin_request()
+        begin_request(recovery.client)
         self._recoveries.append(recovery)
         for voter in self.voters:
             self.reports.pop(voter, None)

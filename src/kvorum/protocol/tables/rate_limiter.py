@@ -14,7 +14,7 @@ from kvorum.errors import THROTTLED, Throttled
 from kvorum.model.key_hashing import TABLE_ID_BYTES
 from kvorum.model.rate_limits import BYTES, REQUESTS, SECOND, TokenBucket, limit_text
 from kvorum.overrides import override
-from kvorum.protocol.environment import ClientChannel
+from kvorum.protocol.environment import ClientChannel, begin_request
 from kvorum.protocol.outcomes import count_refusal
 from kvorum.protocol.shared_state import SharedState
 from kvorum.protocol.tables.table_service import Tables
@@ -53,7 +53,7 @@ class MeteredChannel(ClientChannel):
         # Copy the client's number of requests in flight to this wrapper, so that the limit on
         # concurrent requests still applies.
         self.in_flight = client.in_flight
-        client.begin_request()
+        begin_request(client)
         self._client = client
         self._limits = limits
         self._subject = subject

@@ -36,7 +36,7 @@ from kvorum.model.tables import (
 from kvorum.model.users import AclRegister, UserRegistry, register_error
 from kvorum.protocol.background_scheduler import BackgroundScheduler
 from kvorum.protocol.clock_monitor import ClockLease
-from kvorum.protocol.environment import ClientChannel
+from kvorum.protocol.environment import ClientChannel, begin_request, end_request
 from kvorum.protocol.feature import UNSUPPORTED_KIND, UnsupportedKind
 from kvorum.protocol.hints.hint_store import Hints
 from kvorum.protocol.replicas.record_store import RecordStore
@@ -310,7 +310,7 @@ class Tables:
 
     def on_list(self, client: ClientChannel, query: TableList) -> None:
         """Respond with all tables, once their records have been counted."""
-        client.begin_request()
+        begin_request(client)
         self.counting.count(partial(self._send_list, client, query.request))
 
     def _send_list(self, client: ClientChannel, request: int) -> None:
@@ -393,7 +393,7 @@ class Tables:
                 "reachable"
             )
         if not self.are_known:
-            client.begin_request()
+            begin_request(client)
             self.when_known(partial(self._create_late, client, create))
             return
         self._change(client, create.request, settings, limits)
@@ -458,7 +458,7 @@ class Tables:
 
     def _create_late(self, client: ClientChannel, create: TableCreate) -> None:
         """Handle a request to create a table that was delayed until the table list was fetched."""
-        client.end_request()
+        end_request(client)
         if client.closed:
             return
         try:
@@ -612,7 +612,7 @@ class Tables:
         for member in change.waiting:
             shared.env.send(member, update)
         self._changes[self._number] = change
-        client.begin_request()
+        begin_request(client)
         shared.timers.at(shared.env.now + CONFIRM_TIMEOUT_US, partial(self.finish, change))
         shared.when_durable.then(partial(self._on_durable, change))
 
