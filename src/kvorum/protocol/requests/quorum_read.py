@@ -542,7 +542,7 @@ class QuorumRead(ReplyHandler):
     def responder_ids(self) -> bytes:
         """Return the encoded member ids of the replicas that make up the quorum."""
         responders = self.counted
-        if count_bits(responders) < self.r:
+        if self.catching_up and count_bits(responders) < self.r:
             responders |= self.catching_up
         return self.replicas.encoded_ids(responders)
 
