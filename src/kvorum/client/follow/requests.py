@@ -39,7 +39,8 @@ class Lease(msgspec.Struct, array_like=True):
     open_keys: list[RecordKey] = []  # Keys that may have been delivered without a receipt.
     # While ``skip_existing`` is in progress, the consumer's creation time, and otherwise 0.
     skip_before: int = 0
-    is_restored: bool = False  # The consumer comes from a backup, and has to start anew.
+    # The consumer comes from a backup, and has to start from the beginning.
+    is_restored: bool = False
 
 
 def decode_lease(found: Found[bytes]) -> Lease | None:

@@ -22,8 +22,8 @@ Once the owners agree, rules 3 to 5 make the consumer's copy equal to the receip
 
 Receipts are ordinary records, so hints, anti-entropy, partition moves and other regions carry them.
 A dropped table takes its consumers with it. A restore brings back only the names of consumers,
-which must then start anew. A wrong clock shifts the time at which an expiry is reported, and rule 5
-relies on ``max_clock_skew_ms``.
+which must then start from the beginning. A wrong clock shifts the time at which an expiry is
+reported, and rule 5 relies on ``max_clock_skew_ms``.
 
 The receipts and the lease are the only record of what a consumer has. If lost disks or a lost
 region destroy the record of a delivery, and the key has the state from before that delivery,
