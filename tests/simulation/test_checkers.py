@@ -25,22 +25,14 @@ from tests.simulation.mistakes.core import (
 )
 from tests.simulation.regions import test_expiry, test_histories, test_lag
 from tests.simulation.test_histories import SCENARIOS
-from tests.support.plans import draw_afters, draw_cuts, draw_ranges, draw_users
 from tests.support.seeds import assert_checker_catches
 
 # Importing these modules registers their mistakes.
 assert all((access, atomic, network, outcomes))
-QUICK_GENERATORS = (draw_afters, draw_cuts, draw_ranges, draw_users)
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    ("mistake", "checker", "first", "draw"),
-    [
-        pytest.param(*proof, marks=() if proof[-1] in QUICK_GENERATORS else pytest.mark.long)
-        for proof in REGISTERED_MISTAKES
-    ],
-)
+@pytest.mark.parametrize(("mistake", "checker", "first", "draw"), REGISTERED_MISTAKES)
 def test_each_injected_bug_is_caught_by_the_expected_checker(
     mistake: Mistake, checker: str, first: int, draw: PlanGenerator, monkeypatch: Patch
 ) -> None:
