@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from benchmarks.large import comparison
+from benchmarks.large import comparison, stores
 from benchmarks.large.comparison import FIGURES, KVORUM, REDIS, target_rows
 from benchmarks.large.kvorum_steps import LOAD_CPU, MEMORY
 from benchmarks.large.plan import Plan, Step, WrongCount, check_export
@@ -60,3 +60,18 @@ def test_incomplete_export_is_rejected(tmp_path: Path, rows: list[tuple[str, int
 
     with pytest.raises(WrongCount, match="1 records instead of 2"):
         check_export(file, records=2, value_bytes=50)
+
+
+def test_stores_benchmark_measures_both_engines(tmp_path: Path):
+    plan = stores.Plan(
+        sizes=(4000,), measured_records=2000, flush_bytes=100_000, quiet_seconds=0.01
+    )
+
+    rows = stores.run(plan, Console(quiet=True), tmp_path)
+
+    assert [(row["engine"], row["records"]) for row in rows] == [("lmdb", 4000), ("rocksdb", 4000)]
+    for row in rows:
+        # Random bytes do not compress, and each record is written to the log and to the engine.
+        assert row["disk_bytes"] > plan.record_bytes
+        assert row["written_bytes"] > 2 * plan.record_bytes
+        assert min(row["write_cpu_us"], row["get_cached_us"], row["memory_mb"]) > 0

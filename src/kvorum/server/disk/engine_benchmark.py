@@ -60,7 +60,7 @@ def measure(
     keys = [b"\x01" + Random(number).randbytes(16) for number in range(records)]
     engine_path = folder / "engine"
     reopen = partial(open_engine, name, str(engine_path), url)
-    with _store(folder, reopen) as store:
+    with opened_store(folder, reopen) as store:
         on_progress(f"{name}: puts")
         for in_flight in IN_FLIGHT:
             results |= _measure_puts(store, folder, keys, value_bytes, in_flight, seconds)
@@ -68,12 +68,12 @@ def measure(
         results["load"] = _measure_load(store, keys, value_bytes)
         results["space"] = store.buffer.engine.stats().used_bytes / (records * (17 + value_bytes))
     on_progress(f"{name}: gets")
-    _evict_page_cache(engine_path)
+    evict_page_cache(engine_path)
     with closing(reopen()) as engine:
         chosen = Random(1).sample(keys, min(GETS, len(keys)))
-        results["get_cold"] = _time_gets(engine, chosen)
+        results["get_cold"] = time_gets(engine, chosen)
         hot = Random(2).choices(chosen[:HOT_KEYS], k=GETS)
-        results["get_hot"] = _time_gets(engine, hot)
+        results["get_hot"] = time_gets(engine, hot)
         on_progress(f"{name}: scans")
         results["scan"] = _measure_scan(engine, reverse=False)
         results["scan_back"] = _measure_scan(engine, reverse=True)
@@ -88,7 +88,7 @@ def measure(
     with closing(reopen()) as engine:
         engine.get(keys[0])
         results["open"] = (perf_counter() - start) * 1e3
-    with _store(folder, reopen) as store:
+    with opened_store(folder, reopen) as store:
         start = perf_counter()
         store.drop_range(b"\x01", b"\x01" + bytes([256 // DROPPED]))
         assert drain(store.buffer)
@@ -97,7 +97,8 @@ def measure(
 
 
 @contextmanager
-def _store(folder: Path, reopen: Callable[[], Engine]) -> Iterator[Store]:
+def opened_store(folder: Path, reopen: Callable[[], Engine]) -> Iterator[Store]:
+    """Open a store in ``folder`` with the default settings, on the engine from ``reopen``."""
     with closing(DiskFolder(str(folder / "store"))) as files, closing(reopen()) as engine:
         store = open_store(
             files,
@@ -196,7 +197,7 @@ def _measure_load(store: Store, keys: list[bytes], value_bytes: int) -> float:
     return 1 / median(times)
 
 
-def _evict_page_cache(folder: Path) -> None:
+def evict_page_cache(folder: Path) -> None:
     """Evict the files in a folder from the operating system's page cache."""
     for path in folder.rglob("*") if folder.exists() else []:
         if path.is_file():
@@ -206,7 +207,7 @@ def _evict_page_cache(folder: Path) -> None:
             os.close(file)
 
 
-def _time_gets(engine: Engine, keys: list[bytes]) -> float:
+def time_gets(engine: Engine, keys: list[bytes]) -> float:
     """Return the median time of a get in microseconds."""
     times: list[float] = []
     for key in keys:
