@@ -65,13 +65,13 @@ class RepairBatch:
         if partition != self._run_partition or generation != self._run_generation:
             self._send_run()
             self._run_partition, self._run_generation = partition, generation
-        is_injected = self.shared.env.faults.hit
+        faults = self.shared.env.faults
         sizes: list[int] = []
         for key, local in rows:
             stored = with_local_dot(local, NO_LOCAL_DOT)
             size = len(key) + len(stored)
             sizes.append(size)
-            if is_injected("exchange.record_lost"):
+            if faults.hit("exchange.record_lost"):
                 self.finish(False)
             elif self.in_runs and size < RUN_BYTES:
                 self._run.append((key, stored))
