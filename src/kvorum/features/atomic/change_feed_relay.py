@@ -8,6 +8,8 @@ response cross between the regions.
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from kvorum.errors import Overloaded, QuorumNotMet
 from kvorum.features.atomic.change_feed import OWNER_TIMEOUT_US, WAIT_MAX_US, WAITING_REQUESTS_MAX
 from kvorum.features.atomic.raft.primary_region import PrimaryRegion
@@ -119,7 +121,7 @@ class ChangeFeedRelay:
         """Forward the primary region's response to the consumer."""
         relayed = self._requests.get(response.request)
         if relayed is not None and relayed.target == member:
-            forwarded = ChangesAnswer(relayed.query.request, response.position, response.changes)
+            forwarded = replace(response, request=relayed.query.request)
             self._finish(response.request, encode(forwarded))
 
     def on_refused(self, member: int, refusal: ControlRefused) -> None:

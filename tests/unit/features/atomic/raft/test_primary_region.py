@@ -92,6 +92,15 @@ def test_change_feed_request_is_relayed_to_one_node_in_primary_region() -> None:
     assert harness.client.message(ChangesAnswer) == ChangesAnswer(7, [4] * 8, [])
 
 
+def test_relayed_response_keeps_unread_partitions_and_previous_values() -> None:
+    harness = in_us()
+    harness.question(ChangesQuery(7, SEATS.id, [0], 3000))
+    ((member, query),) = [sent for sent in harness.env.sent if isinstance(sent[1], ChangesQuery)]
+    fields = ([4] * 8, [(0, 4, 9, True, b"key", b"tombstone")], [], [(4, b"previous")], [2])
+    harness.node.on_control(member, ChangesAnswer(query.request, *fields))
+    assert harness.client.message(ChangesAnswer) == ChangesAnswer(7, *fields)
+
+
 def test_refusal_of_a_relayed_feed_request_is_sent_to_the_relaying_node() -> None:
     harness = OneNode(1, topology=TOPOLOGY).connect()
     harness.node.on_control(2, ChangesQuery(-1, SEATS.id, [0], 3000))
