@@ -22,6 +22,7 @@ from kvorum.errors import TRANSIENT_ERRORS, KvorumError
 from kvorum.model.dynamodb_names import PREFIX, parse_storage_name
 from kvorum.model.tables import CONSUMERS, LEASES
 from kvorum.triggers.sources.dynamodb_stream import StreamPosition, iterator_request
+from kvorum.wire.messages.changes import UNKNOWN_ROW
 
 # These two stand for any table and any trigger if the triggers cannot be listed.
 ANY_TABLE: Final = "*"
@@ -115,7 +116,9 @@ def _count_feed(table: str, name: str) -> Steps[tuple[int, bool]]:
     found = yield from _run(make_get(CONSUMERS, consumer.key, b"", None, None))
     consumer.resume(CONSUMERS, found)
     answer = yield from _run(consumer.changes_request(0))
-    return len(answer.changes), not answer.unread
+    # An older node does not report that it has stopped before the end of a log.
+    is_from_older_node = any(row == UNKNOWN_ROW for row, _ in answer.all_details())
+    return len(answer.changes), not answer.unread and not is_from_older_node
 
 
 def _count_stream(table: str, name: str) -> Steps[int]:
