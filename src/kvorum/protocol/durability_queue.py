@@ -21,7 +21,7 @@ class AwaitsDisk(ABC):
     """An object that waits for a write to reach the disk, and is told if the write fails.
 
     Pass it to ``DurabilityQueue.wait``. Exactly one of ``on_durable`` and ``on_disk_failed`` is
-    called.
+    called. Only compiled classes can inherit from this one. Others use ``DurabilityQueue.then``.
     """
 
     __slots__ = ()
@@ -38,16 +38,26 @@ class AwaitsDisk(ABC):
 
 
 class _Callback(AwaitsDisk):
-    """Wraps a plain callback, which is never called if the write-ahead log fails."""
+    """Adapts the plain callbacks of ``DurabilityQueue.then``."""
 
-    __slots__ = ("_call",)
+    __slots__ = ("_call", "_on_failure")
 
-    def __init__(self, call: Callable[[], object]) -> None:
+    def __init__(self, call: Callable[[], object], on_failure: Callable[[], object] | None) -> None:
         self._call = call
+        self._on_failure = on_failure
 
     @override
     def on_durable(self) -> None:
         self._call()
+
+    @override
+    def on_disk_failed(self) -> None:
+        if self._on_failure is not None:
+            self._on_failure()
+
+    @override
+    def on_log_refused(self) -> None:
+        self.on_disk_failed()
 
 
 class DurabilityQueue:
@@ -69,9 +79,15 @@ class DurabilityQueue:
         buffer = self._buffer
         return self._in_memory or buffer.position <= buffer.durable_position
 
-    def then(self, call: Callable[[], object]) -> None:
-        """Run a callback once the latest write is on disk, or immediately if it already is."""
-        if not self.wait(_Callback(call)):
+    def then(
+        self, call: Callable[[], object], on_failure: Callable[[], object] | None = None
+    ) -> None:
+        """Run ``call`` once the latest write is on disk, or immediately if it already is.
+
+        ``on_failure`` is called whenever the write-ahead log refuses the write or fails. A refused
+        write is retried, so ``call`` can still follow.
+        """
+        if not self.wait(_Callback(call, on_failure)):
             call()
 
     def wait(self, waiting: AwaitsDisk) -> bool:

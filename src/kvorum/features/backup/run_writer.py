@@ -16,6 +16,7 @@ times, so the node's clock does not affect them.
 
 from collections import deque
 from collections.abc import Mapping
+from functools import partial
 from typing import Final
 
 from kvorum.model.key_hashing import engine_key
@@ -26,7 +27,6 @@ from kvorum.model.users import AccessLevel
 from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_SENT, RUN_RECEIVED, Task
 from kvorum.protocol.core import Core
-from kvorum.protocol.durability_queue import AwaitsDisk
 from kvorum.protocol.environment import ClientChannel, begin_request
 from kvorum.protocol.feature import Feature
 from kvorum.protocol.request_handlers import RequestHandler, RequiredRight, right_for_table
@@ -175,7 +175,7 @@ def _decline(client: ClientChannel, query: RestoreQuery) -> None:
     client.answer(encode(RestoreAnswer(query.request, False)))
 
 
-class _RunReplication(ReplyHandler, AwaitsDisk):
+class _RunReplication(ReplyHandler):
     """Sends a run that this node has stored to the other owners, and responds to the client."""
 
     __slots__ = (
@@ -216,8 +216,11 @@ class _RunReplication(ReplyHandler, AwaitsDisk):
         for owner in self._replicas.other_owners:
             if not (owner.large_link if is_large else owner.link).send_put_op(operation, self):
                 self.respond(False)
-        if not wants_disk or not self._core.when_durable.wait(self):
-            self.on_durable()
+        confirm = partial(self._confirm, self._replicas.my_bit)
+        if wants_disk:
+            self._core.when_durable.then(confirm, partial(self.respond, False))
+        else:
+            confirm()
 
     def respond(self, is_stored: bool) -> None:
         """Respond to the client, unless that has been done."""
@@ -247,10 +250,6 @@ class _RunReplication(ReplyHandler, AwaitsDisk):
         self._confirm(self._replicas.bits[peer])
 
     @override
-    def on_durable(self) -> None:
-        self._confirm(self._replicas.my_bit)
-
-    @override
     def on_record(self, peer: int, generation: int, record: bytes) -> None:
         self.respond(False)
 
@@ -264,12 +263,4 @@ class _RunReplication(ReplyHandler, AwaitsDisk):
 
     @override
     def on_lost(self, peer: int) -> None:
-        self.respond(False)
-
-    @override
-    def on_log_refused(self) -> None:
-        self.respond(False)
-
-    @override
-    def on_disk_failed(self) -> None:
         self.respond(False)
