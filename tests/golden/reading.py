@@ -19,6 +19,7 @@ from kvorum.wire.batch_server import BatchHandler, BatchServer
 from kvorum.wire.codec import decode_control, decode_hello, decode_reply
 from kvorum.wire.framing import FrameReader
 from kvorum.wire.messages.ranges import decode_chunk_query
+from kvorum.wire.scan_result import decode_scan_result
 from tests.golden.samples import KEY
 
 Fields = dict[str, Any]
@@ -216,6 +217,7 @@ READERS = {
     "context": read_context,
     "holding": read_stored_record,
     "hint": read_hint,
+    "scan": decode_scan_result,
     "identity": read_identity_file,
     "topology": decode_topology,
 }

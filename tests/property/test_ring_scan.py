@@ -12,9 +12,9 @@ from hypothesis import strategies as st
 
 from kvorum.dynamodb.api_call import ApiCall, Steps
 from kvorum.dynamodb.store.table_scan import ring_segment_start, walk_ring
-from kvorum.features.atomic.leader_scan import LeaderScanResult
 from kvorum.features.atomic.occupancy import Occupancy
 from kvorum.model.key_hashing import MAX_PARTITIONS, SPACE_RECORDS, partition_range
+from kvorum.wire.scan_result import LeaderScanResult
 
 OWN, OTHER = b"own", b"other"
 CHUNK_RECORDS = 64  # The number of records, of any table, that a node reads for one response.

@@ -42,7 +42,14 @@ LATENCIES_KEPT: Final = 2048
 class ClientChannel(ABC):
     """The channel for responses to one client, or to one node that forwards requests."""
 
-    __slots__ = ("awaited_bytes", "closed", "forwards", "in_flight", "resolutions")
+    __slots__ = (
+        "awaited_bytes",
+        "closed",
+        "forwards",
+        "in_flight",
+        "older_software",
+        "resolutions",
+    )
 
     def __init__(self) -> None:
         self.closed = False
@@ -56,6 +63,9 @@ class ClientChannel(ABC):
         self.awaited_bytes = 0
         # Bit mask of the conflict resolution modes that the client supports.
         self.resolutions = KNOWN_RESOLUTIONS
+        # The version and build of a forwarding node that does not announce ``Hello.array_scans``.
+        # This is empty for all other nodes and for clients.
+        self.older_software = ""
 
     @abstractmethod
     def send(self, frame: bytes) -> None:

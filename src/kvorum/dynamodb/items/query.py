@@ -47,10 +47,10 @@ from kvorum.dynamodb.store.index_maintenance import (
 )
 from kvorum.dynamodb.store.table_scan import ring_segment_start, walk_ring
 from kvorum.dynamodb.tables.backfill import index_of
-from kvorum.features.atomic.leader_scan import LeaderScanResult, decode_scan_result
 from kvorum.model.key_hashing import SORT_KEY_OFFSET
 from kvorum.model.users import AccessLevel
 from kvorum.protocol.requests.range_chunks import end_of_key
+from kvorum.wire.scan_result import LeaderScanResult, decode_scan_result
 
 PAGE_BYTES_MAX: Final = 1 << 20
 # Evaluating this many operators or functions takes about as long as decoding an item.

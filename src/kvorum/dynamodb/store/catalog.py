@@ -29,11 +29,11 @@ from kvorum.dynamodb.store.lineage import (
 )
 from kvorum.dynamodb.store.log_reader import log_ends
 from kvorum.features.atomic.feature import AtomicTables
-from kvorum.features.atomic.leader_scan import decode_scan_result
 from kvorum.model.users import MONITOR, AccessLevel
 from kvorum.protocol.requests.range_chunks import end_of_key
 from kvorum.server.node_driver import NodeDriver
 from kvorum.wire.messages import TableAnswer, TableCreate, TableDrop
+from kvorum.wire.scan_result import decode_scan_result
 
 CATALOG: Final = "dynamodb"
 DESCRIPTIONS_KEY: Final = b"tables"  # The partition key of all table descriptions.

@@ -7,9 +7,9 @@ from kvorum.dynamodb.api_call import ApiCall, NodeRequest, Steps
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.store.table_scan import PARTITIONS_AT_ONCE
 from kvorum.features.atomic.feature import AtomicTables
-from kvorum.features.atomic.leader_scan import LeaderScanResult, decode_scan_result
 from kvorum.features.atomic.raft.entry import log_key, parse_log_key
 from kvorum.wire.client_frames import DEFAULT, LEADER_SCAN, get_frame
+from kvorum.wire.scan_result import LeaderScanResult, decode_scan_result
 
 # Maximum number of logs that are read in parallel while the responses are small.
 LOGS_AT_ONCE: Final = 128

@@ -8,9 +8,9 @@ from typing import Final
 
 from kvorum.dynamodb.api_call import ApiCall, Steps
 from kvorum.features.atomic.feature import AtomicTables
-from kvorum.features.atomic.leader_scan import LeaderScanResult, decode_scan_result
 from kvorum.features.atomic.occupancy import Occupancy
 from kvorum.model.key_hashing import POSITION_BYTES, SPACE_RECORDS
+from kvorum.wire.scan_result import LeaderScanResult, decode_scan_result
 
 PARTITIONS_AT_ONCE: Final = 32  # Maximum number of partitions that are read in parallel.
 # While responses are small, the number of partitions read in parallel grows by this factor.

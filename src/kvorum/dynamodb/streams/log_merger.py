@@ -26,8 +26,9 @@ from kvorum.dynamodb.store.log_reader import (
     start_of,
 )
 from kvorum.dynamodb.streams.records import LockedItem, StreamLogEntry, locked_in
-from kvorum.features.atomic.leader_scan import LOG_SCAN_ENTRIES, LeaderScanResult
+from kvorum.features.atomic.leader_scan import LOG_SCAN_ENTRIES
 from kvorum.features.atomic.raft.entry import parse_log_key, term_and_time
+from kvorum.wire.scan_result import LeaderScanResult
 
 FOREVER: Final = 1 << 63
 

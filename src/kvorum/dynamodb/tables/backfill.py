@@ -43,8 +43,8 @@ from kvorum.dynamodb.store.locks import Lock, lock_of, unlocked
 from kvorum.dynamodb.store.table_scan import ring_segment_start, walk_ring
 from kvorum.dynamodb.store.writes import ItemWrite, write_all
 from kvorum.dynamodb.tables.index_repair import Claim, remove_orphans, restore_claims
-from kvorum.features.atomic.leader_scan import LeaderScanResult
 from kvorum.model.users import AccessLevel
+from kvorum.wire.scan_result import LeaderScanResult
 
 # How long a backfill (the pass that indexes existing items) works before it saves its position.
 STEP_DURATION_US: Final = 2_000_000

@@ -15,8 +15,8 @@ from kvorum.dynamodb.store.catalog import CATALOG, DynamoTable, StreamRecord, Ta
 from kvorum.dynamodb.store.log_reader import log_ends
 from kvorum.dynamodb.streams.shard_order import expire_orders
 from kvorum.dynamodb.tables.stream_specification import STREAM_RETENTION_SECONDS, readable_streams
-from kvorum.features.atomic.leader_scan import decode_scan_result
 from kvorum.protocol.requests.range_chunks import end_of_key
+from kvorum.wire.scan_result import decode_scan_result
 
 DELETED_TABLES_KEY: Final = (
     # The partition key under which the catalog table stores the descriptions of deleted tables.

@@ -18,7 +18,7 @@ log has ever reached the position.
 from typing import Final
 
 from kvorum.errors import OVERLOADED, QUORUM_NOT_MET, BadRequest, Overloaded, QuorumNotMet
-from kvorum.features.atomic.leader_scan import decode_scan_result, scan_log
+from kvorum.features.atomic.leader_scan import scan_log
 from kvorum.features.atomic.mutations import index_of
 from kvorum.features.atomic.raft.entry import (
     EXPIRED,
@@ -63,6 +63,7 @@ from kvorum.wire.messages.changes import (
     ChangesAnswer,
     ChangesQuery,
 )
+from kvorum.wire.scan_result import decode_scan_result
 
 # The interval at which the logs are polled while a consumer is waiting.
 POLL_INTERVAL_US: Final = 100_000

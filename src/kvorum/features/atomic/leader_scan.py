@@ -11,8 +11,6 @@ partition recently lacks old entries, and another owner can then be asked for th
 
 from typing import Final
 
-import msgspec
-
 from kvorum.errors import OVERLOADED
 from kvorum.features.atomic.mutations import expires_by, is_alive
 from kvorum.features.atomic.raft.entry import (
@@ -33,6 +31,7 @@ from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.version_writer import NotWritten
 from kvorum.storage.store import Store
 from kvorum.wire.client_frames import GET_HEAD_BYTES, unpack_get
+from kvorum.wire.scan_result import LeaderScanResult, encode_scan_result
 
 NO_DOT: Final = bytes(16)
 # Maximum number of Raft log entries that are read for one response. A log is shared by all atomic
@@ -40,23 +39,6 @@ NO_DOT: Final = bytes(16)
 LOG_SCAN_ENTRIES: Final = 256
 # A scan of a Raft log stops once it has read more than this many bytes.
 LOG_SCAN_BYTES: Final = 256 << 10
-
-
-class LeaderScanResult(msgspec.Struct, array_like=True, gc=False):
-    """All records of a table from the engine key ``start`` up to, but excluding, ``end``."""
-
-    start: bytes
-    end: bytes
-    # The results in scan order, as pairs of a storage engine key and its value. In a scan of a Raft
-    # log, the value is a log entry.
-    rows: list[tuple[bytes, bytes]]
-    # Used only in scans of a Raft log: the timestamp of the last entry that was examined, even if
-    # that entry belongs to another table.
-    time: int = 0
-
-
-_encode: Final = msgspec.msgpack.Encoder().encode
-decode_scan_result: Final = msgspec.msgpack.Decoder(LeaderScanResult).decode
 
 
 def scan_routing_key(ring: Ring, start: bytes, end: bytes) -> bytes:
@@ -129,4 +111,9 @@ def scan_log(
 
 
 def _as_record(result: LeaderScanResult) -> bytes:
-    return lww_record(pack_value(NO_DOT, 0, 0, NO_PUT_ID, False, b"", _encode(result)))
+    return lww_record(scan_value(encode_scan_result(result)))
+
+
+def scan_value(encoded_result: bytes) -> bytes:
+    """Return the value in which a get response carries the result of a scan."""
+    return pack_value(NO_DOT, 0, 0, NO_PUT_ID, False, b"", encoded_result)

@@ -32,6 +32,7 @@ from kvorum.features.atomic.mutations import (
     next_record_index,
     next_value,
 )
+from kvorum.features.atomic.older_scans import OlderNodeScan
 from kvorum.features.atomic.raft.entry import (
     EXPIRED,
     HAS_PREVIOUS,
@@ -207,6 +208,8 @@ class AtomicRequests(TableKind):
         self, client: ClientChannel, payload: bytes, put: PutRequest | None = None
     ) -> None:
         """Admit a get or put that a client has sent or another node has forwarded."""
+        if client.older_software and put is None and frame_flags(payload) & LEADER_SCAN:
+            client = OlderNodeScan(client)
         request = self._parse_get(client, payload) if put is None else self._parse_put(client, put)
         if request is None:
             return

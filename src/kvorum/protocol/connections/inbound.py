@@ -382,6 +382,8 @@ class InboundSession(ConnectionSession):
             self._role = _CLIENT
             connection.forwards = self.is_member
             connection.resolutions = hello.resolutions
+            if self.is_member and not hello.array_scans:
+                connection.older_software = hello.software
             self.reader.payload_bytes_max = config.client_frame_bytes_max
             sessions.client_count += 1
             return

@@ -12,8 +12,8 @@ from kvorum.dynamodb.api_call import ApiCall, Steps
 from kvorum.dynamodb.store.log_reader import FEW_LOGS, LOGS_AT_ONCE, LogEntryReader, Span
 from kvorum.dynamodb.streams.records import parse_sequence_number
 from kvorum.features.atomic.feature import AtomicTables
-from kvorum.features.atomic.leader_scan import LeaderScanResult
 from kvorum.features.atomic.raft.entry import log_key
+from kvorum.wire.scan_result import LeaderScanResult
 from tests.support.fakes.dynamodb import refused
 from tests.support.fakes.streams import StreamedTable, event_names_and_keys
 
