@@ -5,11 +5,8 @@
 
 import json
 import re
-import threading
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
-from itertools import count
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +16,17 @@ import pytest
 import kvorum
 from tests.compatibility.make import extract
 from tests.support.fakes.dynamodb import index, table
-from tests.support.processes.runbooks import Site
+from tests.support.processes.runbooks import (
+    EU,
+    NEW,
+    TABLES,
+    TIMEOUT_SECONDS,
+    US,
+    WAIT_UNTIL_HEALTHY,
+    Site,
+    three_nodes,
+    writes_survive,
+)
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
@@ -28,10 +35,6 @@ OLD_RELEASE = Path(__file__).parents[1] / "compatibility" / "releases" / "0.1.0.
 RECOVERY = "disaster-recovery.md"
 UPGRADE = "upgrade.md"
 EXAMPLE_BACKUP = "20261220T101500.000Z.json"
-EU, US, NEW = "10.0.0.1:7401", "10.1.0.1:7401", "10.2.0.1:7401"
-WAIT_UNTIL_HEALTHY = "kvorum status --check --wait 10min"
-TABLES = ("default", "seats")
-TIMEOUT_SECONDS = 120
 
 
 @pytest.fixture
@@ -40,13 +43,6 @@ def site(tmp_path: Path) -> Iterator[Site]:
     with Site(tmp_path) as machines:
         machines.install("0.2.0")
         yield machines
-
-
-def three_nodes(names: str, network: int, attributes: str = "") -> dict[str, str]:
-    """Return the ``--node`` texts for the three machines of a network."""
-    return {
-        name: f"10.{network}.0.{machine}:7401{attributes}" for machine, name in enumerate(names, 1)
-    }
 
 
 def start_single_node(site: Site, options: str = "") -> None:
@@ -58,46 +54,6 @@ def start_single_node(site: Site, options: str = "") -> None:
             return not status.partitions_not_ready and not status.partitions_behind
 
         wait_until(is_ready, "the node does not become ready", TIMEOUT_SECONDS)
-
-
-@contextmanager
-def writes_survive(site: Site, first_address: str, last_address: str) -> Iterator[None]:
-    """Write to a plain and an atomic table during the block, then read all acknowledged writes."""
-    stop = threading.Event()
-    acknowledged: dict[str, list[str]] = {name: [] for name in TABLES}
-
-    def write(client: kvorum.Client) -> None:
-        for number in count():
-            if stop.wait(0.1):
-                return
-            for name, keys in acknowledged.items():
-                try:
-                    client.table(name).put(f"key {number}", b"written")
-                except kvorum.KvorumError:
-                    continue  # Only acknowledged writes have to survive.
-                keys.append(f"key {number}")
-
-    def wait_for_more_writes() -> None:
-        before = {name: len(keys) for name, keys in acknowledged.items()}
-        wait_until(
-            lambda: all(len(acknowledged[name]) > before[name] for name in TABLES),
-            "writes are not acknowledged",
-            TIMEOUT_SECONDS,
-        )
-
-    with site.connect(first_address) as client, ThreadPoolExecutor(1) as threads:
-        client.create_table("seats", resolution="atomic")
-        writer = threads.submit(write, client)
-        try:
-            wait_for_more_writes()
-            yield
-            wait_for_more_writes()
-        finally:
-            stop.set()
-        writer.result()
-    with site.connect(last_address) as client:
-        for name, keys in acknowledged.items():
-            assert [key for key in keys if client.table(name).get(key).value != b"written"] == []
 
 
 def regions(site: Site) -> dict[str, tuple[str, str]]:
@@ -132,7 +88,7 @@ def test_rolling_upgrade_and_rollback_lose_no_write(tmp_path: Path) -> None:
         site.install("0.1.0", tmp_path / "old")
         site.install("0.2.0")
         site.create_cluster(three_nodes("abc", 0))
-        site.follow(UPGRADE, "Prepare")
+        site.follow(UPGRADE, "Prepare", skipping=[2])  # Both releases are already installed.
         with writes_survive(site, EU, EU):
             assert upgraded_nodes() == set()
             for machine in range(3):
@@ -206,6 +162,39 @@ def test_move_to_another_data_center_loses_no_write(site: Site) -> None:
     assert regions(site) == {"us": ("primary", "def")}
 
 
+def test_primary_region_is_refilled_and_then_serves_all_data_alone(site: Site) -> None:
+    def is_replicated(client: kvorum.Client) -> bool:
+        try:
+            return all(
+                client.local_get_many(name, ["12A"], node=node)[0].values
+                for name in TABLES
+                for node in "def"
+            )
+        except kvorum.UnknownTable:
+            return False
+
+    site.create_cluster(three_nodes("abc", 0, ",region=eu") | three_nodes("def", 1, ",region=us"))
+    site.run(WAIT_UNTIL_HEALTHY)
+    with site.connect(EU) as client:
+        client.create_table("seats", resolution="atomic")
+        for name in TABLES:
+            client.table(name).put("12A", b"ann")
+    with site.connect(US) as client:
+        wait_until(lambda: is_replicated(client), "the writes do not reach us", TIMEOUT_SECONDS)
+    site.kill(*"abc")
+    site.run("rm -r /var/lib/kvorum/[abc] /etc/kvorum/topology.json")
+
+    site.follow(RECOVERY, "Refill a region that lost its disks")
+    assert regions(site) == {"eu": ("primary", "abc"), "us": ("secondary", "def")}
+
+    with writes_survive(site, EU, EU):
+        site.follow("regions.md", "Remove a region")
+        assert [site.nodes[name].wait() for name in "def"] == [0, 0, 0]
+    assert regions(site) == {"eu": ("primary", "abc")}
+    with site.connect(EU) as client:
+        assert [client.table(name).get("12A").value for name in TABLES] == [b"ann", b"ann"]
+
+
 def test_runbook_restores_one_table_and_the_whole_cluster(site: Site) -> None:
     def orders(address: str) -> dict[bytes, bytes | None]:
         with site.connect(address) as client:
@@ -253,19 +242,24 @@ def test_runbook_restores_one_dynamodb_table(site: Site) -> None:
         items = dynamodb.scan(TableName="carts", **options)["Items"]
         return {item["user"]["S"]: item["city"]["S"] for item in items}
 
+    def damage_and_restore(good_backup: dict[str, str]) -> None:
+        put("alice", "damaged")
+        back_up(site)  # The newest backup contains the damage, so --at matters.
+        site.follow(RECOVERY, "Restore one DynamoDB table", good_backup)
+
     with closing(dynamodb):
         indexes = [index("by_city", "city")]
         dynamodb.create_table(**table("carts", "user", "city", GlobalSecondaryIndexes=indexes))
         put("alice", "Bern")
         good_backup = back_up(site)
         put("bob", "Oslo")
-        for procedure, expected in [
-            ("Copy items back", {"alice": "Bern", "bob": "Oslo"}),
-            ("Replace the whole table", {"alice": "Bern"}),
-        ]:
-            put("alice", "damaged")
-            back_up(site)  # The newest backup contains the damage, so --at matters.
-            site.follow(RECOVERY, "Restore one DynamoDB table", good_backup)
-            site.follow(RECOVERY, procedure, good_backup)
-            assert cities() == cities(IndexName="by_city") == expected
-            assert dynamodb.list_tables()["TableNames"] == ["carts"]
+
+        damage_and_restore(good_backup)
+        site.follow(RECOVERY, "Copy items back", good_backup)
+        assert cities() == cities(IndexName="by_city") == {"alice": "Bern", "bob": "Oslo"}
+        assert dynamodb.list_tables()["TableNames"] == ["carts"]
+
+        damage_and_restore(good_backup)
+        site.follow(RECOVERY, "Replace the whole table", good_backup)
+        assert cities() == cities(IndexName="by_city") == {"alice": "Bern"}
+        assert dynamodb.list_tables()["TableNames"] == ["carts"]

@@ -1,11 +1,13 @@
 """Runs the runbooks of the manual on real processes.
 
-The commands of a runbook are the lines that begin with ``$`` in the indented ``console`` blocks of
-one section. They are run as written, apart from what a single test machine cannot provide:
+The commands of a runbook are in the code blocks of its numbered steps: every line of an ``sh``
+block, and the lines of a ``console`` block that begin with ``$``. They are run as written, apart
+from what a single test machine cannot provide:
 
 - Addresses such as ``10.1.0.1:7401`` become loopback ports.
 - Absolute paths such as ``/var/lib/kvorum`` move into the test's folder.
-- ``systemctl`` and ``kvorum serve`` start and stop child processes.
+- ``systemctl``, ``kvorum serve`` and the backup service start and stop child processes.
+- ``--wait 1min`` waits for longer, because the machine may be busy.
 - A command that the page shows asking for confirmation gets ``--yes``.
 
 Every command must exit with 0. Its output is not compared with the page, so that messages can be
@@ -18,7 +20,11 @@ import shlex
 import socket
 import subprocess
 import sys
-from collections.abc import Mapping, Sequence
+import threading
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from itertools import count
 from pathlib import Path
 from typing import Final, Self
 
@@ -27,32 +33,58 @@ from tests.support.processes.ports import free_port_range
 from tests.support.waiting import wait_until
 
 PAGES: Final = Path(__file__).parents[3] / "docs" / "operate"
-BLOCK: Final = re.compile(r"^ +```console\n(.*?)^ +```$", re.MULTILINE | re.DOTALL)
-ADDRESS: Final = re.compile(r"10\.([0-2])\.0\.([1-3]):7401")
+STEP: Final = re.compile(r"^\d+\. (.*\n(?: .*\n|\n)*)", re.MULTILINE)
+BLOCK: Final = re.compile(r"^ *```(console|sh)\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
+ADDRESS: Final = re.compile(r"10\.([0-2])\.0\.([1-4]):7401")
 IP_ADDRESS: Final = re.compile(r"\b\d+\.\d+\.\d+\.\d+\b")
 PATH: Final = re.compile(r"(?<![^ =])/(?=opt/|etc/kvorum|var/lib/kvorum|backup)")
-SYSTEMCTL: Final = re.compile(r"systemctl (start|stop) kvorum@(\w+)")
-SERVE: Final = re.compile(r"kvorum serve --name (\w+) .*--listen (\S+)")
+SYSTEMCTL: Final = re.compile(r"systemctl (start|stop|restart) kvorum@(\w+)")
+SERVE: Final = re.compile(r"kvorum serve --name (\w+)(?: .*--listen (\S+))?")
+BACKUP_SERVICE: Final = re.compile(r"kvorum backup .*--every ")
 # The parts of a command that differ between the machines of a region.
-NODE_NAME: Final = re.compile(r"(kvorum@|--name |/var/lib/kvorum/)([a-z])\b")
+NODE_NAME: Final = re.compile(r"(kvorum@|--name |/var/lib/kvorum/|/etc/kvorum/)([a-z])\b")
 FIRST_MACHINE: Final = re.compile(r"(--listen 10\.\d\.0\.)1")
 NETWORKS: Final = 3
-MACHINES: Final = 3  # The number of machines in each network.
+MACHINES: Final = 4  # The number of machines in each network.
 START_SECONDS: Final = 60.0
+TIMEOUT_SECONDS: Final = 120
+# The first machine of each network.
+EU, US, NEW = "10.0.0.1:7401", "10.1.0.1:7401", "10.2.0.1:7401"
+SECURE: Final = "--secure /etc/kvorum/cluster.pem"
+WAIT_UNTIL_HEALTHY: Final = "kvorum status --check --wait 10min"
+TABLES: Final = ("default", "seats")
 
 
-def commands_in(page: str, heading: str) -> list[str]:
-    """Return the commands between a heading and the next one."""
-    sections = re.split(r"^#+ (.*)\n", (PAGES / page).read_text(encoding="utf-8"), flags=re.M)
-    text = sections[sections.index(heading) + 1]
+def sections_of(page: str) -> dict[str, str]:
+    """Return the text between each heading of a page and the next one."""
+    parts = re.split(r"^#+ (.*)\n", (PAGES / page).read_text(encoding="utf-8"), flags=re.M)
+    return dict(zip(parts[1::2], parts[2::2], strict=True))
+
+
+def steps_in(page: str, heading: str) -> dict[int, str]:
+    """Return the text of each numbered step of a section."""
+    return dict(enumerate(STEP.findall(sections_of(page)[heading]), 1))
+
+
+def commands_in(text: str) -> list[str]:
+    """Return the commands in the code blocks of a step or section."""
     commands = []
-    for block in BLOCK.findall(text):
+    for language, block in BLOCK.findall(text):
         joined = re.sub(r"\\\n +", "", block)
-        for entry in re.split(r"^ +\$ ", joined, flags=re.MULTILINE)[1:]:
+        if language == "sh":
+            commands += [line.strip() for line in joined.splitlines()]
+            continue
+        for entry in re.split(r"^ *\$ ", joined, flags=re.MULTILINE)[1:]:
             command, _, output = entry.partition("\n")
             commands.append(f"{command} --yes" if "[y/N]" in output else command)
-    assert commands, f"{page}: the section {heading!r} has no commands"
     return commands
+
+
+def three_nodes(names: str, network: int, attributes: str = "") -> dict[str, str]:
+    """Return the ``--node`` texts for the three machines of a network."""
+    return {
+        name: f"10.{network}.0.{machine}:7401{attributes}" for machine, name in enumerate(names, 1)
+    }
 
 
 def on_machine(command: str, offset: int) -> str:
@@ -64,19 +96,27 @@ def on_machine(command: str, offset: int) -> str:
 class Site:
     """The machines that the manual's examples use, and the shell of their operator.
 
-    There are three machines in each of the networks 10.0.0.x, 10.1.0.x and 10.2.0.x.
+    There are four machines in each of the networks 10.0.0.x, 10.1.0.x and 10.2.0.x. A cluster or
+    region starts on the first three.
     """
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.nodes: dict[str, subprocess.Popen[bytes]] = {}
-        self._first_port = free_port_range(NETWORKS * MACHINES + 1)
+        self.outputs: list[str] = []  # The standard output of each command so far.
+        self._first_port = free_port_range(NETWORKS * MACHINES + MACHINES)
+        # The first of several unused ports, one for each machine of a network.
         self.spare_port = self._first_port + NETWORKS * MACHINES
-        self._units: dict[str, tuple[str, str]] = {}  # The command and address of each service.
+        self._units: dict[str, str] = {}  # The command of each node's service.
+        self._addresses: dict[str, str] = {}
         for directory in ("opt", "etc/kvorum", "var/lib/kvorum"):
             (folder / directory).mkdir(parents=True)
         self.cluster_file = folder / "etc/kvorum/cluster.pem"
-        inherited = {name: value for name, value in os.environ.items() if "KVORUM_" not in name}
+        inherited = {
+            name: value
+            for name, value in os.environ.items()
+            if not name.startswith("KVORUM_") or name.startswith("KVORUM_TEST_")
+        }
         self._environment = inherited | {
             "PATH": f"{folder}/opt/kvorum/bin{os.pathsep}{os.environ['PATH']}",
             "KVORUM_SECURE": str(self.cluster_file),
@@ -89,7 +129,7 @@ class Site:
         self.kill(*self.nodes)
         if error is not None:
             for name in self.nodes:
-                sys.stdout.write(f"--- log of {name}\n{self._log(name).read_text()[-4000:]}\n")
+                sys.stdout.write(f"--- log of {name}\n{self.log(name).read_text()[-4000:]}\n")
 
     def install(self, version: str, source: Path | None = None) -> None:
         """Provide ``/opt/kvorum-VERSION``, which runs today's code or that in ``source``.
@@ -109,62 +149,96 @@ class Site:
         """Create and start a secure cluster. ``nodes`` has the ``--node`` text for each name."""
         if not self.cluster_file.exists():
             self.run("kvorum secure init /etc/kvorum/cluster.pem")
+        self.write_topology(nodes)
+        for name in nodes:
+            self.configure(name, f"{SECURE} {options}")
+        self.start(*nodes)
+
+    def write_topology(self, nodes: Mapping[str, str]) -> None:
+        """Give every machine the topology of a new cluster, and point the shell at its nodes."""
         members = " ".join(f"--node {name}={text}" for name, text in nodes.items())
         self.run(f"kvorum init /etc/kvorum/topology.json --force --partitions 16 {members}")
         addresses = {name: self._localize(text.split(",")[0]) for name, text in nodes.items()}
         self._environment["KVORUM_NODES"] = ",".join(addresses.values())
-        for name, address in addresses.items():
-            command = (
-                f"/opt/kvorum/bin/kvorum serve --name {name} --topology /etc/kvorum/topology.json "
-                f"--data /var/lib/kvorum/{name} --secure /etc/kvorum/cluster.pem {options}"
-            )
-            self._units[name] = self._localize(command), address
-        self.start(*nodes)
+        self._addresses |= addresses
+
+    def copy_cluster_file(self) -> None:
+        """Copy the operator's ``cluster.pem`` to the nodes, which never see a partial file."""
+        self.run("cp -p cluster.pem copy.pem && mv copy.pem /etc/kvorum/cluster.pem")
+
+    def configure(self, name: str, options: str) -> None:
+        """Set the options with which a node's service starts from now on."""
+        self._units[name] = self._localize(
+            f"/opt/kvorum/bin/kvorum serve --name {name} --topology /etc/kvorum/topology.json "
+            f"--data /var/lib/kvorum/{name} {options}"
+        )
 
     def start(self, *names: str) -> None:
         """Start the services of several nodes at once, and wait until they listen."""
         for name in names:
-            self._spawn(name, self._units[name][0])
+            self._spawn(name, self._units[name])
         for name in names:
-            self._wait_until_listening(name, self._units[name][1])
+            self._wait_until_listening(name, self._addresses[name])
+
+    def stop(self, name: str) -> None:
+        """Stop a service cleanly, if it is running."""
+        if self.nodes[name].poll() is None:
+            self.nodes[name].terminate()
+            assert self.nodes[name].wait() == 0, f"{name} did not stop cleanly"
 
     def follow(
         self,
         page: str,
         heading: str,
         replacing: Mapping[str, str] | None = None,
-        machines: Sequence[int] = range(MACHINES),
+        machines: Sequence[int] = range(3),
+        by_hand: Mapping[int, Callable[[], object]] | None = None,
+        skipping: Sequence[int] = (),
     ) -> None:
-        """Run the commands of a section, with example values replaced as an operator would.
+        """Run the steps of a section, with example values replaced as an operator would.
 
         The manual shows a command that concerns one node only for the first machine of a region.
         Such a command is repeated on each of ``machines``.
+
+        ``by_hand`` maps the number of a step to an action that the page describes only in words,
+        such as copying a file. The action runs after the commands of that step.
         """
-        for command in commands_in(page, heading):
-            for example, actual in (replacing or {}).items():
-                command = command.replace(example, actual)
-            for offset in machines if NODE_NAME.search(command) else [0]:
-                self.run(on_machine(command, offset))
+        steps, actions = steps_in(page, heading), by_hand or {}
+        assert any(map(commands_in, steps.values())), f"{page}: {heading!r} has no commands"
+        assert {*actions, *skipping} <= steps.keys(), f"{page}: {heading!r} has too few steps"
+        for number, text in steps.items():
+            if number in skipping:
+                continue
+            for command in commands_in(text):
+                for example, actual in (replacing or {}).items():
+                    command = command.replace(example, actual)
+                for offset in machines if NODE_NAME.search(command) else [0]:
+                    self.run(on_machine(command, offset))
+            if number in actions:
+                actions[number]()
 
     def run(self, command: str) -> str:
         """Run one command of the manual, and return its standard output."""
-        command = self._localize(command)
+        command = self._localize(command).replace("--wait 1min", "--wait 10min")
         if service := SYSTEMCTL.fullmatch(command):
             action, name = service.groups()
-            is_running = self.nodes[name].poll() is None
-            if action == "start" and not is_running:
+            if action != "start":
+                self.stop(name)
+            if action != "stop" and self.nodes[name].poll() is not None:
                 self.start(name)
-            elif action == "stop" and is_running:
-                self.nodes[name].terminate()
-                assert self.nodes[name].wait() == 0, f"{name} did not stop cleanly"
         elif node := SERVE.match(command):
-            self._spawn(node[1], command)
-            self._wait_until_listening(node[1], node[2])
-        elif command.startswith("export "):
+            name, address = node.groups()
+            self._units[name] = command
+            self._addresses[name] = address or self._addresses[name]
+            self.start(name)
+        elif BACKUP_SERVICE.match(command):
+            self._spawn("backup", command)
+        elif command.startswith(("export ", "unset ")):
             variables = self._shell(f"{command} && env -0").split("\0")[:-1]
             self._environment = dict(variable.split("=", 1) for variable in variables)
         else:
-            return self._shell(command)
+            self.outputs.append(self._shell(command))
+            return self.outputs[-1]
         return ""
 
     def kill(self, *names: str) -> None:
@@ -174,10 +248,10 @@ class Site:
             self.nodes[name].wait()
 
     def connect(self, address: str, only_given: bool = False) -> kvorum.Client:
-        """Return an administrator's client for an address of the manual."""
+        """Return an administrator's client for an address, with TLS if the shell uses TLS."""
         return kvorum.connect(
             self._localize(address),
-            secure=str(self.cluster_file),
+            secure=self._environment.get("KVORUM_SECURE", ""),
             timeout_seconds=60,
             only_given=only_given,
         )
@@ -204,12 +278,12 @@ class Site:
         assert done.returncode == 0, f"$ {command}\n{done.stdout}{done.stderr}"
         return done.stdout
 
-    def _log(self, name: str) -> Path:
+    def log(self, name: str) -> Path:
         return self.folder / f"{name}.log"
 
     def _spawn(self, name: str, command: str) -> None:
         assert name not in self.nodes or self.nodes[name].poll() is not None, f"{name} is running"
-        with self._log(name).open("ab") as log:
+        with self.log(name).open("ab") as log:
             self.nodes[name] = subprocess.Popen(
                 ["bash", "-c", f"exec {command}"],
                 cwd=self.folder,
@@ -228,3 +302,43 @@ class Site:
                 return probe.connect_ex((host, int(port))) == 0
 
         wait_until(is_listening, f"{name} does not listen", START_SECONDS)
+
+
+@contextmanager
+def writes_survive(site: Site, first_address: str, last_address: str) -> Iterator[None]:
+    """Write to a plain and an atomic table during the block, then read all acknowledged writes."""
+    stop = threading.Event()
+    acknowledged: dict[str, list[str]] = {name: [] for name in TABLES}
+
+    def write(client: kvorum.Client) -> None:
+        for number in count():
+            if stop.wait(0.1):
+                return
+            for name, keys in acknowledged.items():
+                try:
+                    client.table(name).put(f"key {number}", b"written")
+                except kvorum.KvorumError:
+                    continue  # Only acknowledged writes have to survive.
+                keys.append(f"key {number}")
+
+    def wait_for_more_writes() -> None:
+        before = {name: len(keys) for name, keys in acknowledged.items()}
+        wait_until(
+            lambda: all(len(acknowledged[name]) > before[name] for name in TABLES),
+            "writes are not acknowledged",
+            TIMEOUT_SECONDS,
+        )
+
+    with site.connect(first_address) as client, ThreadPoolExecutor(1) as threads:
+        client.create_table("seats", resolution="atomic")
+        writer = threads.submit(write, client)
+        try:
+            wait_for_more_writes()
+            yield
+            wait_for_more_writes()
+        finally:
+            stop.set()
+        writer.result()
+    with site.connect(last_address) as client:
+        for name, keys in acknowledged.items():
+            assert [key for key in keys if client.table(name).get(key).value != b"written"] == []

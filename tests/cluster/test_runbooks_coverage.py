@@ -1,0 +1,45 @@
+"""Checks that a test follows every numbered procedure in ``docs/operate``. No node is started."""
+
+import ast
+from collections.abc import Iterator
+from fnmatch import fnmatchcase
+from pathlib import Path
+
+from tests.support.processes.runbooks import PAGES, sections_of, steps_in
+
+# The procedures that ``Site.follow`` does not run, as patterns, each with the reason.
+NOT_FOLLOWED = {
+    "alerts.md: Kvorum*": "These lists are diagnostic checklists, which have no fixed outcome.",
+    "cluster.md: Install": "tests/compiled/test_installed.py installs and compiles kvorum.",
+    "monitor.md: Prometheus": "test_prometheus.py runs Prometheus with the page's configuration.",
+}
+
+
+def followed_in(file: Path) -> Iterator[str]:
+    """Yield the section of each ``follow`` call, which must name it by literals or constants."""
+    module = ast.parse(file.read_text(encoding="utf-8"))
+    constants = {
+        ast.unparse(statement.targets[0]): statement.value
+        for statement in module.body
+        if isinstance(statement, ast.Assign)
+    }
+    for node in ast.walk(module):
+        if isinstance(node, ast.Call) and ast.unparse(node.func) == "site.follow":
+            names = (constants.get(ast.unparse(argument), argument) for argument in node.args[:2])
+            yield ": ".join(map(ast.literal_eval, names))
+
+
+def test_every_numbered_procedure_is_followed_or_listed_with_a_reason() -> None:
+    remaining = {
+        f"{page.name}: {heading}"
+        for page in PAGES.glob("*.md")
+        for heading in sections_of(page.name)
+        if steps_in(page.name, heading)
+    }
+    for file in Path(__file__).parent.glob("test_runbooks*.py"):
+        remaining -= set(followed_in(file))
+    for pattern in NOT_FOLLOWED:
+        listed = {section for section in remaining if fnmatchcase(section, pattern)}
+        assert listed, f"{pattern!r} is no longer needed in NOT_FOLLOWED"
+        remaining -= listed
+    assert not remaining, "follow these procedures in a test, or add them to NOT_FOLLOWED"
