@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-RELEASES = sorted((Path(__file__).parent / "releases").iterdir())
+from tests.compatibility.release_order import RELEASES
 
 
 @pytest.fixture(scope="module", params=RELEASES, ids=lambda release: release.name)

@@ -54,6 +54,10 @@ class PastNodes:
         self.dynamodb = f"127.0.0.1:{port + 2}"
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
 
+    def time(self) -> float:
+        """Return the Unix time on the nodes' clocks."""
+        return (time.time_ns() - self._behind) / 1e9
+
     def found(self) -> None:
         """Create the topology and the cluster file of a new cluster."""
         members = (f"--node={name}={at}" for name, at in zip("ab", self.addresses, strict=True))

@@ -1,21 +1,23 @@
 """Stores the compatibility samples of a release in a new directory under ``releases/``.
 
-Run it once per release:
+Run it once per release, with the directory that contains the release's compiled package:
 
-    PYTHONPATH=CHECKOUT/src python -m tests.compatibility.make tests/compatibility/releases/VERSION
+    PYTHONPATH=BUILD python -m tests.compatibility.make tests/compatibility/releases/VERSION
 
 ``interface.json`` lists the public interface, and ``settings.toml`` has every setting with its
-default. ``source.tar.xz`` contains the code, so that old clients and nodes can run beside current
-ones.
+default. ``source.tar.xz`` contains the code without the compiled libraries, so that old clients and
+nodes can run beside current ones on any platform.
 
 ``data.tar.xz`` contains the topology and the data directories of two nodes: ``a`` after a clean
 stop, and ``b`` after SIGKILL. ``expected.json`` lists the records and their contexts. The
 replication factor is 1, so repair cannot hide data that one node has lost. Writes made while ``b``
-was down are stored on ``a`` as hints.
+was down are stored on ``a`` as hints. Because ``b`` has flushed records before it was killed,
+it has a stored summary if the release writes one.
 
-``features.tar.xz`` and ``features.json`` are the equivalent files for ``features.py``.
+``features.tar.xz`` and ``features.json`` are the equivalent files for ``features.py``, and
+``consumers.tar.xz`` and ``consumers.json`` for ``consumers.py``.
 ``regions.tar.xz`` contains the two regions and the pruned backup directory that ``regions.py``
-writes.
+writes. The backup that ``release_backup.py`` writes is stored as ``backups/VERSION.tar.xz``.
 
 The nodes' clocks are set to 2016, so that records with a short TTL have expired whenever the sample
 is read.
@@ -31,7 +33,7 @@ import subprocess
 import sys
 import tarfile
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -42,8 +44,10 @@ import msgspec
 import kvorum
 from kvorum.config import NodeConfig
 from tests.compatibility import interface
+from tests.compatibility.consumers import write_consumers
 from tests.compatibility.features import IN_THE_PAST, YEAR, write_features
 from tests.compatibility.regions import write_regions
+from tests.compatibility.release_backup import write_backup
 
 # Flush records to the engine early, and do not remove tombstones while the sample is written.
 SETTINGS = "flush_bytes = 50_000\nreap_interval_ms = 3_600_000\n"
@@ -190,11 +194,19 @@ def extract(archive: Path, folder: Path) -> None:
 
 
 def _without_origin(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
-    if member.name.endswith(("__pycache__", "kvorum/simulator", "cities.jsonl.gz")):
+    omitted = ("__pycache__", "kvorum/_compiled", "kvorum/simulator", "cities.jsonl.gz")
+    if member.name.endswith(omitted):
         return None  # Nodes and clients do not need these files.
     member.uid = member.gid = member.mtime = 0
     member.uname = member.gname = ""
     return member
+
+
+def written_by(writer: Callable[[Path], Any]) -> tuple[Any, bytes]:
+    """Let a function write into a new directory, and return its result and an archive."""
+    with TemporaryDirectory() as folder:
+        result = writer(Path(folder))
+        return result, pack(Path(folder), sorted(Path(folder).iterdir()))
 
 
 def main(target: Path) -> int:
@@ -206,12 +218,10 @@ def main(target: Path) -> int:
     settings = (f"{one.name} = {json.dumps(one.default)}\n" for one in fields)
     with TemporaryDirectory() as folder:
         expected, data = make_data(Path(folder))
-    with TemporaryDirectory() as folder:
-        features = write_features(Path(folder))
-        features_archive = pack(Path(folder), sorted(Path(folder).iterdir()))
-    with TemporaryDirectory() as folder:
-        write_regions(Path(folder))
-        regions = pack(Path(folder), sorted(Path(folder).iterdir()))
+    features, features_archive = written_by(write_features)
+    consumers, consumers_archive = written_by(write_consumers)
+    _, regions = written_by(write_regions)
+    _, backup = written_by(write_backup)
     rows = ",\n".join(json.dumps(one) for one in expected)
     files = {
         "interface.json": interface.encode(interface.offered()).encode(),
@@ -221,12 +231,15 @@ def main(target: Path) -> int:
         "expected.json": f"[{rows}]\n".encode(),
         "features.tar.xz": features_archive,
         "features.json": json.dumps(features, indent=1).encode() + b"\n",
+        "consumers.tar.xz": consumers_archive,
+        "consumers.json": json.dumps(consumers, indent=1).encode() + b"\n",
         "regions.tar.xz": regions,
     }
     target.mkdir(parents=True)
     for name, content in files.items():
         (target / name).write_bytes(content)
         sys.stdout.write(f"{name}: {len(content)} bytes\n")
+    (Path(__file__).parent / "backups" / f"{target.name}.tar.xz").write_bytes(backup)
     return 0
 
 

@@ -13,12 +13,14 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import kvorum
+from kvorum.backup.manifest import read_manifest
+from kvorum.backup.repository import BackupRepository, backups_in
+from kvorum.backup.retention import remove_older
 from tests.compatibility.features import IN_THE_PAST, PastNodes
 from tests.support.waiting import wait_until
 
 REGIONS = {"a": "eu", "b": "us"}
-BACKUP_DAYS = (0, 2, 4)  # The last backup is made with --keep, which removes the first one.
-PAUSE_SECONDS = 10  # The pause between the first two backups, which lets --keep tell them apart.
+BACKUP_DAYS = (0, 2, 4)  # The first backup is pruned after the last one has been made.
 MINUTES_PER_DAY = 24 * 60
 END_MINUTES = BACKUP_DAYS[-1] * MINUTES_PER_DAY
 
@@ -76,21 +78,14 @@ class PastRegions(PastNodes):
 def write_regions(folder: Path) -> None:
     """Write the sample into ``folder``: the data directories ``a`` and ``b``, and ``backups``."""
     PastRegions(folder, 0).found()
-    keep_from = 0.0
     for day in BACKUP_DAYS:
-        if day == BACKUP_DAYS[1]:
-            time.sleep(PAUSE_SECONDS)
-            keep_from = time.monotonic() - PAUSE_SECONDS / 2
         nodes = PastRegions(folder, day * MINUTES_PER_DAY)
         nodes.move()
         nodes.start()
         try:
             nodes.wait_until_replicated()
             _write_one_day(nodes, day)
-            keep = []
-            if day == BACKUP_DAYS[-1]:
-                keep = ["--keep", f"{time.monotonic() - keep_from:.0f}s"]
-            nodes.run("backup", "backups", "--nodes", nodes.addresses[0], *keep)
+            nodes.run("backup", "backups", "--nodes", nodes.addresses[0])
             if day == BACKUP_DAYS[-1]:
                 _let_the_regions_diverge(nodes)
             else:
@@ -98,6 +93,15 @@ def write_regions(folder: Path) -> None:
                 nodes.shut_down("b")
         finally:
             nodes.stop()
+    _prune_first_backup(folder / "backups")
+
+
+def _prune_first_backup(folder: Path) -> None:
+    """Prune as ``--keep`` does. The option itself removes nothing while the cluster is in 2016."""
+    first, second, last = map(read_manifest, backups_in(folder))
+    keep = last.ended - second.ended + (second.ended - first.ended) / 2
+    with contextlib.closing(BackupRepository(folder, last.cluster, lambda: last.ended)) as target:
+        assert remove_older(target, keep) == 1
 
 
 def _write_one_day(nodes: PastRegions, day: int) -> None:

@@ -7,8 +7,14 @@ from typing import Any
 
 import pytest
 
+from kvorum.config import NodeConfig
 from kvorum.model.cluster.topology import decode_topology
+from kvorum.model.keyspace import SPACE_HINTS, SPACE_RECORDS
+from kvorum.protocol.replicas.record_summary import LEAF_HASHES, is_complete, update_summary
+from kvorum.server.disk.datadir import open_data
+from kvorum.storage.summary import RecordChange
 from tests.compatibility.make import SETTINGS, extract, shown
+from tests.compatibility.release_order import FIRST_WITH_SUMMARY, is_at_least
 from tests.support.processes.cluster import RunningCluster
 from tests.support.processes.ports import free_port_range
 from tests.support.waiting import wait_until
@@ -37,6 +43,26 @@ def upgraded(release: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterato
 def expected(release: Path) -> list[dict[str, Any]]:
     records: list[dict[str, Any]] = json.loads((release / "expected.json").read_text())
     return records
+
+
+def test_killed_store_recovers_its_merkle_leaves_from_the_summary_of_a_release(
+    release: Path, tmp_path: Path
+) -> None:
+    extract(release / "data.tar.xz", tmp_path)
+    topology = decode_topology((tmp_path / "topology.json").read_bytes())
+    opened = open_data(topology, topology.members[1], tmp_path / "b", "lmdb", NodeConfig())
+    try:
+        summary, records, start = opened.store.summary, [], SPACE_RECORDS
+        while rows := opened.store.scan(start, SPACE_HINTS, 1000):
+            records += [RecordChange(key, None, record) for key, record in rows]
+            start = rows[-1][0] + b"\0"
+    finally:
+        opened.close(0)
+    assert records
+    assert (summary is not None) == is_at_least(release, FIRST_WITH_SUMMARY)
+    if summary is not None:
+        assert is_complete(summary)
+        assert summary[LEAF_HASHES] == update_summary({}, iter(records))[LEAF_HASHES]
 
 
 def test_hints_stored_by_a_release_are_delivered_after_the_upgrade(

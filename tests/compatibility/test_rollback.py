@@ -10,6 +10,7 @@ from kvorum.config import NodeConfig
 from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, founding_view, make_topology
 from kvorum.server.disk.datadir import open_data
 from tests.compatibility.make import extract
+from tests.compatibility.release_order import FIRST_WITH_SUMMARY, is_at_least
 from tests.support.processes.cluster import RunningCluster
 from tests.support.processes.ports import free_port_range
 from tests.support.waiting import wait_until
@@ -26,10 +27,10 @@ def put_and_kill(cluster: RunningCluster, keys: range, value: bytes) -> None:
     cluster.kill("a")
 
 
-def test_merkle_leaves_are_recomputed_after_a_release_has_changed_the_records(
+def test_merkle_leaves_are_correct_after_a_release_has_changed_the_records(
     release: Path, tmp_path: Path
 ) -> None:
-    """No release updates the stored summary, so the summary must not be trusted afterwards."""
+    """The stored summary is trusted afterwards only if the release has kept it up to date."""
     extract(release / "source.tar.xz", tmp_path / "source")
     member = Member(1, "a", "127.0.0.1", free_port_range(1))
     topology = founding_view(make_topology((member,), 1, 16, os.urandom(ENTROPY_BYTES)))
@@ -53,7 +54,7 @@ def test_merkle_leaves_are_recomputed_after_a_release_has_changed_the_records(
             environment.setenv("PYTHONPATH", str(tmp_path / "source"))
             node.start()
         put_and_kill(cluster, range(RECORDS // 2, 2 * RECORDS), b"release")
-        assert not has_summary(node.data)
+        assert has_summary(node.data) == is_at_least(release, FIRST_WITH_SUMMARY)
         node.start()
         cluster.wait_until_ready(whole=True)
         with cluster.connect() as client:

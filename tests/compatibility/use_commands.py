@@ -59,6 +59,9 @@ def use_commands(shell: CommandLine, cluster: RunningCluster, offered: Promises)
         ask_for_help(shell)
     if "kvorum backup list" in offered:
         use_regions_and_retention(shell, ask)
+    if "kvorum trigger" in offered:
+        use_triggers(shell, nodes, ask)
+        use_region_and_node_commands(shell, nodes, ask)
     start_nodes(shell, cluster)
 
 
@@ -394,6 +397,54 @@ def use_regions_and_retention(shell: CommandLine, ask: Any) -> None:
         ("watch", "--name", "billing", "--anew"),
         ("backup", folder, "--every", "1h", "--keep", "30d"),
         ("restore", folder, "--at", "2030-01-01 10:00"),
+    ):
+        result = shell.run(*words, "--help")
+        assert result.code == 0, (words, result)
+
+
+def use_triggers(shell: CommandLine, nodes: str, ask: Any) -> None:
+    """Run a trigger, and the commands for its dead letters and its consumer."""
+    table = ("--table", "triggered")
+    ask("table", "create", "triggered", "--resolution", "lww")
+    ask("put", "alice", "book", *table)
+    trigger = ("trigger", "ship", *table, "--nodes", nodes, "--json")
+    handler = ("--call", "builtins:len", "--format", "change", "--values", "text")
+    batches = ("--batch", "--batch-size", "10", "--timeout", "60")
+    result = shell.run(*trigger, *handler, *batches, "--anew", "--until-idle")
+    assert result.code == 0, result
+    letters = (*table, "--name", "ship")
+    assert not ask("dead-letters", "list", *letters)
+    ask("dead-letters", "retry", *letters)
+    ask("dead-letters", "discard", *letters, "--yes")
+    (consumer,) = ask("consumer", "list", *table)
+    ask("consumer", "drop", consumer["name"], *table, "--yes")
+    for words in (
+        (*trigger, "--url", "http://127.0.0.1:1", "--secret-file", "x", "--skip-existing"),
+        (*trigger, "--format", "lambda"),
+        ("dead-letters", "retry", "--id", "1"),
+        ("dead-letters", "discard", "--id", "1"),
+        ("watch", "--timeout", "1"),
+        ("simulate", "--follow"),
+    ):
+        result = shell.run(*words, "--help")
+        assert result.code == 0, (words, result)
+
+
+def use_region_and_node_commands(shell: CommandLine, nodes: str, ask: Any) -> None:
+    """List the regions, and parse the commands that are slow or would change the cluster."""
+    ask("region", "list")
+    cluster = ("--nodes", nodes, "--json")
+    for words in (
+        ("region", "promote", "us", *cluster),
+        ("region", "failover", "us", "--also-lost", "ap", "--incomplete", "--yes", *cluster),
+        ("region", "remove", "us", "--lost", "--incomplete", "--yes", *cluster),
+        ("set-node", "a", "--zone", "x", "--weight", "2", *cluster),
+        ("status", "--check", "--wait", "1s", *cluster),
+        ("restore", "backup", "--only-users", *cluster),
+        ("compile", "--jobs", "1", "--json"),
+        ("dynamodb", "--listen", "127.0.0.1:8000", "--load", "x", "--data", "x", "--json"),
+        ("dynamodb", "--port", "7401", "--admin", "127.0.0.1:7601", "--config", "settings.toml"),
+        ("dynamodb", "--allow-insecure-network"),
     ):
         result = shell.run(*words, "--help")
         assert result.code == 0, (words, result)

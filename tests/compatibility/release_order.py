@@ -1,0 +1,15 @@
+"""The order of the releases that have a sample under ``releases/``."""
+
+from pathlib import Path
+
+# Oldest first. The names cannot be sorted, because some differ only in a commit hash.
+NAMES = ("0.1.0.dev0", "0.1.0.dev0+0199deb", "0.2.0.dev0+b936c2a", "0.2.0.dev0+4a426a3")
+# The first release that stores a summary of the records with each flush.
+FIRST_WITH_SUMMARY = "0.2.0.dev0+4a426a3"
+
+RELEASES = [Path(__file__).parent / "releases" / name for name in NAMES]
+
+
+def is_at_least(release: Path, name: str) -> bool:
+    """Return whether a release is the one with this name, or a later one."""
+    return NAMES.index(release.name) >= NAMES.index(name)
