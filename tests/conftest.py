@@ -12,6 +12,9 @@ import pytest
 import pytest_timeout
 from hypothesis import HealthCheck, settings
 
+from kvorum.libraries import ACTIVE
+from kvorum.server.environment import ERROR_FILE_VARIABLE
+from tests.support.internal_errors import InternalErrors
 from tests.support.leaks import leaks_since, snapshot
 from tests.support.requirements import REASON_PREFIX, require
 from tests.support.waiting import Stopwatch
@@ -53,6 +56,13 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         action="store_true",
         help="rewrite the golden traces in tests/scripts to what happens now; review the diff",
     )
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Refuse to test pure Python in a stage that is meant for the compiled build."""
+    if os.environ.get("KVORUM_TEST_BUILD") == "compiled" and not ACTIVE.is_compiled:
+        reason = ACTIVE.problem or "they are not in PYTHONPATH"
+        raise pytest.UsageError(f"the compiled modules are not in use, because {reason}")
 
 
 @pytest.fixture
@@ -98,6 +108,26 @@ def _nothing_left_behind() -> Iterator[None]:
     leaks = leaks_since(before)
     if leaks:
         pytest.fail("the test left behind: " + "; ".join(leaks), pytrace=False)
+
+
+@pytest.fixture(scope="session", autouse=True)
+def internal_errors(tmp_path_factory: pytest.TempPathFactory) -> Iterator[InternalErrors]:
+    errors = InternalErrors(tmp_path_factory.mktemp("nodes") / "internal-errors")
+    with pytest.MonkeyPatch.context() as environment:
+        environment.setenv(ERROR_FILE_VARIABLE, str(errors.file))
+        yield errors
+    _fail_on(errors)
+
+
+@pytest.fixture(autouse=True)
+def _nodes_have_no_internal_errors(internal_errors: InternalErrors) -> Iterator[None]:
+    yield
+    _fail_on(internal_errors)
+
+
+def _fail_on(errors: InternalErrors) -> None:
+    if tracebacks := errors.take():
+        pytest.fail(f"a node had an internal error:\n{tracebacks}", pytrace=False)
 
 
 @pytest.fixture(autouse=True)

@@ -200,6 +200,16 @@ groups:
           action: "The records are repaired from other replicas automatically. Check the node's disk and memory."
           runbook: docs/operate/alerts.md#kvorumdamagedrecords
 
+      - alert: KvorumInternalErrors
+        expr: >-
+          increase(kvorum_internal_errors_total[1h]) > 0
+          or (kvorum_internal_errors_total > 0 unless kvorum_internal_errors_total offset 1h)
+        labels: {severity: warning}
+        annotations:
+          summary: "A request or background task on {{ $labels.instance }} has run into a bug"
+          action: "The node keeps serving. Find the event internal_error in its log, and report it with its traceback."
+          runbook: docs/operate/alerts.md#kvoruminternalerrors
+
       - alert: KvorumRestartsOften
         expr: changes(kvorum_store_starts[1h]) > 3
         labels: {severity: warning}

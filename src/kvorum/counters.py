@@ -106,6 +106,10 @@ MEANINGS: Final[dict[str, str]] = {
     ),
     "clock_refusals": "puts that were refused because this node's clock is skewed",
     "overloads": "requests and connections that were refused because a limit was reached",
+    "internal_errors": (
+        "unexpected exceptions that made a request or a background task fail; report a bug if "
+        "this is not 0"
+    ),
     "bad_frames": "connections that were closed because of malformed data",
     "handshakes_refused": "connections that were refused during the handshake",
     "logins_refused": "authentication attempts with an invalid or revoked access key",
@@ -331,6 +335,7 @@ class Counters:
     incarnations_ended: int
     clock_refusals: int
     overloads: int
+    internal_errors: int
     bad_frames: int
     handshakes_refused: int
     logins_refused: int

@@ -28,7 +28,7 @@ def log_events(node: NodeProcess) -> list[dict[str, Any]]:
 
 
 def test_json_log_stays_valid_json_even_for_tracebacks(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, internal_errors
 ) -> None:
     break_nodes(monkeypatch, tmp_path, "fail_on_two_keys")
     with running_cluster(nodes=1, options=("--log-json",)) as cluster:
@@ -44,9 +44,11 @@ def test_json_log_stays_valid_json_even_for_tracebacks(
     by_name = {line["event"]: line for line in lines}
     assert "RuntimeError: a fault\nin two lines" in by_name["traceback"]["exception"]
     assert "unexpected_input" in by_name
+    assert "RuntimeError" in internal_errors.take()
     assert "AssertionError" in by_name["broken_invariant"]["exception"]
 
 
+@pytest.mark.pure
 def test_serve_and_status_say_once_that_a_node_is_not_compiled(monkeypatch):
     with running_cluster(nodes=2, options=("--log-json",)) as cluster:
         monkeypatch.setenv("KVORUM_NODES", cluster.addresses[0])

@@ -1,6 +1,7 @@
 """The backlogs of the consumers of ``follow()`` and of all triggers, as JSON and as text."""
 
 import asyncio
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -68,7 +69,9 @@ async def async_log_triggers(client: "AsyncClient") -> list[Consumer]:
 class TriggerBacklogs:
     """Counts the backlogs of ``log_triggers`` between scrapes, which must not wait for peers."""
 
-    def __init__(self, cluster: "Cluster") -> None:
+    def __init__(self, cluster: "Cluster", on_error: Callable[[Exception], object]) -> None:
+        """``on_error`` receives an unexpected exception. The backlogs are then unknown."""
+        self._on_error = on_error
         self._cluster = cluster
         self._task: asyncio.Task[None] | None = None
         self.latest: list[Consumer] = []
@@ -81,7 +84,9 @@ class TriggerBacklogs:
     async def _count(self) -> None:
         try:
             self.latest = await async_log_triggers(await self._cluster.client())
-        except KvorumError:
+        except Exception as error:
+            if not isinstance(error, KvorumError):
+                self._on_error(error)
             self.latest = [Consumer(ANY_TABLE, ANY_TRIGGER, None, False, None)]
 
     async def close(self) -> None:

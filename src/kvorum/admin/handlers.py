@@ -1,5 +1,6 @@
 """The request handlers of the admin port: health checks, metrics and the JSON API."""
 
+from functools import partial
 from typing import Final, NamedTuple
 
 import msgspec
@@ -43,6 +44,7 @@ from kvorum.http.query_string import int_parameter
 from kvorum.model.dynamodb_names import PREFIX
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import DEFAULT_TABLE, LEASES
+from kvorum.protocol.internal_errors import report_error
 from kvorum.server.process import RunningNode
 
 # The largest value that is returned. The admin port is not meant for downloads.
@@ -56,7 +58,9 @@ class Api:
         self._node = node
         self.cluster = cluster
         self.software = node.turns.node.software
-        self.triggers = TriggerBacklogs(cluster)
+        self.triggers = TriggerBacklogs(
+            cluster, partial(report_error, node.turns.node, "the metrics of triggers")
+        )
         self._registry = make_registry(node, self._scrape_triggers)
 
     # Health checks and metrics.

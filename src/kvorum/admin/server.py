@@ -35,6 +35,9 @@ from kvorum.http.request_parser import DISCARDED_BODY_BYTES_MAX
 from kvorum.http.server import HttpServer
 from kvorum.model.cluster.host_checks import is_loopback
 from kvorum.overrides import override
+from kvorum.protocol.internal_errors import (
+    report_error,
+)
 from kvorum.server.process import RunningNode
 
 CONNECTIONS_MAX: Final = 200
@@ -177,7 +180,9 @@ class AdminPort(HttpServer):
             structlog.get_logger("kvorum").error(
                 "admin_failed", operation=operation.name, error=repr(error), exc_info=error
             )
-            text = "internal error in kvorum; see the event admin_failed in the node's log"
+            # Even a failed assertion is no reason to stop, because the admin API changes the
+            # node's state only as a client.
+            text = report_error(self.turns.node, "the admin API", error)
             return self.answer_problem(HttpProblem("failed", text))
 
     def _with_security_headers(self, answer: HttpResponse) -> HttpResponse:

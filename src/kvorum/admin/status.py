@@ -120,6 +120,11 @@ def faults_of(answer: StatusAnswer | KvorumError, absent: Container[str] = ()) -
         faults.append(
             f"has found {counted(corrupt, 'corrupt record')} since it started; check its disk"
         )
+    if errors := answer.counters.get("internal_errors"):
+        faults.append(
+            f"has had {counted(errors, 'internal error')} since it started; see the event "
+            "internal_error in its log, and please report the bug"
+        )
     return faults
 
 

@@ -590,6 +590,9 @@ class ApiCall(HttpExchange):
         (response,) = yield from self._send_and_wait([build_frame])
         if isinstance(response, ControlRefused):
             raise failure_for_code(response.code, response.text)
+        if isinstance(response, bytes):  # The request was throttled, or its outcome is unknown.
+            text = response[FAILURE_HEAD_BYTES:].decode("utf-8", "replace")
+            raise failure_for_code(failure_code(response), text)
         return response
 
 

@@ -29,6 +29,7 @@ from kvorum.protocol.background_scheduler import RECORD_READ, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel, first_request_number
 from kvorum.protocol.feature import Feature, MessageHandler
+from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
 from kvorum.protocol.replicas.partition_state import ANY_COMPLETE_REPLICA
 from kvorum.protocol.replicas.scanner import ROWS_MAX
 from kvorum.protocol.replicas.table_scanner import TableScanner
@@ -82,10 +83,10 @@ class _Scan:
 class _Page:
     """A page that a client has requested and that is still being filled."""
 
-    __slots__ = ("catching_up", "client", "end", "keys", "query", "size", "start", "tried")
+    __slots__ = ("catching_up", "end", "keys", "query", "request", "size", "start", "tried")
 
-    def __init__(self, client: ClientChannel, query: KeysQuery) -> None:
-        self.client = client
+    def __init__(self, request: OpenRequest, query: KeysQuery) -> None:
+        self.request = request
         self.query = query
         self.keys: list[KeyPair] = []
         self.size = 0
@@ -100,7 +101,7 @@ class _Page:
 class KeyListing(Task, Feature):
     """Coordinates key listings for this node's clients, and scans keys for other members."""
 
-    __slots__ = ("_core", "_number", "_pending", "_scans", "open")
+    __slots__ = ("_core", "_number", "_pending", "_scans", "requests")
 
     def __init__(self, core: Core) -> None:
         self._core = core
@@ -108,7 +109,7 @@ class KeyListing(Task, Feature):
         # The page that each outstanding query belongs to, by request number.
         self._pending: dict[int, _Page] = {}
         self._scans: deque[_Scan] = deque()
-        self.open = 0  # Number of pages in progress for clients.
+        self.requests = OpenRequests(core, "a listing of keys")
 
     @override
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
@@ -131,19 +132,19 @@ class KeyListing(Task, Feature):
             raise BadRequest(
                 "the start position must be empty, or the position that an earlier page returned"
             )
-        if self.open >= LISTINGS_MAX:
+        if len(self.requests) >= LISTINGS_MAX:
             raise Overloaded(
-                f"this node is already running {self.open} listings, which is its limit; "
+                f"this node is already running {len(self.requests)} listings, which is its limit; "
                 "retry later"
             )
-        self.open += 1
-        self._request_next_range(_Page(client, query))
+        with self.requests.admit(client, query.request) as request:
+            self._request_next_range(_Page(request, query))
 
     def _request_next_range(self, page: _Page) -> None:
         """Request the page's next range from an owner that has not been tried yet."""
         core = self._core
-        if page.client.closed:
-            self.open -= 1
+        if not page.request.is_awaited:
+            page.request.abandon()
             return
         partition = core.ring.partition_of_engine_key(page.start.ljust(3, b"\0"))
         local = sorted(core.ring.owners(partition), key=lambda owner: owner != core.me)
@@ -201,7 +202,8 @@ class KeyListing(Task, Feature):
         """Try another owner, because this request has timed out."""
         page = self._pending.pop(request, None)
         if page is not None:
-            self._request_next_range(page)
+            with page.request:
+                self._request_next_range(page)
 
     def on_local_answer(self, member: int, answer: LocalKeysResponse) -> None:
         """Handle an owner's response with keys."""
@@ -210,10 +212,11 @@ class KeyListing(Task, Feature):
             return
         if answer.text == CATCHING_UP:
             page.catching_up.append(member)
-        if not page.start < answer.start <= page.end:
-            self._request_next_range(page)  # The owner could not read its records.
-        else:
-            self._add_keys(page, answer.keys, answer.start)
+        with page.request:
+            if not page.start < answer.start <= page.end:
+                self._request_next_range(page)  # The owner could not read its records.
+            else:
+                self._add_keys(page, answer.keys, answer.start)
 
     def _add_keys(self, page: _Page, keys: list[KeyPair], start: bytes) -> None:
         """Add keys to a page, and send the page to the client once the page is complete."""
@@ -236,9 +239,7 @@ class KeyListing(Task, Feature):
             self._request_next_range(page)
 
     def _finish(self, page: _Page, start: bytes, text: str) -> None:
-        self.open -= 1
-        if not page.client.closed:
-            page.client.send(encode(KeysAnswer(page.query.request, page.keys, start, text)))
+        page.request.respond(encode(KeysAnswer(page.query.request, page.keys, start, text)))
 
     # Queries from other members.
 
@@ -302,11 +303,21 @@ class KeyListing(Task, Feature):
             self._read_chunk(scan, min(allowance // RECORD_READ + 1, ROWS_MAX))
         except EngineFailed as error:
             problem = str(error) or "the storage engine has failed"
+        except Exception as error:
+            problem = self.requests.contain(error)
+            if scan.member == self._core.me and (page := self._pending.get(scan.query.request)):
+                page.request.fail(problem)
         if problem or scan.done:
             self._end_scan(scan, problem)
         else:
             self._scans.append(scan)
-        return scan.scanner.cost
+        return max(scan.scanner.cost, 1)  # A cost of 0 would mean that no scan is left.
+
+    @override
+    def on_error(self, error: Exception) -> None:
+        self.requests.fail_all(error)
+        self._scans.clear()
+        self._pending.clear()
 
     def _read_chunk(self, scan: _Scan, records: int) -> None:
         """Read up to ``records`` records of a scan."""

@@ -29,6 +29,7 @@ from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel, begin_request, refused
 from kvorum.protocol.feature import Feature
+from kvorum.protocol.internal_errors import contain, failure_frame
 from kvorum.protocol.request_handlers import RequestHandler, readers
 from kvorum.protocol.requests.get import GetCoordinator
 from kvorum.protocol.requests.quorum_read import LocalState
@@ -190,10 +191,19 @@ class ReadYourWritesGet(GetCoordinator):
         """Respond if the result includes the client's write, and otherwise query more nodes."""
         if self.answered:
             return
-        if has_seen(self.merged, self.context):
-            self._finish()
-        else:
-            self._query_more_nodes()
+        try:
+            if has_seen(self.merged, self.context):
+                self._finish()
+            else:
+                self._query_more_nodes()
+        except Exception as error:
+            self._on_internal_error(error)
+
+    def _on_internal_error(self, error: Exception) -> None:
+        """End the get after an unexpected exception."""
+        text = contain(self.core, "a get with 'after'", error)
+        if not self.answered:
+            self.send_refusal(text, failure_frame(self.request, text, False))
 
     def _finish(self) -> None:
         # With a strict quorum, the response must not list fallback nodes as part of the quorum,
@@ -309,7 +319,10 @@ class ReadYourWritesGet(GetCoordinator):
         # Set the new attempt's start time to now. The attempt is appended to the queue of open
         # requests, and that queue must stay sorted by start time.
         successor.started_at = self.env.now
-        self.core.requests.begin_get(successor)
+        try:
+            self.core.requests.begin_get(successor)
+        except Exception as error:
+            successor._on_internal_error(error)
 
     @override
     def expire(self) -> None:

@@ -35,6 +35,7 @@ from kvorum.protocol.background_scheduler import RECORD_READ, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel, first_request_number
 from kvorum.protocol.feature import Feature, MessageHandler
+from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
 from kvorum.protocol.replicas.scanner import ROWS_MAX
 from kvorum.protocol.replicas.table_scanner import TableScanner
 from kvorum.protocol.request_handlers import RequestHandler, readers
@@ -72,19 +73,19 @@ class _Page:
     """One attempt to read a page for a client, with a fixed choice of other owners."""
 
     __slots__ = (
-        "awaited", "client", "cost", "epoch", "query", "refused_by", "replica_ids", "row_of_hash",
+        "awaited", "cost", "epoch", "query", "refused_by", "replica_ids", "request", "row_of_hash",
         "rows", "scanner", "size", "table",
     )  # fmt: skip
 
     def __init__(
         self,
-        client: ClientChannel,
+        request: OpenRequest,
         query: RecordPageQuery,
         table: RequestSettings,
         scanner: TableScanner,
         epoch: int,
     ) -> None:
-        self.client = client
+        self.request = request
         self.query = query
         self.table = table
         self.scanner = scanner
@@ -120,7 +121,7 @@ class _Check:
 class RecordPages(Task, Feature):
     """Reads pages of records for this node's clients, and checks the pages of other owners."""
 
-    __slots__ = ("_checks", "_core", "_number", "_pending", "_scans", "open")
+    __slots__ = ("_checks", "_core", "_number", "_pending", "_scans", "requests")
 
     def __init__(self, core: Core) -> None:
         self._core = core
@@ -129,7 +130,7 @@ class RecordPages(Task, Feature):
         # The pages that other owners are checking, by request number.
         self._pending: dict[int, _Page] = {}
         self._checks: deque[_Check] = deque()
-        self.open = 0  # Number of pages in progress for clients.
+        self.requests = OpenRequests(core, "a listing of records")
 
     @override
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
@@ -143,10 +144,26 @@ class RecordPages(Task, Feature):
     def work_for(self, allowance: int) -> int:
         """Read one chunk. Checks come first, because they complete pages."""
         if self._checks:
-            return self._advance_check(min(allowance // RECORD_READ + 1, ROWS_MAX))
-        if self._scans:
-            return self._advance_scan(min(allowance // (RECORD_READ + ROW_COST) + 1, ROWS_MAX))
-        return 0
+            check = self._checks.popleft()
+            try:
+                return self._advance_check(check, min(allowance // RECORD_READ + 1, ROWS_MAX))
+            except Exception as error:
+                self.requests.contain(error)
+                self._core.env.send(check.member, PageCheckResponse(check.query.request, None))
+        elif self._scans:
+            page = self._scans.popleft()
+            records = min(allowance // (RECORD_READ + ROW_COST) + 1, ROWS_MAX)
+            with page.request:
+                return self._advance_scan(page, records)
+        else:
+            return 0
+        return allowance  # The cost of a step that has failed is unknown.
+
+    @override
+    def on_error(self, error: Exception) -> None:
+        self.requests.fail_all(error)
+        self._scans.clear()
+        self._checks.clear()
 
     def _partition_of(self, position: bytes) -> int:
         return self._core.ring.partition_of_engine_key(position.ljust(3, b"\0"))
@@ -175,17 +192,17 @@ class RecordPages(Task, Feature):
         table = RequestSettings(self._core.tables.live(query.table_id))
         if not SPACE_RECORDS < query.start < query.end <= SPACE_HINTS:
             raise BadRequest("the start and end of a page must be ring positions, in this order")
-        if self.open >= PAGES_MAX:
+        if len(self.requests) >= PAGES_MAX:
             raise Overloaded(
-                f"this node is already reading {self.open} pages of records, which is its limit; "
-                "retry later"
+                f"this node is already reading {len(self.requests)} pages of records, which is "
+                "its limit; retry later"
             )
-        self.open += 1
-        self._begin(client, query, table, [])
+        with self.requests.admit(client, query.request) as request:
+            self._begin(request, query, table, [])
 
     def _begin(
         self,
-        client: ClientChannel,
+        request: OpenRequest,
         query: RecordPageQuery,
         table: RequestSettings,
         refused_by: list[int],
@@ -194,7 +211,7 @@ class RecordPages(Task, Feature):
         core = self._core
         end = self._readable_end(query, table)
         scanner = TableScanner(core.store, core.records.table_stats, table.id, query.start, end)
-        page = _Page(client, query, table, scanner, core.ring.epoch)
+        page = _Page(request, query, table, scanner, core.ring.epoch)
         peers = None if scanner.done else self._choose_peers(query, table, refused_by)
         if peers is None:
             self._decline(page)
@@ -258,19 +275,22 @@ class RecordPages(Task, Feature):
         needed = (replicas.n if is_atomic else min(query.r or table.r, replicas.n)) - 1
         return [owner.member for owner in able[:needed]] if len(able) >= needed else None
 
-    def _advance_scan(self, records: int) -> int:
+    def _advance_scan(self, page: _Page, records: int) -> int:
         """Read up to ``records`` records for the oldest page, and return the cost."""
-        page = self._scans[0]
         scanner, rows_before = page.scanner, len(page.rows)
-        stored_records = None if page.client.closed else self._read(scanner, records, page.epoch)
+        stored_records = (
+            self._read(scanner, records, page.epoch) if page.request.is_awaited else None
+        )
         if stored_records is None:
-            self._decline(self._scans.popleft())
-            return scanner.cost
+            self._decline(page)
+            return max(scanner.cost, 1)  # A cost of 0 would mean that no page is left.
         self._add_rows(page, stored_records)
         page.cost += scanner.cost
         cost = scanner.cost + (len(page.rows) - rows_before) * ROW_COST
         if scanner.done or page.fill >= FULL_PAGE:
-            self._request_checks(self._scans.popleft())
+            self._request_checks(page)
+        else:
+            self._scans.appendleft(page)
         return cost
 
     def _read(
@@ -327,8 +347,11 @@ class RecordPages(Task, Feature):
     def on_check_response(self, member: int, response: PageCheckResponse) -> None:
         """Remove the values that an owner has not confirmed, and send the page if it is done."""
         page = self._pending.get(response.request)
-        if page is None or member not in page.awaited:
-            return
+        if page is not None and member in page.awaited:
+            with page.request:
+                self._apply_check(page, member, response)
+
+    def _apply_check(self, page: _Page, member: int, response: PageCheckResponse) -> None:
         if response.unmatched is None:
             self._retry_without(self._pending.pop(response.request), member)
             return
@@ -343,12 +366,13 @@ class RecordPages(Task, Feature):
 
     def _retry_without(self, page: _Page, member: int) -> None:
         """Read a page again with other owners. Its rows name the owners that were chosen."""
-        self._begin(page.client, page.query, page.table, [*page.refused_by, member])
+        self._begin(page.request, page.query, page.table, [*page.refused_by, member])
 
     def _on_timeout(self, request: int) -> None:
         page = self._pending.pop(request, None)
         if page is not None:
-            self._decline(page)
+            with page.request:
+                self._decline(page)
 
     def _deliver(self, page: _Page) -> None:
         query, end = page.query, page.scanner.at
@@ -361,9 +385,7 @@ class RecordPages(Task, Feature):
         self._respond(page, RecordPageAnswer(page.query.request, [], page.query.start))
 
     def _respond(self, page: _Page, answer: RecordPageAnswer) -> None:
-        self.open -= 1
-        if not page.client.closed:
-            page.client.send(encode(answer))
+        page.request.respond(encode(answer))
 
     # Checks for other owners.
 
@@ -381,16 +403,16 @@ class RecordPages(Task, Feature):
         self._checks.append(_Check(member, query, scanner))
         core.background.wake(self)
 
-    def _advance_check(self, records: int) -> int:
+    def _advance_check(self, check: _Check, records: int) -> int:
         """Compare up to ``records`` records for the oldest check, and return the cost."""
-        check = self._checks[0]
         scanner, unmatched = check.scanner, check.unmatched
         stored_records = self._read(scanner, records, check.query.epoch)
         for key, stored in stored_records or ():
             unmatched.pop(entry_hash(key, stored), None)
         check.cost += scanner.cost
         if stored_records is None or scanner.done or check.cost >= CHECK_COST_MAX:
-            self._checks.popleft()
             result = None if stored_records is None else list(unmatched)
             self._core.env.send(check.member, PageCheckResponse(check.query.request, result))
+        else:
+            self._checks.appendleft(check)
         return scanner.cost

@@ -20,8 +20,9 @@ from kvorum.model.key_hashing import TABLE_ID_BYTES
 from kvorum.model.users import AccessLevel
 from kvorum.overrides import override
 from kvorum.protocol.core import Core
-from kvorum.protocol.environment import ClientChannel, begin_request
+from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature
+from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
 from kvorum.protocol.request_handlers import RequestHandler, RequiredRight, right_for_table
 from kvorum.protocol.requests.put import PutCoordinator
 from kvorum.protocol.requests.quorum_read import QuorumRead
@@ -115,10 +116,9 @@ class RequestTrace(ClientChannel):
     __slots__ = (
         "_awaits_disk",
         "_begun",
-        "_client",
         "_core",
         "_events",
-        "_open",
+        "_number",
         "_pending",
         "_repairs_seen",
         "_request",
@@ -127,17 +127,10 @@ class RequestTrace(ClientChannel):
         "_watcher",
     )  # fmt: skip
 
-    def __init__(
-        self,
-        core: Core,
-        open_traces: "dict[RequestTrace, None]",
-        client: ClientChannel,
-        request: int,
-    ) -> None:
+    def __init__(self, core: Core, request: OpenRequest, number: int) -> None:
         super().__init__()
         self._core = core
-        self._open = open_traces
-        self._client = client
+        self._number = number
         self._request = request
         self._started_at = core.env.now
         self._response = b""
@@ -153,7 +146,7 @@ class RequestTrace(ClientChannel):
         self._events: list[TraceEvent] = []
 
     def start(self, payload: bytes) -> None:
-        """Start the get or put, and observe its coordinator. Raises ``FrameInvalid``."""
+        """Start the get or put, and observe its coordinator."""
         core = self._core
         before = core.store.position
         self._record(core.me, "taken")
@@ -214,20 +207,23 @@ class RequestTrace(ClientChannel):
 
     def record_new_requests(self, what: str) -> None:
         """Record the members that the coordinator has sent requests to since the last call."""
-        repairs = self._repairs()
-        if repairs != self._repairs_seen:
-            self._record(
-                self._core.me, "mended", "read repair sends the newest version to outdated replicas"
-            )
-            self._repairs_seen = repairs
-        if self._watcher is not None:
-            watcher = self._current_handler(self._watcher)
-            for links in (self._core.env.links, self._core.env.large_links):
-                for member, link in links.items():
-                    if link.divert(watcher.handler, watcher):
-                        self._pending[member] = None
-                        self._record(member, what, _queue_text(link))
-        self._try_to_finish()
+        with self._request:
+            repairs = self._repairs()
+            if repairs != self._repairs_seen:
+                self._record(
+                    self._core.me,
+                    "mended",
+                    "read repair sends the newest version to outdated replicas",
+                )
+                self._repairs_seen = repairs
+            if self._watcher is not None:
+                watcher = self._current_handler(self._watcher)
+                for links in (self._core.env.links, self._core.env.large_links):
+                    for member, link in links.items():
+                        if link.divert(watcher.handler, watcher):
+                            self._pending[member] = None
+                            self._record(member, what, _queue_text(link))
+            self._try_to_finish()
 
     def _current_handler(self, watcher: TracingHandler) -> TracingHandler:
         """Return the handler that observes the request's current coordinator.
@@ -245,38 +241,41 @@ class RequestTrace(ClientChannel):
         self, member: int, what: str, detail: str = "", *, settled: bool = True
     ) -> None:
         """Record a peer's response or failure. ``settled`` marks the peer's last event."""
-        self._record(member, what, detail)
-        if settled:
-            self._pending.pop(member, None)
+        with self._request:
+            self._record(member, what, detail)
+            if settled:
+                self._pending.pop(member, None)
 
     def _on_durable(self) -> None:
         self._awaits_disk = False
-        self._record(self._core.me, "on disk")
-        self._try_to_finish()
+        with self._request:
+            self._record(self._core.me, "on disk")
+            self._try_to_finish()
 
     @override
     def send(self, frame: bytes) -> None:
         """Keep the response, which is sent to the client together with the trace."""
         self._response = frame[LENGTH_BYTES:]
-        self._record(self._core.me, "answered")
-        self._core.timers.at(self._core.env.now + LATE_REPLICA_TIMEOUT_US, self._finish)
-        if self._watcher is None:
-            # If this node coordinates the request, read repair can still follow the response, so
-            # the trace stays open. Otherwise the trace can be finished now.
-            self._try_to_finish()
+        with self._request:
+            self._record(self._core.me, "answered")
+            self._core.timers.at(self._core.env.now + LATE_REPLICA_TIMEOUT_US, self._finish)
+            if self._watcher is None:
+                # If this node coordinates the request, read repair can still follow the response,
+                # so the trace stays open. Otherwise the trace can be finished now.
+                self._try_to_finish()
 
     def _try_to_finish(self) -> None:
         if self._begun and self._response and not self._pending and not self._awaits_disk:
             self._finish()
 
     def _finish(self) -> None:
-        if self not in self._open:
+        if not self._request.is_open:
             return  # The trace has already been sent.
-        del self._open[self]
-        for member in self._pending:
-            self._record(member, "late", "no further response arrived")
-        answer = TraceAnswer(self._request, self._core.me, self._response, self._events)
-        self._client.answer(encode(answer))
+        with self._request:
+            for member in self._pending:
+                self._record(member, "late", "no further response arrived")
+            answer = TraceAnswer(self._number, self._core.me, self._response, self._events)
+            self._request.respond(encode(answer))
 
     def _repairs(self) -> int:
         counters = self._core.env.counters
@@ -286,11 +285,11 @@ class RequestTrace(ClientChannel):
 class Tracer(Feature):
     """The feature that traces single requests for ``kvorum trace``."""
 
-    __slots__ = ("_core", "open")
+    __slots__ = ("_core", "requests")
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self.open: dict[RequestTrace, None] = {}
+        self.requests = OpenRequests(core, "a trace", in_flight=True)
 
     @override
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
@@ -299,7 +298,7 @@ class Tracer(Feature):
     @property
     @override
     def has_pending_requests(self) -> bool:
-        return bool(self.open)
+        return bool(self.requests)
 
     def on_query(self, client: ClientChannel, query: TraceQuery) -> None:
         """Trace the get or put that a client describes."""
@@ -342,17 +341,16 @@ class Tracer(Feature):
             self.start_trace(port, request, payload)
 
     def start_trace(self, client: ClientChannel, request: int, payload: bytes) -> None:
-        """Start a client's get or put, and send the client its trace. Raises ``FrameInvalid``."""
-        if len(self.open) >= TRACES_MAX:
+        """Start a client's get or put, and send the client its trace."""
+        if len(self.requests) >= TRACES_MAX:
             client.refuse(
                 request,
                 Overloaded(f"this node is already tracing {TRACES_MAX} requests; retry later"),
             )
             return
-        trace = RequestTrace(self._core, self.open, client, request)
-        self.open[trace] = None
-        begin_request(client)
-        trace.start(payload)
+        with self.requests.admit(client, request) as admitted:
+            admitted.may_have_written = payload[0] == PUT
+            RequestTrace(self._core, admitted, request).start(payload)
         self._core.schedule_sweep()
 
 

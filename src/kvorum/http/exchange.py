@@ -122,7 +122,10 @@ class HttpExchange(ABC):
         self._timer = None
         if not self.done:
             self.connection.turns.begin()
-            on_timeout()
+            try:
+                on_timeout()
+            except Exception as error:
+                self.connection.on_fault(error)
 
     def finish(self, answer: HttpResponse) -> None:
         if self._timer is not None:

@@ -100,6 +100,14 @@ class Task(ABC):
         ``BackgroundScheduler.wake``.
         """
 
+    def on_error(self, error: Exception) -> None:
+        """Called if ``work_for`` raises. The task is then not called again until it is woken.
+
+        By default the node stops. A task that cannot have damaged the node's state overrides this
+        method, and discards its work instead (``internal_errors.py``).
+        """
+        raise error
+
 
 class BackgroundScheduler:
     """Runs the background tasks of one node round-robin, within the budget."""
@@ -221,7 +229,11 @@ class BackgroundScheduler:
         while self._tokens > 0 and active and visits < STEPS_PER_ITERATION_MAX:
             visits += 1
             task = active.popleft()
-            cost = task.work_for(self._tokens)
+            try:
+                cost = task.work_for(self._tokens)
+            except Exception as error:
+                task.on_error(error)
+                continue
             if cost:
                 self._tokens -= cost
                 self.spent += cost

@@ -74,6 +74,10 @@ class ClientChannel(ABC):
         The response is discarded if the connection has closed by then.
         """
 
+    def peer_name(self) -> str:
+        """Return the other side's address for logs, or an empty string if it has none."""
+        return ""
+
     def refuse(self, request: int, error: Refused) -> None:
         """Respond to a control request with the reason why it was refused."""
         self.send(refused(request, error))
@@ -281,6 +285,13 @@ class Environment(ABC):
     @abstractmethod
     def report(self, event: str, **detail: Any) -> None:
         """Write an event to the node's log. The simulator writes it to the trace."""
+
+    def on_internal_error(self, component: str, error: Exception) -> None:
+        """Log an unexpected exception that the node can survive (``internal_errors.py``).
+
+        Only the server does so. Other environments raise the exception, so that a test fails.
+        """
+        raise error
 
     @abstractmethod
     def leave(self, reason: str) -> None:

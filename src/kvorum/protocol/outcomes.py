@@ -14,7 +14,14 @@ create an unlimited number of metrics.
 from typing import Final
 
 from kvorum.counters import OperationCounts
-from kvorum.errors import BAD_CONTEXT, CONFLICT, NOT_ALLOWED, THROTTLED, without_assurance
+from kvorum.errors import (
+    BAD_CONTEXT,
+    CONFLICT,
+    INTERNAL_ERROR,
+    NOT_ALLOWED,
+    THROTTLED,
+    without_assurance,
+)
 from kvorum.model.binary import u32
 from kvorum.model.key_hashing import TABLE_ID_BYTES
 from kvorum.model.keyspace import SPACE_LOG
@@ -58,13 +65,14 @@ def allowing_for_write(frame: bytes) -> bytes:
     A refusal is converted to an unknown outcome. An unknown outcome loses its error code, because
     the code would tell the client that it can safely send the write as a new one. A conflict is
     returned unchanged, because the Raft leader makes the same decision for all attempts at one put.
+    An internal error keeps its code, which tells the client not to send the write again.
     """
     kind, code = frame[LENGTH_BYTES], frame[LENGTH_BYTES + CODE_OFFSET]
     if kind not in (REFUSED, UNKNOWN) or code == CONFLICT:
         return frame
     text = frame[LENGTH_BYTES + FAILURE_HEAD_BYTES :].partition(b"\0")[0].decode("utf-8", "replace")
     number = u32(frame, LENGTH_BYTES + REQUEST_NUMBER_OFFSET)
-    return unknown_frame(number, without_assurance(text))
+    return unknown_frame(number, without_assurance(text), code if code == INTERNAL_ERROR else 0)
 
 
 def refuse(

@@ -89,3 +89,6 @@ class RequestHandler(NamedTuple):
     is_counted: bool = False
     # Whether the request changes the cluster. If so, the user who sent it is logged.
     is_change: bool = False
+    # Whether the request can write although ``is_change`` is not set. The outcome of either kind of
+    # request is unknown if its handler raises an unexpected exception.
+    may_write: bool = False

@@ -47,9 +47,9 @@ class NodeRequest(HttpExchange):
         """Respond with the error in ``frame``.
 
         The node normally answers a control message with another control message. It sends a data
-        frame only to report that the request exceeded a limit.
+        frame only to report that the request exceeded a limit, or that its outcome is unknown.
         """
-        self.finish(answer_failure(frame, "", ""))
+        self.finish(answer_failure(frame, "outcome_unknown", ""))
 
     @override
     def on_message(self, message: Control) -> None:

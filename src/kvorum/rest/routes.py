@@ -62,7 +62,7 @@ from kvorum.wire.client_frames import SIBLING_COUNT_MAX
 Make = Callable[[RequestHead], HttpExchange]
 _COMMON_CODES: Final = (
     "malformed", "bad_header", "request_timeout", "uri_too_long", "misdirected", "head_too_large",
-    "expectation_failed", "unsupported", "overloaded", "stopping",
+    "expectation_failed", "unsupported", "overloaded", "stopping", "internal_error",
 )  # fmt: skip
 
 

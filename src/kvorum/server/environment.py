@@ -5,6 +5,7 @@ import contextlib
 import os
 import random
 import time
+import traceback
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -21,6 +22,7 @@ from kvorum.operating_system import free_disk_bytes, resident_memory_bytes
 from kvorum.overrides import override
 from kvorum.protocol.environment import Environment
 from kvorum.server.audit_log import AUDITED, CHANGE, AuditFile
+from kvorum.server.logging_setup import log_traceback
 from kvorum.server.member_names import MemberNames
 
 WARNINGS: Final = (
@@ -28,13 +30,16 @@ WARNINGS: Final = (
     "key_mismatch", "bad_frames", "unexpected_input", "log_refused", "store_failed",
     "engine_full", "client_cut_off", "quarantined", "connect_refused", "node_stopping_itself",
     "member_dead", "topology_refused", "login_refused", "not_allowed", "changes_forgotten",
-    "dynamodb_backfill_delayed",
+    "dynamodb_backfill_delayed", "internal_error",
 )  # fmt: skip
 # At most this many events with the same name are logged per second. Further events are only
 # counted, and the count is logged with a later event.
 REPORTS_PER_SECOND: Final = 10
 EVENTS_KEPT: Final = 500
 RANDOM_BYTES: Final = 1024  # Number of random bytes to fetch from the kernel at a time.
+# If this environment variable names a file, the tracebacks of internal errors are appended to it.
+# kvorum's tests check that file, because they might not notice an error that a node survives.
+ERROR_FILE_VARIABLE: Final = "KVORUM_TEST_ERROR_FILE"
 
 
 class Event(NamedTuple):
@@ -72,6 +77,8 @@ class ServerEnvironment(Environment):
         # For each event name: the second in which the event last occurred, and how often it
         # occurred in that second.
         self._reported: dict[str, tuple[int, int]] = {}
+        # The internal errors whose traceback has been logged, by type and call stack.
+        self._logged_errors: set[tuple[str, ...]] = set()
         # Runs a callback in an event loop iteration. Set by ``NodeDriver``.
         self.call_turn: Callable[[Callable[[], None]], None]
         self.read_clocks()
@@ -140,6 +147,19 @@ class ServerEnvironment(Environment):
             self._log.warning(event, **fields)
         else:
             self._log.info(event, **fields)
+
+    @override
+    def on_internal_error(self, component: str, error: Exception) -> None:
+        self.report("internal_error", component=component, error=repr(error))
+        stack = traceback.walk_tb(error.__traceback__)
+        lines = [f"{frame.f_code.co_filename}:{line}" for frame, line in stack]
+        origin = (type(error).__name__, *lines)
+        if origin not in self._logged_errors:
+            self._logged_errors.add(origin)
+            log_traceback(error)
+        if path := os.environ.get(ERROR_FILE_VARIABLE):
+            with open(path, "a", encoding="utf-8") as file:
+                traceback.print_exception(error, file=file)
 
     @override
     def leave(self, reason: str) -> None:

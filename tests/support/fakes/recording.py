@@ -178,8 +178,15 @@ class RecordingEnvironment(Environment):
         self.dropped: list[int] = []
         self.reported: list[tuple[str, dict[str, Any]]] = []
         self.stopped: list[str] = []
+        # Internal errors are raised, unless a test sets this to a list that collects them.
+        self.internal_errors: list[Exception] | None = None
         self._me = me
         self._draws = draws
+
+    def on_internal_error(self, component: str, error: Exception) -> None:
+        if self.internal_errors is None:
+            raise error
+        self.internal_errors.append(error)
 
     def draw(self, size: int) -> bytes:
         """Return bytes that are unique across calls and members."""

@@ -13,6 +13,8 @@ from typing import Final, NoReturn
 import pytest
 import structlog
 
+import kvorum
+from kvorum.features.list_keys import KeyListing
 from kvorum.protocol.anti_entropy.sessions import AntiEntropy
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.hints.handoff import Handoff
@@ -67,6 +69,11 @@ def fail_on_two_keys() -> None:
     Node.on_client = on_client
 
 
+def fail_in_key_listings() -> None:
+    """Raise an unexpected exception in the background task that lists keys."""
+    KeyListing._read_chunk = lambda *_: 1 / 0
+
+
 def replay_wal_forever() -> None:
     """Make the replay of the write-ahead log never finish, to imitate a very long recovery."""
 
@@ -100,11 +107,14 @@ BREAKS: dict[str, Callable[[], None]] = {
         never_syncs_its_log,
         ignore_acks,
         fail_on_two_keys,
+        fail_in_key_listings,
         replay_wal_forever,
         poll_certificate_often,
         use_small_shards,
     )
 }
+# These defects patch modules of the compiled build, so their nodes must run as pure Python.
+PURE_ONLY: Final = {"never_syncs_its_log", "ignore_acks", "fail_on_two_keys", "replay_wal_forever"}
 
 
 def break_nodes(monkeypatch: pytest.MonkeyPatch, folder: Path, *names: str) -> None:
@@ -112,7 +122,8 @@ def break_nodes(monkeypatch: pytest.MonkeyPatch, folder: Path, *names: str) -> N
     assert set(names) <= set(BREAKS)
     hook = folder / "sitecustomize.py"
     hook.write_text("from tests.support.processes.broken_node import begin\n\nbegin()\n")
-    monkeypatch.setenv("PYTHONPATH", os.pathsep.join(map(str, (folder, ROOT, ROOT / "src"))))
+    build = ROOT / "src" if PURE_ONLY & set(names) else Path(kvorum.__file__).parents[1]
+    monkeypatch.setenv("PYTHONPATH", os.pathsep.join(map(str, (folder, ROOT, build))))
     monkeypatch.setenv(NAMES, " ".join(names))
 
 

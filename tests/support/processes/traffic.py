@@ -129,7 +129,8 @@ class Native(Program):
         environment = {
             name: text for name, text in os.environ.items() if not name.startswith("KVORUM_")
         }
-        environment["PYTHONPATH"] = str(source or ROOT / "src")
+        if source is not None:
+            environment["PYTHONPATH"] = str(source)
         command = [sys.executable, "-m", __name__, addresses, name]
         super().__init__(command, folder / f"{name}.told", environment)
 

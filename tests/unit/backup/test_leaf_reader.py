@@ -69,7 +69,7 @@ def test_leaf_is_read_again_if_a_request_fails_in_its_middle(
     def refuse_some(self: BackupReader, client: Any, query: CopyQuery, *page: Any) -> None:
         if len(query.start) > SORT_KEY_OFFSET and len(refused) < 4:
             refused.append(query)
-            client.refuse(query.request, Overloaded("busy"))
+            client.refuse(Overloaded("busy"))
         else:
             send_page(self, client, query, *page)
 

@@ -40,7 +40,7 @@ def filled(count: int = 3, keys: list[bytes] = KEYS) -> Cluster:
 def read(cluster: Cluster, request: RecordPageQuery, wait_us: int = 100_000) -> RecordPageAnswer:
     cluster[1].question(request)
     cluster.advance(wait_us)
-    assert cluster[1].node.feature(RecordPages).open == 0
+    assert len(cluster[1].node.feature(RecordPages).requests) == 0
     return cluster[1].client.message(RecordPageAnswer)
 
 
@@ -196,4 +196,4 @@ def test_concurrent_pages_are_limited() -> None:
     assert harness.answer_to(query(), ControlRefused).code == OVERLOADED
     harness.advance(1_000_000)
     assert len(harness.client.take()) == PAGES_MAX
-    assert harness.node.feature(RecordPages).open == 0
+    assert len(harness.node.feature(RecordPages).requests) == 0

@@ -40,7 +40,7 @@ def get(harness: OneNode, r: int = 2) -> None:
 
 def finished_trace(harness: OneNode) -> TraceAnswer:
     trace = harness.client.message(TraceAnswer)
-    assert harness.node.feature(Tracer).open == {}
+    assert len(harness.node.feature(Tracer).requests) == 0
     return trace
 
 
@@ -237,7 +237,7 @@ def test_concurrent_traces_are_limited() -> None:
     assert refused.code == OVERLOADED
     harness.advance(DEADLINE + 10_000)
     harness.advance(LATE_REPLICA_TIMEOUT_US + 1_000)
-    assert harness.node.feature(Tracer).open == {}
+    assert len(harness.node.feature(Tracer).requests) == 0
     assert len(harness.client.take()) == TRACES_MAX
 
 
@@ -255,7 +255,7 @@ def test_invalid_trace_query_is_rejected(query: TraceQuery, text: str) -> None:
     refused = harness.answer_to(query, ControlRefused)
     assert refused.code == BAD_REQUEST
     assert text in refused.text
-    assert harness.node.feature(Tracer).open == {}
+    assert len(harness.node.feature(Tracer).requests) == 0
 
 
 def test_traced_get_still_warns_that_a_lagging_replica_may_miss_writes() -> None:

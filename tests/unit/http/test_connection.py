@@ -3,7 +3,6 @@
 from typing import NoReturn
 
 import pytest
-from structlog.testing import capture_logs
 
 from kvorum.config import NodeConfig
 from kvorum.http.connection import LARGE_READ_BYTES, QUEUED_REQUESTS_MAX
@@ -384,12 +383,12 @@ def test_unexpected_exception_closes_only_its_connection() -> None:
         raise RuntimeError("found by a test")
 
     http.api.exchange = broken
-    with capture_logs() as logged:
-        client.send(request("GET", "/"))
+    logged = http.one.env.internal_errors = []
+    client.send(request("GET", "/"))
     del http.api.exchange
     assert client.transport.closed
     assert "unexpected_input" in http.one.env.events
-    assert [repr(line["exc_info"]) for line in logged] == ["RuntimeError('found by a test')"]
+    assert [repr(error) for error in logged] == ["RuntimeError('found by a test')"]
     assert other.ask("GET", "/").status == 200
 
 
@@ -413,11 +412,11 @@ def test_unexpected_response_from_node_closes_only_its_connection(
     http = HttpNode()
     client, other = http.client(), http.client()
     assert client.connection.number_request(IdleExchange(client.connection)) == 1
-    with capture_logs() as logged:
-        client.connection.send(response)
-        http.turns.end()
+    logged = http.one.env.internal_errors = []
+    client.connection.send(response)
+    http.turns.end()
     assert client.transport.closed
-    assert message in repr(logged[0]["exc_info"])
+    assert message in repr(logged[0])
     assert other.ask("GET", "/").status == 200
 
 

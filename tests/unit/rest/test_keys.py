@@ -574,6 +574,7 @@ def test_compression_failure_closes_only_its_connection(
 ) -> None:
     http = client.http
     put(client, b"x" * 100_000, Content_Type="text/plain")
+    http.one.env.internal_errors = []
     monkeypatch.setattr(gzip, "compress", lambda *_, **__: 1 // 0)
     client.send(f"GET {KEY} HTTP/1.1\r\nHost: localhost\r\nAccept-Encoding: gzip\r\n\r\n".encode())
     assert http.api._threads is not None

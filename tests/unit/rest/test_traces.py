@@ -28,7 +28,7 @@ def test_traced_request_returns_normal_response_with_trace_header(
     assert reply.status == {"GET": 200, "HEAD": 200}.get(method, 204)
     assert reply.body == (b"book" if method == "GET" else b"")
     assert reply.headers["x-kvorum-context"]
-    assert client.http.one.node.feature(Tracer).open == {}
+    assert len(client.http.one.node.feature(Tracer).requests) == 0
     untraced = client.ask("GET", KEY, X_Kvorum_Trace="0")
     assert "x-kvorum-trace" not in untraced.headers
 
@@ -56,7 +56,7 @@ def test_concurrent_traces_are_limited_and_released_after_disconnect() -> None:
     one.accepts(2)
     one.accepts(3)
     one.advance(LATE_REPLICA_TIMEOUT_US)
-    assert one.node.feature(Tracer).open == {}
+    assert len(one.node.feature(Tracer).requests) == 0
 
 
 def test_put_refused_for_too_many_traces_does_not_leak_its_put_id() -> None:

@@ -42,6 +42,7 @@ from kvorum.client.ops.requests import (
 )
 from kvorum.errors import (
     CONFLICT,
+    INTERNAL_ERROR,
     NOT_OWNER,
     OUT_OF_TIME,
     OVERLOADED,
@@ -415,7 +416,11 @@ class ClientSession(PendingRequests):
         is_late = request.connection is not connection or request.number != number
         if kind in (REFUSED, UNKNOWN) or isinstance(message, ControlRefused):
             del connection.in_flight[number]
-            if not is_late or request.is_only_with(connection):
+            code = message.code if isinstance(message, ControlRefused) else failure_code(payload)
+            if code == INTERNAL_ERROR:
+                request.in_doubt |= is_late  # Another node may still apply the request.
+                self._on_internal_error(request, payload, message)
+            elif not is_late or request.is_only_with(connection):
                 self._on_failure(request, connection, payload, message)
             elif isinstance(message, ControlRefused):
                 self._on_late_refusal(request, message)
@@ -433,6 +438,16 @@ class ClientSession(PendingRequests):
             # A topology update may cause this connection to be closed.
             self.updates.learn_from(message)
         request.finish(result)
+
+    def _on_internal_error(
+        self, request: Request[Any], payload: bytes, message: ClientAnswer | None
+    ) -> None:
+        """Fail a request without sending it again, because the other nodes have the same bug."""
+        text = message.text if isinstance(message, ControlRefused) else decode_failure(payload)[1]
+        if payload[0] == UNKNOWN:
+            self.fail_request(request, OutcomeUnknown(text, request.put_id))
+        else:
+            self.fail_request(request, error_of(INTERNAL_ERROR, text))
 
     def _on_late_refusal(self, request: Request[Any], refused: ControlRefused) -> None:
         """Record a refusal that arrived after the request was also sent to another node.

@@ -37,6 +37,7 @@ from kvorum.model.records.stored_record import record_offset
 from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel, begin_request, refused
+from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.client_frames import (
     DEFAULT,
@@ -95,7 +96,6 @@ class _FeedRequest:
     __slots__ = (
         "awaited",
         "changes",
-        "client",
         "deadline",
         "details",
         "has_asked_leader",
@@ -103,12 +103,13 @@ class _FeedRequest:
         "position",
         "queried_at",
         "query",
+        "request",
         "unread",
         "verifying_partition",
     )  # fmt: skip
 
-    def __init__(self, client: ClientChannel, query: ChangesQuery, deadline: int) -> None:
-        self.client = client
+    def __init__(self, request: OpenRequest, query: ChangesQuery, deadline: int) -> None:
+        self.request = request
         self.query = query
         self.position = query.position
         self.deadline = deadline
@@ -161,11 +162,12 @@ class _PositionCheck(ClientChannel):
 class ChangeFeeds:
     """Serves the change feed requests that one node in the primary region receives."""
 
-    __slots__ = ("_core", "_groups", "_is_polling", "_last_number", "_waiters")
+    __slots__ = ("_core", "_groups", "_is_polling", "_last_number", "_waiters", "requests")
 
     def __init__(self, core: Core, groups: RaftGroups) -> None:
         self._core = core
         self._groups = groups
+        self.requests = OpenRequests(core, "a change feed")
         # The waiting requests, by a request number that this node assigns.
         self._waiters: dict[int, _FeedRequest] = {}
         self._last_number = 0
@@ -190,8 +192,9 @@ class ChangeFeeds:
             query.position = query.position * partitions
         deadline = core.env.now + min(query.wait_ms * 1000, WAIT_MAX_US)
         self._last_number += 1
-        self._waiters[self._last_number] = waiter = _FeedRequest(client, query, deadline)
-        self._query_owners(self._last_number, waiter)
+        with self.requests.admit(client, query.request) as request:
+            self._waiters[self._last_number] = waiter = _FeedRequest(request, query, deadline)
+            self._query_owners(self._last_number, waiter)
         if not self._is_polling:
             self._is_polling = True
             core.timers.at(core.env.now + POLL_INTERVAL_US, self._poll)
@@ -238,7 +241,8 @@ class ChangeFeeds:
         waiter = self._waiters.get(response.request)
         if waiter is not None and member in waiter.awaited:
             del waiter.awaited[member]
-            self._merge_response(response.request, waiter, member, response)
+            with waiter.request:
+                self._merge_response(response.request, waiter, member, response)
 
     def _merge_response(
         self, number: int, waiter: _FeedRequest, member: int, response: ChangesAnswer
@@ -281,11 +285,12 @@ class ChangeFeeds:
         if waiter is None:
             return
         waiter.verifying_partition = NO_ANSWER
-        if not is_known:
-            error_response = BadRequest(f"{OTHER_HISTORY}. {RESTART_ADVICE}")
-            self._finish(number, refused(waiter.query.request, error_response))
-        elif not waiter.awaited:
-            self._respond_if_ready(number, waiter)
+        with waiter.request:
+            if not is_known:
+                error_response = BadRequest(f"{OTHER_HISTORY}. {RESTART_ADVICE}")
+                self._finish(number, refused(waiter.query.request, error_response))
+            elif not waiter.awaited:
+                self._respond_if_ready(number, waiter)
 
     def _respond_if_ready(self, number: int, waiter: _FeedRequest) -> None:
         """Respond to the consumer if there are changes or an error, or if the wait has ended."""
@@ -321,21 +326,21 @@ class ChangeFeeds:
             self._finish(number, encode(response))
 
     def _finish(self, number: int, frame: bytes) -> None:
-        waiter = self._waiters.pop(number)
-        if not waiter.client.closed:
-            waiter.client.send(frame)
+        self._waiters.pop(number).request.respond(frame)
 
     def _poll(self) -> None:
         """Query the owners again for every waiting request."""
         now = self._core.env.now
         for number, waiter in list(self._waiters.items()):
-            if waiter.client.closed:
-                del self._waiters[number]
-            elif not waiter.awaited:
-                self._query_owners(number, waiter)
-            elif now - waiter.queried_at >= OWNER_TIMEOUT_US:
-                waiter.awaited = {}
-                self._respond_if_ready(number, waiter)
+            with waiter.request:
+                if not waiter.request.is_awaited:
+                    waiter.request.abandon()
+                    self._waiters.pop(number, None)
+                elif not waiter.awaited:
+                    self._query_owners(number, waiter)
+                elif now - waiter.queried_at >= OWNER_TIMEOUT_US:
+                    waiter.awaited = {}
+                    self._respond_if_ready(number, waiter)
         self._is_polling = bool(self._waiters)
         if self._is_polling:
             self._core.timers.at(now + POLL_INTERVAL_US, self._poll)

@@ -15,6 +15,7 @@ from kvorum.features.atomic.change_feed import OWNER_TIMEOUT_US, WAIT_MAX_US, WA
 from kvorum.features.atomic.raft.primary_region import PrimaryRegion
 from kvorum.overrides import override
 from kvorum.protocol.environment import ClientChannel, Environment, refused
+from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
 from kvorum.protocol.timers import Timers
 from kvorum.wire.codec import decode_answer, encode
 from kvorum.wire.framing import LENGTH_BYTES
@@ -43,10 +44,10 @@ class RemoteConsumer(ClientChannel):
 class _RelayedRequest:
     """A consumer's request that is being relayed to the primary region."""
 
-    __slots__ = ("client", "deadline", "query", "started_at", "target")
+    __slots__ = ("deadline", "query", "request", "started_at", "target")
 
-    def __init__(self, client: ClientChannel, query: ChangesQuery, now: int) -> None:
-        self.client = client
+    def __init__(self, request: OpenRequest, query: ChangesQuery, now: int) -> None:
+        self.request = request
         self.query = query
         self.started_at = now
         self.deadline = now + min(query.wait_ms * 1000, WAIT_MAX_US)
@@ -56,9 +57,24 @@ class _RelayedRequest:
 class ChangeFeedRelay:
     """The change feed requests that this node has relayed and that have no response yet."""
 
-    __slots__ = ("_env", "_is_timer_set", "_last_number", "_primary_region", "_requests", "_timers")
+    __slots__ = (
+        "_env",
+        "_is_timer_set",
+        "_last_number",
+        "_open",
+        "_primary_region",
+        "_requests",
+        "_timers",
+    )
 
-    def __init__(self, env: Environment, timers: Timers, primary_region: PrimaryRegion) -> None:
+    def __init__(
+        self,
+        env: Environment,
+        timers: Timers,
+        primary_region: PrimaryRegion,
+        open_requests: OpenRequests,
+    ) -> None:
+        self._open = open_requests
         self._env = env
         self._timers = timers
         self._primary_region = primary_region
@@ -77,23 +93,25 @@ class ChangeFeedRelay:
         # Relayed requests get negative numbers, so that they cannot collide with the positive
         # request numbers that ``ChangeFeeds`` assigns.
         self._last_number -= 1
-        self._requests[self._last_number] = _RelayedRequest(client, query, self._env.now)
+        request = self._open.admit(client, query.request)
+        self._requests[self._last_number] = _RelayedRequest(request, query, self._env.now)
         self._check_requests()
 
     def _check_requests(self) -> None:
         """Send each request that no reachable node has received yet, and fail overdue requests."""
         env = self._env
         for number, relayed in list(self._requests.items()):
-            if relayed.client.closed:
-                del self._requests[number]
-            elif relayed.target not in self._primary_region.reachable_members():
-                self._send_to_primary_region(number, relayed)
-            elif env.now >= relayed.deadline + OWNER_TIMEOUT_US:
-                error = QuorumNotMet(
-                    "the change feed is unavailable, because the primary region "
-                    f"{self._primary_region.name} did not respond in time; try again later"
-                )
-                self._finish(number, refused(relayed.query.request, error))
+            with relayed.request:
+                if not relayed.request.is_awaited:
+                    self._requests.pop(number).request.abandon()
+                elif relayed.target not in self._primary_region.reachable_members():
+                    self._send_to_primary_region(number, relayed)
+                elif env.now >= relayed.deadline + OWNER_TIMEOUT_US:
+                    error = QuorumNotMet(
+                        "the change feed is unavailable, because the primary region "
+                        f"{self._primary_region.name} did not respond in time; try again later"
+                    )
+                    self._finish(number, refused(relayed.query.request, error))
         if self._requests and not self._is_timer_set:
             self._is_timer_set = True
             self._timers.at(env.now + CHECK_INTERVAL_US, self._on_timer)
@@ -132,9 +150,7 @@ class ChangeFeedRelay:
             self._finish(refusal.request, encode(forwarded))
 
     def _finish(self, number: int, frame: bytes) -> None:
-        relayed = self._requests.pop(number)
-        if not relayed.client.closed:
-            relayed.client.send(frame)
+        self._requests.pop(number).request.respond(frame)
 
     def stop(self) -> None:
         """Refuse all waiting requests, because the node is stopping."""

@@ -43,7 +43,9 @@ class AtomicTables(Feature):
         self.groups = self.requests.groups
         self.feeds = self.requests.feeds
         self.occupancy = OccupancyQueries(core, self.groups)
-        self.relay = ChangeFeedRelay(core.env, core.timers, self.groups.primary_region)
+        self.relay = ChangeFeedRelay(
+            core.env, core.timers, self.groups.primary_region, self.feeds.requests
+        )
         if not (self.groups.primary_region.is_here or self.groups.primary_region.is_moving_here):
             # Only the primary region keeps Raft logs. Drop any logs that are left over because the
             # node crashed just after its region stopped being the primary.

@@ -17,11 +17,20 @@ from typing import Final
 
 from librt.strings import BytesWriter
 
-from kvorum.errors import BAD_REQUEST, CONFLICT, NOT_OWNER, OUT_OF_TIME, OVERLOADED, QUORUM_NOT_MET
+from kvorum.errors import (
+    BAD_REQUEST,
+    CONFLICT,
+    INTERNAL_ERROR,
+    NOT_OWNER,
+    OUT_OF_TIME,
+    OVERLOADED,
+    QUORUM_NOT_MET,
+)
 from kvorum.features.atomic.change_feed import ChangeFeeds
 from kvorum.features.atomic.dynamodb_storage import dynamodb_storage_refusal
 from kvorum.features.atomic.leader_scan import scan_on_leader, scan_routing_key
 from kvorum.features.atomic.mutations import (
+    Function,
     call,
     check_condition,
     context_of,
@@ -68,6 +77,7 @@ from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel, begin_request, record_latency
 from kvorum.protocol.feature import TableKind
+from kvorum.protocol.internal_errors import contain
 from kvorum.protocol.outcomes import allowing_for_write, count_response, refuse
 from kvorum.protocol.replicas.version_writer import NotWritten
 from kvorum.protocol.requests.validation import (
@@ -376,12 +386,7 @@ class AtomicRequests(TableKind):
         request.refusal = ""
         try:
             if request.payload[0] == GET and frame_flags(request.payload) & LEADER_SCAN:
-                try:
-                    request.record = scan_on_leader(self._core, leader, request.payload)
-                except EngineFailed as error:
-                    raise NotWritten(
-                        OVERLOADED, str(error) or "the storage engine is unavailable"
-                    ) from None
+                request.record = self._scan(request, leader)
                 leader.wait_for_commit(request, False)
                 return
             record = self._newest_record(request.key, leader, put)
@@ -407,6 +412,33 @@ class AtomicRequests(TableKind):
                 leader.wait_for_commit(request, put.again & AGAIN != 0)
             else:
                 self._fail(request, refusal.code, refusal.text)
+
+    def _scan(self, request: AtomicRequest, leader: RaftLeader) -> bytes:
+        """Return the result of a scan. Raises ``NotWritten``."""
+        try:
+            return scan_on_leader(self._core, leader, request.payload)
+        except NotWritten:
+            raise
+        except EngineFailed as error:
+            raise NotWritten(
+                OVERLOADED, str(error) or "the storage engine is unavailable"
+            ) from None
+        except Exception as error:
+            raise NotWritten(INTERNAL_ERROR, contain(self._core, "a scan", error)) from None
+
+    def _call(
+        self, function: Function, put: PutRequest, record: bytes, dot: bytes, index: int
+    ) -> tuple[bytes, bytes]:
+        """Run a put's function, such as a DynamoDB update expression. Raises ``NotWritten``.
+
+        The function only computes a value, so an exception cannot have changed Raft's state.
+        """
+        try:
+            return call(function, put, record, dot, index)
+        except NotWritten:
+            raise
+        except Exception as error:
+            raise NotWritten(INTERNAL_ERROR, contain(self._core, "an update", error)) from None
 
     def _newest_record(
         self, key: bytes, leader: RaftLeader, put: PutRequest | None = None
@@ -553,7 +585,7 @@ class AtomicRequests(TableKind):
         )
         function = function_of(put)
         if function is not None:
-            value, request.record = call(function, put, record, dot, index)
+            value, request.record = self._call(function, put, record, dot, index)
             request.may_be_written = True
             written = lww_record(value)
             self._append(leader, request.key, put.partition_key, written, put.put_id, 0, record)

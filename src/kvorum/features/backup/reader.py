@@ -22,6 +22,7 @@ from kvorum.protocol.background_scheduler import RECORD_READ, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature, MessageHandler
+from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
 from kvorum.protocol.replicas.scanner import ROWS_MAX, Scanner
 from kvorum.protocol.request_handlers import RequestHandler
 from kvorum.storage.engine import EngineFailed
@@ -45,12 +46,13 @@ RECORD_COPIED: Final = 2
 class BackupReader(Task, Feature):
     """Responds to the queries of clients that take a backup."""
 
-    __slots__ = ("_allowance", "_core", "_last", "_pages")
+    __slots__ = ("_allowance", "_core", "_last", "_pages", "requests")
 
     def __init__(self, core: Core) -> None:
         self._core = core
+        self.requests = OpenRequests(core, "a backup")
         # One ``_read`` generator for each page of records that is being read for a backup.
-        self._pages: deque[Iterator[int]] = deque()
+        self._pages: deque[tuple[OpenRequest, Iterator[int]]] = deque()
         # How much work the current step may do, in units of the background budget (about one
         # microsecond each).
         self._allowance = 0
@@ -94,7 +96,8 @@ class BackupReader(Task, Feature):
                 f"this node is already serving its limit of {PAGES_MAX} concurrent backup "
                 "requests; retry later"
             )
-        self._pages.append(self._read(client, query))
+        request = self.requests.admit(client, query.request)
+        self._pages.append((request, self._read(request, query)))
         self._core.background.wake(self)
 
     def _hashes(self, query: HashesQuery) -> HashesAnswer:
@@ -117,14 +120,19 @@ class BackupReader(Task, Feature):
         cost = 0
         while self._pages and cost < allowance:
             self._allowance = allowance - cost
-            page = self._pages.popleft()
-            spent = next(page, 0)
-            if spent:
-                self._pages.append(page)
-                cost += spent
+            request, page = self._pages.popleft()
+            with request:
+                if spent := next(page, 0):
+                    self._pages.append((request, page))
+                    cost += spent
         return cost
 
-    def _read(self, client: ClientChannel, query: CopyQuery) -> Iterator[int]:
+    @override
+    def on_error(self, error: Exception) -> None:
+        self.requests.fail_all(error)
+        self._pages.clear()
+
+    def _read(self, request: OpenRequest, query: CopyQuery) -> Iterator[int]:
         """Read one page of records and send it to the client. Yields the cost of each chunk."""
         scanner = Scanner(self._core.store)
         rows: list[tuple[bytes, bytes]] = []
@@ -133,25 +141,26 @@ class BackupReader(Task, Feature):
             scanner.begin(max(leaf_start(first), query.start), leaf_start(end))
             while not scanner.done:
                 if len(rows) >= PAGE_ROWS_MAX or size >= PAGE_BYTES_MAX:
-                    self._send_page(client, query, rows, scanner.at)
+                    self._send_page(request, query, rows, scanner.at)
                     return
-                if client.closed:
+                if not request.is_awaited:
+                    request.abandon()
                     return
                 try:
                     chunk = scanner.read(min(self._allowance // RECORD_READ + 1, ROWS_MAX))
                 except EngineFailed as error:
                     problem = Overloaded(str(error) or "the storage engine has failed")
-                    client.refuse(query.request, problem)
+                    request.refuse(problem)
                     return
                 for key, copy in chunk:
                     rows.append((key, with_local_dot(copy, NO_LOCAL_DOT)))
                     size += len(key) + len(copy)
                 yield scanner.cost + len(chunk) * RECORD_COPIED
-        self._send_page(client, query, rows, b"")
+        self._send_page(request, query, rows, b"")
 
     def _send_page(
         self,
-        client: ClientChannel,
+        request: OpenRequest,
         query: CopyQuery,
         rows: list[tuple[bytes, bytes]],
         next_start: bytes,
@@ -162,6 +171,6 @@ class BackupReader(Task, Feature):
         for number in sorted({leaf >> shift for leaf in query.leaves}):
             if partitions.owned[number] < 0:
                 problem = Overloaded(f"this node does not serve partition {number} at the moment")
-                client.refuse(query.request, problem)
+                request.refuse(problem)
                 return
-        client.send(encode(CopyAnswer(query.request, rows, next_start)))
+        request.respond(encode(CopyAnswer(query.request, rows, next_start)))

@@ -27,8 +27,9 @@ from kvorum.model.users import AccessLevel
 from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_SENT, RUN_RECEIVED, Task
 from kvorum.protocol.core import Core
-from kvorum.protocol.environment import ClientChannel, begin_request
+from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature
+from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
 from kvorum.protocol.request_handlers import RequestHandler, RequiredRight, right_for_table
 from kvorum.protocol.requests.cross_region_write import replicate_to_regions
 from kvorum.protocol.requests.replica_set import ReplicaSet
@@ -53,11 +54,12 @@ def _table_admins(shared: SharedState, query: RestoreQuery) -> list[RequiredRigh
 class RunWriter(Task, Feature):
     """Responds to the ``RestoreQuery`` of a client that restores a backup."""
 
-    __slots__ = ("_core", "_open", "_queued")
+    __slots__ = ("_core", "_open", "_queued", "requests")
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self._queued: deque[tuple[ClientChannel, RestoreQuery]] = deque()
+        self.requests = OpenRequests(core, "a restore", in_flight=True)
+        self._queued: deque[tuple[OpenRequest, RestoreQuery]] = deque()
         self._open: deque[_RunReplication] = deque()  # In the order of their deadlines.
 
     @override
@@ -65,7 +67,6 @@ class RunWriter(Task, Feature):
         return {RestoreQuery: RequestHandler(self._on_query, _table_admins, is_counted=True)}
 
     def _on_query(self, client: ClientChannel, query: RestoreQuery) -> None:
-        begin_request(client)
         size = sum([len(key) + len(sort_key) + len(record) for key, sort_key, record in query.rows])
         if (
             not 0 < len(query.rows) <= RUN_ROWS_MAX
@@ -74,9 +75,9 @@ class RunWriter(Task, Feature):
             # The rights of the user could not be checked if the table is unknown.
             or self._core.registry.live(query.table_id) is None
         ):
-            _decline(client, query)
+            client.send(encode(RestoreAnswer(query.request, False)))
             return
-        self._queued.append((client, query))
+        self._queued.append((self.requests.admit(client, query.request), query))
         self._core.background.wake(self)
 
     @override
@@ -84,33 +85,42 @@ class RunWriter(Task, Feature):
         """Store the next run, and start its replication."""
         if not self._queued:
             return 0
-        return self._store(*self._queued.popleft())
+        request, query = self._queued.popleft()
+        with request:
+            return self._store(request, query)
+        return len(query.rows) * RECORD_PREPARED
 
-    def _store(self, client: ClientChannel, query: RestoreQuery) -> int:
+    @override
+    def on_error(self, error: Exception) -> None:
+        self.requests.fail_all(error)
+        self._queued.clear()
+
+    def _store(self, request: OpenRequest, query: RestoreQuery) -> int:
         """Store a run or decline it. Return the cost, including the work of the other owners."""
         core = self._core
         cost = len(query.rows) * RECORD_PREPARED
         table = core.registry.live(query.table_id)
-        rows = self._stored_records(query, table) if table and not client.closed else []
+        rows = self._stored_records(query, table) if table and request.is_awaited else []
         if table is None or not rows or (replicas := self._replicas(rows[0][0], table)) is None:
-            _decline(client, query)
+            _decline(request, query)
             return cost
         first = rows[0][0]
         generation = core.partitions.owned[core.ring.partition_of_engine_key(first)]
         operation = pack_run(rows, replicas.epoch, generation)
         body = operation[OP_HEADER_BYTES + len(first) :]
+        request.may_have_written = True
         core.replica.begin()
         # This also refuses a run that has duplicate keys, or keys of several partitions.
         if core.replica.on_run(body, replicas.epoch, generation) != OK:
-            _decline(client, query)
+            _decline(request, query)
             return cost
-        replication = _RunReplication(core, client, query.request, first, replicas, generation)
+        replication = _RunReplication(core, request, query.request, first, replicas, generation)
         self._open.append(replication)
+        core.schedule_sweep()
         replication.begin(operation, table.durability != Durability.NONE)
         if replicas.regions:
             for key, stored in rows:
                 replicate_to_regions(core, key, stored, generation, replicas.regions)
-        core.schedule_sweep()
         per_owner = len(rows) * RUN_RECEIVED + (len(body) >> BYTES_SHIFT)
         return cost + replicas.n * per_owner + len(replicas.regions) * len(rows) * RECORD_SENT
 
@@ -156,7 +166,7 @@ class RunWriter(Task, Feature):
     @override
     def on_sweep(self) -> bool:
         now = self._core.env.now
-        while self._open and (self._open[0].is_answered or self._open[0].deadline <= now):
+        while self._open and (not self._open[0].request.is_open or self._open[0].deadline <= now):
             self._open.popleft().respond(False)
         return bool(self._open)
 
@@ -171,8 +181,8 @@ class RunWriter(Task, Feature):
             _decline(*self._queued.popleft())
 
 
-def _decline(client: ClientChannel, query: RestoreQuery) -> None:
-    client.answer(encode(RestoreAnswer(query.request, False)))
+def _decline(request: OpenRequest, query: RestoreQuery) -> None:
+    request.respond(encode(RestoreAnswer(query.request, False)))
 
 
 class _RunReplication(ReplyHandler):
@@ -180,35 +190,33 @@ class _RunReplication(ReplyHandler):
 
     __slots__ = (
         "_awaited",
-        "_client",
         "_core",
         "_generation",
         "_key",
+        "_number",
         "_replicas",
-        "_request",
         "deadline",
-        "is_answered",
+        "request",
     )
 
     def __init__(
         self,
         core: Core,
-        client: ClientChannel,
-        request: int,
+        request: OpenRequest,
+        number: int,
         key: bytes,
         replicas: ReplicaSet,
         generation: int,
     ) -> None:
         super().__init__()
         self._core = core
-        self._client = client
-        self._request = request
+        self.request = request
+        self._number = number
         self._key = key
         self._replicas = replicas
         self._generation = generation
         self._awaited = replicas.owner_mask  # The owners that have not confirmed the run yet.
         self.deadline = core.env.now + core.requests.timeout_us
-        self.is_answered = False
 
     def begin(self, operation: bytes, wants_disk: bool) -> None:
         self.wants_disk = wants_disk
@@ -224,13 +232,14 @@ class _RunReplication(ReplyHandler):
 
     def respond(self, is_stored: bool) -> None:
         """Respond to the client, unless that has been done."""
-        if not self.is_answered:
-            self.is_answered = True
-            self._client.answer(encode(RestoreAnswer(self._request, is_stored)))
+        with self.request:
+            self.request.respond(encode(RestoreAnswer(self._number, is_stored)))
 
     def _confirm(self, bit: int) -> None:
         self._awaited &= ~bit
-        if not self._awaited:
+        if self._awaited:
+            return
+        with self.request:
             # The confirmations do not count if the partition has begun to move in the meantime, or
             # if this node's replica has turned out to be stale.
             core = self._core

@@ -19,6 +19,7 @@ from kvorum.model.tables import TableSettings
 from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import RECORD_READ, BackgroundScheduler, Task
 from kvorum.protocol.clock_monitor import PeerClocks
+from kvorum.protocol.internal_errors import contain
 from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.replicas.scanner import ROWS_MAX
 from kvorum.protocol.replicas.table_scanner import TableScanner
@@ -32,7 +33,8 @@ COMPARISON_COST: Final = 4 * RECORD_READ  # In units of background work.
 # Scans for expired values pause for this many times their duration, because a table in which values
 # expire all the time would otherwise be scanned without a break.
 EXPIRY_REST_FACTOR: Final = 4
-FAILURE_PAUSE_US: Final = 1_000_000  # Other owners serve for this long after the engine has failed.
+FAILURE_PAUSE_US: Final = 1_000_000  # Other owners serve for this long after a failure.
+COMPONENT: Final = "a consumer of follow()"  # The name of this feature in internal errors.
 
 
 class _Partition:
@@ -102,11 +104,18 @@ class Backlog(Task):
         self._rotation = 0  # Makes the partitions take turns in being offered first.
         self.asked_at = -1  # When a worker last asked this node, or -1 if none has.
         self._failed_until = 0
+        self.internal_error = ""  # The message of an internal error that no client has seen yet.
 
     # Writes.
 
     def note_record(self, key: bytes) -> None:
         """Note that a record of the followed table was written or removed."""
+        try:
+            self._note(key)
+        except Exception as error:
+            self.on_error(error)  # The write itself must not be interrupted.
+
+    def _note(self, key: bytes) -> None:
         number = self._shared.ring.partition_of_engine_key(key)
         partition = self._partitions.get(number) or self._partition(number)
         if key in partition.changed:
@@ -141,7 +150,7 @@ class Backlog(Task):
 
     @property
     def has_failed(self) -> bool:
-        """Whether the engine has failed so recently that another owner should be asked."""
+        """Whether a search has failed so recently that another owner should be asked."""
         return self._shared.env.now < self._failed_until
 
     def report(self, numbers: list[int], limit: int) -> LocalCandidates:
@@ -272,6 +281,13 @@ class Backlog(Task):
                 self._wanted[number] = None
                 return cost
         return 0
+
+    @override
+    def on_error(self, error: Exception) -> None:
+        """Discard all notes, because some may have been lost. Scans find the keys again."""
+        self.internal_error = contain(self._shared, COMPONENT, error)
+        self._failed_until = self._shared.env.now + FAILURE_PAUSE_US
+        self.forget(None)
 
     def _compare_written(self, partition: _Partition, most: int) -> int:
         keys = list(islice(partition.written, most))

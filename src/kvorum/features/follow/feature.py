@@ -5,7 +5,7 @@ from functools import partial
 from typing import Any, Final
 
 from kvorum.errors import BadRequest, Overloaded, QuorumNotMet, Refused, UnknownTable
-from kvorum.features.follow.backlog import Backlog
+from kvorum.features.follow.backlog import COMPONENT, Backlog
 from kvorum.features.follow.catalog import Catalog
 from kvorum.features.follow.survey import Surveys
 from kvorum.model.consumers import ConsumerId, consumer_name_error, consumer_of
@@ -16,6 +16,7 @@ from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel, begin_request, end_request
 from kvorum.protocol.feature import Feature, MessageHandler
+from kvorum.protocol.internal_errors import OpenRequest, OpenRequests, failure_frame
 from kvorum.protocol.replicas.partition_state import ANY_COMPLETE_REPLICA
 from kvorum.protocol.request_handlers import RequestHandler, RequiredRight, readers
 from kvorum.protocol.shared_state import SharedState
@@ -49,13 +50,16 @@ class Consumers(Feature):
         self.catalog = Catalog(core, core.tables)
         self._surveys = Surveys(core, self._serve)
         self._backlogs: dict[str, Backlog] = {}  # By the name of the table of receipts.
-        self._waiting = 0  # The number of requests that are waiting for surveys.
+        self.requests = OpenRequests(core, COMPONENT)  # The requests that are waiting for surveys.
+        self._has_update_failed = False
         self._update_backlogs()
 
     @override
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
         return {
-            ConsumerOpen: RequestHandler(self._on_open, _consumers, is_counted=True),
+            ConsumerOpen: RequestHandler(
+                self._on_open, _consumers, is_counted=True, may_write=True
+            ),
             ConsumerDrop: RequestHandler(self._on_drop, _consumers, is_change=True),
             ConsumerList: RequestHandler(self._on_list, _observers),
             CandidatesQuery: RequestHandler(self._on_candidates, _workers),
@@ -80,14 +84,32 @@ class Consumers(Feature):
         for backlog in self._backlogs.values():
             backlog.forget(partitions)
 
+    @override
+    def on_probe_interval(self) -> None:
+        if self._has_update_failed:
+            self._update_backlogs()
+
     def _update_backlogs(self) -> None:
-        """Keep a backlog for each consumer, and have the record store report its writes."""
+        """Adapt to changed tables. If that fails, serve no consumer until a retry succeeds."""
         core = self._core
+        # An exception in these two steps is not contained, because they determine what is stored.
         self.catalog.drop_orphans()
         for table in core.registry.internal_tables():
             owner = consumer_of(table.name)
             if owner is not None and table.name == owner.receipts_table:
                 core.requests.locator.place_like(table.id, owner.table_id)
+        try:
+            self._observe_tables()
+            self._has_update_failed = False
+        except Exception as error:
+            self.requests.fail_all(error)
+            self._has_update_failed = True
+            self._backlogs = {}  # A backlog that is not told of writes would miss changes.
+            core.records.observe({})
+
+    def _observe_tables(self) -> None:
+        """Keep a backlog for each consumer, and have the record store report its writes."""
+        core = self._core
         previous, self._backlogs = self._backlogs, {}
         observers: dict[bytes, list[Callable[[bytes], None]]] = {}
         for consumer in self.catalog.consumers():
@@ -135,6 +157,9 @@ class Consumers(Feature):
             self._on_open(client, request)
         except Refused as error:
             client.refuse(request.request, error)
+        except Exception as error:
+            text = self.requests.contain(error)
+            client.send(failure_frame(request.request, text, may_have_written=request.create))
 
     def _on_drop(self, client: ClientChannel, request: ConsumerDrop) -> None:
         if not self._core.tables.are_known:
@@ -172,18 +197,18 @@ class Consumers(Feature):
         if not request.with_backlog or not response.consumers:
             client.send(encode(response))
             return
-        self._admit(client)
+        admitted = self._admit(client, request.request)
         uncounted = {entry.receipts_table for entry in response.consumers}
 
         def on_counted(entry: ConsumerEntry, total: LocalCandidates) -> None:
             _fill_in(entry, total)
             uncounted.remove(entry.receipts_table)
             if not uncounted:
-                self._respond(client, response)
+                admitted.respond(encode(response))
 
         until = self._core.env.now + COUNT_WAIT_US
         for entry in response.consumers:
-            self._poll(client, entry.receipts_table, 0, until, partial(on_counted, entry))
+            self._poll(admitted, entry.receipts_table, 0, until, partial(on_counted, entry))
 
     def local_entries(self) -> list[ConsumerEntry]:
         """Describe every consumer, counting only the partitions whose first owner is this node.
@@ -210,7 +235,7 @@ class Consumers(Feature):
         if query.receipts_table not in self._backlogs:
             raise QuorumNotMet(f"this node has not heard of the consumer {consumer.name!r} yet")
         table = self._core.tables.live(consumer.table_id).name
-        self._admit(client)
+        admitted = self._admit(client, query.request)
 
         def respond(total: LocalCandidates) -> None:
             response = CandidatesAnswer(
@@ -222,24 +247,19 @@ class Consumers(Feature):
                 total.is_searching or total.is_full,
                 total.in_first_scan,
             )
-            self._respond(client, response)
+            admitted.respond(encode(response))
 
         until = self._core.env.now + min(query.wait_ms * 1000, WAIT_MAX_US)
-        self._poll(client, query.receipts_table, query.limit, until, respond)
+        self._poll(admitted, query.receipts_table, query.limit, until, respond)
 
-    def _admit(self, client: ClientChannel) -> None:
-        if self._waiting >= REQUESTS_MAX:
+    def _admit(self, client: ClientChannel, number: int) -> OpenRequest:
+        if len(self.requests) >= REQUESTS_MAX:
             raise Overloaded(f"this node already serves {REQUESTS_MAX} consumers; retry later")
-        self._waiting += 1
-
-    def _respond(self, client: ClientChannel, response: Message) -> None:
-        self._waiting -= 1
-        if not client.closed:
-            client.send(encode(response))
+        return self.requests.admit(client, number)
 
     def _poll(
         self,
-        client: ClientChannel,
+        request: OpenRequest,
         receipts_table: str,
         limit: int,
         until: int,
@@ -250,14 +270,21 @@ class Consumers(Feature):
         def on_total(total: LocalCandidates) -> None:
             now = self._core.env.now
             has_result = bool(total.candidates) if limit else not total.is_searching
-            if has_result or now >= until or client.closed or receipts_table not in self._backlogs:
+            backlog = self._backlogs.get(receipts_table)
+            if limit and backlog is not None and backlog.has_failed and backlog.internal_error:
+                # The other owners have the same bug, so the worker could otherwise wait forever.
+                request.fail(backlog.internal_error)
+                backlog.internal_error = ""
+                return
+            if has_result or now >= until or not request.is_awaited or backlog is None:
                 on_done(total)
                 return
             pause = SEARCH_INTERVAL_US if total.is_searching else POLL_INTERVAL_US
-            repeat = partial(self._poll, client, receipts_table, limit, until, on_done)
+            repeat = partial(self._poll, request, receipts_table, limit, until, on_done)
             self._core.timers.at(min(now + pause, until), repeat)
 
-        self._surveys.begin(receipts_table, limit, on_total)
+        with request:
+            self._surveys.begin(request, receipts_table, limit, on_total)
 
     def _serve(self, member: int, query: LocalCandidatesQuery) -> LocalCandidates:
         """Return this node's candidates in the requested partitions that it can serve."""
@@ -268,7 +295,11 @@ class Consumers(Feature):
         refused: list[int] = []
         for number in query.partitions:
             (served if self._can_serve(number, query.caught_up_only) else refused).append(number)
-        response = backlog.report(served, max(0, min(query.limit, CANDIDATES_MAX)))
+        try:
+            response = backlog.report(served, max(0, min(query.limit, CANDIDATES_MAX)))
+        except Exception as error:
+            backlog.on_error(error)
+            return LocalCandidates(query.request, query.partitions)
         response.request, response.refused = query.request, refused
         return response
 

@@ -10,6 +10,7 @@ from functools import partial
 from typing import Final
 
 from kvorum.protocol.environment import first_request_number
+from kvorum.protocol.internal_errors import OpenRequest
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages.consumers import LocalCandidates, LocalCandidatesQuery
 
@@ -21,15 +22,26 @@ SLOW_OWNER_PENALTY_US: Final = 5_000_000
 class _Survey:
     """One round of requests. ``total`` combines the responses so far."""
 
-    __slots__ = ("attempts", "limit", "on_done", "open", "receipts_table", "slow", "total")
+    __slots__ = (
+        "attempts",
+        "limit",
+        "on_done",
+        "open",
+        "receipts_table",
+        "request",
+        "slow",
+        "total",
+    )
 
     def __init__(
         self,
+        request: OpenRequest,
         receipts_table: str,
         limit: int,
         slow: list[int],
         on_done: Callable[[LocalCandidates], None],
     ) -> None:
+        self.request = request  # The client's request that waits for this survey.
         self.receipts_table = receipts_table
         self.limit = limit
         self.slow = slow  # The members that are asked last.
@@ -54,12 +66,16 @@ class Surveys:
         self._slow_until: dict[int, int] = {}  # By member.
 
     def begin(
-        self, receipts_table: str, limit: int, on_done: Callable[[LocalCandidates], None]
+        self,
+        request: OpenRequest,
+        receipts_table: str,
+        limit: int,
+        on_done: Callable[[LocalCandidates], None],
     ) -> None:
         """Survey all partitions. In the result, ``refused`` has those that no owner has served."""
         now = self._shared.env.now
         slow = [member for member, until in self._slow_until.items() if until > now]
-        survey = _Survey(receipts_table, limit, slow, on_done)
+        survey = _Survey(request, receipts_table, limit, slow, on_done)
         survey.open = 1
         self._ask(survey, list(range(self._shared.ring.partitions)))
         self._end_request(survey)
@@ -124,10 +140,11 @@ class Surveys:
         total.in_first_scan |= response.in_first_scan
         if response.idle_for >= 0 and not 0 <= total.idle_for < response.idle_for:
             total.idle_for = response.idle_for
-        if response.refused:
-            refused = set(response.refused)
-            self._ask(survey, [partition for partition in partitions if partition in refused])
-        self._end_request(survey)
+        with survey.request:
+            if response.refused:
+                refused = set(response.refused)
+                self._ask(survey, [partition for partition in partitions if partition in refused])
+            self._end_request(survey)
 
     def _end_request(self, survey: _Survey) -> None:
         survey.open -= 1

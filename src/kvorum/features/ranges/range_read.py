@@ -32,12 +32,11 @@ from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import (
     ClientChannel,
-    begin_request,
     count_duration,
     record_latency,
-    refused,
 )
 from kvorum.protocol.feature import Feature
+from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
 from kvorum.protocol.outcomes import count_refused_query
 from kvorum.protocol.replicas.partition_state import FIRST_GENERATION
 from kvorum.protocol.request_handlers import RequestHandler, readers
@@ -73,15 +72,15 @@ class RangePage:
     """A client's range query, and the rows that have been collected for its response."""
 
     __slots__ = (
-        "client", "end", "examined", "flags", "generation", "has_connected", "prefix", "query",
-        "ranges", "received_at", "rows", "size", "start",
+        "end", "examined", "flags", "generation", "has_connected", "prefix", "query",
+        "ranges", "received_at", "request", "rows", "size", "start",
     )  # fmt: skip
 
     def __init__(
-        self, ranges: "RangeReads", client: ClientChannel, query: RangeQuery, prefix: bytes
+        self, ranges: "RangeReads", request: OpenRequest, query: RangeQuery, prefix: bytes
     ) -> None:
         self.ranges = ranges
-        self.client = client
+        self.request = request
         self.query = query
         # The common prefix of the records' engine keys: everything except the sort key.
         self.prefix = prefix
@@ -211,7 +210,13 @@ class RangeChunkCoordinator(RestartableRead):
     ) -> None:
         query = page.query
         super().__init__(
-            core, page.client, query.request, table, page.start, query.partition_key, replicas
+            core,
+            page.request.client,
+            query.request,
+            table,
+            page.start,
+            query.partition_key,
+            replicas,
         )
         self.set_quorum(query.r, query.sloppy)
         self.generation = generation
@@ -279,13 +284,14 @@ class RangeChunkCoordinator(RestartableRead):
     @override
     def on_record(self, peer: int, generation: int, record: bytes) -> None:
         """Merge the records that differ between a peer and this node, and count the response."""
-        try:
-            answer = decode_chunk_response(record)
-            self._merge_rows(answer)
-        except (RangeChunkInvalid, RecordInvalid):
-            self.on_refusal(peer, MALFORMED, b"")
-            return
-        self._count(peer, answer)
+        with self.page.request:
+            try:
+                answer = decode_chunk_response(record)
+                self._merge_rows(answer)
+            except (RangeChunkInvalid, RecordInvalid):
+                self.on_refusal(peer, MALFORMED, b"")
+                return
+            self._count(peer, answer)
 
     @override
     def on_catching_up(self, peer: int, generation: int, record: bytes) -> None:
@@ -351,8 +357,9 @@ class RangeChunkCoordinator(RestartableRead):
     @override
     def deliver(self) -> None:
         record_latency(self.env, self.env.now - self.started_at)
-        self.page.add_chunk(self, self.response_flags(), self.responder_ids())
-        self.repair_replicas()
+        with self.page.request:
+            self.page.add_chunk(self, self.response_flags(), self.responder_ids())
+            self.repair_replicas()
 
     @override
     def refuse(self, why: str) -> None:
@@ -360,8 +367,9 @@ class RangeChunkCoordinator(RestartableRead):
         text = self.refusal_text(why)
         if not all(owner.link.ranges for owner in self.replicas.other_owners if owner.link.alive):
             text += "; some owners run an older version of kvorum that does not support range reads"
-        self.page.ranges.refuse(self.page, QuorumNotMet(text))
-        self.repair_replicas()
+        with self.page.request:
+            self.page.ranges.refuse(self.page, QuorumNotMet(text))
+            self.repair_replicas()
 
     @override
     def on_stale_generation(self, stale: bytes) -> None:
@@ -417,7 +425,7 @@ class RangeChunkCoordinator(RestartableRead):
 class RangeReads(Feature):
     """The node feature that serves range queries."""
 
-    __slots__ = ("_core", "_is_scheduled", "_read_at", "_waiting", "open")
+    __slots__ = ("_core", "_is_scheduled", "_read_at", "_waiting", "requests")
 
     def __init__(self, core: Core) -> None:
         self._core = core
@@ -426,7 +434,7 @@ class RangeReads(Feature):
         # The time of the event loop iteration in which the last chunk was started.
         self._read_at = -1
         self._is_scheduled = False
-        self.open = 0  # The number of pages that have not been sent yet.
+        self.requests = OpenRequests(core, "a range read", in_flight=True)
 
     @override
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
@@ -435,11 +443,11 @@ class RangeReads(Feature):
     @property
     @override
     def has_pending_requests(self) -> bool:
-        return self.open > 0
+        return bool(self.requests)
 
     @override
     def on_sweep(self) -> bool:
-        return self.open > 0
+        return bool(self.requests)
 
     def on_query(self, client: ClientChannel, query: RangeQuery) -> None:
         """Start reading a page. Raises ``Refused``."""
@@ -448,12 +456,11 @@ class RangeReads(Feature):
         except Refused:
             self._core.env.counters.range_pages_refused += 1
             raise
-        begin_request(client)
-        self.open += 1
         key = self._core.requests.locator.engine_key(query.table_id, query.partition_key, b"")
-        page = RangePage(self, client, query, key)
-        page.received_at = self._core.env.now
-        self.advance(page)
+        with self.requests.admit(client, query.request) as request:
+            page = RangePage(self, request, query, key)
+            page.received_at = self._core.env.now
+            self.advance(page)
         self._core.schedule_sweep()
 
     def _check(self, client: ClientChannel, query: RangeQuery) -> None:
@@ -479,7 +486,9 @@ class RangeReads(Feature):
 
     def advance(self, page: RangePage) -> None:
         """Send the page if it is complete, and otherwise schedule the read of its next chunk."""
-        if page.done or page.client.closed:
+        if not page.request.is_open:
+            return  # The request has failed with an internal error.
+        if page.done or not page.request.is_awaited:
             self._core.env.counters.range_pages += 1
             self._succeed(page)
             return
@@ -502,9 +511,13 @@ class RangeReads(Feature):
 
     def _read_next(self) -> None:
         """Read the next chunk of the page that has waited longest."""
-        core = self._core
         page = self._waiting.popleft()
-        self._read_at = core.env.now
+        self._read_at = self._core.env.now
+        with page.request:
+            self._read_chunk(page)
+
+    def _read_chunk(self, page: RangePage) -> None:
+        core = self._core
         requests = core.requests
         query = page.query
         try:
@@ -569,13 +582,9 @@ class RangeReads(Feature):
         else:
             count_refused_query(self._core, page.query)
             self._core.env.counters.range_pages_refused += 1
-            self._finish(page, refused(page.query.request, error))
+            page.request.refuse(error)
 
     def _succeed(self, page: RangePage) -> None:
         env = self._core.env
         count_duration(env.counters.tables[page.query.table_id].range, env.now - page.received_at)
-        self._finish(page, encode(page.response()))
-
-    def _finish(self, page: RangePage, frame: bytes) -> None:
-        self.open -= 1
-        page.client.answer(frame)
+        page.request.respond(encode(page.response()))

@@ -23,6 +23,7 @@ from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature
+from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
 from kvorum.protocol.request_handlers import RequestHandler, readers
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import Message
@@ -42,8 +43,8 @@ WATCHES_MAX: Final = 50_000
 class KeyWatch(NamedTuple):
     """A client's request to be notified when a key may have changed."""
 
-    client: ClientChannel
-    request: int
+    request: OpenRequest
+    number: int
     key: bytes
     mark: int | None
     until: int
@@ -52,10 +53,11 @@ class KeyWatch(NamedTuple):
 class KeyWatches(Feature):
     """The node feature that serves watches."""
 
-    __slots__ = ("_core", "_open", "_stopping")
+    __slots__ = ("_core", "_open", "_stopping", "requests")
 
     def __init__(self, core: Core) -> None:
         self._core = core
+        self.requests = OpenRequests(core, "a wait for a change")
         self._open: list[KeyWatch] = []
         self._stopping = False
 
@@ -79,7 +81,8 @@ class KeyWatches(Feature):
             )
         longest = NON_OWNER_WATCH_MAX_US if mark is None else WATCH_MAX_US
         until = core.env.now + min(query.wait_ms * 1000, longest)
-        self._open.append(KeyWatch(client, query.request, key, mark, until))
+        request = self.requests.admit(client, query.request)
+        self._open.append(KeyWatch(request, query.request, key, mark, until))
         if self._stopping:
             self.on_stop()
         elif len(self._open) == 1:
@@ -96,13 +99,12 @@ class KeyWatches(Feature):
         now = self._core.env.now
         waiting, self._open = self._open, []
         for watch in waiting:
-            mark = self._change_token(watch.key)
-            if watch.client.closed:
-                continue
-            if mark == watch.mark and now < watch.until:
-                self._open.append(watch)
-            else:
-                watch.client.send(encode(WaitAnswer(watch.request, mark)))
+            with watch.request as request:
+                mark = self._change_token(watch.key)
+                if request.is_awaited and mark == watch.mark and now < watch.until:
+                    self._open.append(watch)
+                else:
+                    request.respond(encode(WaitAnswer(watch.number, mark)))
         if self._open:
             self._core.timers.at(now + POLL_INTERVAL_US, self._poll)
 
@@ -112,4 +114,4 @@ class KeyWatches(Feature):
         self._stopping = True
         waiting, self._open = self._open, []
         for watch in waiting:
-            watch.client.refuse(watch.request, QuorumNotMet("this node is stopping"))
+            watch.request.refuse(QuorumNotMet("this node is stopping"))

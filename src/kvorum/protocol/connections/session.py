@@ -74,10 +74,6 @@ class SessionConnection(ClientChannel):
     def cut_off(self, reason: str) -> None:
         """Log that the other side has exceeded a limit, and close immediately."""
 
-    @abstractmethod
-    def peer_name(self) -> str:
-        """Return the other side's address, for logs."""
-
     def proven_name(self) -> str | None:
         """Return the member name in the other side's certificate.
 

@@ -23,7 +23,7 @@ from kvorum.overrides import override
 from kvorum.protocol.connections.inbound import InboundSession, InboundSessions
 from kvorum.protocol.connections.session import LARGE_FRAME as LARGE_FRAME
 from kvorum.protocol.connections.session import ConnectionSession, SessionConnection
-from kvorum.server.logging_setup import log_traceback
+from kvorum.protocol.internal_errors import contain
 from kvorum.wire.codec import MessageInvalid
 from kvorum.wire.framing import FrameInvalid
 
@@ -233,9 +233,9 @@ class Connection(SessionConnection):
         self.abort()
 
     def report_fault(self, error: Exception) -> None:
-        """Log an unexpected exception that was caused by this connection's input."""
+        """Log and count an unexpected exception that was caused by this connection's input."""
         self.turns.env.report("unexpected_input", peer=self.peer_name(), error=repr(error))
-        log_traceback(error)
+        contain(self.turns.node, "a connection", error)
 
     @override
     def abort(self) -> None:

@@ -53,7 +53,7 @@ def test_backup_reports_a_region_as_missing_if_it_fails_to_send_records(
 
     def refuse_in_us(reader, channel, query, *page):
         if reader._core.me > 3:
-            channel.refuse(query.request, Overloaded("busy"))
+            channel.refuse(Overloaded("busy"))
         else:
             send_page(reader, channel, query, *page)
 

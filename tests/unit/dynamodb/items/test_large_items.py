@@ -82,6 +82,7 @@ def test_exception_in_worker_thread_fails_only_its_own_request(
         raise error
 
     with monkeypatch.context() as patch:
+        patch.setattr(node.one.env, "internal_errors", [])
         patch.setattr(writes, "outcome_of", broken)
         assert node.call("UpdateItem", ADD).status == 500
     assert node.call("UpdateItem", ADD).status == 200

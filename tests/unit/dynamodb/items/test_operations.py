@@ -287,6 +287,7 @@ def test_unexpected_exception_returns_internal_server_error(
         yield from ()
         raise ZeroDivisionError
 
+    monkeypatch.setattr(node.one.env, "internal_errors", [])
     monkeypatch.setitem(routes.OPERATIONS, b"ListTables", broken)
     response = node.call("ListTables", b"{}")
     assert response.status == 500

@@ -274,7 +274,7 @@ def test_page_ends_early_when_owners_time_out() -> None:
     cluster.advance(harness.config.request_timeout_ms * 1000 + 100_000)
     refused = harness.client.message(ControlRefused)
     assert refused.code == QUORUM_NOT_MET
-    assert harness.client.in_flight == harness.node.feature(RangeReads).open == 0
+    assert harness.client.in_flight == len(harness.node.feature(RangeReads).requests) == 0
 
 
 # Peer responses that the test supplies.

@@ -5,7 +5,6 @@ from time import monotonic
 from typing import Any, cast
 
 import pytest
-from structlog.testing import capture_logs
 
 from kvorum.admin.cluster_client import Cluster
 from kvorum.admin.server import AdminPort
@@ -137,12 +136,14 @@ def test_unexpected_exception_closes_only_its_connection(monkeypatch: pytest.Mon
     caller = Caller()
     other = Caller(caller.one)
     error = ValueError("nobody thought of this")
-    with monkeypatch.context() as patch, capture_logs() as logged:
+    logged = caller.one.env.internal_errors = []
+    with monkeypatch.context() as patch:
         raise_for_requests(patch, error)
         caller.send(caller.gets(1))
-    assert [repr(line["exc_info"]) for line in logged] == [repr(error)]
+    assert logged == [error]
     assert caller.connection.closed
     assert caller.one.env.reported[-1][0] == "unexpected_input"
+    assert caller.one.env.counters.internal_errors == 1
     other.send(other.gets(1))
     assert [payload[0] for payload in other.take()] == [GET_OK]
 
