@@ -22,7 +22,7 @@ class Plan(NamedTuple):
     """The numbers of records, and the steps to run for each."""
 
     sizes: tuple[int, ...] = (200_000, 2_000_000)  # in ascending order
-    steps: frozenset[Step] = frozenset(Step) - {Step.RESTORE}
+    steps: frozenset[Step] = frozenset(Step)
     value_bytes: int = 200
     engine: str = "lmdb"
     partitions: int = DEFAULT_PARTITIONS
