@@ -46,7 +46,7 @@ from kvorum.protocol.requests.range_chunks import RangeChunk, end_of_key
 from kvorum.protocol.requests.replica_set import ReplicaSet
 from kvorum.protocol.requests.validation import TOO_MANY_IN_FLIGHT, bad_get
 from kvorum.storage.engine import EngineFailed
-from kvorum.wire.batch_client import MALFORMED, Link, ReplyHandler, pack_range
+from kvorum.wire.batch_client import MALFORMED, PEER_WAIT_US, Link, ReplyHandler, pack_range
 from kvorum.wire.client_frames import DEFAULT
 from kvorum.wire.codec import encode
 from kvorum.wire.framing import LENGTH_BYTES
@@ -72,7 +72,7 @@ class RangePage:
     """A client's range query, and the rows that have been collected for its response."""
 
     __slots__ = (
-        "end", "examined", "flags", "generation", "has_connected", "prefix", "query",
+        "end", "examined", "flags", "generation", "has_connected", "may_retry", "prefix", "query",
         "ranges", "received_at", "request", "rows", "size", "start",
     )  # fmt: skip
 
@@ -99,6 +99,14 @@ class RangePage:
         # Whether this page has already asked for connections to the owners that were not connected
         # (see ``OwnerConnections``).
         self.has_connected = False
+        # Whether to try once more if too few owners are available. This is set if the node's own
+        # replica is new, because new owners refuse reads until they have heard from each other.
+        self.may_retry = False
+
+    def retry(self) -> None:
+        """Read the current chunk again."""
+        with self.request:
+            self.ranges.advance(self)
 
     def add_chunk(self, read: "RangeChunkCoordinator", flags: int, replica_ids: bytes) -> None:
         """Add the rows of a chunk, then respond to the client or read the next chunk."""
@@ -364,6 +372,10 @@ class RangeChunkCoordinator(RestartableRead):
     @override
     def refuse(self, why: str) -> None:
         self.answered = True
+        if self.page.may_retry:
+            self.page.may_retry = False
+            self.core.timers.at(self.env.now + PEER_WAIT_US, self.page.retry)
+            return
         text = self.refusal_text(why)
         if not all(owner.link.ranges for owner in self.replicas.other_owners if owner.link.alive):
             text += "; some owners run an older version of kvorum that does not support range reads"
@@ -460,6 +472,8 @@ class RangeReads(Feature):
         with self.requests.admit(client, query.request) as request:
             page = RangePage(self, request, query, key)
             page.received_at = self._core.env.now
+            partition = self._core.ring.partition_of_engine_key(key)
+            page.may_retry = partition in self._core.partitions.initializing
             self.advance(page)
         self._core.schedule_sweep()
 

@@ -43,8 +43,9 @@ def test_listing_reads_another_region_when_all_local_owners_are_down() -> None:
         assert list(table_at(cluster, survivor).keys()) == [b"cart"]
 
 
-def test_first_range_query_in_a_region_with_empty_stores_returns_all_records() -> None:
-    with Cluster(regions=("eu", "us"), engine="memory") as cluster:
+@pytest.mark.parametrize("seed", range(1, 5))
+def test_first_range_query_in_a_region_with_empty_stores_returns_all_records(seed: int) -> None:
+    with Cluster(regions=("eu", "us"), engine="memory", seed=seed) as cluster:
         fill(cluster)
         cluster.kill("def")
         cluster.start("def", at_once=True)
