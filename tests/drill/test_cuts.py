@@ -14,12 +14,12 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from itertools import pairwise, permutations
-from random import Random
 
 import pytest
 
 from tests.support.network.cluster import NetworkCluster, Probes, network_cluster
 from tests.support.requirements import requires
+from tests.support.seeds import seeded_random
 
 pytestmark = requires("root", "namespaces", "packet-filter")
 
@@ -99,7 +99,7 @@ def longest_gap(
 
 @pytest.mark.timeout(600)
 def test_clients_that_reach_two_nodes_are_served_in_every_network_partition() -> None:
-    random = Random(os.urandom(8))
+    random = seeded_random()
     shapes = random.sample(list(SHAPES), len(SHAPES))
     gaps: list[float] = []
     with network_cluster(5) as cluster, ExitStack() as stack:

@@ -21,6 +21,7 @@ from tests.drill.test_cuts import Path, entitled
 from tests.support.network.cluster import NetworkCluster, Probes, network_cluster
 from tests.support.processes.traffic import Request
 from tests.support.requirements import requires
+from tests.support.seeds import seeded_random
 
 pytestmark = requires("root", "namespaces", "packet-filter")
 
@@ -114,7 +115,7 @@ def evaluate(probes: Probes, periods: list[tuple[float, float]]) -> tuple[list[R
 
 @pytest.mark.timeout(900)
 def test_clients_are_served_again_as_soon_as_links_are_restored() -> None:
-    random = Random(os.urandom(8))
+    random = seeded_random()
     able: list[Request] = []
     gaps: list[float] = []
     with network_cluster(5) as cluster, ExitStack() as stack:

@@ -25,7 +25,7 @@ from tests.simulation.mistakes.core import (
 )
 from tests.simulation.regions import test_expiry, test_histories, test_lag
 from tests.simulation.test_histories import SCENARIOS
-from tests.support.seeds import assert_checker_catches
+from tests.support.mistake_plans import assert_checker_catches
 
 # Importing these modules registers their mistakes.
 assert all((access, atomic, network, outcomes))
@@ -37,7 +37,7 @@ def test_each_injected_bug_is_caught_by_the_expected_checker(
     mistake: Mistake, checker: str, first: int, draw: PlanGenerator, monkeypatch: Patch
 ) -> None:
     mistake(monkeypatch)
-    assert_checker_catches(draw, checker, first)
+    assert_checker_catches(draw, checker, first, mistake.__name__)
 
 
 def test_every_registered_bug_can_be_injected() -> None:

@@ -10,7 +10,8 @@ from kvorum.protocol.tables.rate_limiter import RateLimiter
 from kvorum.simulator.plans.generate import draw_plan
 from kvorum.simulator.run import run_seed
 from tests.support.fakes.recording import RecordingPort
-from tests.support.seeds import assert_checker_catches, first_seed
+from tests.support.mistake_plans import assert_checker_catches
+from tests.support.seeds import first_seed
 
 SEEDS = 2
 

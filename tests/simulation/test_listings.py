@@ -15,7 +15,8 @@ from kvorum.simulator.plans.generate_multi_region import draw_regions
 from kvorum.simulator.plans.plan import Plan
 from kvorum.simulator.run import run_plan
 from tests.simulation.mistakes.core import Mistake, Patch, PlanGenerator
-from tests.support.seeds import assert_checker_catches, first_seed
+from tests.support.mistake_plans import assert_checker_catches
+from tests.support.seeds import first_seed
 
 
 def with_listings(plan: Plan) -> Plan:
@@ -108,4 +109,4 @@ def test_checker_catches_a_mistake_in_a_listing(
     mistake: Mistake, checker: str, first: int, monkeypatch: Patch
 ) -> None:
     mistake(monkeypatch)
-    assert_checker_catches(draw_listings, checker, first)
+    assert_checker_catches(draw_listings, checker, first, mistake.__name__)

@@ -17,8 +17,9 @@ from kvorum.simulator.checks.linearizable import READ, HistoryOperation
 from kvorum.simulator.plans.plan import Plan, PlannedWork
 from kvorum.simulator.workloads.atomic_table import TABLE_ID, AtomicWorkload
 from kvorum.simulator.workloads.key_value import SimulatedClient
+from tests.support.mistake_plans import assert_checker_catches
 from tests.support.plans import draw_atomic, draw_home
-from tests.support.seeds import assert_checker_catches, assert_seeds_pass
+from tests.support.seeds import assert_seeds_pass
 
 SEEDS = 4
 

@@ -13,6 +13,7 @@ from kvorum.simulator.plans.generate_multi_region import draw_regions
 from kvorum.simulator.plans.plan import SECOND, Distance, Plan, PlannedFault, PlannedWork, TablePlan
 from kvorum.simulator.plans.plan_file import PlanInvalid, read_plan, write_plan
 from kvorum.simulator.run import STARTUP_US, Run, run_plan
+from tests.support.mistake_plans import PLANS
 from tests.support.plans import draw_cuts, draw_home
 
 REGION_FAULTS = (
@@ -20,6 +21,10 @@ REGION_FAULTS = (
     "give_up_region", "move_home",
 )  # fmt: skip
 STORED_PLANS = sorted((Path(__file__).parent / "plans").glob("*.toml"))
+# These plans expose deliberate mistakes, which proves nothing unless they pass without them.
+MISTAKE_PLANS = [
+    pytest.param(file, marks=pytest.mark.long) for file in sorted(PLANS.glob("*.toml"))
+]
 MILLISECOND = 1_000
 
 
@@ -43,7 +48,7 @@ def small_plan(**changes: Any) -> Plan:
     return replace(plan, **changes)
 
 
-@pytest.mark.parametrize("file", STORED_PLANS, ids=lambda file: file.stem)
+@pytest.mark.parametrize("file", STORED_PLANS + MISTAKE_PLANS, ids=lambda file: file.stem)
 def test_stored_simulation_plan_violates_no_invariant(file: Path) -> None:
     text = file.read_text(encoding="utf-8")
     assert text.startswith("# "), "a plan must begin with a comment that explains it"

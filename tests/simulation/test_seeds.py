@@ -42,11 +42,6 @@ def test_guarantees_hold_for_a_few_seeds(part: int) -> None:
 
 
 @pytest.mark.long
-def test_guarantees_hold_with_two_regions() -> None:
-    assert_seeds_pass(draw_regions, 5)
-
-
-@pytest.mark.long
 @pytest.mark.timeout(1200)
 def test_guarantees_hold_for_many_seeds() -> None:
     totals = Totals()

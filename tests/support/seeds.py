@@ -8,16 +8,12 @@ import os
 import subprocess
 import sys
 from collections.abc import Callable
-
-import pytest
+from random import Random
 
 from kvorum.simulator.plans.plan import Plan
 from kvorum.simulator.run import run_plan
 
 FIRST_FIXED_SEED = 1_000_000
-# The number of seeds in which a checker must catch a deliberate mistake. It leaves a margin,
-# because a change to the simulator changes which seeds expose the mistake.
-SEEDS_TRIED = 60
 PROGRAM = """
 import sys
 from kvorum.simulator.run import run_seed
@@ -31,25 +27,17 @@ def first_seed() -> int:
     return int(os.environ.get("KVORUM_FIRST_SEED", FIRST_FIXED_SEED))
 
 
+def seeded_random() -> Random:
+    """Return a generator with the first seed, and print that seed for the report of a failure."""
+    sys.stdout.write(f"KVORUM_FIRST_SEED={first_seed()}\n")
+    return Random(first_seed())
+
+
 def assert_seeds_pass(draw: Callable[[int], Plan], seeds: int) -> None:
     """Assert that no checker finds a violation in the plans of ``seeds`` seeds."""
     for seed in range(first_seed(), first_seed() + seeds):
         result = run_plan(draw(seed))
         assert not result.failures, "\n".join([*result.failures, f"{draw.__name__}({seed})"])
-
-
-def assert_checker_catches(draw: Callable[[int], Plan], checker: str, first: int = 1) -> None:
-    """Assert that ``checker`` catches a deliberate mistake within ``SEEDS_TRIED`` seeds."""
-    verdicts: dict[str, int] = {}
-    for seed in range(first, first + SEEDS_TRIED):
-        for failure in run_plan(draw(seed), until=checker).failures:
-            verdicts.setdefault(failure.partition(":")[0], seed)
-        if checker in verdicts:
-            return
-    pytest.fail(
-        f"{checker!r} did not catch the mistake; first seed at which other checkers failed: "
-        f"{verdicts}"
-    )
 
 
 def traces(count: int, **environment: str) -> list[str]:
