@@ -10,17 +10,25 @@ permissions:
   contents: read
 
 jobs:
-  # Every stage, including the compiled build and the tests that need root.
+  # Every stage, including the compiled build and the tests that need root, in parallel jobs.
   complete:
+    strategy:
+      fail-fast: false
+      matrix:
+        stages:
+          - lint platforms unit slow simulation scenarios cluster
+          - install processes
+          - drill benchmarks compiled
+          - seeds
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 45
     container:
       image: python:3.11-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: .ci/run
+      - run: .ci/run ${{ matrix.stages }}
 
   posix:
     strategy:

@@ -218,9 +218,9 @@ INTERRUPTED = pytest.mark.parametrize(
     [
         (ClientSession, "submit", True),  # The thread holds the lock here.
         (Sockets, "exchange", True),
-        (ClientSession, "on_received", True),
+        pytest.param(ClientSession, "on_received", True, marks=pytest.mark.pure),
         (ClientSession, "submit", False),
-        (ClientSession, "on_received", False),
+        pytest.param(ClientSession, "on_received", False, marks=pytest.mark.pure),
         # The thread is polling the sockets for all threads here, without the lock.
         (Sockets, "watch", False),
     ],

@@ -91,7 +91,10 @@ def test_unanswered_request_of_one_thread_does_not_block_other_threads(node: Fak
 
 @pytest.mark.parametrize(
     ("place", "name", "answered"),
-    [(ClientSession, "_check_request", False), (BlockingCall, "settled", True)],
+    [
+        pytest.param(ClientSession, "_check_request", False, marks=pytest.mark.pure),
+        (BlockingCall, "settled", True),
+    ],
 )
 def test_keyboard_interrupt_in_the_polling_thread_does_not_stall_other_threads(
     node: FakeNode, monkeypatch: pytest.MonkeyPatch, place: type, name: str, answered: bool

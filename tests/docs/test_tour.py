@@ -111,6 +111,7 @@ def test_quoted_traces_appear_in_the_golden_scripts() -> None:
     assert [trace for trace in traces if not any(trace in script for script in scripts)] == []
 
 
+@pytest.mark.pure
 def test_feature_page_lists_every_method_of_the_feature_interface() -> None:
     listed = re.findall(r"^\| `(\w+)` \|", text_of("feature.md"), re.M)
     assert listed == [name for name in vars(Feature) if not name.startswith("_")]

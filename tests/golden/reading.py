@@ -174,13 +174,16 @@ def read_seen(seen: DotSet) -> Fields:
     return {actor.hex(): runs for actor, runs in seen.runs.items()}
 
 
+VALUE_FIELDS = ("clock", "content_type", "data", "dot", "expiry", "put_id", "tombstone")
+
+
 def read_record(record: bytes) -> Fields:
     check_record(record)
     values = [Value(packed) for packed in split_values(record)]
     return {
         "flags": head_of(record)[1],
         "seen": read_seen(dot_set_of(record)),
-        "values": [{name: getattr(value, name) for name in Value.__slots__} for value in values],
+        "values": [{name: getattr(value, name) for name in VALUE_FIELDS} for value in values],
     }
 
 

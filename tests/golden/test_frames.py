@@ -14,7 +14,18 @@ INDEX = kept.load_index()
 SAMPLES = samples()
 
 
-@pytest.mark.parametrize("name", INDEX)
+def needs_fake_replica(name: str) -> bool:
+    """The compiled build decodes batches only for a real replica, as in ``link/replica-*``."""
+    return name.startswith("link/") and "asked" in INDEX[name]
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        pytest.param(name, marks=pytest.mark.pure) if needs_fake_replica(name) else name
+        for name in INDEX
+    ],
+)
 def test_stored_sample_decodes_to_the_same_fields(name: str) -> None:
     assert without_newer_fields(read(name, kept.load(name)), INDEX[name]) == INDEX[name]
 

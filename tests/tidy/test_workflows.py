@@ -3,6 +3,9 @@
 import subprocess
 from pathlib import Path
 
+import yaml
+
+from scripts.stages import STAGES
 from tests.support.requirements import requires
 
 WORKFLOWS = Path(__file__).parents[2] / ".github" / "workflows"
@@ -14,3 +17,9 @@ def test_actionlint_accepts_the_workflows():
     assert files
     done = subprocess.run(["actionlint", *files], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_parallel_jobs_run_every_stage_once():
+    job = yaml.safe_load((WORKFLOWS / "test.yml").read_text())["jobs"]["complete"]
+    named = " ".join(job["strategy"]["matrix"]["stages"]).split()
+    assert sorted(named) == sorted(stage.name for stage in STAGES)
