@@ -79,7 +79,7 @@ STAGES = (
     Stage(
         "cluster",
         folders=WITH_PROCESSES,
-        pytest_options=("-n", "2", *BY_FILE, "-m", "not long or pure"),
+        pytest_options=("-n", "2", *BY_FILE, "-m", "not long"),
     ),
     Stage(
         "platforms",
@@ -113,7 +113,15 @@ STAGES = (
         compiled=True,
     ),
     Stage(
-        "benchmarks", folders=("benchmarks",), pytest_options=TWO_WORKERS, long=True, compiled=True
+        "benchmarks",
+        folders=("benchmarks",),
+        pytest_options=(*TWO_WORKERS, "-m", "not pure"),
+        long=True,
+        compiled=True,
+    ),
+    # The tests that the two stages above leave out, because they cannot run on the compiled build.
+    Stage(
+        "pure", folders=(*WITH_PROCESSES, "benchmarks"), pytest_options=("-m", "pure"), long=True
     ),
     # These tests choose a build for each process that they start.
     Stage(

@@ -16,7 +16,7 @@ jobs:
       fail-fast: false
       matrix:
         stages:
-          - lint platforms unit slow simulation scenarios cluster
+          - lint platforms unit slow simulation scenarios cluster pure
           - install processes
           - drill benchmarks compiled
           - seeds

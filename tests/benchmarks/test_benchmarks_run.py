@@ -45,6 +45,7 @@ def _skip_settling(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(macro, "SETTLE_SECONDS", 0.0)
 
 
+@pytest.mark.pure  # Some cases subclass compiled classes.
 @pytest.mark.parametrize("case", micro.CASES, ids=lambda case: f"{case.component}, {case.name}")
 def test_micro_benchmark_case_reports_a_time(case: Case):
     row = micro.measure(case, 0.01)
