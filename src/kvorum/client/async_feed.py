@@ -220,6 +220,10 @@ class AsyncReader(Generic[V]):
         for table in (CONSUMERS, LEGACY_CONSUMERS):
             try:
                 found = await self._run(requests.make_get(table, consumer.key, b"", None, None))
+                if found.fallback_read and not found:
+                    # Only the owners can tell that no position was saved.
+                    strict = requests.make_get(table, consumer.key, b"", None, sloppy=False)
+                    found = await self._run(strict)
             except UnknownTable:
                 continue
             except NotAllowed as error:

@@ -360,3 +360,21 @@ def test_async_feed_retries_until_the_cluster_is_back(cluster):
             return (await waiting).value
 
     assert run(test) == 1
+
+
+def test_consumer_waits_for_the_owners_of_its_saved_position():
+    with Cluster(5) as cluster:
+        client = cluster.client()
+        client.create_table("users", resolution="atomic")
+        users = client.table("users")
+        users.set_many({f"user {number}": b"new" for number in range(20)})
+        with users.changes("welcome", timeout_seconds=2) as feed:
+            assert len(list(feed)) == 20
+        ids = client.explain("kvorum.consumers", "users/welcome").owners
+        owners = "".join(member.name for member in client.topology.members if member.id in ids)
+        cluster.kill(owners)
+        with users.changes("welcome", timeout_seconds=2) as feed:
+            with pytest.raises((kvorum.NoNodeReachable, kvorum.QuorumNotMet)):
+                next(feed)
+            cluster.start(owners)
+            assert list(feed) == []
