@@ -127,6 +127,7 @@ def test_cluster_grows_again_after_most_voters_are_lost(site: Site) -> None:
     assert voters(site) == {"c"}
 
     # The nodes d and e take over the machines of a and b.
+    wait_until(lambda: members(site) == {"c"}, "a and b are still members", TIMEOUT_SECONDS)
     addresses = {f"--join {A}": f"--join {C}", "10.0.0.4": "10.0.0.1"}
     site.follow(CLUSTER, "Add a node", addresses, machines=[0, 1])
     assert members(site) == set("cde")

@@ -11,8 +11,11 @@ _searches = count()
 def free_port_range(length: int) -> int:
     """Return the first of ``length`` consecutive free ports below the kernel's ephemeral range."""
     end = _first_ephemeral_port()
-    # Concurrent test processes start their search at different ports.
-    start = 10_240 + (os.getpid() * 512 + next(_searches) * 8) % (end - 11_264)
+    # Concurrent test runs start their search at different ports. The workers of one run keep far
+    # apart, because the port of a node that another worker has stopped appears to be free.
+    worker = os.environ.get("PYTEST_XDIST_WORKER", "").removeprefix("gw")
+    offset = os.getppid() * 512 + int(worker) * 5_120 if worker else os.getpid() * 512
+    start = 10_240 + (offset + next(_searches) * 8) % (end - 11_264)
     candidates: list[int] = [*range(start, end - length, 8), *range(10_240, start, 8)]
     for first in candidates:
         if all(_is_free(first + offset) for offset in range(length)):

@@ -297,7 +297,9 @@ class Site:
         host, port = address.split(":")
 
         def is_listening() -> bool:
-            assert self.nodes[name].poll() is None, f"{name} has exited"
+            assert self.nodes[name].poll() is None, (
+                f"{name} has exited: {self.log(name).read_text()[-2000:]}"
+            )
             with socket.socket() as probe:
                 return probe.connect_ex((host, int(port))) == 0
 
