@@ -33,8 +33,8 @@ COMPILED: Final = {
     "http": "connection exchange request_parser",
     "model": "binary key_hashing latency_estimator merkle quorum",
     "model/cluster": "ring",
-    "model/records": "causal_context crdt_counter crdt_set_map hybrid_clock merge record"
-    " stored_record version_vector",
+    "model/records": "causal_context crdt_counter crdt_set_map hybrid_clock liveness merge"
+    " record stored_record version_vector",
     "protocol": "clock_monitor core durability_queue environment feature node outcomes"
     " request_handlers shared_state timers",
     "protocol/connections": "fair_queue inbound outbound peer_connector session",

@@ -11,7 +11,7 @@ from typing import Final
 
 from kvorum.model.key_hashing import SORT_KEY_OFFSET
 from kvorum.model.quorum import Resolution
-from kvorum.model.records.record import holds_value
+from kvorum.model.records.liveness import is_live
 from kvorum.model.records.stored_record import is_damaged, record_offset
 from kvorum.model.tables import TableSettings
 from kvorum.model.trigger_state import STATE_TABLES, state_key
@@ -84,7 +84,7 @@ class TriggerCleanup(Feature):
 
     def _delete_chunk(self, scanner: Scanner, table_id: bytes, key: bytes) -> None:
         for engine_key, stored in scanner.read(ROWS_MAX):
-            if not is_damaged(stored) and holds_value(stored, record_offset(stored), 0):
+            if not is_damaged(stored) and is_live(stored, record_offset(stored), 0):
                 self._delete(table_id, key, engine_key[SORT_KEY_OFFSET:])
 
     def _delete(self, table_id: bytes, key: bytes, sort_key: bytes) -> None:

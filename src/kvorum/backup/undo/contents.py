@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.crdt_counter import as_one_value
 from kvorum.model.records.crdt_set_map import unpack_field
+from kvorum.model.records.liveness import is_live
 from kvorum.model.records.record import Value, split_values
 
 
@@ -44,7 +45,7 @@ def visible(versions: Iterable[Value], resolution: Resolution, wall: int) -> lis
 
 def visible_in(record: bytes | None, resolution: Resolution, wall: int) -> list[Value]:
     """Like ``visible``, for a record of a backup, or None if the backup has no record."""
-    if record is None or not split_values(record):
+    if record is None or not is_live(record, 0, wall):
         return []
     if resolution is Resolution.COUNTER:
         record = as_one_value(record)

@@ -12,9 +12,9 @@ from kvorum.model.consumers import NO_VALUE, REDELIVER, state_digest
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, SORT_KEY_OFFSET, TABLE_ID_OFFSET
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.crdt_counter import as_one_value
+from kvorum.model.records.liveness import NEVER, is_live
 from kvorum.model.records.merge import visible_values
-from kvorum.model.records.reapable import NEVER
-from kvorum.model.records.record import Value, holds_value, split_values
+from kvorum.model.records.record import Value, split_values
 from kvorum.model.records.stored_record import is_damaged, partition_key_of, record_of
 from kvorum.model.tables import TableSettings
 from kvorum.overrides import override
@@ -254,7 +254,7 @@ class Backlog(Task):
         wall = shown_at = self._clocks.wall
         if self._resolution is Resolution.COUNTER:
             record = as_one_value(record)
-        elif self._resolution >= Resolution.SET and holds_value(record, 0, wall):
+        elif self._resolution >= Resolution.SET and is_live(record, 0, wall):
             shown_at = 0  # The elements of a set or map expire together, with the last of them.
         values = visible_values(record, shown_at)
         for value in values:

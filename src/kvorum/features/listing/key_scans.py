@@ -17,7 +17,7 @@ from kvorum.features.listing.local_replica import (
     standing_of,
 )
 from kvorum.model.key_hashing import SORT_KEY_OFFSET, SPACE_HINTS, SPACE_RECORDS
-from kvorum.model.records.record import holds_value
+from kvorum.model.records.liveness import is_live
 from kvorum.model.records.stored_record import HEAD_BYTES, record_offset
 from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import RECORD_READ, Task
@@ -164,7 +164,7 @@ class KeyScans(Task):
         for key, stored in scanner.read(records):
             offset = record_offset(stored)
             partition_key = stored[HEAD_BYTES:offset]
-            if partition_key.startswith(query.prefix) and holds_value(stored, offset, wall):
+            if partition_key.startswith(query.prefix) and is_live(stored, offset, wall):
                 sort_key = key[SORT_KEY_OFFSET:]
                 result.keys.append((partition_key, sort_key))
                 scan.size += len(partition_key) + len(sort_key)

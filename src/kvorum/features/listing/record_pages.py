@@ -36,7 +36,7 @@ from kvorum.model.cluster.regions import primary_region_of
 from kvorum.model.key_hashing import SORT_KEY_OFFSET, SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.merkle import entry_hash
 from kvorum.model.quorum import RequestSettings, Resolution
-from kvorum.model.records.record import holds_value
+from kvorum.model.records.liveness import is_live
 from kvorum.model.records.stored_record import HEAD_BYTES, record_offset
 from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import RECORD_READ, Task
@@ -321,7 +321,7 @@ class RecordPages(Task, Feature):
             if (
                 (sort_key and not with_sort_keys)
                 or not partition_key.startswith(prefix)
-                or not holds_value(stored, offset, wall)
+                or not is_live(stored, offset, wall)
             ):
                 continue
             payload = b""
@@ -392,8 +392,8 @@ class RecordPages(Task, Feature):
 
     def _deliver(self, page: _Page) -> None:
         query, end = page.query, page.scanner.at
-        is_live = self._core.registry.live(query.table_id) is not None
-        if is_live and self._counts_for_reads(query.start, end, page.epoch):
+        table_exists = self._core.registry.live(query.table_id) is not None
+        if table_exists and self._counts_for_reads(query.start, end, page.epoch):
             self._respond(page, RecordPageAnswer(query.request, page.rows, end, page.fill))
         else:
             self._decline(page)
@@ -454,7 +454,7 @@ class RecordPages(Task, Feature):
             if (
                 (query.with_sort_keys or not sort_key)
                 and partition_key.startswith(query.prefix)
-                and holds_value(stored, offset, wall)
+                and is_live(stored, offset, wall)
             ):
                 check.others.append((partition_key, sort_key))
                 check.size += len(partition_key) + len(sort_key)

@@ -28,8 +28,9 @@ from typing import Final
 from kvorum.errors import BadRequest, Overloaded, QuorumNotMet, Refused, error_of
 from kvorum.model.key_hashing import SORT_KEY_OFFSET
 from kvorum.model.quorum import RequestSettings, Resolution
+from kvorum.model.records.liveness import is_live
 from kvorum.model.records.merge import merge
-from kvorum.model.records.record import RecordInvalid, check_layout, holds_value, supersedes
+from kvorum.model.records.record import RecordInvalid, check_layout, supersedes
 from kvorum.model.records.stored_record import record_of
 from kvorum.overrides import override
 from kvorum.protocol.core import Core
@@ -134,7 +135,7 @@ class RangePage:
         self.flags |= flags
         for key in keys:
             record = read.merged_record(key)
-            if not holds_value(record, 0, wall):
+            if not is_live(record, 0, wall):
                 continue
             payload = (
                 read.row_payload(flags, replica_ids, key, record) if self.query.values else b""
@@ -212,7 +213,7 @@ class LeaderChunkRead:
         page.flags |= flags
         for key, record in chunk.rows:
             # The response would hide a value that has expired by this node's clock.
-            if not holds_value(record, 0, self._core.clocks.wall):
+            if not is_live(record, 0, self._core.clocks.wall):
                 continue
             frame = b""
             if page.query.values:

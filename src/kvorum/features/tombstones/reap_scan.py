@@ -17,7 +17,8 @@ time. Readers never see expired values, whether or not they have been scanned.
 
 from typing import Final
 
-from kvorum.model.records.reapable import NEVER, reapable_at
+from kvorum.model.records.liveness import NEVER
+from kvorum.model.records.reapable import reapable_at
 from kvorum.model.records.record import EXPIRES
 from kvorum.model.records.stored_record import record_of
 from kvorum.overrides import override

@@ -20,6 +20,7 @@ from typing import Final
 
 from kvorum.model.binary import Unpack
 from kvorum.model.quorum import Resolution
+from kvorum.model.records.liveness import is_live
 from kvorum.model.records.merge import dot_set_of, merge
 from kvorum.model.records.record import (
     EXPIRES,
@@ -31,7 +32,6 @@ from kvorum.model.records.record import (
     RecordInvalid,
     assemble,
     extended_by,
-    holds_value,
     pack_value,
     record_flags,
     split_values,
@@ -177,7 +177,7 @@ def apply_element_change(
 
 def _visible_values(record: bytes, wall: int) -> list[bytes]:
     """Return the encoded values that readers see, or an empty list if the record has expired."""
-    if not record or (record_flags(record, 0) & EXPIRES and not holds_value(record, 0, wall)):
+    if not record or (record_flags(record, 0) & EXPIRES and not is_live(record, 0, wall)):
         return []
     values = split_values(record)
     if record_flags(record, 0) & HAS_TOMBSTONE:

@@ -4,14 +4,11 @@ The decision to remove them is made in a reap round, in which all nodes of the p
 (``features/tombstones/reap_rounds.py``).
 """
 
-from typing import Final
-
 from kvorum.model.records.crdt_counter import is_cleared
+from kvorum.model.records.liveness import live_until
 from kvorum.model.records.merge import dot_set_of, encode, values_by_dot
-from kvorum.model.records.record import LWW, Value, highest_clock, record_flags, split_values
+from kvorum.model.records.record import LWW, highest_clock, record_flags
 from kvorum.model.records.version_vector import ACTOR_BYTES, DotSet
-
-NEVER: Final = 1 << 63  # Later than any wall clock time.
 
 
 def reapable_at(record: bytes, max_clock_skew: int) -> int:
@@ -25,15 +22,7 @@ def reapable_at(record: bytes, max_clock_skew: int) -> int:
     that put would lose against the old record on an owner that still has it.
     """
     last = highest_clock(record) + max_clock_skew + 1 if record_flags(record, 0) & LWW else 0
-    if is_cleared(record):
-        return 0
-    for encoded in split_values(record):
-        value = Value(encoded)
-        if not value.tombstone:
-            if not value.expiry:
-                return NEVER
-            last = max(last, value.expiry)
-    return last
+    return max(last, live_until(record, 0))
 
 
 def is_reapable(record: bytes, expired_by: int, max_clock_skew: int) -> bool:

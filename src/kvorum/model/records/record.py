@@ -73,7 +73,8 @@ _unpack_value: Final[Unpack[tuple[bytes, int, int, bytes, int, int, int, int]]] 
 )
 _unpack_order: Final[Unpack[tuple[bytes, int]]] = Struct("<16sQ").unpack_from
 _unpack_lengths: Final[Unpack[tuple[int, int, int]]] = Struct("<48xIBB").unpack_from
-_unpack_expiry_lengths: Final[Unpack[tuple[int, int, int, int]]] = Struct("<24xQ16xIBB").unpack_from
+# Unpacks a value's expiry, data length, flags and content type length.
+unpack_expiry_lengths: Final[Unpack[tuple[int, int, int, int]]] = Struct("<24xQ16xIBB").unpack_from
 # Unpacks a value's data length, flags and content type length.
 unpack_value_lengths: Final = _unpack_lengths
 
@@ -447,18 +448,6 @@ def extended_by(
     return extended
 
 
-def holds_value(data: bytes, offset: int, wall: int) -> bool:
-    """Return whether the record at ``offset`` has a value that is neither deleted nor expired."""
-    _, _, entry_count, run_count, value_count = _unpack_head(data, offset)
-    position = offset + HEAD_BYTES + ENTRY_BYTES * entry_count + RUN_BYTES * run_count
-    for _ in range(value_count):
-        expiry, length, flags, type_length = _unpack_expiry_lengths(data, position)
-        if not flags & TOMBSTONE and (not expiry or expiry > wall):
-            return True
-        position += VALUE_HEAD_BYTES + length + type_length
-    return False
-
-
 def bare_value_at(data: bytes, offset: int) -> bytes | None:
     """Return the bytes of the value that extends from ``offset`` to the end of ``data``.
 
@@ -467,7 +456,7 @@ def bare_value_at(data: bytes, offset: int) -> bytes | None:
     start = offset + VALUE_HEAD_BYTES
     if start > len(data):
         return None
-    expiry, length, flags, type_length = _unpack_expiry_lengths(data, offset)
+    expiry, length, flags, type_length = unpack_expiry_lengths(data, offset)
     return None if expiry or flags or type_length or start + length != len(data) else data[start:]
 
 

@@ -74,6 +74,7 @@ FLAGS_SHIFT: Final = 8
 # The bit position of the version vector's length in a record's header, when the header is read as
 # one integer.
 ENTRIES_SHIFT: Final = 16
+VALUES_SHIFT: Final = 48  # The same for the number of values.
 NO_COUNTER: Final = b"\0\0\0\0"
 STORE_ID_BYTES: Final = 8
 # The maximum size of a version vector in the fast path. Longer vectors take the general path, which

@@ -30,18 +30,19 @@ from mypy_extensions import i64
 from kvorum.model.key_hashing import SPACE_HINTS, partition_range, table_id_of
 from kvorum.model.merkle import LEAVES, MerkleTrees
 from kvorum.model.records.hint import stored_record_of_hint
+from kvorum.model.records.liveness import NEVER, is_live, may_be_deleted
 from kvorum.model.records.merge import without_data
-from kvorum.model.records.reapable import NEVER, is_reapable, reapable_at
+from kvorum.model.records.reapable import is_reapable, reapable_at
 from kvorum.model.records.record import (
     EXPIRES,
     HAS_TOMBSTONE,
     actor_count,
-    holds_value,
     record_flags,
 )
 from kvorum.model.records.stored_record import (
     ENTRIES_SHIFT,
     FLAGS_SHIFT,
+    VALUES_SHIFT,
     is_damaged,
     record_head,
     record_offset,
@@ -110,7 +111,7 @@ class RecordStore:
         # The next two dictionaries hold the keys of records that may be removable (reap
         # candidates), by partition. A record may have changed since it was listed, so it is
         # examined again before it is removed.
-        self.unreaped: dict[int, dict[bytes, None]] = {}  # Records that contain a tombstone.
+        self.unreaped: dict[int, dict[bytes, None]] = {}  # Records that may be deleted.
         # Records whose version vector has more entries than the key has owners, so that some
         # entries may be obsolete.
         self.many_actors: dict[int, dict[bytes, None]] = {}
@@ -158,10 +159,7 @@ class RecordStore:
         ``held`` must be the result of ``get``.
         """
         head = record_head(copy)
-        if (
-            head >> FLAGS_SHIFT & REAPABLE_FLAGS
-            or head >> ENTRIES_SHIFT & 0xFFFF > self._actors_usual
-        ):
+        if self._needs_tracking(head):
             self.track_for_reaping(key, copy)
         self.trees.change(key, held, copy)
         # Most puts replace a value by one of the same length, and so need not update the table's
@@ -171,7 +169,8 @@ class RecordStore:
             or len(held) != len(copy)
             # Even if the length is unchanged, the table's record count changes when a value
             # replaces a tombstone or a tombstone replaces a value.
-            or (head | record_head(held)) >> FLAGS_SHIFT & HAS_TOMBSTONE
+            or head != record_head(held)
+            or head >> FLAGS_SHIFT & HAS_TOMBSTONE
         ):
             self.table_stats.change(key, held, copy)
         if self._is_watched:
@@ -223,16 +222,23 @@ class RecordStore:
         if noted:
             noted.pop(key, None)
 
+    def _needs_tracking(self, head: i64) -> bool:
+        """Return whether ``track_for_reaping`` has anything to do for a record with this head."""
+        return (
+            head >> FLAGS_SHIFT & REAPABLE_FLAGS != 0
+            or head >> ENTRIES_SHIFT & 0xFFFF > self._actors_usual
+            or head >> VALUES_SHIFT == 0
+        )
+
     def track_for_reaping(self, key: bytes, copy: bytes) -> None:
-        """Track a record for cleanup if it has a tombstone, an expiry or obsolete metadata.
+        """Track a record for cleanup if it may be deleted, expires or has obsolete metadata.
 
         The record becomes a candidate for removal, or a scan is scheduled that finds it later.
         """
         offset = record_offset(copy)
-        flags = record_flags(copy, offset)
-        if flags & HAS_TOMBSTONE:
+        if may_be_deleted(copy, offset):
             self._add_candidate(self.unreaped, key)
-        elif flags & EXPIRES:
+        elif record_flags(copy, offset) & EXPIRES:
             self.schedule_expiry_scan(key, copy[offset:])
         if actor_count(copy, offset) > self._actors_usual:
             self._add_candidate(self.many_actors, key)
@@ -240,11 +246,7 @@ class RecordStore:
     def track_all_for_reaping(self, rows: list[tuple[bytes, bytes]]) -> None:
         """Call ``track_for_reaping`` for those of the records that need it."""
         for key, copy in rows:
-            head = record_head(copy)
-            if (
-                head >> FLAGS_SHIFT & REAPABLE_FLAGS
-                or head >> ENTRIES_SHIFT & 0xFFFF > self._actors_usual
-            ):
+            if self._needs_tracking(record_head(copy)):
                 self.track_for_reaping(key, copy)
 
     def track_scanned(self, key: bytes, copy: bytes, expired_by: int) -> None:
@@ -257,7 +259,7 @@ class RecordStore:
             key, copy[offset:], expired_by
         ):
             self._add_candidate(self.unreaped, key)
-            if holds_value(copy, offset, 0):
+            if is_live(copy, offset, 0):
                 partition = self._shared.ring.partition_of_engine_key(key)
                 _put_earlier(
                     self.data_due, partition, self._shared.env.wall + EXPIRED_DATA_GRACE_US

@@ -17,7 +17,7 @@ from kvorum.model.key_hashing import (
     SPACE_RECORDS,
     TABLE_ID_OFFSET,
 )
-from kvorum.model.records.record import HAS_TOMBSTONE, holds_value, record_flags
+from kvorum.model.records.liveness import is_live
 from kvorum.model.records.stored_record import is_damaged, record_offset
 from kvorum.protocol.replicas.table_positions import (
     PREFIXES,
@@ -261,8 +261,5 @@ class TableStatsIndex:
 
 
 def _has_value(copy: bytes) -> bool:
-    """Return whether a stored record holds a value, expired or not, and not just tombstones."""
-    if not copy:
-        return False
-    offset = record_offset(copy)
-    return not record_flags(copy, offset) & HAS_TOMBSTONE or holds_value(copy, offset, 0)
+    """Return whether a stored record is live. An expired record counts until it is removed."""
+    return len(copy) > 0 and is_live(copy, record_offset(copy), 0)

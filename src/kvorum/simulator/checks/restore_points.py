@@ -15,7 +15,7 @@ from kvorum.model.dynamodb_locks import lock_of
 from kvorum.model.quorum import ResolutionName
 from kvorum.model.records.crdt_counter import total_of
 from kvorum.model.records.crdt_set_map import unpack_field
-from kvorum.model.records.reapable import NEVER
+from kvorum.model.records.liveness import NEVER
 from kvorum.model.records.record import Value, split_values
 
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ import pytest
 from kvorum.config import NodeConfig
 from kvorum.features.tombstones.feature import TombstoneReaper
 from kvorum.features.tombstones.reap_scan import FREE_CANDIDATES_MIN, SCAN_PAUSE_MIN_US
-from kvorum.model.records.record import holds_value
+from kvorum.model.records.liveness import is_live
 from kvorum.model.records.stored_record import record_offset
 from kvorum.protocol.replicas import record_store
 from kvorum.protocol.replicas.record_store import NOW, REAP_CANDIDATES_MAX
@@ -94,7 +94,7 @@ def test_data_of_expired_values_is_dropped_while_a_region_is_unavailable(
         cluster.live(12)
         rows = cluster[1].store.scan(b"\x01", b"\x02", 10 * MANY)
         assert len(rows) == first + MANY
-        assert not any(holds_value(stored, record_offset(stored), 0) for _, stored in rows)
+        assert not any(is_live(stored, record_offset(stored), 0) for _, stored in rows)
     before = scanned(cluster)
     cluster.live(20)
     assert scanned(cluster) == before, "there is nothing left to drop"

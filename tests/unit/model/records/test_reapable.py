@@ -3,9 +3,9 @@
 import pytest
 
 from kvorum.model.records.crdt_counter import clear_counter, increment_counter, total_of
+from kvorum.model.records.liveness import NEVER
 from kvorum.model.records.merge import dot_set_of, merge, update, values_by_dot
 from kvorum.model.records.reapable import (
-    NEVER,
     is_reapable,
     reap_note,
     reapable_at,

@@ -2,6 +2,7 @@
 
 import pytest
 
+from kvorum.model.records.liveness import is_live
 from kvorum.model.records.merge import encode
 from kvorum.model.records.record import (
     EXPIRES,
@@ -16,7 +17,6 @@ from kvorum.model.records.record import (
     first_record,
     head_of,
     highest_clock,
-    holds_value,
     lww_record,
     pack_value,
     split_values,
@@ -142,7 +142,7 @@ def test_a_record_holds_a_value_unless_all_are_deleted_or_expired() -> None:
     tombstone = pack_value(dot(1, 1), 1, 0, bytes(16), True, b"", b"")
     expiring = pack_value(dot(1, 2), 1, 50, bytes(16), False, b"text", b"value")
     record = record_of([dot(1, 1), dot(1, 2)], tombstone, expiring)
-    assert holds_value(b"before" + record, 6, 49)
-    assert not holds_value(b"before" + record, 6, 50)
-    assert not holds_value(first_record(tombstone), 0, 49)
-    assert holds_value(first_record(NEW), 0, 49)
+    assert is_live(b"before" + record, 6, 49)
+    assert not is_live(b"before" + record, 6, 50)
+    assert not is_live(first_record(tombstone), 0, 49)
+    assert is_live(first_record(NEW), 0, 49)
