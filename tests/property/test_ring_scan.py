@@ -48,7 +48,7 @@ class FakeNodes:
             ),
             feature=lambda kind: SimpleNamespace(occupancy=self),
         )
-        self.connection = SimpleNamespace(driver=SimpleNamespace(node=node))
+        self.node = node
 
     def scan_request(
         self, table: bytes, start: bytes, end: bytes, reverse: bool

@@ -1,6 +1,7 @@
 """A DynamoDB-compatible API, for applications and tools that were written for Amazon DynamoDB.
 
-``service.py`` accepts HTTP requests, ``routes.py`` maps them to operations, and ``api_call.py``
+The package is deterministic, and reaches the outside world through ``runtime.py``. The HTTP port is
+in ``kvorum.dynamodb_server``. ``routes.py`` maps names to operations, and ``api_call.py``
 runs each operation. The operations are in ``items/``, ``tables/``, ``streams/`` and ``partiql/``.
 They read and write atomic tables through ``store/``. ``schema/`` and ``expressions/`` contain pure
 functions on the JSON of requests and items.

@@ -1,38 +1,30 @@
 """Runs one DynamoDB API call, from the request body to the response.
 
 An operation is a generator. It sends requests to the local node, waits for their responses with
-``yield from``, and returns the body of the HTTP response. Operations therefore read like sequential
+``yield from``, and returns the body of the response. Operations therefore read like sequential
 code, although they never block the event loop. If an operation raises ``Failure``, the client
 receives that failure as an error response.
 """
 
-import re
-import sys
-import zlib
-from collections.abc import Callable, Generator, Sequence
-from concurrent.futures import Future
+from collections.abc import Callable, Sequence
 from functools import partial
-from hashlib import sha256
-from time import perf_counter
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 import msgspec
 from xxhash import xxh3_128_digest
 
-from kvorum.counters import DynamoCounts
 from kvorum.dynamodb.errors import Failure
+from kvorum.dynamodb.runtime import NO_CLIENT, ApiClient, ApiRuntime
+from kvorum.dynamodb.runtime import Steps as Steps
 from kvorum.dynamodb.schema.attribute_values import QUOTES_MAX
-from kvorum.dynamodb.sigv4 import signature_of
 from kvorum.errors import BAD_CONTEXT, CONFLICT, OVERLOADED, THROTTLED, UNKNOWN_TABLE
-from kvorum.http.connection import HttpConnection
-from kvorum.http.errors import HttpProblem
-from kvorum.http.exchange import STATUS_LINES, HttpExchange, HttpResponse
-from kvorum.http.headers import Headers
 from kvorum.model.key_hashing import blake2b
 from kvorum.model.records.record import Value
 from kvorum.model.users import MONITOR, AccessLevel
 from kvorum.overrides import override
-from kvorum.protocol.connections.authorization import WRONG_LOGIN, Access, Caller
+from kvorum.protocol.connections.authorization import Caller
+from kvorum.protocol.environment import ClientChannel
+from kvorum.protocol.internal_errors import contain
 from kvorum.protocol.request_handlers import RequiredRight
 from kvorum.wire.client_frames import (
     CHANGE,
@@ -40,35 +32,30 @@ from kvorum.wire.client_frames import (
     FAILURE_HEAD_BYTES,
     GET_OK_HEAD_BYTES,
     LEADER_SCAN,
+    REQUEST_NUMBER_OFFSET,
     RESENT,
     TOMBSTONE,
     failure_code,
     get_frame,
     put_frame,
     unpack_get_ok,
+    unpack_request_number,
 )
-from kvorum.wire.codec import encode
-from kvorum.wire.framing import GET_OK, LENGTH_BYTES, REFUSED
+from kvorum.wire.codec import decode_control, encode
+from kvorum.wire.framing import CONTROL, GET_OK, LENGTH_BYTES, REFUSED
 from kvorum.wire.messages import ControlRefused
-from kvorum.wire.messages.union import Control
 
 if TYPE_CHECKING:
-    from kvorum.dynamodb.server_state import ApiServerState
+    from kvorum.dynamodb.api_state import ApiState
 
 T = TypeVar("T")
-Steps: TypeAlias = Generator[None, None, T]
 Operation: TypeAlias = Callable[["ApiCall"], Steps[bytes]]
 # A request to the local node: a function that builds the frame for a given request number.
 NodeRequest: TypeAlias = Callable[[int], bytes]
 
-BODY_BYTES_MAX: Final = 16 << 20
-GZIP_WINDOW: Final = 31  # The ``wbits`` value that makes zlib expect a gzip stream.
-FIRST_ATTEMPT: Final = b"attempt=1"
-JSON_TYPE: Final = b"application/x-amz-json-1.0"
 PUT_ID_BYTES: Final = 16
 # Processing more bytes than this without yielding would delay the event loop.
 LARGE_WORK_BYTES: Final = 1 << 20
-INVALID_TOKEN: Final = "The security token included in the request is invalid"
 # Access rights refer to a DynamoDB table by its name with this prefix.
 RIGHTS_PREFIX: Final = "dynamodb."
 # Maximum number of requests that a call sends to the node before it yields to the event loop.
@@ -78,15 +65,14 @@ REQUESTS_PER_YIELD: Final = 32
 LARGE_REQUESTS_PER_YIELD: Final = 3
 # A conservative estimate of a node's throughput, used to convert elapsed time into bytes.
 BYTES_PER_SECOND: Final = 300 << 20
-_REGION: Final = re.compile(rb"Credential=[^ ,]*/[0-9]+/([a-z0-9-]+)/dynamodb/")
 RESOURCE_NOT_FOUND: Final = "ResourceNotFoundException"
 INTERNAL_ERROR_MESSAGE: Final = (
     "The request failed because of an internal error. See the node's log for details"
 )
 
 
-class ApiCall(HttpExchange):
-    """One API call in progress.
+class ApiCall(ClientChannel):
+    """One API call in progress, which the node treats as one of its clients.
 
     The call's operation builds requests with ``get_request``, ``scan_request`` and
     ``change_request``, and sends them to the local node with ``send_all`` or one of its variants.
@@ -95,49 +81,54 @@ class ApiCall(HttpExchange):
     __slots__ = (
         "_arrived",
         "_arrived_wall",
-        "_began",
         "_call_id",
-        "_caller",
-        "_headers",
+        "_is_uninterruptible",
+        "_number",
         "_operation",
         "_requests_per_yield",
         "_requests_sent",
-        "_response_connection",
         "_responses",
         "_responses_pending",
+        "_runtime",
         "_steps",
         "_work_bytes",
         "_writes",
         "api",
-        "counts",
+        "body",
+        "caller",
+        "client",
+        "env",
+        "is_retry",
+        "node",
     )  # fmt: skip
 
     def __init__(
         self,
-        api: "ApiServerState",
-        connection: HttpConnection,
-        headers: Headers,
+        api: "ApiState",
         operation: Operation,
+        client: ApiClient = NO_CLIENT,
+        body: bytes = b"",
     ) -> None:
-        super().__init__(connection)
+        super().__init__()
         self.api = api
-        # The counters that record the call's outcome for the metrics, or None if the call is not
-        # counted.
-        self.counts: DynamoCounts | None = None
-        self._began = 0
-        self.body_bytes_max = BODY_BYTES_MAX
+        self.client = client
+        self.body = body
+        runtime: ApiRuntime = api.runtime
+        self._runtime = runtime
+        self.node = runtime.node
+        self.env = env = runtime.node.env
         self._operation = operation
-        # The connection to which the node sends its responses. It is the client's connection,
-        # unless ``outlive_connection`` has replaced it.
-        self._response_connection = connection
+        self.is_retry = client.is_retry()
+        self._is_uninterruptible = False
         # The earliest time at which the request may have arrived, by the monotonic clock.
         # ``_arrived_wall`` is the same moment by the wall clock.
-        self._arrived = 0
-        self._arrived_wall = 0
+        waited: int = api.stalls.possible_wait()
+        self._arrived = env.now - waited
+        self._arrived_wall = env.wall - waited
         self._steps: Steps[bytes] | None = None
-        self._headers = headers
+        self._number = 0  # The number of the last request to the node.
         # The authenticated user whose rights apply, or None if no authentication is required.
-        self._caller: Caller | None = None
+        self.caller: Caller | None = None
         self._call_id = b""
         self._writes = 0
         self._responses: dict[int, Any] = {}
@@ -151,60 +142,25 @@ class ApiCall(HttpExchange):
 
     # Running the operation.
 
-    @override
-    def begin(self) -> None:
-        env, waited = self.connection.driver.env, self.api.stalls.possible_wait()
-        self._began = env.now
-        self._arrived, self._arrived_wall = env.now - waited, env.wall - waited
-        is_plain = self.api.access is None and b"content-encoding" not in self._headers
-        self._steps = self._operation(self) if is_plain else self._prepare_and_run()
+    def begin(self, steps: Steps[bytes] | None = None) -> None:
+        """Start the operation, or ``steps``, which prepare the call and then run the operation."""
+        self._steps = self._operation(self) if steps is None else steps
         self._run_next_step()
-
-    def _prepare_and_run(self) -> Steps[bytes]:
-        """Authenticate the caller, decompress the body, and run the operation."""
-        access, connection = self.api.access, self.connection
-        # While a cluster is being switched to TLS, its nodes also accept unencrypted requests, and
-        # do not authenticate those requests.
-        if (
-            access is not None
-            and connection.proven_name() is not None
-            and (b"authorization" in self._headers or access.is_required)
-        ):
-            yield from self._authenticate(access)
-        encoding = self._headers.get(b"content-encoding", b"identity").lower()
-        if encoding != b"identity":
-            self.body = decompress_body(encoding, self.body)
-        return (yield from self._operation(self))
-
-    def _authenticate(self, access: Access) -> Steps[None]:
-        def digest() -> str:
-            return sha256(self.body).hexdigest()
-
-        is_large = len(self.body) > LARGE_WORK_BYTES
-        hashed = (yield from self.in_thread(digest)) if is_large else digest()
-        now = self.connection.driver.env.wall / 1_000_000
-        login, is_by = signature_of(self._headers, hashed, now)
-        self._caller = access.authenticate(login, is_by, self.connection.peer_name())
-        if self._caller is None:
-            raise Failure("UnrecognizedClientException", f"{INVALID_TOKEN}: {WRONG_LOGIN}")
-        if early := access.count(self._caller):
-            raise Failure("ThrottlingException", str(early))
-        self.pay = partial(access.count_bytes, self._caller)
 
     def check(self, level: AccessLevel, table: str) -> None:
         """Raise ``Failure`` unless the caller has the access ``level`` on a table.
 
         ``table`` can also be ``MONITOR``, for the right to monitor the cluster.
         """
-        if self._caller is None:
+        if self.caller is None:
             return
-        access = self.api.access
+        access = self._runtime.access()
         assert access is not None
         name = table if table == MONITOR else f"{RIGHTS_PREFIX}{table}"
-        if refusal := access.refusal(self._caller, RequiredRight(level, name)):
+        if refusal := access.refusal(self.caller, RequiredRight(level, name)):
             raise Failure("AccessDeniedException", str(refusal))
         if level == AccessLevel.ADMIN:
-            access.log_change(self._caller, self._operation.__name__, name)
+            access.log_change(self.caller, self._operation.__name__, name)
 
     def _run_next_step(self) -> None:
         if self._steps is None:
@@ -213,90 +169,73 @@ class ApiCall(HttpExchange):
         try:
             next(self._steps)
         except StopIteration as end:
-            self._count("ok")
-            self._end()
-            # An operation with a large response writes that response itself, and is then already
-            # done.
-            if not self.done:
-                self.finish(build_response(self.api, 200, end.value))
+            self._end().on_success(end.value)
         except Failure as failure:
-            self._fail(failure)
-        except HttpProblem as problem:
-            refusal, status = self.api.failure_for(problem)
-            self._fail(refusal, status)
-        except AssertionError:
-            raise  # Re-raise the error, because a broken invariant must stop the node.
+            self._end().on_failure(failure)
         except Exception as error:
-            self.connection.report_fault(error)
-            self._fail(Failure("InternalServerError", INTERNAL_ERROR_MESSAGE))
+            contain(self.node, "a DynamoDB call", error)
+            self._end().on_failure(Failure("InternalServerError", INTERNAL_ERROR_MESSAGE))
 
-    def _fail(self, failure: Failure, status: int = 0) -> None:
-        self._count(failure.outcome, failure.name)
-        self._end()
-        self.finish(error_response(self.api, failure, status))
-
-    def _count(self, outcome: str, error: str = "") -> None:
-        if self.counts is not None:
-            self.counts.add(outcome, error, self.connection.driver.env.now - self._began)
-            self.counts = None
-
-    def _end(self) -> None:
+    def _end(self) -> ApiClient:
+        """End the call, and return the client that is waiting for its response."""
         self._steps = None
-        if self._response_connection is not self.connection:
+        if self._is_uninterruptible:
             self.api.uninterruptible_calls -= 1
+        return self.client
 
     def outlive_connection(self) -> None:
         """Run the operation to completion even if the client disconnects.
 
         An operation calls this before a change of several steps, which would otherwise leave locks
-        or index entries behind. The node discards responses that are addressed to a closed
-        connection, so the call switches to an internal connection.
+        or index entries behind.
         """
-        if self._response_connection is self.connection:
-            self._response_connection = internal_connection(self.api)
+        if not self._is_uninterruptible:
+            self._is_uninterruptible = True
             self.api.uninterruptible_calls += 1
 
     @property
     def age(self) -> int:
         """Microseconds since the request arrived, including time when the machine was suspended."""
-        env = self.connection.driver.env
+        env = self.env
         return max(env.now - self._arrived, env.wall - self._arrived_wall)
 
-    def _count_work(self, size: int) -> Steps[None]:
+    def count_work(self, size: int) -> Steps[None]:
         """Count processed bytes, and yield to the event loop if there have been many."""
         self._work_bytes += size
         if self._work_bytes > LARGE_WORK_BYTES:
             yield from self.pause(0)
 
     @override
-    def on_answer(self, number: int, frame: bytes) -> None:
-        self._work_bytes += len(frame)
-        self._on_response(number, frame[LENGTH_BYTES:])
-
-    @override
-    def on_message(self, message: Control) -> None:
-        self._on_response(getattr(message, "request", 0), message)
+    def send(self, frame: bytes) -> None:
+        """Receive a response from the node."""
+        payload = frame[LENGTH_BYTES:]
+        if payload[0] == CONTROL:
+            message = decode_control(payload)
+            self._on_response(getattr(message, "request", 0), message)
+        else:
+            self._work_bytes += len(frame)
+            self._on_response(unpack_request_number(payload, REQUEST_NUMBER_OFFSET)[0], payload)
 
     def _on_response(self, number: int, response: Any) -> None:
         self._responses[number] = response
         self._responses_pending -= 1
         if not self._responses_pending:
-            self._run_next_step()
+            self.resume()
 
     def _send_and_wait(self, requests: Sequence[NodeRequest]) -> Steps[list[Any]]:
         """Send requests to the node, wait for all responses, and return them in request order."""
-        connection = self._response_connection
         if len(requests) == 1:  # Fast path for the common case.
             if self._should_yield:
                 yield from self.pause(0)
             self._responses_pending = 1
-            number = connection.number_request(self)
+            self._number = number = self._number + 1
             self._send(requests[0](number))
             yield
             return [self._responses.pop(number)]
         if not requests:
             return []
-        numbers = [connection.number_request(self) for _ in requests]
+        numbers = range(self._number + 1, self._number + 1 + len(requests))
+        self._number += len(requests)
         self._responses_pending = len(requests)
         for number, request in zip(numbers, requests, strict=True):
             if self._should_yield:
@@ -304,7 +243,7 @@ class ApiCall(HttpExchange):
                 # arrive during this pause.
                 yield from self.pause(0)
             self._send(request(number))
-            # Count a share of the HTTP body as work, because even a small request to the node may
+            # Count a share of the call's body as work, because even a small request to the node may
             # involve a large item from that body.
             self._work_bytes += len(self.body) // len(requests)
         yield
@@ -321,15 +260,15 @@ class ApiCall(HttpExchange):
 
     def _send(self, frame: bytes) -> None:
         self._requests_sent += 1
-        begun = perf_counter()
-        self.connection.driver.node.submit(self._response_connection, frame[LENGTH_BYTES:])
+        begun = self._runtime.stopwatch()
+        self.node.submit(self, frame[LENGTH_BYTES:])
         # A small request can take long if it touches a large item, so the elapsed time also counts
         # as work.
-        self._work_bytes += len(frame) + int((perf_counter() - begun) * BYTES_PER_SECOND)
+        self._work_bytes += len(frame) + int((self._runtime.stopwatch() - begun) * BYTES_PER_SECOND)
 
     def pause(self, seconds: float) -> Steps[None]:
         """Yield to the event loop for ``seconds``, so that other requests can run."""
-        self.connection.driver.loop.call_later(seconds, self._resume)
+        self._runtime.call_later(seconds, self._continue)
         yield
         self._requests_per_yield = (
             LARGE_REQUESTS_PER_YIELD
@@ -338,8 +277,11 @@ class ApiCall(HttpExchange):
         )
         self._requests_sent = self._work_bytes = 0
 
-    def _resume(self) -> None:
-        self.connection.driver.begin()
+    def resume(self) -> None:
+        """Continue the operation after the node's current work, which must not be re-entered."""
+        self._runtime.defer(self._continue)
+
+    def _continue(self) -> None:
         self._run_next_step()
 
     def wait_for(self, start: Callable[[Callable[[T], None]], None]) -> Steps[T]:
@@ -348,7 +290,7 @@ class ApiCall(HttpExchange):
 
         def on_done(result: T) -> None:
             results.append(result)
-            self.connection.driver.loop.call_soon(self._resume)
+            self.resume()
 
         start(on_done)
         yield
@@ -365,7 +307,7 @@ class ApiCall(HttpExchange):
             size = max(size, times * content.count(b'"') * (LARGE_WORK_BYTES // QUOTES_MAX))
         if size > LARGE_WORK_BYTES:
             return (yield from self.in_thread(work))
-        yield from self._count_work(size)
+        yield from self.count_work(size)
         return work()
 
     def in_thread(self, work: Callable[[], T]) -> Steps[T]:
@@ -373,27 +315,22 @@ class ApiCall(HttpExchange):
 
         A ``Failure`` that ``work`` raises is passed on.
         """
-        self._responses_pending = 1
-        # The result is delivered under request number 0, which no request to the node ever uses.
-        self.api.in_thread(work, partial(self._on_response, 0))
-        yield
-        done: Future[T] = self._responses.pop(0)
-        error = done.exception()
+        outcome: tuple[T, Exception | None] = yield from self.wait_for(
+            partial(self._runtime.in_thread, partial(_result_or_error, work))
+        )
+        result, error = outcome
         if error is None:
-            return done.result()
+            return result
         if isinstance(error, Failure):
             raise error
         # Wrap the error in a RuntimeError, because an AssertionError would stop the node. Stopping
         # is unnecessary, since a pure function cannot have corrupted the node's state.
         raise RuntimeError("a computation in a worker thread failed") from error
 
-    @override
-    def cancel(self) -> None:
-        super().cancel()
-        if self.counts is not None:
-            self.counts.add("disconnected")
-            self.counts = None
-        if self._response_connection is self.connection:
+    def on_disconnect(self) -> None:
+        """Stop the operation, unless it has called ``outlive_connection``."""
+        if not self._is_uninterruptible:
+            self.closed = True
             self._steps = None
             self._leave_queue()
 
@@ -419,34 +356,7 @@ class ApiCall(HttpExchange):
         was_first = queue[0] is self
         queue.remove(self)
         if was_first and queue:
-            self.connection.driver.loop.call_soon(queue[0]._resume)
-
-    def write(self, parts: list[bytes]) -> Steps[None]:
-        """Write a large response in parts, yielding to the event loop in between."""
-        size = checksum = 0
-        for part in parts:
-            size += len(part)
-            checksum = zlib.crc32(part, checksum)
-            yield from self._count_work(len(part))
-        if self.version_1_0 or self.api.closing:
-            self.close = True
-        connection = self.connection
-        connection.write(
-            b"%b%b%bContent-Length: %d\r\n%b\r\n"
-            % (
-                STATUS_LINES[200],
-                self.api.date_line(),
-                response_headers(self.api, checksum),
-                size,
-                b"Connection: close\r\n" if self.close else b"",
-            )
-        )
-        for part in parts:
-            connection.write(part)
-            yield from self._count_work(len(part))
-        self.done = True
-        if not connection.advancing:
-            connection.advance()
+            queue[0].resume()
 
     # Requests that an operation can send to the node.
 
@@ -508,7 +418,7 @@ class ApiCall(HttpExchange):
         call.
         """
         put_id = put_id or self.new_put_id()
-        sent = self.connection.driver.node.handshakes.steady - age
+        sent = self.node.handshakes.steady - age
         partition_key, sort_key = key
         return lambda number: put_frame(
             number,
@@ -530,31 +440,9 @@ class ApiCall(HttpExchange):
             RESENT if self.is_retry else 0,
         )
 
-    @property
-    def host(self) -> str:
-        """The address to which the client sent the request, from the ``Host`` header."""
-        return self._headers.get(b"host", b"").decode("latin-1")
-
-    @property
-    def operation_name(self) -> str:
-        """The name of the operation, from the ``X-Amz-Target`` header."""
-        return self._headers.get(b"x-amz-target", b"").partition(b".")[2].decode("latin-1")
-
-    @property
-    def is_retry(self) -> bool:
-        """Whether the client has marked this request as a retry of an earlier attempt."""
-        attempt = self._headers.get(b"amz-sdk-request", FIRST_ATTEMPT)
-        return attempt.partition(b";")[0] != FIRST_ATTEMPT
-
-    @property
-    def region(self) -> str:
-        """The AWS region for which the client signed the request."""
-        match = _REGION.search(self._headers.get(b"authorization", b""))
-        return match[1].decode() if match is not None else "us-east-1"
-
     def new_put_id(self) -> bytes:
         """Return a random deduplication id (put id), for a write that is safe to repeat."""
-        return self.connection.driver.env.entropy(PUT_ID_BYTES)
+        return self.env.entropy(PUT_ID_BYTES)
 
     def next_put_id(self) -> bytes:
         """Return a deduplication id (put id) that stays the same if the client retries this call.
@@ -563,7 +451,7 @@ class ApiCall(HttpExchange):
         every attempt makes. Do not use it for writes that depend on other clients, such as removing
         their locks.
         """
-        call_id = self._headers.get(b"amz-sdk-invocation-id")
+        call_id = self.client.invocation_id()
         if not call_id:
             return self.new_put_id()
         self._writes += 1
@@ -595,33 +483,11 @@ class ApiCall(HttpExchange):
         return response
 
 
-def internal_connection(api: "ApiServerState") -> HttpConnection:
-    """Return a socketless connection that receives the node's responses and never closes."""
-    connection = HttpConnection(api)
-    # Disable the limit on buffered output. The limit protects against a client that does not read
-    # its responses, and this connection has no client.
-    connection.output_bytes_max = sys.maxsize
-    return connection
-
-
-def decompress_body(encoding: bytes, body: bytes) -> bytes:
-    """Decompress a request body. Raises ``Failure`` or ``HttpProblem`` if that is impossible."""
-    if encoding != b"gzip":
-        raise Failure(
-            "SerializationException", "Unsupported Content-Encoding: only gzip is supported"
-        )
-    decompressor = zlib.decompressobj(GZIP_WINDOW)
+def _result_or_error(work: Callable[[], Any]) -> tuple[Any, Exception | None]:
     try:
-        decompressed = decompressor.decompress(body, BODY_BYTES_MAX + 1)
-    except zlib.error as error:
-        raise Failure("SerializationException", f"The body is not valid gzip: {error}") from None
-    if len(decompressed) > BODY_BYTES_MAX:
-        raise HttpProblem(
-            "too_large", f"the decompressed body is larger than {BODY_BYTES_MAX} bytes"
-        )
-    if not decompressor.eof:
-        raise Failure("SerializationException", "The gzip data in the request body is truncated")
-    return decompressed
+        return work(), None
+    except Exception as error:
+        return None, error
 
 
 def value_of(payload: bytes) -> bytes | None:
@@ -659,24 +525,3 @@ def failure_for_code(code: int, text: str) -> Failure:
     if code == OVERLOADED:
         return Failure("ServiceUnavailable", text)
     return Failure("InternalServerError", text)
-
-
-def build_response(api: "ApiServerState", status: int, body: bytes) -> HttpResponse:
-    """Build a response with the headers that AWS SDKs check."""
-    return HttpResponse(status, response_headers(api, zlib.crc32(body)), body)
-
-
-def response_headers(api: "ApiServerState", checksum: int) -> bytes:
-    """Return the header lines of a response whose body has the given CRC-32."""
-    api.last_request_id += 1
-    return b"x-amzn-RequestId: %052X\r\nx-amz-crc32: %d\r\n%bContent-Type: %b\r\n" % (
-        api.last_request_id,
-        checksum,
-        api.cors_headers,
-        JSON_TYPE,
-    )
-
-
-def error_response(api: "ApiServerState", failure: Failure, status: int = 0) -> HttpResponse:
-    """Build the error response for a failure. A nonzero ``status`` overrides its HTTP status."""
-    return build_response(api, status or failure.status, msgspec.json.encode(failure.document()))

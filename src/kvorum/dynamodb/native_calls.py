@@ -8,18 +8,17 @@ import msgspec
 
 from kvorum.dynamodb import tool_operations
 from kvorum.dynamodb.api_call import ApiCall, Operation
+from kvorum.dynamodb.api_state import ApiState
+from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.routes import OPERATIONS
-from kvorum.dynamodb.service import DynamoApi
+from kvorum.dynamodb.runtime import ApiClient, ApiRuntime
 from kvorum.dynamodb.streams import operations as streams
 from kvorum.errors import BadRequest, Overloaded, QuorumNotMet, Refused
-from kvorum.http.connection import HttpConnection
 from kvorum.overrides import override
 from kvorum.protocol.connections.authorization import Caller
 from kvorum.protocol.connections.inbound import InboundSession
 from kvorum.protocol.environment import ClientChannel, begin_request, end_request
 from kvorum.protocol.requests.validation import TOO_MANY_IN_FLIGHT
-from kvorum.server.net.connection import InboundConnection
-from kvorum.server.node_driver import NodeDriver
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import TableDrop
 from kvorum.wire.messages.dynamodb import DynamoAnswer, DynamoQuery
@@ -29,49 +28,45 @@ NATIVE_OPERATIONS: Final = OPERATIONS | streams.OPERATIONS | tool_operations.OPE
 OnResponse = Callable[[int, bytes], None]
 
 
-class _SingleCall(HttpConnection):
-    """A connection without a socket that runs one call and passes the response to a callback."""
+class _NativeClient(ApiClient):
+    """Passes the response to one call to a callback."""
 
-    def __init__(self, api: DynamoApi, on_response: OnResponse) -> None:
-        super().__init__(api)
+    def __init__(self, on_response: OnResponse, call_id: str, attempt: int) -> None:
         self._on_response = on_response
-        self._written: list[bytes] = []
+        self._call_id = call_id
+        self._attempt = attempt
 
     @override
-    def flush(self) -> None:
-        self._written += [self.first, *self.output]
-        self.first, self.output, self.dirty, self.large_output = b"", [], False, 0
+    def on_success(self, body: bytes) -> None:
+        self._on_response(200, body)
 
     @override
-    def advance(self) -> None:
-        super().advance()
-        if not self.queue and not self.closed:
-            self.closed = True
-            self.flush()
-            head, _, body = b"".join(self._written).partition(b"\r\n\r\n")
-            self._on_response(int(head.split(b" ", 2)[1]), body)
+    def on_failure(self, failure: Failure) -> None:
+        self._on_response(failure.status, msgspec.json.encode(failure.document()))
 
     @override
-    def on_closed(self) -> None:
-        super().on_closed()
-        self._on_response(
-            500, b'{"message":"The node aborted the request. See its log for details"}'
-        )
+    def invocation_id(self) -> bytes:
+        return self._call_id.encode()
+
+    @override
+    def is_retry(self) -> bool:
+        return self._attempt != 1
 
 
 class NativeCalls:
     """The DynamoDB operations that one node is running for native clients."""
 
-    def __init__(self, driver: NodeDriver) -> None:
-        self._driver = driver
-        self._api = DynamoApi(driver, driver.node.config, loopback=True)
-        self._api.stalls.start()
+    def __init__(self, runtime: ApiRuntime) -> None:
+        self._runtime = runtime
+        self.api = ApiState(runtime)
+        self.api.stalls.start()
         self.open_count = 0
+        self._body_bytes = 0  # The total size of the open calls' requests.
 
     @staticmethod
     def is_api(client: ClientChannel) -> bool:
         """Return whether a request comes from a DynamoDB operation of this node."""
-        return isinstance(client, HttpConnection) and isinstance(client.server, DynamoApi)
+        return isinstance(client, ApiCall)
 
     def answer(self, client: ClientChannel, query: DynamoQuery) -> None:
         """Run the operation that ``query`` names and send the response. Raises ``Refused``."""
@@ -80,21 +75,16 @@ class NativeCalls:
         if operation is None:
             raise BadRequest(f"this node has no DynamoDB operation {query.operation!r}")
         caller = _caller_of(client)
-        access = self._driver.accepted.access
+        access = self._runtime.access()
         if access is not None and caller is not None:
             if throttled := access.count(caller):
                 raise throttled
             access.count_bytes(caller, len(query.body))
-        headers = {
-            b"x-amz-target": b"DynamoDB_20120810." + name,
-            b"amz-sdk-invocation-id": query.call_id.encode(),
-            b"amz-sdk-request": b"attempt=%d" % query.attempt,
-        }
 
         def respond(status: int, body: bytes) -> None:
             client.send(encode(DynamoAnswer(query.request, status, body)))
 
-        self._run(client, operation, headers, query.body, caller, respond)
+        self._run(client, operation, query.body, caller, respond, query.call_id, query.attempt)
 
     def drop_if_unused(
         self,
@@ -119,33 +109,38 @@ class NativeCalls:
                 client.refuse(request.request, error)
 
         # The caller's right to drop the table has been checked already.
-        self._run(client, tool_operations.check_unused, {}, request.name.encode(), None, on_checked)
+        self._run(client, tool_operations.check_unused, request.name.encode(), None, on_checked)
 
     def _run(
         self,
         client: ClientChannel,
         operation: Operation,
-        headers: dict[bytes, bytes],
         body: bytes,
         caller: Caller | None,
         on_response: OnResponse,
+        call_id: str = "",
+        attempt: int = 1,
     ) -> None:
-        limit = self._driver.node.config.requests_in_flight_per_client_max
-        if client.in_flight >= limit or not self._api.reserve_body_bytes(len(body)):
+        node = self._runtime.node
+        if (
+            client.in_flight >= node.config.requests_in_flight_per_client_max
+            or self._body_bytes + len(body) > node.config.http_body_bytes_max
+        ):
+            node.env.counters.overloads += 1
             raise Overloaded(TOO_MANY_IN_FLIGHT)
         begin_request(client)
         self.open_count += 1
-        connection = _SingleCall(self._api, partial(self._finish, client, on_response))
-        call = ApiCall(self._api, connection, headers, operation)
-        call.body, call.body_bytes = body, len(body)
+        self._body_bytes += len(body)
+        finish = partial(self._finish, client, len(body), on_response)
+        call = ApiCall(self.api, operation, _NativeClient(finish, call_id, attempt), body)
         # The connection is already authenticated, so the call needs no signature.
-        call._caller = caller
-        connection.queue.append(call)
-        connection.advance()
+        call.caller = caller
+        call.begin()
 
     def _finish(
-        self, client: ClientChannel, on_response: OnResponse, status: int, body: bytes
+        self, client: ClientChannel, size: int, on_response: OnResponse, status: int, body: bytes
     ) -> None:
+        self._body_bytes -= size
         end_request(client)
         self.open_count -= 1
         if not client.closed:
@@ -154,8 +149,9 @@ class NativeCalls:
 
 def _caller_of(client: ClientChannel) -> Caller | None:
     """Return the user of a native connection, or None if it needs no authentication."""
-    if not isinstance(client, InboundConnection) or not isinstance(client.session, InboundSession):
+    session = getattr(client, "session", None)
+    if not isinstance(session, InboundSession):
         # Access rights cannot be checked, because the connection has no session, and only the
         # session records who the user is.
         raise Overloaded("this node cannot run DynamoDB operations at the moment; try again")
-    return client.session.caller
+    return session.caller

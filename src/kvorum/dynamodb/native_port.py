@@ -13,6 +13,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING
 
 from kvorum.dynamodb.leader_functions import register_functions
+from kvorum.dynamodb.runtime import ApiRuntime
 from kvorum.errors import BadRequest, UnknownTable
 from kvorum.model.dynamodb_names import PREFIX, is_storage_name, parse_storage_name
 from kvorum.model.quorum import Resolution
@@ -21,7 +22,6 @@ from kvorum.overrides import override
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature
 from kvorum.protocol.request_handlers import RequestHandler, anybody
-from kvorum.server.node_driver import NodeDriver
 from kvorum.wire.messages import Message, TableCreate, TableDrop, TableQuery, TableSet
 from kvorum.wire.messages.dynamodb import DynamoQuery
 
@@ -32,19 +32,19 @@ if TYPE_CHECKING:
 class NativePort(Feature):
     """The node feature through which native clients reach DynamoDB tables."""
 
-    def __init__(self, driver: NodeDriver) -> None:
-        self._driver = driver
-        self._registry = driver.node.registry
-        self._core_handlers = dict(driver.node.request_handlers)
+    def __init__(self, runtime: ApiRuntime) -> None:
+        self._runtime = runtime
+        self._registry = runtime.node.registry
+        self._core_handlers = dict(runtime.node.request_handlers)
         self._has_calls = False
 
     @classmethod
-    def add_to(cls, driver: NodeDriver) -> None:
+    def add_to(cls, runtime: ApiRuntime) -> None:
         """Add this feature and the API's leader functions to a node that has no connections yet."""
         register_functions()
-        feature = cls(driver)
-        driver.node.features.append(feature)
-        driver.node.request_handlers.update(feature.request_handlers())
+        feature = cls(runtime)
+        runtime.node.features.append(feature)
+        runtime.node.request_handlers.update(feature.request_handlers())
 
     @override
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
@@ -61,19 +61,19 @@ class NativePort(Feature):
     @property
     @override
     def has_pending_requests(self) -> bool:
-        return self._has_calls and self._calls.open_count > 0
+        return self._has_calls and self.calls.open_count > 0
 
     @cached_property
-    def _calls(self) -> "NativeCalls":
-        # Imported on first use, so that a node without HTTP ports does not load the HTTP libraries
+    def calls(self) -> "NativeCalls":
+        # Imported on first use, so that a node without a DynamoDB port does not load the operations
         # at startup.
         from kvorum.dynamodb.native_calls import NativeCalls
 
         self._has_calls = True
-        return NativeCalls(self._driver)
+        return NativeCalls(self._runtime)
 
     def _on_operation(self, client: ClientChannel, query: DynamoQuery) -> None:
-        self._calls.answer(client, query)
+        self.calls.answer(client, query)
 
     def _storage_table(self, name: str) -> TableSettings | None:
         settings = self._registry.by_name(name) if is_storage_name(name) else None
@@ -98,7 +98,7 @@ class NativePort(Feature):
         # The error mentions a DynamoDB table of this name only if the cluster has no
         # authentication. With authentication, the caller might lack the right to know that the
         # table exists.
-        is_missing = self._driver.accepted.access is None and self._registry.by_name(name) is None
+        is_missing = self._runtime.access() is None and self._registry.by_name(name) is None
         if is_missing and self._means_dynamodb_table(PREFIX + name):
             raise UnknownTable(
                 f"there is no table {name!r}; the DynamoDB table of that name is {PREFIX}{name}"
@@ -134,7 +134,7 @@ class NativePort(Feature):
         drop = self._core_handlers[TableDrop].handle
         # Requests from the DynamoDB API need no check, because the API drops a native table only
         # when no DynamoDB table uses that native table any more.
-        if self._storage_table(request.name) is None or self._calls.is_api(client):
+        if self._storage_table(request.name) is None or self.calls.is_api(client):
             drop(client, request)
         else:
-            self._calls.drop_if_unused(client, request, drop)
+            self.calls.drop_if_unused(client, request, drop)

@@ -24,13 +24,13 @@ def _describe_limits(call: ApiCall) -> Steps[bytes]:
 def _describe_endpoints(call: ApiCall) -> Steps[bytes]:
     """DescribeEndpoints: return the address to which the client sent this request."""
     yield from ()
-    return encode({"Endpoints": [{"Address": call.host, "CachePeriodInMinutes": 1440}]})
+    return encode({"Endpoints": [{"Address": call.client.host(), "CachePeriodInMinutes": 1440}]})
 
 
 def unknown_operation(call: ApiCall) -> Steps[bytes]:
     """Reject a request whose ``X-Amz-Target`` header is not in ``SERVICES``."""
     yield from ()
-    name = call.operation_name
+    name = call.client.operation_name()
     text = (
         f"kvorum does not support the operation {name}"
         if name

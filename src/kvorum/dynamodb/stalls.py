@@ -7,7 +7,7 @@ new, although the cluster may have applied the retries and already forgotten the
 
 from typing import Final
 
-from kvorum.server.node_driver import NodeDriver
+from kvorum.dynamodb.runtime import ApiRuntime
 
 TICK_SECONDS: Final = 1.0
 # For this long after the process was frozen, a request that looks new may have been waiting in the
@@ -18,9 +18,10 @@ DRAIN_TIME_US: Final = 2_000_000
 class StallDetector:
     """Detects a frozen event loop, if the freeze outlasts the nodes' memory of write ids."""
 
-    def __init__(self, driver: NodeDriver) -> None:
-        self._driver = driver
-        self._limit_us = driver.node.config.retry_window_ms * 1000 + int(TICK_SECONDS * 1_000_000)
+    def __init__(self, runtime: ApiRuntime) -> None:
+        self._runtime = runtime
+        self._env = runtime.node.env
+        self._limit_us = runtime.node.config.retry_window_ms * 1000 + int(TICK_SECONDS * 1_000_000)
         self._is_started = False
         self._seen_now = 0
         self._seen_wall = 0
@@ -29,25 +30,24 @@ class StallDetector:
 
     def start(self) -> None:
         """Start watching the event loop."""
-        env = self._driver.env
+        env = self._env
         self._is_started = True
         self._seen_now, self._seen_wall = env.now, env.wall
-        self._driver.loop.call_later(TICK_SECONDS, self._tick)
+        self._runtime.call_later(TICK_SECONDS, self._tick)
 
     def possible_wait(self) -> int:
         """Return how many microseconds a new request may have waited in the kernel's buffers."""
         if not self._is_started:
             return 0
         self._check_for_stall()
-        return self._stall_us if self._driver.env.now < self._drained_at else 0
+        return self._stall_us if self._env.now < self._drained_at else 0
 
     def _tick(self) -> None:
-        self._driver.begin()
         self._check_for_stall()
-        self._driver.loop.call_later(TICK_SECONDS, self._tick)
+        self._runtime.call_later(TICK_SECONDS, self._tick)
 
     def _check_for_stall(self) -> None:
-        env = self._driver.env
+        env = self._env
         # Use the wall clock too, because the monotonic clock stops while the machine is suspended.
         gap = max(env.now - self._seen_now, env.wall - self._seen_wall)
         self._seen_now, self._seen_wall = env.now, env.wall

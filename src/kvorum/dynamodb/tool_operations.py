@@ -218,7 +218,7 @@ def _restored_record(call: ApiCall, request: TableRequest) -> TableRecord:
     record = TableRecord(
         name=request.table_name,
         id=str(table_id),
-        created=call.connection.driver.env.wall // 1000 / 1000,
+        created=call.env.wall // 1000 / 1000,
         indexes=[replace(index, filled_to=None) for index in old.indexes],
         **{setting: getattr(old, setting) for setting in RESTORED_SETTINGS},
     )
@@ -236,7 +236,7 @@ def _owns_storage_names(record: TableRecord) -> bool:
 def _storage_fingerprint(call: ApiCall, table: DynamoTable) -> str:
     """Return a value that changes if the items that were restored so far may have been lost."""
     ids = b"".join([table.id, *(index.id for index in table.indexes)])
-    lost_regions = len(call.connection.driver.node.ring.topology.removals)
+    lost_regions = len(call.node.ring.topology.removals)
     return f"{ids.hex()}/{lost_regions}"
 
 

@@ -15,11 +15,10 @@ from botocore.awsrequest import AWSResponse
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
-from kvorum.dynamodb import api_call
 from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.leader_functions import register_functions
-from kvorum.dynamodb.service import DynamoApi
+from kvorum.dynamodb_server.service import DynamoApi
 from kvorum.features.atomic.mutations import is_alive
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, SPACE_HINTS, SPACE_RECORDS, TABLE_ID_OFFSET
 from kvorum.model.records.record import HEAD_BYTES, Value
@@ -133,7 +132,7 @@ class DynamoNode(HttpNode):
 
     def open_port(self) -> None:
         self.api: Any = cast(Any, DynamoApi(cast(NodeDriver, self.driver), self.one.config, True))
-        self.api._threads = cast(Any, SimpleNamespace(submit=_Work))
+        self.api.runtime._threads = cast(Any, SimpleNamespace(submit=_Work))
 
     def call(self, operation: str, body: bytes, **headers: str) -> HttpResponse:
         """Send a raw request and return the response."""
@@ -235,7 +234,7 @@ def suspended(
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(ApiCall, "_run_next_step", lambda call: waiting.append(call))
         # A call pauses after slow work, which would make its steps depend on the machine.
-        patch.setattr(api_call, "perf_counter", lambda: 0.0)
+        patch.setattr(node.api.runtime, "stopwatch", lambda: 0.0)
         client = node.sent(operation, json.dumps(body).encode(), **headers)
         for _ in range(steps):
             if waiting:

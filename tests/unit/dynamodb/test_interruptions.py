@@ -69,7 +69,7 @@ def test_transaction_leaves_no_locks_when_its_connection_is_reset(
     assert not any(b"\0" in value for value in stored_values(node, "bank")), "an item is locked"
     assert balances(node) == balances(node, IndexName="by-n") == PAID
     assert len(stored_values(node, "bank", index_number=1)) == 2
-    assert node.api.uninterruptible_calls == 0
+    assert node.api.state.uninterruptible_calls == 0
 
 
 @pytest.mark.parametrize("steps", range(1, 5))
@@ -136,7 +136,7 @@ def test_retried_update_applies_once_although_its_node_was_frozen(
 def test_request_that_went_stale_while_the_node_was_frozen_is_not_applied(node: DynamoNode) -> None:
     node.boto3().transact_write_items(**PAYMENT)
     freeze(node, 12)
-    node.api.stalls.start()
+    node.api.state.stalls.start()
     node.pass_time(12 * MINUTE_US)
     assert node.call("TransactWriteItems", json.dumps(PAYMENT).encode()).status == 500
     assert balances(node) == PAID

@@ -5,7 +5,7 @@ import gzip
 import msgspec
 import pytest
 
-from kvorum.dynamodb import api_call
+from kvorum.dynamodb_server import exchange
 from tests.support.fakes.dynamodb import DynamoNode
 from tests.support.fakes.http_node import request
 from tests.support.mentions import assert_mentions
@@ -53,7 +53,7 @@ def test_invalid_request_gets_an_explanatory_error(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     node = DynamoNode()
-    monkeypatch.setattr(api_call, "BODY_BYTES_MAX", 50)
+    monkeypatch.setattr(exchange, "BODY_BYTES_MAX", 50)
     for reply, status, *terms in (
         (
             node.call("ExportTableToPointInTime", b"{}"),

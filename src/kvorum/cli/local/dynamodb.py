@@ -18,8 +18,8 @@ from kvorum.cli.node.port_checks import Listener, check_no_port_conflicts
 from kvorum.cli.node.settings import SettingsFile, read_address, read_config, write_atomically
 from kvorum.client.net.addresses import Address
 from kvorum.client.net.credentials import SECURE_VARIABLE
-from kvorum.dynamodb.native_port import NativePort
-from kvorum.dynamodb.service import DynamoApi
+from kvorum.dynamodb_server.runtime import add_native_port
+from kvorum.dynamodb_server.service import DynamoApi
 from kvorum.errors import SettingsInvalid
 from kvorum.model.cluster.host_checks import is_loopback
 from kvorum.model.cluster.topology import (
@@ -128,7 +128,7 @@ def dynamodb(
             services=services,
             allow_insecure_network=allow_insecure_network,
             founding=data is None or not has_data(data / NODE),
-            extensions=[NativePort.add_to],
+            extensions=[add_native_port],
         )
         exit_code = run_node(options, topology, signals)
     if loader.error is not None:

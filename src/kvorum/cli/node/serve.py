@@ -25,7 +25,7 @@ from kvorum.cli.node.settings import (
 )
 from kvorum.client.net.addresses import Address
 from kvorum.config import MEANINGS
-from kvorum.dynamodb.native_port import NativePort
+from kvorum.dynamodb_server.runtime import add_native_port
 from kvorum.errors import InUse, SettingsInvalid
 from kvorum.model.cluster.topology import Topology
 from kvorum.server.disk.datadir import check_unlocked
@@ -210,7 +210,7 @@ def serve(
             cut_file,
             parent_fd,
             lambda: _report_ready(ready_fd),
-            extensions=[NativePort.add_to],
+            extensions=[add_native_port],
         )
         document = read_topology(topology) if topology is not None else None
         if document is None or (join and all(member.name != name for member in document.members)):
@@ -339,7 +339,7 @@ def _services(addresses: dict[str, Address]) -> dict[str, Service]:
 
         factories["--admin"] = AdminPort
     if "--dynamodb" in addresses:
-        from kvorum.dynamodb.service import DynamoApi
+        from kvorum.dynamodb_server.service import DynamoApi
 
         factories["--dynamodb"] = DynamoApi.of_node
     return {option: Service(addresses[option], factory) for option, factory in factories.items()}

@@ -109,8 +109,7 @@ def batch_get_item(call: ApiCall) -> Steps[bytes]:
     others = {"UnprocessedKeys": unprocessed} | _capacity(request.return_consumed_capacity, units)
     if size <= LARGE_WORK_BYTES:
         return encode({"Responses": items_by_table} | others)
-    yield from call.write(_parts_of(items_by_table, others))
-    return b""
+    return (yield from call.client.send_parts(call, _parts_of(items_by_table, others)))
 
 
 def _check_some_done(failures: list[Failure], count: int) -> None:

@@ -281,8 +281,8 @@ def _add_to_page(
     if index is None:
         values = yield from resolve_locks(call, [value for _, value in read.rows])
         return (yield from _evaluate_items(call, page, values))
-    wall = call.connection.driver.env.wall
-    locator = call.connection.driver.node.requests.locator
+    wall = call.env.wall
+    locator = call.node.requests.locator
     rows, releases = read.rows, list[NodeRequest]()
     while rows and not page.is_full:
         chunk, rows = rows[: page.room], rows[page.room :]
@@ -362,7 +362,7 @@ def query(call: ApiCall) -> Steps[bytes]:
     if len(partition_key) > HASH_BYTES_MAX:
         raise too_long(is_range=False)
     source = table.id if index is None else index.id
-    prefix = call.connection.driver.node.requests.locator.engine_key(source, partition_key, b"")
+    prefix = call.node.requests.locator.engine_key(source, partition_key, b"")
     first, end = key_range.sort_keys(schema) if index is None else key_range.entries(schema)
     low, high = prefix + first, end_of_key(prefix) if end is None else prefix + end
     reverse = request.scan_index_forward is False
@@ -502,7 +502,7 @@ def _scan_after(
     """Return the storage key at which a Scan continues after its ExclusiveStartKey."""
     source = table.id if index is None else index.id
     storage_key = storage_key_of_start(table, index, start, is_scan=True)
-    key = call.connection.driver.node.requests.locator.engine_key(source, *storage_key)
+    key = call.node.requests.locator.engine_key(source, *storage_key)
     if not low <= key < high:
         raise invalid(
             f"{START_INVALID}: Invalid ExclusiveStartKey. Please use ExclusiveStartKey with correct"

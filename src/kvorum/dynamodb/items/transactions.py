@@ -104,7 +104,7 @@ def transact_write_items(call: ApiCall) -> Steps[bytes]:
                 "The request uses the same client token as a previous, but non-identical request",
             )
         return (yield from _repeated_answer(call, request, writes))
-    lock = decision, call.connection.driver.env.wall
+    lock = decision, call.env.wall
     pending = [
         PendingWrite(write, digest(decision, b"%d" % number), lock)
         for number, write in enumerate(writes)
@@ -116,7 +116,7 @@ def transact_write_items(call: ApiCall) -> Steps[bytes]:
         raise
     failures = [entry.answer if isinstance(entry.answer, Failure) else None for entry in pending]
     proposal = ABORTED if any(failures) else COMMITTED + contents
-    node = call.connection.driver.node
+    node = call.node
     raft_groups = node.feature(AtomicTables).groups
     # Compatibility with 0199deb: its nodes use the old format of the commit record.
     if not any(failures) and not raft_groups.support_any_start_index(list(node.ring.member_ids)):
@@ -299,7 +299,7 @@ def _unlock(
     yield from release_claims(call, pending)
     if any(isinstance(entry, Failure) and entry.status >= 500 for entry in answers):
         return
-    until = encode(call.connection.driver.env.wall + TOKEN_LIFETIME_US)
+    until = encode(call.env.wall + TOKEN_LIFETIME_US)
     yield from call.try_send_all(
         [call.change_request(table, commit_record_key(decision), SET_EXPIRY, until)]
     )

@@ -30,8 +30,8 @@ from kvorum.dynamodb.store.lineage import (
 from kvorum.dynamodb.store.log_reader import log_ends
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.model.users import MONITOR, AccessLevel
+from kvorum.protocol.node import Node
 from kvorum.protocol.requests.range_chunks import end_of_key
-from kvorum.server.node_driver import NodeDriver
 from kvorum.wire.messages import TableAnswer, TableCreate, TableDrop
 from kvorum.wire.scan_result import decode_scan_result
 
@@ -291,8 +291,8 @@ def not_found(name: str = "") -> Failure:
 class Catalog:
     """Reads and changes table descriptions, and caches the open tables of one node."""
 
-    def __init__(self, driver: NodeDriver) -> None:
-        self._node = driver.node
+    def __init__(self, node: Node) -> None:
+        self._node = node
         self._open: dict[str, DynamoTable] = {}
         # The version number (epoch) of the cluster topology when the cached tables were read.
         self._epoch = self._node.ring.topology.epoch

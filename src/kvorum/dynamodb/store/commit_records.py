@@ -29,7 +29,7 @@ def read_decisions(call: ApiCall, lock_times: dict[bytes, int]) -> Steps[dict[by
         for transaction, value in zip(lock_times, values, strict=True)
         if value is not None
     }
-    wall = call.connection.driver.env.wall
+    wall = call.env.wall
     # A lock with a timestamp in the future also counts as timed out. Such a lock was made with a
     # wrong clock, perhaps in the cluster that a backup came from, and could otherwise block the
     # item for years. Aborting its transaction is always safe.

@@ -55,7 +55,7 @@ class LogEntryReader:
         The leader may no longer have those entries. Raises ``Failure`` if a replica that may have
         older entries does not respond.
         """
-        primary = self._call.connection.driver.node.feature(AtomicTables).groups.primary_region
+        primary = self._call.node.feature(AtomicTables).groups.primary_region
         owners = [range(1, 1 + len(primary.owners(partition))) for partition, _, _ in spans]
         requests = [
             log_request(self._table, *span, owner)
@@ -109,7 +109,7 @@ def log_request(table: bytes, partition: int, first: int, end: int, owner: int =
 def log_ends(call: ApiCall, partitions: Sequence[int] = ()) -> Steps[list[int]]:
     """Return the next log index of each given partition, or of all partitions by default."""
     table = yield from call.api.catalog.catalog_table_id(call)
-    partitions = partitions or range(call.connection.driver.node.ring.partitions)
+    partitions = partitions or range(call.node.ring.partitions)
     ends: list[int] = []
     while partitions:
         batch, partitions = partitions[:PARTITIONS_AT_ONCE], partitions[PARTITIONS_AT_ONCE:]

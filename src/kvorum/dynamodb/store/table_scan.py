@@ -49,7 +49,7 @@ class _Partitions:
         self._table = table
         self._low = low
         self._high = high
-        self._ring = ring = call.connection.driver.node.ring
+        self._ring = ring = call.node.ring
         # The partitions from ``_next`` up to ``_end`` (exclusive) have not been considered yet.
         self._next = ring.partition_of_engine_key(low)
         self._end = bisect_left(
@@ -64,7 +64,7 @@ class _Partitions:
         """Return the ranges of up to ``count`` next partitions. The list is empty at the end."""
         while not self._occupied and self._next < self._end:
             if self.is_sparse and self._end - self._next >= QUERY_PARTITIONS_MIN:
-                occupancy = self._call.connection.driver.node.feature(AtomicTables).occupancy
+                occupancy = self._call.node.feature(AtomicTables).occupancy
                 find = partial(occupancy.find, self._table, self._next)
                 found: Occupancy = yield from self._call.wait_for(find)
                 self._occupied.extend(number for number in found.occupied if number < self._end)
@@ -108,7 +108,7 @@ def walk_ring(
         # range. ``low`` is padded for the comparison, because it can be shorter than ``high``.
         return
     # The size of this node's part of the table only guides the first requests, so it may be wrong.
-    node = call.connection.driver.node
+    node = call.node
     local_records, local_bytes = node.records.table_stats.of(table)
     partitions = _Partitions(call, table, low, high, local_records < node.ring.partitions // 2)
     at_once = PARTITIONS_AT_ONCE if wants_all and local_bytes <= BYTES_AT_ONCE else 1

@@ -84,7 +84,7 @@ class PendingWrite:
         table, storage_key, _, function, argument, expected_digest = self.write
         if not table.is_plain:
             indexes = [index.keys for index in table.indexes]
-            at = call.connection.driver.env.wall // 1_000_000
+            at = call.env.wall // 1_000_000
             if function == TOUCH_ITEM:
                 # An item that is written with a past expiry time normally stays readable for a
                 # short grace period. Cancel that period, because this is a background rewrite and
@@ -226,7 +226,7 @@ def release_claims(call: ApiCall, writes: list[PendingWrite]) -> Steps[None]:
 def _claim_requests(call: ApiCall, pending: PendingWrite, missing: Failure) -> list[NodeRequest]:
     """Build the requests that reserve (claim) the index entries that a write still needs."""
     requests = []
-    wall = call.connection.driver.env.wall
+    wall = call.env.wall
     expiry = missing.fields["Expiry"]
     if not pending.claimed or not token_covers(pending.token, expiry):
         requests = [

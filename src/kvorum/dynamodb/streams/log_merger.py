@@ -165,7 +165,7 @@ class LogMerger:
         self.has_gap = False
         self._is_exact = False
         self._call = call
-        self._env = call.connection.driver.env
+        self._env = call.env
         self._table = table
         self.entry_reader = LogEntryReader(call, table.id, at_once)
 
@@ -309,7 +309,7 @@ class LogMerger:
 
         Return whether changes after ``time`` may have been trimmed.
         """
-        clocks = [0, *self._call.connection.driver.node.clocks.offsets.values()]
+        clocks = [0, *self._call.node.clocks.offsets.values()]
         since = time if partition < 0 else time - (max(clocks) - min(clocks))
         for log in self.logs:
             log.next_index = log.first + log.passed

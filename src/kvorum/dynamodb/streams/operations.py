@@ -122,7 +122,7 @@ def _find(call: ApiCall, name: str, label: str) -> Steps[tuple[DynamoTable, Stre
     """
     try:
         table = yield from call.api.catalog.find(call, name, AccessLevel.READ, stream=label)
-        for stream in readable_streams(table.streams, call.connection.driver.env.wall):
+        for stream in readable_streams(table.streams, call.env.wall):
             if stream.label == label:
                 return table, stream
     except Failure as failure:
@@ -241,7 +241,7 @@ def _stream_summaries(
             "StreamLabel": stream.label,
         }
         for record in records
-        for stream in readable_streams(record.streams, call.connection.driver.env.wall)
+        for stream in readable_streams(record.streams, call.env.wall)
         if (record.name, stream.label) > after
     ]
 
@@ -269,7 +269,7 @@ def get_shard_iterator(call: ApiCall) -> Steps[bytes]:
     name, label = _parse_stream_arn(request.stream_arn)
     table, stream = yield from _find(call, name, label)
     shard = _shard_named(stream, request.shard_id)
-    wall = call.connection.driver.env.wall
+    wall = call.env.wall
     reader = ShardReader(call, table, stream, (yield from order_of(call, table.id, stream, shard)))
     kind, number = request.shard_iterator_type, request.sequence_number
     if number is not None and not kind.endswith("SEQUENCE_NUMBER"):
@@ -295,12 +295,11 @@ def get_shard_iterator(call: ApiCall) -> Steps[bytes]:
 
 def _iterator_of(call: ApiCall, reader: ShardReader, name: str, label: str, shard: int) -> str:
     """Encode a reader's position as a shard iterator, which starts with the stream's ARN."""
-    driver = call.connection.driver
-    begin = name, label, shard, driver.env.wall // 1_000_000, reader.passed
+    begin = name, label, shard, call.env.wall // 1_000_000, reader.passed
     # Compatibility with 0199deb: its nodes can decode only the old iterator format.
     if not reader.has_order:
         return urlsafe_b64encode(_pack(begin)).decode()
-    position = reader.page, reader.is_fresh, reader.at_once, driver.node.ring.cluster_id
+    position = reader.page, reader.is_fresh, reader.at_once, call.node.ring.cluster_id
     packed = urlsafe_b64encode(_pack(ShardPosition(*begin, *position, reader.has_skipped))).decode()
     return f"{arn_of(call, name)}/stream/{label}|1|{packed}"
 
@@ -313,10 +312,10 @@ def get_records(call: ApiCall) -> Steps[bytes]:
     """GetRecords: return the records that are available now, which may be none."""
     request = decode(GetRecords, call.body)
     iterator = _decode_iterator(request.shard_iterator)
-    env = call.connection.driver.env
+    env = call.env
     table, stream = yield from _find(call, iterator.table, iterator.label)
     is_old = iterator.page < 0
-    cluster = call.connection.driver.node.ring.cluster_id
+    cluster = call.node.ring.cluster_id
     is_this_cluster = (
         (stream.ordered or not stream.cluster) if is_old else iterator.cluster == cluster
     )

@@ -80,7 +80,7 @@ class ShardOrder:
 
     def __init__(self, call: ApiCall, table: bytes, name: str, partitions: range) -> None:
         """``table`` is the catalog table's id, and ``name`` is the shard's permanent name."""
-        node = call.connection.driver.node
+        node = call.node
         self.partitions = partitions  # The partitions whose logs form the shard.
         self._call = call
         self._table = table
@@ -116,7 +116,7 @@ class ShardOrder:
             # Base the sequence numbers on a time one day in the future. They must exceed the
             # sequence numbers of earlier releases, which begin with a timestamp from a node whose
             # clock may have been fast.
-            before.base or self._call.connection.driver.env.wall + DAY_US,
+            before.base or self._call.env.wall + DAY_US,
             before.first or last.log_index,
             last.log_index,
             time,
@@ -226,7 +226,7 @@ def order_of(call: ApiCall, table: bytes, stream: StreamRecord, shard: int) -> S
     catalog_id = yield from call.api.catalog.catalog_table_id(call)
     # The cluster id is part of the name, so that a cluster that was restored from a backup does not
     # reuse the original cluster's order of changes.
-    cluster = call.connection.driver.node.ring.cluster_id
+    cluster = call.node.ring.cluster_id
     name = f"{cluster.hex()} {table.hex()} {stream.label} {shard}"
     return ShardOrder(call, catalog_id, name, partitions_of(stream, shard))
 

@@ -86,7 +86,7 @@ class ShardReader:
         # been removed from the log are skipped without an error.
         self.is_fresh = is_fresh
         self._call = call
-        self._env = call.connection.driver.env
+        self._env = call.env
         self._logs = LogMerger(call, table, logs, is_fresh, at_once)
         self._logs.has_gap = has_skipped
         self._order = order
@@ -179,7 +179,7 @@ class ShardReader:
                 yield from self._call.pause(PAUSE_SECONDS)
 
     def _records(self, numbered: list[NumberedEntry]) -> Steps[list[Raw]]:
-        stream, schema, region = self._stream, self._table.schema, self._call.region
+        stream, schema, region = self._stream, self._table.schema, self._call.client.region()
 
         def records() -> list[Raw]:
             return records_of(numbered, stream, schema, region)

@@ -71,7 +71,7 @@ def index_of(call: ApiCall, table: DynamoTable, name: str) -> Steps[SecondaryInd
     """Return an index for reading. Raises ``Failure`` if it does not become complete in time."""
     if all(index.name != name or index.is_filled for index in table.indexes):
         return table.index(name)
-    catalog, env = call.api.catalog, call.connection.driver.env
+    catalog, env = call.api.catalog, call.env
     call.api.backfills.schedule(table.name)
     deadline = env.now + INDEX_WAIT_US
     while True:
@@ -128,7 +128,7 @@ def is_due(call: ApiCall, record: TableRecord) -> bool:
     """Return whether the table has background work on its indexes or items that can run now."""
     if record.needs_backfill:
         return _is_settled(call, record)
-    return 0 < record.cleanup_at <= call.connection.driver.env.wall / 1_000_000
+    return 0 < record.cleanup_at <= call.env.wall / 1_000_000
 
 
 def progress_of(record: TableRecord) -> object:
@@ -184,14 +184,13 @@ def _with_progress_of(advanced: TableRecord, stored: TableRecord) -> TableRecord
 
 def _is_settled(call: ApiCall, record: TableRecord) -> bool:
     """Return whether every node's cached description includes the table's latest change."""
-    driver = call.connection.driver
     changes = [index.created for index in record.indexes if index.filled_to is not None]
     if record.expiry_filled_to is not None:
         changes.append(record.expiry_set)
-    delay = DESCRIPTION_CACHE_US + driver.node.config.request_timeout_ms * 1000
+    delay = DESCRIPTION_CACHE_US + call.node.config.request_timeout_ms * 1000
     # If the timestamp of the table's last change is far in the future, it comes from a wrong clock.
     # Do not wait for that time to pass.
-    earliest, latest = driver.env.wall - delay, driver.env.wall + CLAIM_ABANDONED_AFTER_US
+    earliest, latest = call.env.wall - delay, call.env.wall + CLAIM_ABANDONED_AFTER_US
     return not any(earliest < at * 1_000_000 < latest for at in changes)
 
 
@@ -212,9 +211,7 @@ def _backfill(call: ApiCall, record: TableRecord, duration: int) -> Steps[TableR
     advanced = _filled_to(record, position)
     if position is None and record.is_repairing:
         advanced.is_repairing = False
-        advanced.cleanup_at = (
-            call.connection.driver.env.wall + CLAIM_ABANDONED_AFTER_US
-        ) / 1_000_000
+        advanced.cleanup_at = (call.env.wall + CLAIM_ABANDONED_AFTER_US) / 1_000_000
     return advanced
 
 
@@ -258,7 +255,7 @@ def _visit_items(
     call: ApiCall, record: TableRecord, start: str, duration: int
 ) -> Steps[str | None]:
     """Update the items from ``start`` on. Return the position reached, or None at the end."""
-    env = call.connection.driver.env
+    env = call.env
     table = yield from call.api.catalog.open(call, record)
     is_cleanup = not record.needs_backfill
     indexes = [index for index in table.indexes if is_cleanup or not index.is_filled]

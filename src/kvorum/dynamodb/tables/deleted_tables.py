@@ -39,8 +39,8 @@ def _storage_key(name: str, label: str) -> tuple[bytes, bytes]:
 def delete(call: ApiCall, stored: bytes | None, record: TableRecord) -> Steps[None]:
     """Delete a table if its description still equals ``stored``, but keep its streams."""
     catalog = call.api.catalog
-    settings = call.connection.driver.node.registry.by_name(record.stored_in)
-    streams = readable_streams(record.streams, call.connection.driver.env.wall)
+    settings = call.node.registry.by_name(record.stored_in)
+    streams = readable_streams(record.streams, call.env.wall)
     if settings is None:
         streams = []  # The storage table was never created, so there are no changes to read.
     table_id = "" if settings is None else settings.id.hex()
@@ -60,7 +60,7 @@ def _retain_stream(
 ) -> Steps[None]:
     """Store a stream's description for a day. A stream that is still enabled ends now."""
     if not stream.ended:
-        ended = call.connection.driver.env.wall / 1_000_000
+        ended = call.env.wall / 1_000_000
         ends = yield from log_ends(call)
         stream = msgspec.structs.replace(stream, ended=ended, ends=ends)
     table = yield from call.api.catalog.catalog_table_id(call)
@@ -74,7 +74,7 @@ def _retain_stream(
 
 def find_deleted_table(call: ApiCall, name: str, label: str) -> Steps[DynamoTable | None]:
     """Return the deleted table with this name and stream label, or None if there is none."""
-    settings = call.connection.driver.node.registry.by_name(CATALOG)
+    settings = call.node.registry.by_name(CATALOG)
     if settings is None:
         return None
     (stored,) = yield from call.send_all([call.get_request(settings.id, _storage_key(name, label))])
@@ -93,7 +93,7 @@ def find_deleted_table(call: ApiCall, name: str, label: str) -> Steps[DynamoTabl
 
 def list_deleted_tables(call: ApiCall, name: str | None) -> Steps[list[TableRecord]]:
     """Return one record per stream of the deleted tables, optionally filtered by name."""
-    node = call.connection.driver.node
+    node = call.node
     settings = node.registry.by_name(CATALOG)
     if settings is None:
         return []
@@ -114,5 +114,5 @@ def list_deleted_tables(call: ApiCall, name: str | None) -> Steps[list[TableReco
 
 def _is_from_this_cluster(call: ApiCall, record: TableRecord) -> bool:
     """Return whether a deleted table's stream was recorded here, and not restored from a backup."""
-    ring, (stream,) = call.connection.driver.node.ring, record.streams
+    ring, (stream,) = call.node.ring, record.streams
     return stream.cluster in ("", ring.cluster_id.hex()) and len(stream.starts) == ring.partitions

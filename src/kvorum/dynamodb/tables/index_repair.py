@@ -50,7 +50,7 @@ def restore_claims(call: ApiCall, claims: Sequence[Claim]) -> Steps[None]:
     entries = yield from call.send_all(
         [call.get_request(claim.index_id, claim.storage_key) for claim in claims]
     )
-    wall = call.connection.driver.env.wall
+    wall = call.env.wall
     yield from call.send_all(
         [
             call.change_request(
@@ -72,7 +72,7 @@ def remove_orphans(
 
     Start at ``position``. Return the position to continue from, or None at the end of the index.
     """
-    env = call.connection.driver.env
+    env = call.env
     until = env.now + duration
     start = bytes.fromhex(position)
     while True:
@@ -103,7 +103,7 @@ def _release_unused(
     values = yield from call.send_all(
         [call.get_request(table.id, table.schema.key_of(entry.key)) for entry in entries.values()]
     )
-    wall = call.connection.driver.env.wall
+    wall = call.env.wall
 
     def unused() -> list[list[str]]:
         return [

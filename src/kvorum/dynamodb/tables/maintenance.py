@@ -6,15 +6,17 @@ can safely run twice, a node stops working on a table when another node overtake
 takes over a table whose work has not advanced between two polls.
 """
 
+from collections.abc import Callable
 from typing import Final
 
-from kvorum.dynamodb.api_call import RESOURCE_NOT_FOUND, ApiCall, Steps, internal_connection
+from kvorum.dynamodb.api_call import RESOURCE_NOT_FOUND, ApiCall, Steps
+from kvorum.dynamodb.api_state import ApiState
 from kvorum.dynamodb.errors import Failure
-from kvorum.dynamodb.server_state import ApiServerState
 from kvorum.dynamodb.store.lineage import Lineage
 from kvorum.dynamodb.tables import backfill
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.model.users import AccessLevel
+from kvorum.protocol.internal_errors import contain
 
 # The interval at which background work is started. Nothing is started while earlier work is still
 # running.
@@ -27,9 +29,10 @@ ALL_TABLES: Final = "*"  # Logged in place of a table name when the descriptions
 class Maintenance:
     """Runs the DynamoDB API's background work on one node, one step per table at a time."""
 
-    def __init__(self, api: ApiServerState) -> None:
+    def __init__(self, api: ApiState, is_closing: Callable[[], bool]) -> None:
         self._api = api
-        self._driver = api.driver
+        self._is_closing = is_closing
+        self._node = api.runtime.node
         self._backfills = api.backfills
         # The progress of each table that had pending work at the last poll.
         self._progress: dict[str, object] = {}
@@ -43,40 +46,39 @@ class Maintenance:
 
     def start(self) -> None:
         """Start working in the background, until the API closes."""
-        self._driver.loop.call_later(TICK_SECONDS, self._tick)
+        self._api.runtime.call_later(TICK_SECONDS, self._tick)
 
     def _tick(self) -> None:
-        if self._api.closing:
+        if self._is_closing():
             return
-        self._driver.loop.call_later(TICK_SECONDS, self._tick)
-        self._driver.begin()
+        self._api.runtime.call_later(TICK_SECONDS, self._tick)
         if not self._is_in_round and (self._backfills.scheduled or self._is_poll_due):
             self._is_in_round = True
-            ApiCall(self._api, internal_connection(self._api), {}, self._round).begin()
+            ApiCall(self._api, self._round).begin()
 
     @property
     def _is_poll_due(self) -> bool:
         lineage = self._api.catalog.lineage
-        if lineage is None or self._driver.env.now < self._poll_at:
+        if lineage is None or self._node.env.now < self._poll_at:
             return False
         # Nodes outside the primary region poll only if work is pending or a failover may have
         # happened. Otherwise they would keep sending requests across regions, mostly to find
         # nothing.
-        is_primary = self._driver.node.feature(AtomicTables).groups.primary_region.is_here
+        is_primary = self._node.feature(AtomicTables).groups.primary_region.is_here
         return is_primary or bool(self._progress) or lineage != self._lineage
 
     def _round(self, call: ApiCall) -> Steps[bytes]:
         try:
             if self._is_poll_due:
-                yield from self._logging_failures(call, ALL_TABLES, self._poll(call))
+                yield from self._logging_failures(ALL_TABLES, self._poll(call))
             for name in self._backfills.scheduled:
-                if not self._api.closing and not self._backfills.is_running_step(name):
-                    yield from self._logging_failures(call, name, self._work_on(call, name))
+                if not self._is_closing() and not self._backfills.is_running_step(name):
+                    yield from self._logging_failures(name, self._work_on(call, name))
         finally:
             self._is_in_round = False
         return b""
 
-    def _logging_failures(self, call: ApiCall, name: str, steps: Steps[None]) -> Steps[None]:
+    def _logging_failures(self, name: str, steps: Steps[None]) -> Steps[None]:
         """Run one table's background work, and log any failure.
 
         A failure does not affect other tables, and the failed work is retried after a later poll.
@@ -93,16 +95,16 @@ class Maintenance:
             if self._failures.get(name) == str(error):
                 return
             self._failures[name] = str(error)
-            self._driver.env.report("dynamodb_backfill_delayed", table=name, reason=str(error))
+            self._node.env.report("dynamodb_backfill_delayed", table=name, reason=str(error))
             if not isinstance(error, Failure):
-                call.connection.report_fault(error)
+                contain(self._node, "the maintenance of a DynamoDB table", error)
         else:
             self._failures.pop(name, None)
 
     def _poll(self, call: ApiCall) -> Steps[None]:
         """Schedule the tables with pending work that no other node is making progress on."""
         catalog = self._api.catalog
-        self._poll_at = self._driver.env.now + POLL_INTERVAL_US
+        self._poll_at = self._node.env.now + POLL_INTERVAL_US
         lineage = catalog.lineage
         progress: dict[str, object] = {}
         after = ""
@@ -136,7 +138,7 @@ class Maintenance:
             if advanced is None:
                 return
             if record.needs_backfill and not advanced.needs_backfill:
-                self._driver.env.report("dynamodb_backfill_finished", table=name)
+                self._node.env.report("dynamodb_backfill_finished", table=name)
             record = advanced
         if record.needs_backfill or backfill.is_due(call, record):
             self._backfills.schedule(name)

@@ -204,7 +204,7 @@ def table_description(call: ApiCall, record: TableRecord, status: str) -> dict[s
     """Build the TableDescription of a response."""
     catalog = call.api.catalog
     records, size = catalog.size_of(record.stored_in)
-    now = call.connection.driver.env.wall / 1_000_000
+    now = call.env.wall / 1_000_000
     description: dict[str, Any] = {
         "AttributeDefinitions": [
             {"AttributeName": name, "AttributeType": kind}
@@ -235,7 +235,7 @@ def table_description(call: ApiCall, record: TableRecord, status: str) -> dict[s
     if record.key_arn:
         key = record.key_arn
         if not key.startswith("arn:"):
-            key = f"arn:aws:kms:{call.region}:{ACCOUNT}:key/{key}"
+            key = f"arn:aws:kms:{call.client.region()}:{ACCOUNT}:key/{key}"
         description["SSEDescription"] = {
             "Status": "ENABLED",
             "SSEType": "KMS",
@@ -261,7 +261,7 @@ def table_description(call: ApiCall, record: TableRecord, status: str) -> dict[s
 
 
 def arn_of(call: ApiCall, name: str) -> str:
-    return f"arn:aws:dynamodb:{call.region}:{ACCOUNT}:table/{name}"
+    return f"arn:aws:dynamodb:{call.client.region()}:{ACCOUNT}:table/{name}"
 
 
 # Operations.
@@ -283,7 +283,7 @@ def create_table(call: ApiCall) -> Steps[bytes]:
     if record is not None and not call.is_retry:
         raise _already_exists(name)
     if record is None:
-        env = call.connection.driver.env
+        env = call.env
         initial = TableRecord(
             name,
             str(UUID(bytes=call.next_put_id(), version=4)),
@@ -379,7 +379,7 @@ def update_table(call: ApiCall) -> Steps[bytes]:
     def changed(record: TableRecord) -> TableRecord:
         if request.billing_mode is not None or request.provisioned_throughput is not None:
             _check_billing(request, request.billing_mode or record.billing)
-        now = call.connection.driver.env.wall / 1_000_000
+        now = call.env.wall / 1_000_000
         updated = with_updates(_with_settings(record, request, now), request, now, complete)
         if request.stream_specification is not None:
             updated = with_stream(call, updated, request.stream_specification, ends)
@@ -398,7 +398,7 @@ def update_table(call: ApiCall) -> Steps[bytes]:
         table = yield from call.api.catalog.open(call, record)
         yield from expire_orders(call, table.id.hex(), record.streams[-1])
     description = table_description(call, record, "UPDATING")
-    now = call.connection.driver.env.wall / 1_000_000
+    now = call.env.wall / 1_000_000
     # As in AWS, report the old throughput while the table is UPDATING, unless the billing mode has
     # changed.
     reported = old if old.billing == record.billing else record
@@ -464,7 +464,7 @@ def update_time_to_live(call: ApiCall) -> Steps[bytes]:
             )
         if wanted.enabled == bool(record.expiry):
             raise invalid(f"TimeToLive is already {'enabled' if wanted.enabled else 'disabled'}")
-        now = call.connection.driver.env.wall / 1_000_000
+        now = call.env.wall / 1_000_000
         if now < record.expiry_set + TTL_CHANGE_INTERVAL_SECONDS:
             raise invalid("Time to live has been modified multiple times within a fixed interval")
         return msgspec.structs.replace(

@@ -38,7 +38,7 @@ def with_stream(
 
     Raises ``Failure`` if the stream is already enabled or already disabled.
     """
-    wall = call.connection.driver.env.wall
+    wall = call.env.wall
     now = wall // 1000 / 1000
     enabled = record.streams[-1] if record.streams and not record.streams[-1].ended else None
     streams = readable_streams(record.streams, wall)

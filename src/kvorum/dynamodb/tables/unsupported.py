@@ -90,7 +90,7 @@ def update_continuous_backups(call: ApiCall) -> Steps[bytes]:
 
 def _described(call: ApiCall, record: TableRecord) -> bytes:
     """Build a table's ContinuousBackupsDescription."""
-    period = call.connection.driver.node.feature(BackupReader).restorable.period
+    period = call.node.feature(BackupReader).restorable.period
     is_enabled = record.recovery_days or (period is not None and not record.recovery_declined)
     recovery: dict[str, Any] = {
         "PointInTimeRecoveryStatus": "ENABLED" if is_enabled else "DISABLED"

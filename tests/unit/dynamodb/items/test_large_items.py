@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from kvorum.dynamodb import api_call, leader_functions
+from kvorum.dynamodb import leader_functions
 from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.store import writes
 from tests.support.fakes.dynamodb import DynamoNode, table
@@ -130,7 +130,7 @@ def test_transactional_read_of_large_items_stays_within_the_output_limit(node: D
 def test_slow_batch_does_not_block_the_event_loop(
     node: DynamoNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(api_call, "perf_counter", count(step=0.01).__next__)
+    monkeypatch.setattr(node.api.runtime, "stopwatch", count(step=0.01).__next__)
     original_send, send_times = ApiCall._send, list[int]()
     monkeypatch.setattr(
         ApiCall,

@@ -283,7 +283,9 @@ def test_global_index_can_be_added_to_populated_table_and_deleted(
 def test_new_index_of_small_table_is_active_immediately(node: DynamoNode) -> None:
     client = node.boto3()
     client.create_table(**table("small", "id"))
-    (stale,) = [cached for cached in node.api.catalog._open.values() if cached.name == "small"]
+    (stale,) = [
+        cached for cached in node.api.state.catalog._open.values() if cached.name == "small"
+    ]
     for name in ("one", "two"):
         description = client.update_table(
             TableName="small",
@@ -295,7 +297,7 @@ def test_new_index_of_small_table_is_active_immediately(node: DynamoNode) -> Non
         assert now[f"by-{name}"] == ("ACTIVE", None)
     for number in range(3):
         # Simulate a node whose cached table description does not have the indexes yet.
-        node.api.catalog._open["small"] = stale
+        node.api.state.catalog._open["small"] = stale
         item = {"id": {"S": str(number)}, "one": {"S": "x"}}
         client.put_item(TableName="small", Item=item)
         assert client.scan(TableName="small", IndexName="by-one")["Count"] == number + 1

@@ -129,7 +129,7 @@ def test_node_with_cached_description_returns_no_write_made_after_disabling(
 ) -> None:
     table.put(1)
     iterators = table.iterators()
-    cache = table.node.api.catalog._open
+    cache = table.node.api.state.catalog._open
     while_enabled = cache["things"]
     table.set_stream(False)
     table.put(2)

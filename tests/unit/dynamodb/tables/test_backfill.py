@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from kvorum.dynamodb.api_call import ApiCall, Steps, internal_connection
+from kvorum.dynamodb.api_call import ApiCall, Steps
 from kvorum.dynamodb.leader_functions import DELETE_ITEM, REPLACE_ITEM, decode_entry, encode
 from kvorum.dynamodb.store import catalog
 from kvorum.dynamodb.store.catalog import DESCRIPTIONS_KEY, TableRecord
@@ -103,14 +103,14 @@ def run_internal_call(node: DynamoNode, steps: Callable[[ApiCall], Steps[Any]]) 
         results.append((yield from steps(call)))
         return b""
 
-    ApiCall(node.api, internal_connection(node.api), {}, operation).begin()
+    ApiCall(node.api.state, operation).begin()
     node.run_for(0.02)
     return results[0]
 
 
 def description(node: DynamoNode) -> TableRecord:
     stored, _ = run_internal_call(
-        node, lambda call: node.api.catalog.read(call, "items", AccessLevel.READ)
+        node, lambda call: node.api.state.catalog.read(call, "items", AccessLevel.READ)
     )
     return msgspec.json.decode(stored, type=TableRecord)
 
@@ -125,7 +125,7 @@ def store_description(node: DynamoNode, **changes: Any) -> None:
             [call.change_request(table_id, storage_key, REPLACE_ITEM, value)]
         ),
     )
-    node.api.catalog.forget("items")
+    node.api.state.catalog.forget("items")
 
 
 def lose_writes(node: DynamoNode, entries: list[int], items: list[int]) -> None:
@@ -134,7 +134,7 @@ def lose_writes(node: DynamoNode, entries: list[int], items: list[int]) -> None:
     """
 
     def steps(call: ApiCall) -> Steps[None]:
-        opened = yield from node.api.catalog.find(call, "items", AccessLevel.WRITE)
+        opened = yield from node.api.state.catalog.find(call, "items", AccessLevel.WRITE)
         (by_group,) = opened.indexes
         delete = encode({"TableName": "items", "Key": {"id": {"S": "any"}}})
         for number in entries + items:
@@ -240,7 +240,7 @@ class TestLargeTable:
         assert ids(node, IndexName="by-g") == [*range(ITEMS)]
         replace_node(node)
         node.run_in_background(1)
-        assert description(node).lineage == node.api.catalog.lineage
+        assert description(node).lineage == node.api.state.catalog.lineage
         assert not description(node).has_pending_work
 
 

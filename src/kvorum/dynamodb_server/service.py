@@ -11,19 +11,30 @@ from typing import Final, Self
 from kvorum.client.net.addresses import Address
 from kvorum.config import NodeConfig
 from kvorum.counters import DynamoCounts
-from kvorum.dynamodb.api_call import ApiCall, error_response
+from kvorum.dynamodb.api_state import ApiState
+from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.routes import SERVICES, unknown_operation
-from kvorum.dynamodb.server_state import ApiServerState
 from kvorum.dynamodb.tables.maintenance import Maintenance
+from kvorum.dynamodb_server.exchange import DynamoExchange, error_response
+from kvorum.dynamodb_server.runtime import ServerRuntime
+from kvorum.errors import FAILURES
 from kvorum.http.connection import HttpConnection
 from kvorum.http.errors import HttpProblem
 from kvorum.http.exchange import FixedExchange, HttpExchange, HttpResponse
 from kvorum.http.headers import Headers
+from kvorum.http.server import HttpServer
 from kvorum.model.cluster.host_checks import is_loopback
 from kvorum.overrides import override
 from kvorum.server.node_driver import NodeDriver
 from kvorum.server.process import RunningNode
 
+# HTTP errors that are not the client's fault. They are translated to errors that AWS SDKs retry.
+TRANSIENT_PROBLEMS: Final = ("stopping", "overloaded", "request_timeout")
+REQUEST_ID_BYTES: Final = 25
+CORS_HEADERS: Final = (
+    b"Access-Control-Allow-Origin: %b\r\n"
+    b"Access-Control-Expose-Headers: x-amzn-RequestId,x-amz-crc32,Date\r\n"
+)
 # The metric label for unknown operations and for requests that the HTTP layer rejects.
 UNKNOWN_OPERATION: Final = "unknown"
 PLAIN_TEXT: Final = b"Content-Type: text/plain\r\n"
@@ -38,7 +49,7 @@ UNKNOWN_PATH: Final = HttpResponse(
 )
 
 
-class DynamoApi(ApiServerState):
+class DynamoApi(HttpServer):
     """One node's DynamoDB API server, which routes requests and runs the background work."""
 
     event = "listening_dynamodb"
@@ -46,7 +57,33 @@ class DynamoApi(ApiServerState):
 
     def __init__(self, driver: NodeDriver, config: NodeConfig, loopback: bool) -> None:
         super().__init__(driver, config, loopback)
-        self.maintenance = Maintenance(self)
+        self.runtime = ServerRuntime(driver)
+        self.state = ApiState(self.runtime)
+        self.maintenance = Maintenance(self.state, lambda: self.closing)
+        # The request id counter starts at a random value, so that ids differ between nodes and
+        # restarts.
+        self.last_request_id = int.from_bytes(driver.env.entropy(REQUEST_ID_BYTES))
+        # The CORS header lines that are added to every response, so that web pages from the allowed
+        # origins can read the response.
+        self.cors_headers = b""
+        if config.dynamodb_cors_origin:
+            self.cors_headers = CORS_HEADERS % config.dynamodb_cors_origin.encode()
+
+    @property
+    @override
+    def busy(self) -> bool:
+        return self.state.uninterruptible_calls > 0 or super().busy
+
+    def failure_for(self, problem: HttpProblem) -> tuple[Failure, int]:
+        """Translate an HTTP error into a DynamoDB error and a status (0 for the default)."""
+        name = (
+            "ServiceUnavailable" if problem.code in TRANSIENT_PROBLEMS else "SerializationException"
+        )
+        kind = FAILURES[problem.code]
+        text = f"{kind.title}: {problem.detail}"
+        if problem.code == "misdirected":
+            text += f". {kind.action}"
+        return Failure(name, text), kind.status if kind.status == 413 else 0
 
     @classmethod
     def of_node(cls, node: RunningNode, address: Address) -> Self:
@@ -59,8 +96,13 @@ class DynamoApi(ApiServerState):
     ) -> None:
         await super().open(node, address, listening)
         self.driver.begin()
-        self.stalls.start()
+        self.state.stalls.start()
         self.maintenance.start()
+
+    @override
+    def end_all(self) -> None:
+        super().end_all()
+        self.runtime.close()
 
     @override
     def answer_problem(self, problem: HttpProblem) -> HttpResponse:
@@ -88,9 +130,8 @@ class DynamoApi(ApiServerState):
             return FixedExchange(connection, self._preflight_response(headers))
         service, _, name = headers.get(b"x-amz-target", b"").partition(b".")
         operation = SERVICES.get(service, {}).get(name)
-        call = ApiCall(self, connection, headers, operation or unknown_operation)
-        call.counts = self._counts_of(UNKNOWN_OPERATION if operation is None else name.decode())
-        return call
+        counts = self._counts_of(UNKNOWN_OPERATION if operation is None else name.decode())
+        return DynamoExchange(self, connection, headers, operation or unknown_operation, counts)
 
     def _preflight_response(self, headers: Headers) -> HttpResponse:
         """Respond to a CORS preflight request, which asks whether a web page may call this port."""

@@ -1,0 +1,22 @@
+"""The state that the DynamoDB calls of one port share, which operations reach as ``call.api``."""
+
+from kvorum.dynamodb.api_call import ApiCall
+from kvorum.dynamodb.runtime import ApiRuntime
+from kvorum.dynamodb.stalls import StallDetector
+from kvorum.dynamodb.store.catalog import Catalog
+from kvorum.dynamodb.tables.backfill_schedule import BackfillSchedule
+
+
+class ApiState:
+    """The caches, queues and background schedule of the API on one node."""
+
+    def __init__(self, runtime: ApiRuntime) -> None:
+        self.runtime = runtime
+        self.catalog = Catalog(runtime.node)
+        self.backfills = BackfillSchedule()
+        self.stalls = StallDetector(runtime)
+        # Number of running calls that continue even if their clients disconnect.
+        self.uninterruptible_calls = 0
+        # The API calls that must run one at a time (see ``ApiCall.run_exclusively``). The first is
+        # running, and the others are waiting.
+        self.exclusive_calls: list[ApiCall] = []

@@ -1,0 +1,99 @@
+"""The interfaces between the DynamoDB API and the outside world.
+
+The API is deterministic, like the node below it. ``kvorum.dynamodb_server`` implements these
+interfaces with an event loop, a thread and HTTP, and the simulator does so on virtual time.
+"""
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Generator
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+
+from mypy_extensions import mypyc_attr, trait
+
+from kvorum.dynamodb.errors import Failure
+from kvorum.protocol.connections.authorization import Access
+from kvorum.protocol.node import Node
+
+if TYPE_CHECKING:
+    from kvorum.dynamodb.api_call import ApiCall
+
+T = TypeVar("T")
+Steps: TypeAlias = Generator[None, None, T]
+DEFAULT_REGION: Final = "us-east-1"
+
+
+@mypyc_attr(allow_interpreted_subclasses=True)
+class ApiRuntime(ABC):
+    """Gives the API its node, timers and a thread. Jobs run inside an event loop iteration."""
+
+    def __init__(self, node: Node) -> None:
+        self.node = node
+
+    @abstractmethod
+    def access(self) -> Access | None:
+        """Return the node's access control, or None if no authentication is required."""
+
+    @abstractmethod
+    def defer(self, job: Callable[[], None]) -> None:
+        """Run ``job`` as soon as the node has finished its current work."""
+
+    @abstractmethod
+    def call_later(self, seconds: float, job: Callable[[], None]) -> None:
+        """Run ``job`` in a later event loop iteration, after at least ``seconds``."""
+
+    @abstractmethod
+    def in_thread(self, work: Callable[[], Any], then: Callable[[Any], None]) -> None:
+        """Run ``work`` outside the event loop, and pass its result to ``then``.
+
+        ``work`` must not raise an exception, or touch any state that the node modifies.
+        """
+
+    @abstractmethod
+    def stopwatch(self) -> float:
+        """Return a time in seconds that, unlike the node's clocks, advances within an iteration."""
+
+
+@trait
+@mypyc_attr(allow_interpreted_subclasses=True)
+class ApiClient:
+    """The sender of one call. The defaults suit background work, whose result nobody awaits."""
+
+    __slots__ = ()
+
+    def on_success(self, body: bytes) -> None:
+        """Receive the response."""
+
+    def on_failure(self, failure: Failure) -> None:
+        """Receive the error response."""
+
+    def send_parts(self, call: "ApiCall", parts: list[bytes]) -> Steps[bytes]:
+        """Accept a large response in parts, and return what ``on_success`` should receive."""
+        yield from ()
+        return b"".join(parts)
+
+    def invocation_id(self) -> bytes:
+        """Return the id that all attempts of the call share, or empty bytes if there is none."""
+        return b""
+
+    def is_retry(self) -> bool:
+        """Return whether the client has marked this request as a retry of an earlier attempt."""
+        return False
+
+    def operation_name(self) -> str:
+        """Return the name of the operation that the client has asked for."""
+        return ""
+
+    def host(self) -> str:
+        """Return the address to which the client sent the request."""
+        return ""
+
+    def region(self) -> str:
+        """Return the AWS region for which the client signed the request."""
+        return DEFAULT_REGION
+
+
+class NoClient(ApiClient):
+    """Stands in for the client of background work, and of a call that has already responded."""
+
+
+NO_CLIENT: Final = NoClient()
