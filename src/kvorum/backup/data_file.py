@@ -110,6 +110,7 @@ class DataFile:
         else:
             self._stream = PieceWriter(path, is_atomic)
         self._writes = writes
+        self.is_closed = False
         # Whether a read has moved the file position, so that the next write must seek first.
         self._needs_seek = True
         # The Merkle tree leaf whose records are being written. The attributes below track that
@@ -325,6 +326,7 @@ class DataFile:
 
     def close(self) -> None:
         """Close the file. Errors are ignored, because a finished backup has already been synced."""
+        self.is_closed = True
         with suppress(OSError):
             self._stream.close()
 

@@ -96,7 +96,10 @@ class Backup:
                 for row in islice(file.rows(stored), done, None):
                     done += 1
                     yield row
-                return
+                    if file.is_closed:
+                        break  # The caller has read from many other files in the meantime.
+                else:
+                    return
             except FileNotFoundError:
                 # Pruning has moved the data. Unlike an open file, a deleted object is unreadable.
                 self._open[snapshot.file] = None

@@ -145,7 +145,7 @@ def _newest_complete(backups: list[_ListedBackup], timeline: Timeline) -> int:
 
 def _remove_log_files(timeline: Timeline, kept: list[_ListedBackup], oldest: datetime) -> None:
     """Remove the log files that belong to none of the remaining backups."""
-    if not timeline.numbers:
+    if not timeline.last_file:
         return
     names = {path.name for path, _ in kept}
     needed = [manifest.first_log_file for _, manifest in kept if manifest.first_log_file]
@@ -153,8 +153,8 @@ def _remove_log_files(timeline: Timeline, kept: list[_ListedBackup], oldest: dat
     bases = [span.verdict.base for span in timeline.spans if span.verdict.base]
     needed += [base.first_file for base in bases if base.name in names]
     if needed or any(time_of(span.end_us) >= oldest for span in timeline.spans):
-        needed.append(timeline.numbers[-1])  # A service continues from the last file.
-    timeline.files.remove_before(min(needed, default=timeline.numbers[-1] + 1))
+        needed.append(timeline.last_file)  # A service continues from the last file.
+    timeline.files.remove_before(min(needed, default=timeline.last_file + 1))
 
 
 def _rename_orphans(repository: BackupRepository) -> None:

@@ -50,5 +50,11 @@ class Scratch:
             # once the database is closed.
             yield from iter(cursor.fetchone, None)
 
+    def copy_to(self, other: "Scratch") -> None:
+        """Replace the contents of another database by those of this one."""
+        with _reporting_errors():
+            self._connection.commit()
+            self._connection.backup(other._connection)  # noqa: SLF001 (the same class)
+
     def close(self) -> None:
         self._connection.close()

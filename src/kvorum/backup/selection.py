@@ -21,7 +21,7 @@ def select(
     ``at`` is a time, the name of a backup, or None for the newest state.
     """
     newest = find_backup(source)
-    if newest == source or isinstance(at, str) or not (timeline := Timeline(source)).numbers:
+    if newest == source or isinstance(at, str) or not (timeline := Timeline(source)).last_file:
         return find_backup(source, at)
     if at is None:
         point = timeline.last_point(allow_incomplete)

@@ -1,11 +1,9 @@
 """The tables and records that a restore writes: a backup, with or without a log on top of it."""
 
 from collections.abc import Iterator, Set
-from heapq import merge as merge_sorted
-from itertools import groupby
-from typing import Final, NamedTuple, Self
+from typing import Final, Self
 
-from kvorum.backup.continuous.log_file import LogFiles
+from kvorum.backup.continuous.log_reader import LogFiles
 from kvorum.backup.continuous.overlay import Overlay
 from kvorum.backup.continuous.replay import replay
 from kvorum.backup.continuous.timeline import RestorePoint
@@ -124,33 +122,3 @@ class BackupState:
         if self._cache is not None:
             self._cache.close()
         self._backup.close()
-
-
-class Change(NamedTuple):
-    """The records of one key in two states. A record is None if the state lacks the key."""
-
-    engine_key: bytes
-    partition_key: bytes
-    before: bytes | None
-    after: bytes | None
-
-
-def changes_between(
-    earlier: BackupState, later: BackupState, table_ids: Set[bytes]
-) -> Iterator[Change]:
-    """Yield the records whose bytes differ between two states. Raises ``BackupDamaged``."""
-    # The value of a locked item changes with its commit record, which is in another leaf.
-    has_items = earlier._load_commit_records(table_ids) | later._load_commit_records(table_ids)
-    if damaged := earlier.damaged + later.damaged:
-        raise BackupDamaged(damaged[0])
-    for leaf in later._overlay.leaves_with(earlier._overlay):
-        if not has_items and earlier._overlay.shares_leaf(later._overlay, leaf):
-            continue
-        old = ((earlier._unlocked(row), False) for row in earlier._leaf_rows(leaf, table_ids))
-        new = ((later._unlocked(row), True) for row in later._leaf_rows(leaf, table_ids))
-        for (key, partition_key), rows in groupby(
-            merge_sorted(old, new), lambda entry: entry[0][:2]
-        ):
-            records = {is_later: row.record for row, is_later in rows}
-            if records.get(False) != records.get(True):
-                yield Change(key, partition_key, records.get(False), records.get(True))

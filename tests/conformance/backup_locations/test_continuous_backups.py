@@ -53,6 +53,6 @@ def test_service_prunes_its_log_and_keeps_the_rest_restorable(cluster, reopen):
     with closing(SteppedService(cluster, reopen(), **options)) as service:
         service.run(40)
         timeline = service.timeline()
-        assert timeline.numbers[0] > 1
+        assert timeline.files.numbers()[0] > 1
         assert service.values_at(timeline.periods()[0].start) == {"key": [b"value"]}
         assert not service.failures

@@ -8,8 +8,10 @@ from shutil import copytree
 
 import pytest
 
+from kvorum.backup.changes import Scope, changes_between
 from kvorum.backup.continuous import log_builder, service
-from kvorum.backup.continuous.log_file import LogFiles, log_name
+from kvorum.backup.continuous.log_file import log_name
+from kvorum.backup.continuous.log_reader import LogFiles
 from kvorum.backup.continuous.periods import GapCause
 from kvorum.backup.continuous.service import Intervals
 from kvorum.backup.continuous.timeline import NotRestorable, Timeline
@@ -19,7 +21,7 @@ from kvorum.backup.repository import Backup, BackupRepository, backups_in, find_
 from kvorum.backup.restore import Restore
 from kvorum.backup.retention import remove_older
 from kvorum.backup.scratch import Scratch, ScratchFailed
-from kvorum.backup.state import BackupState, changes_between
+from kvorum.backup.state import BackupState
 from kvorum.backup.stores.folder import FolderStore
 from kvorum.errors import InUse
 from kvorum.features.backup.log_server import LogServer
@@ -169,9 +171,11 @@ def test_changes_between_two_points_have_the_records_at_both(backup):
     since = backup.mark()
     write_new(backup)
     table.set("old", b"3")
-    with state_at(backup, since) as earlier, state_at(backup, backup.mark()) as later:
-        changes = changes_between(earlier, later, {backup.client.tables()[0].table_id})
-        found = {key: (old and old[-1:], new[-1:]) for _, key, old, new in changes}
+    times = since, backup.mark()
+    points = [backup.timeline().point_at(time, backup.now()) for time in times]
+    scope = Scope(backup.client.topology.hash_key, {backup.client.tables()[0].table_id})
+    changes = changes_between(backup.location, *points, scope)
+    found = {key: (old and old[-1:], new[-1:]) for _, key, old, new in changes}
     assert found == {b"old": (b"1", b"3"), b"new": (None, b"2")}
 
 
@@ -388,7 +392,7 @@ def test_listing_finds_all_gaps_although_a_header_has_only_the_latest(cluster, b
         backup.run(2)
     backup.mark()
     timeline = backup.timeline()
-    assert len(timeline.files.header(timeline.numbers[-1]).spans) < 8 == len(timeline.gaps())
+    assert len(timeline.files.header(timeline.last_file).spans) < 8 == len(timeline.gaps())
     assert all(backup.values_at(time) == OLD for period in timeline.periods() for time in period)
 
 
@@ -430,7 +434,7 @@ def test_pruning_that_is_killed_at_any_step_keeps_all_listed_times(cluster, tmp_
             assert not check_log(newest, lambda records: None).problems
         if removed is not None:
             break
-    assert min(removed, step, backup.timeline().numbers[0] - 1) > 0
+    assert min(removed, step, backup.timeline().files.numbers()[0] - 1) > 0
 
 
 def test_service_prunes_and_reports_the_new_earliest_time(cluster, tmp_path):
@@ -479,7 +483,7 @@ def test_log_of_a_stopped_service_expires_only_after_a_newer_backup(backup):
     backup.clock_offset = timedelta(days=9)
     assert (prune(), backup.values_at(time)) == (0, OLD)
     make_backup(backup.client, backup.location, "", now=backup.now)
-    assert (prune(), Timeline(backup.location).numbers) == (2, [])
+    assert (prune(), Timeline(backup.location).files.numbers()) == (2, [])
 
 
 # One-time backups.

@@ -2,7 +2,7 @@
 
     file    "KVLG" | u16 format | u32 length of the header | checksum 16 | header | body
     header  a ``Header`` in MessagePack, compressed with zlib
-    body    a list of ``Batch`` in MessagePack
+    body    a list of ``Batch`` in MessagePack, compressed with zstd (not in format 1)
 
 The checksum is the XXH3-128 of the header, seeded with the format.
 
@@ -11,28 +11,23 @@ has the checksums of its body and of the previous file's header, so the files fo
 has all that a restarted service needs to continue. The field names below are part of the format.
 """
 
-import re
 import zlib
-from collections.abc import Iterator
 from struct import Struct
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 from xxhash import xxh3_128_digest
 
+from kvorum.backup.compression import zstd
 from kvorum.backup.continuous.periods import GapCause
-from kvorum.backup.data_file import BackupDamaged
-from kvorum.backup.location import BackupPath, store_of
 from kvorum.backup.manifest import BackupTable, SavedUsers
 from kvorum.errors import SettingsInvalid
 from kvorum.wire.messages.backup_log import LogPosition
 
 FOLDER: Final = "log"
-NAME: Final = re.compile(r"([0-9]{12})\.log")
-UNFINISHED_NAME: Final = re.compile(r"([0-9]{12})\.log(\.[0-9a-f]+)?\.part")
 MAGIC: Final = b"KVLG"
-FORMAT: Final = 1
-FIRST_READ_BYTES: Final = 16 << 10  # Enough for most headers.
+FORMAT_UNCOMPRESSED: Final = 1
+FORMAT: Final = 2
 
 _prefix: Final = Struct("<4sHI16s")
 
@@ -159,95 +154,75 @@ class Header(msgspec.Struct):
     body_checksum: bytes = b""
 
 
-_decode_header: Final = msgspec.msgpack.Decoder(Header).decode
-_decode_body: Final = msgspec.msgpack.Decoder(list[Batch]).decode
+class LogFile(NamedTuple):
+    """A file that has been read and checked."""
+
+    header: Header
+    body: bytes  # Uncompressed, but not decoded yet.
+    checksum: bytes
 
 
-def pack_log_file(header: Header, batches: list[msgspec.Raw]) -> tuple[bytes, bytes]:
-    """Return the contents and the checksum of a file with these encoded batches."""
-    body = msgspec.msgpack.encode(batches)
-    header.body_checksum = xxh3_128_digest(body)
-    packed = zlib.compress(msgspec.msgpack.encode(header))
-    checksum = xxh3_128_digest(packed, FORMAT)
-    return _prefix.pack(MAGIC, FORMAT, len(packed), checksum) + packed + body, checksum
+class LogFileInvalid(Exception):
+    """The contents of a file are wrong. The message completes "this log file ..."."""
+
+
+decode_header: Final = msgspec.msgpack.Decoder(Header).decode
+decode_body: Final = msgspec.msgpack.Decoder(list[Batch]).decode
 
 
 def log_name(number: int) -> str:
     return f"{FOLDER}/{number:012}.log"
 
 
-class LogFiles:
-    """The log files of one location. Reading a missing or damaged file raises ``BackupDamaged``."""
+def pack_log_file(header: Header, batches: list[msgspec.Raw]) -> tuple[bytes, bytes]:
+    """Return the contents and the checksum of a file with these encoded batches."""
+    body = zstd.compress(msgspec.msgpack.encode(batches))
+    header.body_checksum = xxh3_128_digest(body)
+    start, checksum = with_prefix(MAGIC, zlib.compress(msgspec.msgpack.encode(header)))
+    return start + body, checksum
 
-    def __init__(self, location: BackupPath) -> None:
-        self.store = store_of(location)
 
-    def numbers(self) -> list[int]:
-        """Return the numbers of the existing files, in ascending order."""
-        matches = (NAME.fullmatch(file.name) for file in self.store.list(FOLDER))
-        return [int(match[1]) for match in matches if match]
+def with_prefix(magic: bytes, part: bytes) -> tuple[bytes, bytes]:
+    """Return the first part of a file with the prefix that describes it, and its checksum."""
+    checksum = xxh3_128_digest(part, FORMAT)
+    return _prefix.pack(magic, FORMAT, len(part), checksum) + part, checksum
 
-    def remove_before(self, number: int) -> None:
-        """Remove the files before a number, oldest first, including unfinished ones."""
-        for file in self.store.list(FOLDER):
-            match = NAME.fullmatch(file.name) or UNFINISHED_NAME.fullmatch(file.name)
-            if match and int(match[1]) < number:
-                self.store.delete(f"{FOLDER}/{file.name}")
 
-    def header(self, number: int) -> Header:
-        data = self._read(number, FIRST_READ_BYTES)
-        end, _ = self._parse_prefix(number, data)
-        if len(data) < end <= self.store.size(log_name(number)):
-            data = self._read(number, end)
-        return self._parse_header(number, data)
+def first_part_end(data: bytes) -> int:
+    """Return the offset at which a file's first part ends, given the start of the file."""
+    if len(data) < _prefix.size:
+        raise LogFileInvalid("is damaged")
+    length: int = _prefix.unpack_from(data)[2]
+    return _prefix.size + length
 
-    def read(self, number: int, previous: bytes | None = None) -> tuple[Header, list[Batch], bytes]:
-        """Return a file's header, batches and checksum. ``previous`` is the preceding checksum."""
-        data = self._read(number, None)
-        end, checksum = self._parse_prefix(number, data)
-        header, body = self._parse_header(number, data), memoryview(data)[end:]
-        if xxh3_128_digest(body) != header.body_checksum:
-            raise self.damage(number, "is damaged")
-        if previous is not None and header.previous not in (b"", previous):
-            raise self.damage(number, "does not continue the previous file; one was replaced")
-        return header, _decode_body(body), checksum
 
-    def batches(self, first: int, last: int) -> Iterator[Batch]:
-        """Yield the batches of some consecutive files, and check that the files form a chain."""
-        checksum = None
-        for number in range(first, last + 1):
-            _, batches, checksum = self.read(number, checksum)
-            yield from batches
-            del batches  # Free the records before the next file is read.
+def first_part(magic: bytes, data: bytes) -> bytes:
+    """Check and return a file's first part. Raises ``SettingsInvalid`` for a newer format."""
+    part = data[_prefix.size : first_part_end(data)]
+    found, version, _, checksum = _prefix.unpack_from(data)
+    if found != magic or xxh3_128_digest(part, version) != checksum:
+        raise LogFileInvalid("is damaged")
+    if version > FORMAT:
+        raise SettingsInvalid(
+            f"this release cannot read log format {version} (it supports up to {FORMAT}); use a "
+            "newer kvorum"
+        )
+    return part
 
-    def damage(self, number: int, problem: str) -> BackupDamaged:
-        return BackupDamaged(f"{self.store.describe(log_name(number))}: this log file {problem}")
 
-    def _read(self, number: int, length: int | None) -> bytes:
-        try:
-            return self.store.read(log_name(number), 0, length)
-        except FileNotFoundError:
-            raise self.damage(number, "is missing") from None
+def unpack_header(number: int, data: bytes) -> Header:
+    """Return the header of the file ``number``, given at least its first part."""
+    header = decode_header(zlib.decompress(first_part(MAGIC, data)))
+    if header.number != number:
+        raise LogFileInvalid(f"has the contents of file {header.number}")
+    return header
 
-    def _parse_prefix(self, number: int, data: bytes) -> tuple[int, bytes]:
-        """Return the offset of the header's end, and the header's checksum."""
-        if len(data) < _prefix.size or not data.startswith(MAGIC):
-            raise self.damage(number, "is damaged")
-        _, _, length, checksum = _prefix.unpack_from(data)
-        return _prefix.size + length, checksum
 
-    def _parse_header(self, number: int, data: bytes) -> Header:
-        end, checksum = self._parse_prefix(number, data)
-        packed = data[_prefix.size : end]
-        version = _prefix.unpack_from(data)[1]
-        if xxh3_128_digest(packed, version) != checksum:
-            raise self.damage(number, "is damaged")
-        if version != FORMAT:
-            raise SettingsInvalid(
-                f"{self.store.describe(log_name(number))}: this release cannot read log format "
-                f"{version} (it supports {FORMAT}); use a newer kvorum"
-            )
-        header = _decode_header(zlib.decompress(packed))
-        if header.number != number:
-            raise self.damage(number, f"has the contents of file {header.number}")
-        return header
+def unpack_log_file(number: int, data: bytes) -> LogFile:
+    header, body = unpack_header(number, data), data[first_part_end(data) :]
+    if xxh3_128_digest(body) != header.body_checksum:
+        raise LogFileInvalid("is damaged")
+    _, version, _, checksum = _prefix.unpack_from(data)
+    return LogFile(
+        header, body if version == FORMAT_UNCOMPRESSED else zstd.decompress(body), checksum
+    )

@@ -50,7 +50,7 @@ class LogSaver:
         self._reported_spans: list[Span] | None = None
         self._announced: Verdict | None = None
         self.retries = True  # Whether a failed write is repeated until it succeeds.
-        self.last_file = timeline.numbers[-1] if timeline.numbers else 0
+        self.last_file = timeline.last_file
         self.cursors: dict[int, Cursor] = {}  # Those of the last saved file.
         self.reported: datetime | None = None
 

@@ -52,6 +52,14 @@ class Overlay:
             for row in rows:
                 self._is_changed[leaf_of(row[0])] = True
 
+    def start_from(self, other: "Overlay") -> None:
+        """Copy the records that were added to another overlay into this empty one."""
+        assert self._scratch is None
+        if other._scratch is not None:
+            self._scratch = Scratch(SCHEMA, merge=merge_logged)
+            other._scratch.copy_to(self._scratch)
+            self._is_changed[:] = other._is_changed
+
     def logged(self, key: bytes) -> BackupRow | None:
         """Return the merge of the records that were added for a key."""
         return next(self._logged_between(key, key + b"\0"), None)

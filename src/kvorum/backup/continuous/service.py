@@ -16,7 +16,8 @@ from kvorum.backup.continuous.events import ServiceEvents
 from kvorum.backup.continuous.follower import LogFollower, Poll
 from kvorum.backup.continuous.jobs import start_job
 from kvorum.backup.continuous.log_builder import LogBuilder
-from kvorum.backup.continuous.log_file import Base, BaseId, Batch, Checkpoint, LogFiles
+from kvorum.backup.continuous.log_file import Base, BaseId, Batch, Checkpoint
+from kvorum.backup.continuous.log_reader import LogFiles
 from kvorum.backup.continuous.log_saver import LogSaver
 from kvorum.backup.continuous.node_requests import are_too_many, members_without_log
 from kvorum.backup.continuous.periods import MICROSECOND, GapCause
@@ -88,7 +89,7 @@ class ContinuousBackup:
         try:
             self._open_repository().close()  # This checks that the location is for this cluster.
             timeline = Timeline(location)
-            self._log = LogBuilder(timeline.numbers[-1] if timeline.numbers else 0)
+            self._log = LogBuilder(timeline.last_file)
             checkpoint = self._resume()
             self._coverage = Coverage(checkpoint.bases)
             bases = [base.id for base in checkpoint.bases]

@@ -1,22 +1,22 @@
 """Finds out which times a location can restore, and chooses the restore point for a time."""
 
-from bisect import bisect_left, bisect_right
+from bisect import bisect_left
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 from datetime import datetime
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec.structs import asdict, replace
 
 from kvorum.backup.continuous.log_file import (
     BaseId,
     Header,
-    LogFiles,
     SavedCatalog,
     SavedPoint,
     Span,
     Verdict,
 )
+from kvorum.backup.continuous.log_reader import LogFiles, StoredLog
 from kvorum.backup.continuous.periods import (
     MICROSECOND,
     Gap,
@@ -29,8 +29,11 @@ from kvorum.backup.continuous.periods import (
 from kvorum.backup.continuous.spans import latest_second, periods_and_gaps, restorable_seconds
 from kvorum.backup.data_file import BackupDamaged
 from kvorum.backup.location import BackupPath, own_files
-from kvorum.backup.manifest import Manifest, read_manifest, table_ids_named
+from kvorum.backup.manifest import Manifest, read_manifest, readable_manifests, table_ids_named
 from kvorum.errors import SettingsInvalid
+
+# The newest base is looked for among this many backups. Without it, the whole log is listed.
+NEWEST_BACKUPS: Final = 8
 
 
 class NotRestorable(SettingsInvalid):
@@ -59,18 +62,30 @@ class RestorePoint(NamedTuple):
 
 
 class Timeline:
-    """The restore points that a location had when this object was created."""
+    """The restore points that a location had when this object was created.
 
-    def __init__(self, location: BackupPath) -> None:
+    A location can have a million log files, so only the log of the newest base is listed at first.
+    A missing file in the log of another base shows in ``spans`` once a point of it is requested.
+    """
+
+    def __init__(self, location: BackupPath, list_all: bool = False) -> None:
+        """With ``list_all``, ``spans`` shows all missing files from the start."""
         self._location = location
         self.files = LogFiles(location)
-        self.numbers = self.files.numbers()
+        self._listed_from = 0 if list_all else _start_of_newest_log(location)
+        self.listed = self.files.stored(self._listed_from)
+        if self._listed_from and not self.listed:
+            self._listed_from, self.listed = 0, self.files.stored()
+        self.last_file = self.listed[-1].last if self.listed else 0  # 0 if there is no log.
+        # The manifests are listed after the log, so that they include every base that it names.
         self._manifests = {path.name for path in own_files(location, ".json")}
         self.damaged: list[str] = []  # Error messages for the headers that had to be skipped.
-        last = self._last_header(self.numbers[-1]) if self.numbers else None
+        last = self._last_header(self.last_file)
         # The names of the bases that a service may use for further points.
         self.bases_in_use = {base.id.name for base in last.checkpoint.bases} if last else set()
-        self.spans = [part for span in self._read_spans(last) for part in self._usable_parts(span)]
+        self._recorded = self._read_spans(last)
+        self._first_missing_file: dict[BaseId, int] = {}
+        self.spans = self._usable_spans()
 
     # Reading the spans.
 
@@ -90,34 +105,73 @@ class Timeline:
 
     def _last_header(self, number: int) -> Header | None:
         """Return the last readable header up to a file number."""
-        for index in reversed(range(bisect_right(self.numbers, number))):
+        if not number:
+            return None
+        with suppress(BackupDamaged):  # The loop reports the error, unless the file was pruned.
+            return self.files.header(number)
+        for file in reversed(self.files.stored(0, number)):
             try:
-                return self.files.header(self.numbers[index])
+                return self.files.header(min(file.last, number))
             except BackupDamaged as error:
                 self.damaged.append(str(error))
         return None
 
-    def _first_missing(self, first: int) -> int:
-        """Return the number of the first log file from ``first`` on that does not exist."""
-        numbers, start = self.numbers, bisect_left(self.numbers, first)
-        offsets = range(len(numbers) - start)
-        return first + bisect_left(offsets, True, key=lambda at: numbers[start + at] != first + at)
+    def _first_missing(self, base: BaseId) -> int:
+        """Return the number of the first file that the listing of a base's log does not have."""
+        if base not in self._first_missing_file:
+            last = self.last_file
+            if base.name not in self.bases_in_use:
+                own = [span.last_file for span in self._recorded if span.verdict.base == base]
+                last = max(own, default=last)
+            missing = _end_of_run(self.listed, base.first_file)
+            if missing <= last:
+                # This part has not been listed yet, or its files were being merged at the time.
+                missing = _end_of_run(self.files.stored(missing, last), missing)
+            self._first_missing_file[base] = missing
+        return self._first_missing_file[base]
+
+    def _is_checked(self, base: BaseId) -> bool:
+        """Return whether the existing listings show if files of a base are missing."""
+        return (
+            base.first_file >= self._listed_from
+            or base in self._first_missing_file
+            or base.name not in self._manifests
+        )
+
+    def check_files(self, span: Span) -> bool:
+        """List the log that a span needs, and return whether that has changed ``spans``."""
+        base, before = span.verdict.base, self.spans
+        if base is None or self._is_checked(base):
+            return False
+        self._first_missing(base)
+        self.spans = self._usable_spans()
+        return self.spans != before
+
+    def _usable_spans(self) -> list[Span]:
+        return [part for span in self._recorded for part in self._usable_parts(span)]
 
     def missing_file(self, base: BaseId, last_file: int) -> BackupDamaged | None:
         """Return the error for the first file that a restore from a base would not find."""
         if base.name not in self._manifests:
             return BackupDamaged(f"{self._location / base.name}: this base backup is missing")
-        missing = self._first_missing(base.first_file)
+        missing = self._first_missing(base)
         return self.files.damage(missing, "is missing") if missing <= last_file else None
 
     def _usable_parts(self, span: Span) -> Iterator[Span]:
         """Yield the span, with the part that depends on a missing file turned into a gap."""
         base = span.verdict.base
-        if base is None or self.missing_file(base, span.last_file) is None:
+        if (
+            base is None
+            or not self._is_checked(base)
+            or self.missing_file(base, span.last_file) is None
+        ):
             yield span
             return
-        start_us, missing = span.start_us, self._first_missing(base.first_file)
-        if base.name in self._manifests and missing > span.first_file:
+        start_us = span.start_us
+        if (
+            base.name in self._manifests
+            and (missing := self._first_missing(base)) > span.first_file
+        ):
             header = self._last_header(missing - 1)
             if header is not None and header.spans and header.spans[-1].order == span.order:
                 yield header.spans[-1]
@@ -159,13 +213,15 @@ class Timeline:
         for span in reversed(self.spans):
             base, cause = span.verdict.base, span.verdict.cause
             if cause is None or (allow_incomplete and base and cause is not GapCause.FILE_MISSING):
+                if self.check_files(span):
+                    return self.last_point(allow_incomplete)
                 return self._restore_point(span, *self._find(span, span.end_us))
         return None
 
     def check_end(self) -> None:
         """Raise ``BackupDamaged`` if damage hides the most recent points."""
         try:
-            self.files.header(self.numbers[-1])
+            self.files.header(self.last_file)
             for span in self.spans[-1:]:
                 base = span.verdict.base
                 if base is not None and (missing := self.missing_file(base, span.last_file)):
@@ -195,6 +251,8 @@ class Timeline:
             detail = f" ({self.damaged[0]})" if self.damaged else ""
             raise self._refusal(time, cause, cause.describe() + detail)
         [span] = spans
+        if self.check_files(span):
+            return self.point_at(time, now, tables, allow_incomplete)
         verdict = span.verdict
         if verdict.base is not None:
             if error := self.missing_file(verdict.base, span.last_file):
@@ -293,3 +351,17 @@ class Timeline:
             checksum=f"{base.checksum}/{point.number}/{point.ended_us}",
         )
         return RestorePoint(point.number, began, ended, until, verdict.base, file, manifest)
+
+
+def _start_of_newest_log(location: BackupPath) -> int:
+    manifests = readable_manifests(reversed(own_files(location, ".json")[-NEWEST_BACKUPS:]))
+    return next(filter(None, (manifest.first_log_file for _, manifest in manifests)), 0)
+
+
+def _end_of_run(files: list[StoredLog], number: int) -> int:
+    """Return the first number from ``number`` on that none of the files has."""
+    index = bisect_left(files, number, key=lambda file: file.last)
+    while index < len(files) and files[index].first <= number:
+        number = files[index].last + 1
+        index += 1
+    return number

@@ -5,8 +5,9 @@ one unlocked item, and still miss the lock of another item. All locks precede th
 next poll begins after this one has ended, so the next point has the missing locks.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Set
 from contextlib import suppress
+from itertools import chain
 from typing import Final, NamedTuple
 
 from kvorum.backup.continuous.log_file import Row
@@ -23,7 +24,7 @@ from kvorum.model.dynamodb_locks import (
     unlocked,
 )
 from kvorum.model.dynamodb_names import CATALOG_TABLE, parse_storage_name
-from kvorum.model.key_hashing import table_id_of
+from kvorum.model.key_hashing import SORT_KEY_OFFSET, table_id_of
 from kvorum.model.merkle import leaf_of
 from kvorum.model.records.record import HEAD_BYTES, Value, lww_record, pack_value
 
@@ -132,8 +133,20 @@ class TransactionWindow:
         is_commit_record = partition_key.startswith(COMMIT_RECORD_PREFIX)
         return partition_key.removeprefix(COMMIT_RECORD_PREFIX) if is_commit_record else None
 
-    def apply_cut(self) -> None:
-        """Note each key's version from before the window, and add the cut to the overlay."""
+    def may_affect(self, keys: Set[bytes]) -> bool:
+        """Return whether an item with one of some partition keys is locked in or before the window.
+
+        Completing transactions changes no other item. ``keys`` are engine keys without a sort key.
+        """
+        items = {key for key in keys if table_id_of(key) in self._tables.items}
+        earlier = (row for leaf in {*map(leaf_of, items)} for row in self._overlay.rows(leaf))
+        return any(
+            key[:SORT_KEY_OFFSET] in items and lock_in(record)
+            for key, _, record in chain(self._scratch.read(VERSIONS), earlier)
+        )
+
+    def add_earlier_versions(self) -> None:
+        """Note each key's version from before the window. Call this before ``apply_cut``."""
         overlay, read = self._overlay, self._scratch.read
         leaves = set()
         for (key,) in read("SELECT key FROM keys"):
@@ -146,8 +159,11 @@ class TransactionWindow:
                 for row in overlay.base_rows(leaf):
                     if any(read("SELECT 1 FROM keys WHERE key = ?", row.engine_key)):
                         self._add_versions([row], True)
-        for version in read(f"{VERSIONS} WHERE is_in_cut"):
-            overlay.add([version])
+
+    def apply_cut(self) -> None:
+        """Add the versions up to the restore point to the overlay."""
+        for version in self._scratch.read(f"{VERSIONS} WHERE is_in_cut"):
+            self._overlay.add([version])
 
     def add_visible_transactions(self) -> bool:
         """Add the locks and the commit record of each committed transaction that is visible.

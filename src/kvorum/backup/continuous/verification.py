@@ -4,8 +4,9 @@ from collections.abc import Callable
 from contextlib import closing
 from typing import NamedTuple
 
-from kvorum.backup.continuous.log_file import BaseId
-from kvorum.backup.continuous.timeline import Timeline
+from kvorum.backup.continuous.log_file import BaseId, decode_body
+from kvorum.backup.continuous.log_reader import LogDamaged, LogFiles
+from kvorum.backup.continuous.timeline import RestorePoint, Timeline
 from kvorum.backup.data_file import BackupDamaged, LeafSnapshot
 from kvorum.backup.location import BackupPath
 from kvorum.backup.repository import Backup, check_backup
@@ -23,20 +24,11 @@ def check_log(newest: Backup, progress: Callable[[int], None]) -> LogVerificatio
     """Check the chain of log files, and the records of the bases that ``newest`` does not share."""
     location = newest.path.parent
     timeline = Timeline(location)
-    if not timeline.numbers:
+    if not timeline.last_file:
         return LogVerification(0, 0, [])
-    files = records = 0
-    problems: dict[int, str] = {}
-    checksum = None
-    for number in range(_first_file(timeline), timeline.numbers[-1] + 1):
-        try:
-            _, batches, checksum = timeline.files.read(number, checksum)
-        except BackupDamaged as error:
-            problems[number], checksum = str(error), None
-        else:
-            files += 1
-            records += sum(len(batch.records) for batch in batches)
-            progress(records)
+    files, records, problems = _check_files(
+        timeline.files, _first_file(timeline), timeline.last_file, progress
+    )
     of_bases = _check_bases(location, _base_names(timeline), newest)
     if problems or of_bases:
         # A running service may have pruned some of these files in the meantime.
@@ -45,6 +37,34 @@ def check_log(newest: Backup, progress: Callable[[int], None]) -> LogVerificatio
         problems = {number: text for number, text in problems.items() if number >= first}
         of_bases = {name: text for name, text in of_bases.items() if name in names}
     return LogVerification(files, records, [*problems.values(), *of_bases.values()])
+
+
+def check_log_of(
+    location: BackupPath, point: RestorePoint, progress: Callable[[int], None]
+) -> LogVerification:
+    """Check only the log files that a restore to one point reads."""
+    files, records, problems = _check_files(
+        LogFiles(location), point.base.first_file, point.file, progress
+    )
+    return LogVerification(files, records, list(problems.values()))
+
+
+def _check_files(
+    log: LogFiles, first: int, last: int, progress: Callable[[int], None]
+) -> tuple[int, int, dict[int, str]]:
+    """Return the number of intact files and of their records, and the problems by file number."""
+    files = records = 0
+    problems = {}
+    for loaded in log.load(first, last):
+        if isinstance(loaded, LogDamaged):
+            problems[loaded.number] = str(loaded)
+            continue
+        for number, body in enumerate(loaded.run.bodies, loaded.run.first):
+            if first <= number <= last:
+                first, files = number + 1, files + 1
+                records += sum(len(batch.records) for batch in decode_body(body))
+        progress(records)
+    return files, records, problems
 
 
 def unusable_bases(
@@ -66,7 +86,7 @@ def unusable_bases(
 
 def _first_file(timeline: Timeline) -> int:
     needed = [span.verdict.base.first_file for span in timeline.spans if span.verdict.base]
-    return min(needed or timeline.numbers, default=1)
+    return min(needed or timeline.files.numbers(), default=1)
 
 
 def _base_names(timeline: Timeline) -> set[str]:

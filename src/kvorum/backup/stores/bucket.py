@@ -1,6 +1,7 @@
 """A store in a bucket. This module needs the extra ``[bucket]``."""
 
 from secrets import token_hex
+from typing import Final
 
 from kvorum.backup.files import LEASES, check_contents
 from kvorum.backup.stores.bucket_client import BucketClient
@@ -11,6 +12,8 @@ from kvorum.backup.stores.store import Store, StoredFile
 from kvorum.errors import SettingsInvalid
 from kvorum.overrides import override
 
+PARALLEL_REQUESTS: Final = 64
+
 
 class BucketStore(Store):
     """Raises ``InUse`` instead of changing a file if another process has taken over its lock."""
@@ -19,6 +22,7 @@ class BucketStore(Store):
         """Raises ``SettingsInvalid`` if the credentials or other settings are unusable."""
         self._client = BucketClient(url)
         self.locks = self._leases = BucketLocks(self._client)
+        self.parallel_requests = PARALLEL_REQUESTS
         self._is_prepared = False
 
     @override
@@ -69,8 +73,8 @@ class BucketStore(Store):
         return self._client.size(name)
 
     @override
-    def list(self, folder: str = "") -> list[StoredFile]:
-        objects = self._client.objects(folder)
+    def list(self, folder: str = "", after: str = "", until: str = "") -> list[StoredFile]:
+        objects = self._client.objects(folder, after, until)
         return [StoredFile(each.name, each.size) for each in objects]
 
     @override

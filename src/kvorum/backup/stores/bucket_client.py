@@ -109,22 +109,24 @@ class BucketClient:
     def size(self, name: str) -> int:
         return self._send(name, lambda: self._store.head(name))["size"]
 
-    def objects(self, folder: str) -> list[BucketObject]:
+    def objects(self, folder: str, after: str = "", until: str = "") -> list[BucketObject]:
         """Return the objects directly in a folder, sorted by name."""
 
         def read_pages() -> list[BucketObject]:
             # The log can have a million files, and only the recursive listing is streamed.
             store = self._store
             pages = (
-                store.list(folder, chunk_size=1_000)
+                store.list(folder, offset=f"{folder}/{after}" if after else None, chunk_size=1_000)
                 if folder
                 else [store.list_with_delimiter()["objects"]]
             )
             objects = []
             for each in chain.from_iterable(pages):
                 parent, _, name = each["path"].rpartition("/")
-                if parent == folder and name:
+                if parent == folder and name > after:
                     objects.append(BucketObject(name, each["size"], each["last_modified"]))
+                    if until and name >= until:
+                        break
             return objects
 
         return sorted(self._send(folder, read_pages))

@@ -38,6 +38,7 @@ class EncryptedStore(Store):
         self.inner = inner
         self.key = key
         self.locks = inner.locks
+        self.parallel_requests = inner.parallel_requests
 
     @override
     def prepare(self) -> None:
@@ -108,8 +109,9 @@ class EncryptedStore(Store):
         return _plaintext_size(self.inner.size(name))
 
     @override
-    def list(self, folder: str = "") -> list[StoredFile]:
-        return [StoredFile(name, _plaintext_size(size)) for name, size in self.inner.list(folder)]
+    def list(self, folder: str = "", after: str = "", until: str = "") -> list[StoredFile]:
+        files = self.inner.list(folder, after, until)
+        return [StoredFile(name, _plaintext_size(size)) for name, size in files]
 
     @override
     def delete(self, name: str) -> None:

@@ -34,6 +34,7 @@ class FolderStore(Store):
     def __init__(self, path: Path) -> None:
         self.path = path
         self.locks = FolderLocks(path)
+        self.parallel_requests = 1
 
     @override
     def prepare(self) -> None:
@@ -85,17 +86,19 @@ class FolderStore(Store):
         return (self.path / name).stat().st_size
 
     @override
-    def list(self, folder: str = "") -> list[StoredFile]:
+    def list(self, folder: str = "", after: str = "", until: str = "") -> list[StoredFile]:
         files = []
         with (
             suppress(FileNotFoundError, NotADirectoryError),
             os.scandir(self.path / folder) as entries,
         ):
-            for entry in entries:
+            for name, entry in sorted((each.name, each) for each in entries if each.name > after):
                 with suppress(FileNotFoundError):  # The file was deleted during the listing.
                     if entry.is_file():
-                        files.append(StoredFile(entry.name, entry.stat().st_size))
-        return sorted(files)
+                        files.append(StoredFile(name, entry.stat().st_size))
+                        if until and name >= until:
+                            break
+        return files
 
     @override
     def delete(self, name: str) -> None:

@@ -55,6 +55,7 @@ class Store(Protocol):
     """
 
     locks: Locks
+    parallel_requests: int  # How many requests are worth sending at once.
 
     def prepare(self) -> None:
         """Get ready for writing. Raises ``SettingsInvalid`` if the location is unsuitable."""
@@ -78,8 +79,12 @@ class Store(Protocol):
     def size(self, name: str) -> int:
         """Return the length of a file's contents. Raises ``FileNotFoundError``."""
 
-    def list(self, folder: str = "") -> list[StoredFile]:
-        """Return the files directly in a folder, sorted by name. A missing folder is empty."""
+    def list(self, folder: str = "", after: str = "", until: str = "") -> list[StoredFile]:
+        """Return the files directly in a folder, sorted by name. A missing folder is empty.
+
+        The listing begins after the name ``after``, and ends with the first name that is not less
+        than ``until``, if these are given.
+        """
 
     def delete(self, name: str) -> None:
         """Delete a file, if it exists."""

@@ -36,7 +36,7 @@ def surrounding_points(
     """
     while True:
         timeline = Timeline(location)
-        if not timeline.numbers:
+        if not timeline.last_file:
             raise SettingsInvalid(
                 f"{location}: there is no log here, and an undo needs the log that `kvorum backup "
                 "--continuous` writes. To get records from another backup, use `kvorum restore "

@@ -8,7 +8,7 @@ from typing import IO, Final, NamedTuple
 
 import msgspec
 
-from kvorum.backup.state import Change
+from kvorum.backup.changes import Change
 from kvorum.backup.undo.reverter import KeyChange, TableUndo
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, SORT_KEY_OFFSET, TABLE_ID_OFFSET
 

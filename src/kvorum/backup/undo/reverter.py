@@ -87,6 +87,10 @@ class TableUndo(ABC):
         """Hook: return the one spelling of a partition key (0) or sort key (1)."""
         return typed
 
+    def stored_key(self, canonical: bytes) -> bytes:
+        """Hook: return a partition key as the table's records have it."""
+        return canonical
+
     @abstractmethod
     def contents(self, change: KeyChange, wall: int) -> tuple[Contents, Contents]:
         """Return the contents before and after the period, without values that have expired."""

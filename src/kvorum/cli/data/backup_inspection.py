@@ -6,8 +6,8 @@ from typing import Annotated
 
 from kvorum.backup.continuous.periods import Gap, Period, round_down, round_up
 from kvorum.backup.continuous.spans import periods_and_gaps
-from kvorum.backup.continuous.timeline import Timeline
-from kvorum.backup.continuous.verification import LogVerification, check_log
+from kvorum.backup.continuous.timeline import RestorePoint, Timeline
+from kvorum.backup.continuous.verification import LogVerification, check_log, check_log_of
 from kvorum.backup.data_file import BackupDamaged
 from kvorum.backup.files import describe_error
 from kvorum.backup.manifest import read_manifest
@@ -17,7 +17,9 @@ from kvorum.backup.repository import (
     backups_in,
     check_backup,
     find_backup,
+    now_in_utc,
 )
+from kvorum.backup.selection import select
 from kvorum.cli.data.backup_location import KeyFile, open_location
 from kvorum.cli.data.backup_output import (
     Source,
@@ -29,26 +31,42 @@ from kvorum.cli.data.backup_output import (
 )
 from kvorum.cli.framework.common_options import directory
 from kvorum.cli.framework.output import out, records_text, size_text
-from kvorum.cli.framework.time_arguments import local_text
+from kvorum.cli.framework.time_arguments import BackupChoice, local_text
 from kvorum.errors import CommandFailed
 
 
-def verify(location: Source, key_file: KeyFile = None) -> None:
+def verify(
+    location: Source,
+    key_file: KeyFile = None,
+    at: Annotated[
+        BackupChoice | None,
+        "--at TIME",
+        "Check only the files that kvorum restore --at reads for this time or backup name.",
+    ] = None,
+) -> None:
     """Check every record of a backup for damage. Exits with 1 if any record is damaged.
 
-    For a continuous backup, this also checks the chain of log files, and all base backups.
+    For a continuous backup, this also checks the chain of log files, and all base backups. Use
+    --at to check one time instead of the whole history.
     """
     source = open_location(location, key_file)
     with file_errors_as(source):
-        opened = Backup(find_backup(source))
+        chosen = (
+            find_backup(source) if at is None else select(source, at.at, now_in_utc(), [], True)
+        )
+        opened = Backup(source / chosen.base.name if isinstance(chosen, RestorePoint) else chosen)
+    manifest, log = opened.manifest, LogVerification(0, 0, [])
     with closing(opened), file_errors_as(source, CommandFailed):
         checked = check_backup(opened, out.count)
-        log = LogVerification(0, 0, []) if opened.path == source else check_log(opened, out.count)
-    document = {"backup": str(opened.path)} | checked._asdict() | completeness(opened.manifest)
+        if isinstance(chosen, RestorePoint):
+            manifest, log = chosen.manifest, check_log_of(source, chosen, out.count)
+        elif at is None and opened.path != source:
+            log = check_log(opened, out.count)
+    document = {"backup": str(opened.path)} | checked._asdict() | completeness(manifest)
     out.json(document | {"log": log._replace(problems=log.problems[:PROBLEMS_MAX])._asdict()})
     if not checked.damaged:
-        out.line(f"{verdict_of(opened.manifest)}: {records_text(checked.records)} in {opened.path}")
-    warn_if_incomplete(opened.path, opened.manifest)
+        out.line(f"{verdict_of(manifest)}: {records_text(checked.records)} in {opened.path}")
+    warn_if_incomplete(opened.path, manifest)
     if checked.damaged:
         raise CommandFailed(
             f"{checked.damaged:,} parts of {opened.path} are damaged; "
@@ -83,7 +101,7 @@ def list_backups(
     rows = []
     with file_errors_as(folder):
         paths = backups_in(folder)
-        timeline = Timeline(folder)
+        timeline = Timeline(folder, list_all=True)
     for path in paths:
         try:
             manifest = read_manifest(path)

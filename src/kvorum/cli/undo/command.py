@@ -1,13 +1,13 @@
 """The arguments of ``kvorum undo``, and its steps from reading the backup to the final report."""
 
 from binascii import unhexlify
-from collections.abc import Iterable, Iterator
-from contextlib import closing
+from collections.abc import Iterator
 from datetime import date, datetime, timedelta
 from functools import partial
 from tempfile import TemporaryFile, gettempdir
 from typing import Annotated, Final, NamedTuple
 
+from kvorum.backup.changes import Change, Scope, changes_between
 from kvorum.backup.continuous.node_requests import members_without_log
 from kvorum.backup.continuous.periods import GapCause
 from kvorum.backup.continuous.timeline import RestorePoint
@@ -15,7 +15,6 @@ from kvorum.backup.data_file import BackupDamaged
 from kvorum.backup.files import describe_error
 from kvorum.backup.location import BackupPath
 from kvorum.backup.repository import now_in_utc
-from kvorum.backup.state import BackupState, Change, changes_between
 from kvorum.backup.undo.period import surrounding_points
 from kvorum.backup.undo.plan import Plan, Selection
 from kvorum.backup.undo.reverter import Outcome, Reverter, TableUndo
@@ -35,6 +34,7 @@ from kvorum.cli.undo.report import Report
 from kvorum.cli.undo.tables import check_existed, live_tables
 from kvorum.client.sync_client import Client
 from kvorum.errors import CommandFailed, KvorumError, SettingsInvalid
+from kvorum.model.key_hashing import engine_key
 
 SECOND: Final = timedelta(seconds=1)
 SAVE_POLL_US: Final = 1_000_000
@@ -162,7 +162,9 @@ def undo(
             )
             _check_origin(client, tables, start, source)
             out.note(f"comparing the restore points of {_text(start.began)} and {_text(end.ended)}")
-            plan.fill(_changes(location, tables, start, end), reverter.wall)
+            plan.fill(
+                _changes(location, _scope(client, tables, selection), start, end), reverter.wall
+            )
         except BackupDamaged as error:
             raise CommandFailed(f"nothing was reverted: {error}") from None
         except OSError as error:
@@ -236,18 +238,23 @@ def _check_origin(
         check_existed(table, start.manifest)
 
 
+def _scope(client: Client, tables: list[TableUndo], selection: Selection) -> Scope:
+    hash_key = client.topology.hash_key
+    keys = {
+        engine_key(hash_key, table.table_id, table.stored_key(key), b"")
+        for table in tables
+        for key in selection.in_table(table).keys
+    }
+    return Scope(hash_key, {table.table_id for table in tables}, keys or None)
+
+
 def _changes(
-    location: BackupPath, tables: Iterable[TableUndo], start: RestorePoint, end: RestorePoint
+    location: BackupPath, scope: Scope, start: RestorePoint, end: RestorePoint
 ) -> Iterator[Change]:
     out.progress("reading the backup")
-    table_ids = {table.table_id for table in tables}
-    with (
-        closing(BackupState.at_point(location, start, table_ids)) as earlier,
-        closing(BackupState.at_point(location, end, table_ids)) as later,
-    ):
-        for count, change in enumerate(changes_between(earlier, later, table_ids), 1):
-            out.count(count)
-            yield change
+    for count, change in enumerate(changes_between(location, start, end, scope), 1):
+        out.count(count)
+        yield change
 
 
 def _confirm(preview: Report, tables: list[TableUndo]) -> None:

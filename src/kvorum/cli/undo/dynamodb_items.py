@@ -14,6 +14,7 @@ from kvorum.client.sync_client import Client
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.leader_functions import decode_item, encode_in_order, item_digest, json_of
 from kvorum.dynamodb.schema.attribute_values import checked_item
+from kvorum.dynamodb.schema.key_encoding import key_bytes
 from kvorum.errors import Overloaded, SettingsInvalid
 from kvorum.model.dynamodb_names import PREFIX
 from kvorum.model.quorum import Resolution
@@ -40,6 +41,10 @@ class ItemUndo(TableUndo):
         )
         key, sort_key = (self._table.key_bytes(position, item) for position in (0, 1))
         return change._replace(key=key, sort_key=sort_key)
+
+    @override
+    def stored_key(self, canonical: bytes) -> bytes:
+        return key_bytes(self._table.keys[0][0], self._table.key_value(0, canonical))
 
     @override
     def canonical_key(self, position: int, typed: bytes) -> bytes:

@@ -8,7 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvorum.backup.continuous.log_file import LogFiles, log_name, pack_log_file
+from kvorum.backup.continuous.log_file import log_name, pack_log_file
+from kvorum.backup.continuous.log_reader import LogFiles
 from kvorum.backup.continuous.periods import GapCause, local_text
 from kvorum.backup.continuous.timeline import Timeline
 from kvorum.backup.create import make_backup
