@@ -5,6 +5,7 @@ from typing import Final
 
 import pytest
 
+from kvorum.config import NodeConfig
 from kvorum.model.quorum import Durability
 from kvorum.protocol.anti_entropy.merkle_diff import (
     LEAVES_MAX,
@@ -23,7 +24,7 @@ RECORDS: Final = 300
 EXCESS: Final = max(QUERY_COST + LEAVES_MAX // 4, QUERY_COST + READ_ALLOWANCE_MIN + 100)
 
 
-def cluster_with_an_empty_replica(lacking: int) -> World:
+def cluster_with_an_empty_replica(lacking: int, missed_bytes: int = 1 << 20) -> World:
     """Return a cluster of two nodes in which node ``lacking`` was down for all writes."""
     plan = Plan(
         seed=5,
@@ -32,6 +33,7 @@ def cluster_with_an_empty_replica(lacking: int) -> World:
         partitions=1,
         keys=RECORDS,
         value_bytes=400,
+        config=NodeConfig(missed_keys_bytes_max=missed_bytes),
         tables=(TablePlan("default", 1, 1, Durability.ONE),),
     )
     world = World(plan, Trace())
@@ -58,14 +60,15 @@ def run_until_converged(world: World) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("responder", "answers"), [(2, True), (1, False)])
+@pytest.mark.parametrize(
+    ("responder", "missed_bytes", "in_runs"), [(2, 0, True), (1, 0, False), (1, 1 << 20, True)]
+)
 def test_anti_entropy_steps_stay_within_budget_whichever_node_sends(
-    monkeypatch: pytest.MonkeyPatch, responder: int, answers: bool
+    monkeypatch: pytest.MonkeyPatch, responder: int, missed_bytes: int, in_runs: bool
 ) -> None:
-    world = cluster_with_an_empty_replica(1)
+    world = cluster_with_an_empty_replica(1, missed_bytes)
     excess: list[int] = []
-    # The number of records sent in response to a query (True), or because the peer requested them
-    # (False).
+    # The number of records sent in runs (True) and one by one (False).
     sent = {True: 0, False: 0}
     real_step, real_ship = AntiEntropy.work_for, RepairBatch.add
     real_begin = AntiEntropy._begin_diff
@@ -89,7 +92,7 @@ def test_anti_entropy_steps_stay_within_budget_whichever_node_sends(
     monkeypatch.setattr(RepairBatch, "add", ship)
     world.machines[1].start()
     run_until_converged(world)
-    assert sent[answers] > RECORDS // 2
+    assert sent[in_runs] > RECORDS // 2
     assert max(excess) < EXCESS
 
 

@@ -220,6 +220,17 @@ PEER_GAUGES: Final = (
         MICROSECONDS,
     ),
     Gauge(
+        "partitions_uncompared",
+        "peer_partitions_uncompared",
+        "shared partitions that anti-entropy has not compared since the peer connected",
+    ),
+    Gauge(
+        "missed_writes",
+        "peer_missed_writes",
+        "keys that were written while the peer was unavailable, and that this node will repair "
+        "first",
+    ),
+    Gauge(
         "queued_bytes",
         "peer_queued_bytes",
         "size of the requests that are waiting to be sent to the peer or are waiting for its "

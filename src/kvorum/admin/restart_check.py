@@ -16,7 +16,7 @@ from kvorum.admin.json_views import counted, duration_text
 from kvorum.admin.rebalance_progress import moves_of, partitions_catching_up
 from kvorum.admin.region_status import STARTUP_GRACE_US
 from kvorum.admin.replication_lag import lag_into, nodes_without_lag_measurement
-from kvorum.admin.status import error_text, raft_problem_text, rollback_text
+from kvorum.admin.status import error_text, raft_problem_text, resync_text, rollback_text
 from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.errors import KvorumError
 from kvorum.model.cluster.regions import region_name, views_of
@@ -107,6 +107,9 @@ def _peer_obstacles(status: StatusAnswer, unreachable: list[str]) -> Iterator[st
     # that write if one of those owners stopped.
     if owners := [peer.name for peer in peers if peer.hints]:
         yield f"still has hinted writes to deliver to {', '.join(owners)}"
+    # A node counts for reads at once after a clean restart or a network partition, although the
+    # writes that it has missed are still on fewer owners than usual.
+    yield from (resync_text(p) for p in peers if p.partitions_uncompared and p.name not in lost)
 
 
 def _topology_obstacles(topology: Topology, statuses: Statuses) -> Iterator[str]:

@@ -25,6 +25,7 @@ from kvorum.model.cluster.topology import Member, Topology
 from kvorum.model.merkle import LEAVES
 from kvorum.wire.messages import (
     LAG_UNKNOWN,
+    UNEQUAL,
     OperationStatus,
     PeerStatus,
     RegionStatus,
@@ -173,6 +174,11 @@ def problems_of(answer: StatusAnswer | KvorumError, absent: Container[str] = ())
             f"is catching up in {counted(incomplete, 'partition')}, and does not count toward "
             "their read quorums until it is done"
         )
+    problems += [
+        resync_text(peer)
+        for peer in answer.peers
+        if peer.connected and peer.partitions_uncompared and peer.equal_for == UNEQUAL
+    ]
     if answer.partitions_coming:
         problems.append(
             f"is receiving partitions: {answer.partitions_filled:,} of "
@@ -201,6 +207,14 @@ def slow_members(statuses: Statuses) -> dict[str, list[str]]:
             if peer.slow:
                 slow.setdefault(peer.name, []).append(name)
     return slow
+
+
+def resync_text(peer: PeerStatus) -> str:
+    """Describe the progress of a node's first anti-entropy run since a peer connected."""
+    left = f"{counted(peer.partitions_uncompared, 'partition')} to compare"
+    if peer.missed_writes:
+        left += f", and up to {counted(peer.missed_writes, 'write')} to send"
+    return f"is exchanging missed writes with node {peer.name}: {left}"
 
 
 def raft_problem_text(answer: StatusAnswer) -> str:

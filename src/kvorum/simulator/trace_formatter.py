@@ -74,6 +74,7 @@ from kvorum.wire.messages.anti_entropy import (
     BlocksResponse,
     LeavesQuery,
     LeavesResponse,
+    MissedKeysQuery,
     RecordsQuery,
     RecordsResponse,
     SubrangesQuery,
@@ -456,6 +457,9 @@ def _anti_entropy(message: Control) -> str:
             text = f"which of {len(blocks)} blocks differ?"
         case BlocksResponse(differing=differing, unknown=unknown):
             text = f"{len(differing)} differ" + (f", {len(unknown)} unknown" if unknown else "")
+            text += f", you may have missed {len(message.missed)} keys" if message.missed else ""
+        case MissedKeysQuery(keys=keys):
+            text = f"which of {len(keys)} missed keys differ?"
         case LeavesQuery(leaves=leaves):
             text = f"which of {len(leaves)} leaves differ?"
         case LeavesResponse(differing=differing, unknown=unknown):

@@ -79,6 +79,7 @@ def test_restart_is_safe_in_a_healthy_cluster(topology: Topology) -> None:
         (peer_b(connected=False, belief="dead"), "cannot reach b"),
         (peer_b(silent=True), "cannot reach b"),
         (peer_b(belief="left"), ".* up: b$"),
+        (peer_b(partitions_uncompared=3, missed_writes=70), ".* b: 3 partitions .* 70 writes"),
         (peer_b(hints=1), ".*hinted writes .* b$"),
     ],
 )

@@ -32,7 +32,7 @@ FROM_MEMBERS = {
     "HandoffOffer", "HandoffCredit", "CoverageQuery", "CoverageResponse",
     "AntiEntropyDigest", "CompleteReplicas", "BlocksQuery", "BlocksResponse", "LeavesQuery",
     "LeavesResponse",
-    "RecordsQuery", "RecordsResponse", "SubrangesQuery", "SubrangesResponse",
+    "RecordsQuery", "RecordsResponse", "SubrangesQuery", "SubrangesResponse", "MissedKeysQuery",
     "MoveProgressReport", "MoveProgressQuery", "Prepare", "Promise", "Accept", "Accepted",
     "RequestVote", "RequestVoteResponse", "RaftWakeUp", "RaftTerms", "ChangesQuery",
     "ChangesAnswer", "OccupancyQuery", "OccupancyResponse",

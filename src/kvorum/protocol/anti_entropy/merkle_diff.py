@@ -6,6 +6,9 @@ hashes of the records in the leaves that differ. From these, each side works out
 other lacks, and sends them. Every query has a bounded size, and only one query is outstanding at a
 time.
 
+**Missed writes.** If a node remembers keys that the other has missed in a differing block
+(``missed_writes.py``), those keys are repaired first, and the block is then compared again.
+
 **Busy leaves.** Under load, two healthy replicas always differ by the writes in flight between
 them. A leaf that differs is therefore compared a second time after ``RECHECK_DELAY_US``. A leaf is
 the XOR of its records' hashes. So if the XOR of the two nodes' leaves is the same both times, the
@@ -35,12 +38,13 @@ even if the diff fails later.
 
 import struct
 from bisect import bisect_left
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Mapping
 from typing import Final, TypeAlias, TypeVar
 
 from kvorum.model.key_hashing import SORT_KEY_OFFSET, SPACE_RECORDS, table_id_of
 from kvorum.model.merkle import LEAVES, MerkleTrees, entry_hash, leaf_of, leaf_start, spans_of
 from kvorum.protocol.anti_entropy.bulk_transfers import BULK_RECORDS_MIN, WAIT_US, BulkTransfers
+from kvorum.protocol.anti_entropy.missed_writes import MissedWrites
 from kvorum.protocol.anti_entropy.repair_batch import RepairBatch
 from kvorum.protocol.background_scheduler import (
     BYTES_SHIFT,
@@ -65,6 +69,7 @@ from kvorum.wire.messages.anti_entropy import (
     BlocksResponse,
     LeavesQuery,
     LeavesResponse,
+    MissedKeysQuery,
     RecordsQuery,
     RecordsResponse,
     SubrangesQuery,
@@ -109,6 +114,12 @@ RECHECK_DELAY_US: Final = 400_000
 # being skipped this many times, the leaf is compared key by key anyway.
 BUSY_ROUNDS_MAX: Final = 6
 PREFETCHED_ROWS: Final = 256  # About as many records as one step reads at most.
+# A node works on the records of one query for at most this long, and then sends what it has.
+QUERY_US_MAX: Final = 1_000_000
+# The limit on the records that are sent for one query. It bounds the memory that a bulk transfer of
+# large records needs on both nodes.
+QUERY_BYTES_MAX: Final = 4 << 20
+PREFETCHED_KEYS: Final = 32  # The records of missed writes are read in groups of this size.
 QUERY_COST: Final = 30
 # A query that compares keys may always spend this many units of background work on reading records,
 # even if less budget is available.
@@ -132,6 +143,7 @@ class ReplicaReader:
         partitions: Partitions,
         generations: ReapGenerations,
         background: BackgroundScheduler,
+        sync_peers: Mapping[int, tuple[int, ...]],
     ) -> None:
         self.shared = shared
         self.records = records
@@ -143,6 +155,7 @@ class ReplicaReader:
         self.transfers = BulkTransfers(shared)
         self.trees: MerkleTrees = records.trees
         self.block_shift = min(shared.ring.shift, BLOCK_SHIFT)
+        self.missed = MissedWrites(shared, records, sync_peers, self.block_shift)
 
     def partition_of(self, leaf: int) -> int:
         """Return the partition of a leaf."""
@@ -228,6 +241,34 @@ class ReplicaReader:
         # The record was removed or damaged after it was compared.
         self._may_send(batch, partition, 1)
         return 1
+
+    def visit_keys(
+        self,
+        keys: list[bytes],
+        allowance: Callable[[], int],
+        visit: Callable[[bytes, bytes | None], int],
+    ) -> Work[list[bytes]]:
+        """Pass keys and their records to ``visit``, which returns its cost.
+
+        Stop at the limits of one query, and return the keys that were visited.
+        """
+        env, buffer = self.env, self.shared.store.buffer
+        deadline, cost, size = env.now + QUERY_US_MAX, 0, 0
+        for index, key in enumerate(keys):
+            if size >= QUERY_BYTES_MAX or env.now > deadline:
+                return keys[:index]
+            if index % PREFETCHED_KEYS == 0:
+                cold = keys[index : index + PREFETCHED_KEYS]
+                while cold := [each for each in cold if not buffer.prefetch(each, None, env.now)]:
+                    yield allowance()
+            stored = self.get(key)
+            length = len(stored or b"")
+            size += length
+            cost += RECORD_READ + (length >> BYTES_SHIFT) + visit(key, stored)
+            if cost >= allowance() or index == len(keys) - 1:
+                yield cost
+                cost = 0
+        return keys
 
     def add_sorted(self, batch: RepairBatch, rows: list[Row]) -> int:
         """Add records that are sorted by key, like ``add_to_batch`` does with each of them."""
@@ -454,16 +495,57 @@ class MerkleDiff:
                 response.supports_bulk,
                 response.supports_subranges,
             )
+            differing = sorted({*response.differing}.intersection(queried))
+            unequal = {*differing, *response.unknown}.intersection(queried)
+            reader.missed.forget_blocks(self.member, [b for b in queried if b not in unequal])
+            if (yield from self._repair_missed(response.missed, differing)):
+                blocks += sorted(unequal, reverse=True)
+                continue
             for block in response.unknown:
                 if 0 <= block << shift < LEAVES:
                     self._mark_uncertain(block << shift)
-            differing = sorted(b for b in response.differing if 0 <= b << shift < LEAVES)
             leaves = yield from self._find_leaves(differing)
             reader.env.counters.exchange_leaves += len(leaves)
             if leaves:
                 yield from self._repair_leaves(sorted(leaves))
                 reader.transfers.release(self.member)
         self._reach(LEAVES)
+
+    def _repair_missed(self, missed_here: list[bytes], blocks: list[int]) -> Work[bool]:
+        """Repair some keys that either node has missed in these blocks.
+
+        Return whether the blocks should be compared again. That comparison also finds the records
+        that could not be read or delivered here.
+        """
+        reader = self._reader
+        keys = missed_here or reader.missed.next_keys(self.member, blocks)
+        keys = sorted(filter(is_record_key, keys))
+        # Compatibility with 4d77673: its nodes can only compare whole leaves.
+        if not keys or not reader.shared.peer_features.handles(self.member, MissedKeysQuery):
+            return False
+        if not missed_here and not reader.env.links[self.member].connected:
+            # No record can be sent until the data connection opens, so keep the keys until then.
+            self.finished = self.failed = True
+            yield 1
+        hashes: list[int] = []
+
+        def add_hash(key: bytes, stored: bytes | None) -> int:
+            hashes.append(entry_hash(key, stored) if stored else 0)
+            return 0
+
+        yield from self._wait_for_turn(keys[0], keys[-1], len(keys) >= BULK_RECORDS_MIN)
+        keys = yield from reader.visit_keys(keys, lambda: self._allowance, add_hash)
+        self._bulk_records_max = len(keys)
+        query = MissedKeysQuery(self.number, keys, pack_hashes(hashes))
+        response = yield from self._query(query, RecordsResponse, QUERY_COST)
+        reader.transfers.release(self.member)
+        if response.end <= keys[0]:
+            raise InvalidDiffResponse
+        self.repaired += response.sent
+        reader.env.counters.exchange_received += response.sent
+        yield from self._send(response, len(keys), in_runs=True)
+        reader.missed.forget_keys(self.member, keys[: bisect_left(keys, response.end)])
+        return True
 
     def _find_leaves(self, blocks: list[int]) -> Work[list[int]]:
         """Return the leaves in these blocks whose records need to be compared."""
@@ -586,7 +668,7 @@ class MerkleDiff:
             is_bulk = self._supports_bulk and response.sent >= BULK_RECORDS_MIN
             if self._supports_bulk:
                 leaves_max = _next_leaves_max(queried, response.end, is_bulk and start < end)
-            yield from self._send(response)
+            yield from self._send(response, 2 * KEYS_MAX * self._size_factor)
             if (
                 self.thorough
                 and len(keys) >= KEYS_MAX // 2
@@ -682,18 +764,16 @@ class MerkleDiff:
             *[(bounds[index], bounds[index + 1]) for index in differing],
         ]
 
-    def _send(self, response: RecordsResponse) -> Work[None]:
-        """Send the records that the peer asked for, and wait for all acknowledgments.
+    def _send(self, response: RecordsResponse, most: int, in_runs: bool = False) -> Work[None]:
+        """Send up to ``most`` records that the peer asked for, and wait for all acknowledgments.
 
         The peer's records have already been merged by now. A record that is now identical to the
         peer's is not sent back.
         """
         reader = self._reader
-        wanted = [
-            key for key in response.wanted[: 2 * KEYS_MAX * self._size_factor] if is_record_key(key)
-        ]
+        wanted = sorted(filter(is_record_key, response.wanted[:most]))
         theirs = dict(zip(response.wanted, unpack_hashes(response.hashes), strict=False))
-        batch = RepairBatch(reader.shared, reader.generations, self.member)
+        batch = RepairBatch(reader.shared, reader.generations, self.member, in_runs)
         while wanted:
             cost = sent = 0
             while sent < len(wanted) and (not sent or cost < self._allowance):

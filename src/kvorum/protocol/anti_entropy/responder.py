@@ -10,7 +10,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from kvorum.model.merkle import LEAVES, entry_hash, leaf_of, spans_of
+from kvorum.model.merkle import LEAVES, entry_hash, hash_of_empty, leaf_of, spans_of
 from kvorum.protocol.anti_entropy.bulk_transfers import BULK_RECORDS_MIN
 from kvorum.protocol.anti_entropy.merkle_diff import (
     BLOCKS_MAX,
@@ -18,7 +18,9 @@ from kvorum.protocol.anti_entropy.merkle_diff import (
     BULK_RECORDS_MAX,
     KEYS_MAX,
     LEAVES_MAX,
+    QUERY_BYTES_MAX,
     QUERY_COST,
+    QUERY_US_MAX,
     SIZE_FACTOR_MAX,
     SUBRANGES_MAX,
     ReplicaReader,
@@ -30,6 +32,7 @@ from kvorum.protocol.anti_entropy.merkle_diff import (
     xor_of_hashes,
 )
 from kvorum.protocol.anti_entropy.repair_batch import RepairBatch
+from kvorum.protocol.background_scheduler import RUN_RECEIVED
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.anti_entropy import (
@@ -37,21 +40,17 @@ from kvorum.wire.messages.anti_entropy import (
     BlocksResponse,
     LeavesQuery,
     LeavesResponse,
+    MissedKeysQuery,
     RecordsQuery,
     RecordsResponse,
     SubrangesQuery,
     SubrangesResponse,
 )
 
-DiffQuery = BlocksQuery | LeavesQuery | RecordsQuery | SubrangesQuery
+DiffQuery = BlocksQuery | MissedKeysQuery | LeavesQuery | RecordsQuery | SubrangesQuery
 # Each step spends 1 / ``READ_SHARE`` of its budget on reading records, and the rest on sending
 # them.
 READ_SHARE: Final = 3
-# After working on a query for this long, this node stops and responds with the results so far.
-RESPONSE_DEADLINE_US: Final = 1_000_000
-# After sending this many bytes of records for a query, this node stops and responds. This bounds
-# the memory that a bulk transfer of large records needs on both nodes.
-RESPONSE_BYTES_MAX: Final = 4 << 20
 # A peer's Merkle tree comparison is assumed to be still running for this long after the peer's last
 # query.
 PEER_DIFF_ACTIVE_US: Final = 2_000_000
@@ -64,6 +63,7 @@ class AntiEntropyResponder:
         """``on_refilling`` receives each member that has fetched a key range that it lacked."""
         self.reader = reader
         self._on_refilling = on_refilling
+        self._empty_block_hash = hash_of_empty(1 << reader.block_shift)
         self._open: dict[int, DiffQuery] = {}  # The outstanding query of each member.
         # The members whose query has not been started yet, oldest first.
         self._waiting: dict[int, None] = {}
@@ -124,6 +124,8 @@ class AntiEntropyResponder:
         """Process a query, yielding the cost of each step."""
         if isinstance(query, BlocksQuery):
             yield self._compare_blocks(query)
+        elif isinstance(query, MissedKeysQuery):
+            yield from self._compare_missed(self._member, query)
         elif isinstance(query, LeavesQuery):
             yield self._compare_leaves(query)
         elif isinstance(query, SubrangesQuery):
@@ -152,10 +154,50 @@ class AntiEntropyResponder:
             end = first + (1 << shift)
             if not reader.is_known(first, end):
                 unknown.append(block)
-            elif reader.trees.hash_of(first, end) != peer_hash:
+                continue
+            is_equal = reader.trees.hash_of(first, end) == peer_hash
+            if not is_equal:
                 differing.append(block)
-        self._send(BlocksResponse(query.number, differing, unknown, True, True, SIZE_FACTOR_MAX))
+            if is_equal or peer_hash == self._empty_block_hash:
+                # A peer with a new disk needs the whole block, which is faster to send in bulk.
+                reader.missed.forget_blocks(self._member, (block,))
+        missed = reader.missed.next_keys(self._member, differing)
+        if missed and not reader.env.links[self._member].connected:
+            # The data connection opens separately, and no record can be sent without it.
+            differing, unknown, missed = [], unknown + differing, []
+        self._send(
+            BlocksResponse(query.number, differing, unknown, True, True, SIZE_FACTOR_MAX, missed)
+        )
         return QUERY_COST + len(blocks) // 2
+
+    def _compare_missed(self, member: int, query: MissedKeysQuery) -> Work[None]:
+        """Compare the records of some keys, send those that the peer lacks, and then respond."""
+        reader = self.reader
+        theirs = dict(zip(query.keys, unpack_hashes(query.hashes), strict=False))
+        batch = RepairBatch(reader.shared, reader.generations, member, in_runs=True)
+        differing: dict[bytes, int] = {}  # This node's hash, where both nodes have a record.
+        lacking: list[bytes] = []
+
+        def compare(key: bytes, stored: bytes | None) -> int:
+            local_hash = entry_hash(key, stored) if stored else 0
+            if local_hash == theirs[key] or reader.is_dropped(key):
+                return 0
+            if not stored:
+                lacking.append(key)
+                return 0
+            if theirs[key]:
+                differing[key] = local_hash
+            return reader.add_to_batch(batch, key, stored)
+
+        keys = sorted(filter(is_record_key, theirs))
+        keys = yield from reader.visit_keys(keys, lambda: self._allowance, compare)
+        reader.missed.forget_keys(member, keys)
+        reader.charge_received(len(lacking), len(keys), RUN_RECEIVED)
+        end = keys[-1] + b"\0" if keys else b""
+        hashes = pack_hashes([*differing.values()])
+        response = RecordsResponse(query.number, end, [*differing, *lacking], 0, 0, hashes)
+        batch.seal(partial(self._finish, member, query, response, batch))
+        yield QUERY_COST
 
     def _compare_leaves(self, query: LeavesQuery) -> int:
         reader = self.reader
@@ -235,8 +277,8 @@ class AntiEntropyResponder:
             )
             cost += reader.add_sorted(batch, _differing(rows, theirs, wanted, hashes))
             remaining -= len(rows)
-            is_full = remaining <= 0 or batch.size >= RESPONSE_BYTES_MAX
-            if end >= query.end or is_full or reader.env.now - began > RESPONSE_DEADLINE_US:
+            is_full = remaining <= 0 or batch.size >= QUERY_BYTES_MAX
+            if end >= query.end or is_full or reader.env.now - began > QUERY_US_MAX:
                 break
             yield cost or 1
         wanted += [key for key in theirs if key < end and self._lacks(key, leaves)]
@@ -254,7 +296,11 @@ class AntiEntropyResponder:
         return is_record_key(key) and leaf_of(key) in leaves and not self.reader.is_dropped(key)
 
     def _finish(
-        self, member: int, query: RecordsQuery, response: RecordsResponse, batch: RepairBatch
+        self,
+        member: int,
+        query: RecordsQuery | MissedKeysQuery,
+        response: RecordsResponse,
+        batch: RepairBatch,
     ) -> None:
         """Respond to a key query once each record sent for it is acknowledged or has failed."""
         if self._open.get(member) is query:

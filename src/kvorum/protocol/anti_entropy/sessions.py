@@ -16,6 +16,10 @@ A round starts soon after a connection is established or a difference is found, 
 ``exchange_interval_ms``. If a peer fails during a diff, the next round starts a new diff, which has
 less left to repair. Everything except the comparison of two digests is background work.
 
+When two nodes of a region connect, either may have missed writes, even after a clean shutdown. Each
+of them then runs rounds in quick succession until it has compared all shared partitions, and
+``kvorum status --check`` waits for that. Unlike after a crash, the replicas still count for reads.
+
 To verify the replication lag (``region_lag.py``), a node can request a ``Comparison``. Rounds then
 run in quick succession until the requested partitions have been compared completely.
 """
@@ -46,6 +50,7 @@ from kvorum.wire.messages.anti_entropy import (
     BlocksQuery,
     CompleteReplicas,
     LeavesQuery,
+    MissedKeysQuery,
     RecordsQuery,
     SubrangesQuery,
 )
@@ -101,7 +106,12 @@ class AntiEntropySession:
         self._partitions: list[int] = []
         # The cached result of the ``spans`` property, or empty if it must be recomputed.
         self._spans: list[tuple[int, int]] = []
+        # The shared partitions that have not been compared since the peer connected.
+        self.uncompared: dict[int, None] = {}
         self.diff: MerkleDiff | None = None
+        self.diff_predates_connection = False  # If so, the diff does not reduce ``uncompared``.
+        # Whether the current diff must finish even if the peer runs a diff of its own.
+        self.is_diff_required = False
         # For each Merkle leaf, the number of comparisons that skipped the leaf because it was
         # receiving writes.
         self.busy_leaves: dict[int, int] = {}
@@ -122,6 +132,7 @@ class AntiEntropySession:
             self.shared[partition] = None
         else:
             del self.shared[partition]
+            self.uncompared.pop(partition, None)
         self._partitions = []
         self._spans = []
         self.equal_since = NOT_COMPARED
@@ -196,15 +207,18 @@ class AntiEntropy(Task):
         self._background = background
         self.env = shared.env
         self.timers = shared.timers
-        self._reader = ReplicaReader(shared, records, partitions, generations, background)
+        # For each partition, the members with which this node runs anti-entropy.
+        self._sync_peers: dict[int, tuple[int, ...]] = {}
+        self._reader = ReplicaReader(
+            shared, records, partitions, generations, background, self._sync_peers
+        )
+        self.missed = self._reader.missed
         self._interval_us = shared.config.exchange_interval_ms * 1000
         self._number = first_request_number(shared.env)
         self._ready: deque[MerkleDiff] = deque()  # The diffs that are ready to run their next step.
         self._responder = AntiEntropyResponder(self._reader, self._on_refilling)
         self.sessions: dict[int, AntiEntropySession] = {}
         self.lag = ReplicationLag(shared, partitions, catch_up, hints, self)
-        # For each partition, the members with which this node runs anti-entropy.
-        self._sync_peers: dict[int, tuple[int, ...]] = {}
         self.shift = shared.ring.shift
         self.on_topology(range(shared.ring.partitions))
 
@@ -223,6 +237,7 @@ class AntiEntropy(Task):
             for member in before:
                 if member not in after:
                     sessions[member].share(partition, False)
+                    self.missed.forget_partition(member, partition)
             for member in after:
                 if member not in before:
                     added.setdefault(member, []).append(partition)
@@ -243,6 +258,18 @@ class AntiEntropy(Task):
                 session.share(partition, True)
             if self.env.links[member].connected:
                 session.schedule_by(self.env.now + self._jitter(EARLY_ROUND_DELAY_US))
+        self.update_unavailable()
+
+    def update_unavailable(self) -> None:
+        """Determine for which peers this node remembers the keys that it writes."""
+        links = self.env.links
+        self.missed.set_unavailable(
+            {
+                member
+                for member in self.sessions
+                if member in links and (links[member].silent or not links[member].connected)
+            }
+        )
 
     def _find_sync_peers(self, partition: int) -> tuple[int, ...]:
         """Return the members with which this node compares its replica of a partition.
@@ -308,6 +335,14 @@ class AntiEntropy(Task):
             }
         )
 
+    def _is_resyncing(self, session: AntiEntropySession) -> bool:
+        """Return whether the first comparison since the peer connected is due and can succeed."""
+        return (
+            bool(session.uncompared)
+            and self.env.links[session.member].connected
+            and self._shared.store.writable
+        )
+
     # Rounds.
 
     def on_open(self, member: int) -> None:
@@ -317,6 +352,10 @@ class AntiEntropy(Task):
         """
         session = self.sessions.get(member)
         if session is not None:
+            self.update_unavailable()
+            if not session.is_remote:
+                session.uncompared = session.shared.copy()
+                session.diff_predates_connection = True
             session.failures = 0
             session.schedule_by(self.env.now + self._jitter(EARLY_ROUND_DELAY_US))
 
@@ -335,6 +374,7 @@ class AntiEntropy(Task):
         """Abandon all anti-entropy work with a member whose connection has closed."""
         session = self.sessions.get(member)
         if session is not None:
+            self.update_unavailable()
             session.equal_since = NOT_COMPARED
             session.first_owned_only = session.is_remote
             session.first_owned_diffs = 0
@@ -360,7 +400,7 @@ class AntiEntropy(Task):
         member = session.member
         digest = self._digest(session)
         is_catching_up = self._catch_up.waits_for(member)
-        is_requested = bool(self._requested(session))
+        is_requested = bool(self._requested(session)) or self._is_resyncing(session)
         asks = is_catching_up or is_requested
         message = AntiEntropyDigest(self._shared.ring.epoch, digest or 0, digest is not None, asks)
         if env.send(member, message):
@@ -402,7 +442,13 @@ class AntiEntropy(Task):
                 self._on_digest(session, message)
             case CompleteReplicas():
                 session.peer_completeness = message
-            case BlocksQuery() | LeavesQuery() | RecordsQuery() | SubrangesQuery():
+            case (
+                BlocksQuery()
+                | MissedKeysQuery()
+                | LeavesQuery()
+                | RecordsQuery()
+                | SubrangesQuery()
+            ):
                 if message.number != session.peer_diff_number:
                     session.peer_diff_number = message.number
                     session.count_diff()
@@ -434,7 +480,7 @@ class AntiEntropy(Task):
         session = self.sessions.get(member)
         if session is None or session.is_remote:
             return
-        if session.diff is not None and not session.diff.thorough:
+        if session.diff is not None and not session.is_diff_required:
             session.diff = None
             session.schedule_by(self.env.now + self._interval_us)
 
@@ -453,6 +499,8 @@ class AntiEntropy(Task):
             # The two nodes have identical records, so abandon any running Merkle diff. The diff
             # might be stuck waiting for a response that was lost.
             session.diff = None
+            session.uncompared.clear()
+            self.missed.forget_all(session.member)
             env.counters.exchange_equal += 1
             if session.equal_since < 0:
                 session.equal_since = env.now
@@ -511,15 +559,17 @@ class AntiEntropy(Task):
         elif requested and not is_catching_up:
             spans, session.compared = spans_of(requested, self.shift), requested
         session.comparisons = self.lag.comparisons if thorough else []
+        session.is_diff_required = thorough
+        session.diff_predates_connection = False
         diff = MerkleDiff(
             self._reader,
             session.member,
             session.busy_leaves,
             self._number,
             spans,
-            thorough,
+            thorough or self._is_resyncing(session),
             self.resume,
-            self._first_partition(session) if is_catching_up else 0,
+            self._first_partition(session, is_catching_up),
         )
         session.diff = diff
         session.losses = self._catch_up.losses
@@ -540,14 +590,21 @@ class AntiEntropy(Task):
         session.has_deferred = may_defer and self.lag.is_streaming_to(session.member)
         return session.has_deferred
 
-    def _first_partition(self, session: AntiEntropySession) -> int:
-        """Return the partition at which to start a Merkle diff when this node lacks records.
+    def _first_partition(self, session: AntiEntropySession, is_catching_up: bool) -> int:
+        """Return the partition at which to start a Merkle diff.
 
-        The diff with each peer starts at a different partition, so that no two peers send the same
-        records.
+        If a node lacks records, its diff with each peer starts at a different partition, so that
+        the peers do not send the same records.
         """
-        index = list(self.sessions).index(session.member)
-        return session.partitions[len(session.partitions) * index // len(self.sessions)]
+        if is_catching_up:
+            index, count = list(self.sessions).index(session.member), len(self.sessions)
+        elif session.uncompared:
+            # Either node may start this diff, so both must compute the same partition.
+            count = len(self.sessions) + 1
+            index = (self._shared.me + session.member) % count
+        else:
+            return 0
+        return session.partitions[len(session.partitions) * index // count]
 
     def resume(self, diff: MerkleDiff) -> None:
         """Queue the next step of a Merkle diff, after any pause that the diff has requested."""
@@ -573,9 +630,12 @@ class AntiEntropy(Task):
                 continue
             reached = diff.reached
             cost = diff.work_for(allowance)
-            if self._catch_up.busy and diff.reached > reached:
+            if (self._catch_up.busy or session.uncompared) and diff.reached > reached:
                 passed = diff.synced_partitions(session.compared, reached)
                 self._caught_up(session, passed, session.losses, session.epoch)
+                if not (diff.undelivered or session.diff_predates_connection):
+                    for partition in passed:
+                        session.uncompared.pop(partition, None)
             if diff.finished:
                 self._end(session, diff)
             elif not diff.waiting:
@@ -603,7 +663,7 @@ class AntiEntropy(Task):
         for comparison in session.comparisons:
             comparison.mark_compared(session.member, diff.synced_partitions(session.compared))
         is_unfinished = (diff.uncertain and self._catch_up.busy) or self._requested(session)
-        if diff.repaired or was_partial or is_unfinished:
+        if diff.repaired or was_partial or is_unfinished or self._is_resyncing(session):
             session.schedule(env.now + self._jitter(VERIFY_DELAY_US))
         else:
             session.schedule(env.now + self._jitter(self._interval_us))

@@ -71,6 +71,7 @@ class RecordStore:
 
     __slots__ = (
         "_actors_usual",
+        "_all_tables_observer",
         "_buffer",
         "_catch_up",
         "_clocks",
@@ -107,6 +108,7 @@ class RecordStore:
         # ``write`` bypasses ``Store.put`` and calls the write buffer directly, which is faster.
         self._is_watched = store.put != store.buffer.put
         self._observers: dict[bytes, list[Callable[[bytes], None]]] = {}  # By table id.
+        self._all_tables_observer: Callable[[bytes], None] | None = None
         self._has_observers = False  # Compiled code tests this faster than the dictionary.
         # The next two dictionaries hold the keys of records that may be removable (reap
         # candidates), by partition. A record may have changed since it was listed, so it is
@@ -134,7 +136,12 @@ class RecordStore:
         self._observers[table_id].remove(observer)
         if not self._observers[table_id]:
             del self._observers[table_id]
-        self._has_observers = bool(self._observers)
+        self._has_observers = bool(self._observers) or self._all_tables_observer is not None
+
+    def observe_all_tables(self, observer: Callable[[bytes], None] | None) -> None:
+        """Set or remove the function that receives the key of every record that is written."""
+        self._all_tables_observer = observer
+        self._has_observers = bool(self._observers) or observer is not None
 
     def _notify(self, key: bytes) -> None:
         observers = self._observers.get(table_id_of(key))
@@ -179,6 +186,8 @@ class RecordStore:
             self._buffer.put(key, copy)
         if self._has_observers:
             self._notify(key)
+            if self._all_tables_observer is not None:
+                self._all_tables_observer(key)
         if is_damaged(held):
             # The replaced record was damaged, so this replica has lost data. The replica does not
             # count toward read quorums until anti-entropy has restored the data.

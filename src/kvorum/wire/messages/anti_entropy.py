@@ -10,6 +10,8 @@ to an abandoned diff can be recognized. Lists of hashes are packed into ``bytes`
 little-endian bytes per hash, in the order of the accompanying list.
 """
 
+from msgspec import field
+
 from kvorum.wire.messages import Message
 
 
@@ -72,6 +74,20 @@ class BlocksResponse(AntiEntropyMessage, tag=52):
     # The responder accepts queries that list up to this many times the normal number of leaves or
     # keys.
     size_factor: int = 1
+    # Some engine keys in the differing blocks that the responder has written while the requester
+    # was unavailable. The requester compares them with a ``MissedKeysQuery``.
+    missed: list[bytes] = field(default_factory=list)
+
+
+class MissedKeysQuery(AntiEntropyMessage, tag=330):
+    """Like ``RecordsQuery``, but compares only the listed keys instead of whole leaves.
+
+    The response is ``RecordsResponse``.
+    """
+
+    number: int
+    keys: list[bytes]  # Sorted engine keys.
+    hashes: bytes  # The hash of the sender's record for each key, or 0 if it has none.
 
 
 class LeavesQuery(AntiEntropyMessage, tag=53):
@@ -144,6 +160,7 @@ AnyAntiEntropyMessage = (
     | CompleteReplicas
     | BlocksQuery
     | BlocksResponse
+    | MissedKeysQuery
     | LeavesQuery
     | LeavesResponse
     | RecordsQuery

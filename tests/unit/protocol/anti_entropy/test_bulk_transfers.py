@@ -133,7 +133,7 @@ def test_query_lists_few_leaves_if_the_peer_can_send_only_a_few(
 
 
 def test_response_with_large_records_is_limited_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(responder, "RESPONSE_BYTES_MAX", 10_000)
+    monkeypatch.setattr(responder, "QUERY_BYTES_MAX", 10_000)
     refill = Refill(monkeypatch, first_record(value(dot(8, 1), bytes(1_000))))
     refill.connect(1)
     while len(refill.queries) < 2:

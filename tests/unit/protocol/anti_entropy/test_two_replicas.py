@@ -26,8 +26,10 @@ STEP_US = 20_000
 class Pair:
     """Two nodes that start with the same records, and that a test can make diverge."""
 
-    def __init__(self, same: int = 200, interval: int = INTERVAL_US) -> None:
-        config = NodeConfig(exchange_interval_ms=interval // 1000)
+    def __init__(self, same: int = 200, interval: int = INTERVAL_US, missed_bytes: int = 0) -> None:
+        config = NodeConfig(
+            exchange_interval_ms=interval // 1000, missed_keys_bytes_max=missed_bytes
+        )
         self.cluster = Cluster(count=2, n=2, config=config)
         for number in range(same):
             for member in (1, 2):
@@ -181,6 +183,40 @@ def test_stale_replica_is_refilled_before_it_counts_as_caught_up() -> None:
 
 
 # One partition key with many sort keys, which all fall into the same leaf.
+
+
+@pytest.mark.parametrize("writer", [1, 2])
+def test_missed_writes_are_repaired_without_reading_their_leaves(writer: int) -> None:
+    pair = Pair(missed_bytes=1 << 20)
+    pair.disconnect()
+    for number in range(30):
+        pair.cluster[writer].hold(b"k%d" % number, merge(BOOK, PEN))
+    node = pair.cluster[writer].node
+    assert node.status(0).peers[0].missed_writes == 30
+    pair.reconnect()
+    assert node.status(0).peers[0].partitions_uncompared == 8
+    pair.until_equal().cluster.advance(SECOND)
+    for harness in pair.cluster.nodes.values():
+        assert harness.env.counters.exchange_leaves == 0
+        assert harness.node.status(0).peers[0].partitions_uncompared == 0
+        assert harness.node.anti_entropy.missed.bytes == 0
+
+
+def test_writes_beyond_the_limit_of_missed_keys_are_found_by_comparing_leaves() -> None:
+    pair = Pair(same=0, missed_bytes=1_000)
+    pair.disconnect()
+    pair.diverge(50)
+    assert 800 < pair.cluster[1].node.anti_entropy.missed.bytes <= 1_000
+    pair.reconnect()
+    pair.until_equal()
+
+
+def test_no_keys_are_remembered_for_an_available_peer() -> None:
+    pair = Pair(missed_bytes=1 << 20)
+    pair.disconnect()
+    pair.reconnect()
+    pair.diverge(5)
+    assert pair.cluster[1].node.anti_entropy.missed.bytes == 0
 
 
 class SortKeyPair(Pair):
