@@ -106,7 +106,8 @@ class Scene:
         assert all(each.reaped_records for each in counters)
 
     def owner_of(self, key):
-        table = self.world.running[0].node.registry.by_name(key.table)
+        tables = self.world.running[0].node.registry.tables()
+        (table,) = [table for table in tables if table.name.startswith(key.table)]
         return self.world.owners_of(engine_key(self.world.ring.hash_key, table.id, key.name, b""))[
             0
         ]

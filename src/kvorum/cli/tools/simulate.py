@@ -13,6 +13,7 @@ from kvorum.operating_system import usable_cores
 from kvorum.simulator.plans.generate import draw_plan
 from kvorum.simulator.plans.generate_backup import draw_backup
 from kvorum.simulator.plans.generate_continuous import draw_continuous
+from kvorum.simulator.plans.generate_dynamodb import draw_dynamodb
 from kvorum.simulator.plans.generate_feeds import draw_feeds
 from kvorum.simulator.plans.generate_follow import draw_follow
 from kvorum.simulator.plans.generate_listings import draw_listings
@@ -26,6 +27,7 @@ from kvorum.simulator.run import (
     Totals,
     run_backup,
     run_continuous,
+    run_dynamodb,
     run_feeds,
     run_follow,
     run_listings,
@@ -76,6 +78,11 @@ Backups = Annotated[
     "Also make backups during the faults, and restore one of them into a second cluster. The "
     "simulated clusters have one or two regions.",
 ]
+DynamoDb = Annotated[
+    bool,
+    "--dynamodb",
+    "Simulate applications that use the DynamoDB API, with indexes, transactions and a stream.",
+]
 Feeds = Annotated[
     bool,
     "--feeds",
@@ -101,6 +108,7 @@ VARIANTS = {
     " --follow": (draw_follow, run_follow),
     " --backups": (draw_backup, run_backup),
     " --continuous": (draw_continuous, run_continuous),
+    " --dynamodb": (draw_dynamodb, run_dynamodb),
     " --feeds": (draw_feeds, run_feeds),
     " --listings": (draw_listings, run_listings),
 }
@@ -151,6 +159,7 @@ def simulate(
     listings: Listings = False,
     feeds: Feeds = False,
     continuous: Continuous = False,
+    dynamodb: DynamoDb = False,
 ) -> None:
     """Run simulated clusters with injected faults, and check that all guarantees hold.
 
@@ -162,6 +171,7 @@ def simulate(
         {
             "--backups": backups,
             "--continuous": continuous,
+            "--dynamodb": dynamodb,
             "--feeds": feeds,
             "--follow": follow,
             "--listings": listings,

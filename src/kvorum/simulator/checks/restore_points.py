@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from kvorum.dynamodb.leader_functions import decode_item
 from kvorum.model.dynamodb_locks import lock_of
 from kvorum.model.quorum import ResolutionName
 from kvorum.model.records.crdt_counter import total_of
@@ -21,7 +22,7 @@ from kvorum.model.records.record import Value, split_values
 if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
 
-ITEM_TABLES: Final = ("dynamodb.bank.000000000001", "dynamodb.shop.000000000002")
+ITEM_TABLES: Final = ("dynamodb.bank", "dynamodb.shop")
 TABLES: Final[dict[str, ResolutionName]] = {
     "default": "siblings",
     "lww": "lww",
@@ -96,6 +97,8 @@ class RestorePointChecker:
         elif any(map(lock_of, values)):
             self._world.fail(f"restored lock: {key} is still locked")
             return set()
+        elif key.table in ITEM_TABLES:
+            return {int(one["N"]) for value in values for one in decode_item(value)["numbers"]["L"]}
         return {int(word) for value in values for word in value.split()}
 
     def check(self, records: dict[Key, bytes], tables: set[str], began: int, ended: int) -> None:

@@ -126,6 +126,8 @@ class Plan:
     # Whether clients connect only to the addresses that they were given, so that nodes must forward
     # requests.
     only_given: bool = False
+    # Whether the operations in ``work`` are calls of the DynamoDB API (``workloads/dynamodb.py``).
+    dynamodb: bool = False
     feeds: bool = False  # Whether consumers read change feeds (``workloads/feeds.py``).
     followed: tuple[str, ...] = ()  # The tables that have a consumer (``workloads/follow.py``).
     backups: tuple[int, ...] = ()  # The times at which backups begin (``workloads/backup.py``).
@@ -194,6 +196,7 @@ class Plan:
             + (f"; points: {' '.join(self.points)}" if self.points else "")
             + ("; clients use only given nodes" if self.only_given else "")
             + (f"; {self.users} users" if self.users else "")
+            + ("; the DynamoDB API" if self.dynamodb else "")
             + ("; change feeds" if self.feeds else "")
             + (f"; follows {' '.join(self.followed)}" if self.followed else "")
             + (f"; {len(self.backups)} backups" if self.backups else "")

@@ -16,7 +16,7 @@ from kvorum.model.cluster.topology import MEMBER_NAME, ZONE_NAME
 from kvorum.model.quorum import Durability
 from kvorum.simulator.checks.restore_points import TABLES
 from kvorum.simulator.faults.node_faults import FAULTS
-from kvorum.simulator.plans import generate_continuous
+from kvorum.simulator.plans import generate_continuous, generate_dynamodb
 from kvorum.simulator.plans.generate import KINDS
 from kvorum.simulator.plans.plan import (
     LISTING_KINDS,
@@ -26,6 +26,7 @@ from kvorum.simulator.plans.plan import (
     PlannedWork,
     TablePlan,
 )
+from kvorum.simulator.workloads import dynamodb_calls
 
 DROP: Final = "drop"
 
@@ -170,6 +171,8 @@ def _check(plan: Plan) -> None:
     kinds = (*KINDS, *LISTING_KINDS, DROP)
     if plan.backup_service_starts:
         kinds, names = generate_continuous.KINDS, list(TABLES)
+    if plan.dynamodb:
+        kinds, names = generate_dynamodb.KINDS, list(dynamodb_calls.TABLES)
     for work in plan.work:
         if work.kind not in kinds or work.table not in names:
             raise PlanInvalid(f"unknown operation kind or table: {work.kind} in {work.table}")

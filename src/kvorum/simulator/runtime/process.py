@@ -135,6 +135,7 @@ class Process:
         self.unsent: list[SimulatedConnection] = []
         # Connections whose remaining input is deferred until all new input has been handled.
         self.put_off: dict[SimulatedConnection, None] = {}
+        self._deferred: list[Callable[[], None]] = []
         self.close_after_turn: list[SimulatedConnection] = []
         self._inbox: list[tuple[SimulatedConnection, Callable[[bytes], None], bytes]] = []
         self._turn_at = -1
@@ -168,6 +169,11 @@ class Process:
         self.accepted: InboundSessions = InboundSessions(self.node, config)
         if machine.world.plan.users:
             self.accepted.access = Access(self.node, (SECRET,), True)
+        if machine.world.plan.dynamodb or machine.world.plan.backup_service_starts:
+            # Imported here, so that other simulated clusters start without loading the API.
+            from kvorum.simulator.runtime.dynamodb import SimulatedApiRuntime
+
+            SimulatedApiRuntime(self).start()
 
     def stored(self, key: bytes) -> bytes | None:
         """Read a key from the store on behalf of a checker, without injecting any faults."""
@@ -223,6 +229,11 @@ class Process:
             self._turn_at = time
             self.schedule.at(time, self._turn)
 
+    def defer(self, job: Callable[[], None]) -> None:
+        """Run a job after the input of the current event loop iteration, or of the next one."""
+        self._deferred.append(job)
+        self.wake(self.schedule.now)
+
     def _turn(self) -> None:
         if not self.alive or self._in_turn or self._turn_at != self.schedule.now:
             return
@@ -248,7 +259,10 @@ class Process:
             deadline = self.node.next_deadline()
             if 0 <= deadline <= env.now:
                 self.node.advance()
-            while self.put_off:
+            while self.put_off or self._deferred:
+                deferred, self._deferred = self._deferred, []
+                for deferred_job in deferred:
+                    deferred_job()
                 put_off, self.put_off = self.put_off, {}
                 for connection in put_off:
                     connection.go_on()
@@ -297,7 +311,7 @@ class Process:
         except ProcessDied:
             return
         self._turn_at = -1
-        if self.unsent or self.env.dirty or self._inbox or self.put_off:
+        if self.unsent or self.env.dirty or self._inbox or self.put_off or self._deferred:
             self.wake(self.schedule.now + self._gather)
         else:
             deadline = self.node.next_deadline()

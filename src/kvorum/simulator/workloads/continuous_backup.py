@@ -19,6 +19,7 @@ from kvorum.backup.continuous.timeline import NotRestorable, RestorePoint, Timel
 from kvorum.backup.state import BackupState
 from kvorum.errors import TRANSIENT_ERRORS
 from kvorum.features.backup.reader import BackupReader
+from kvorum.model.dynamodb_names import public_names
 from kvorum.model.key_hashing import engine_key, table_id_of
 from kvorum.simulator.checks.backups import FinishedBackup
 from kvorum.simulator.checks.convergence import record_at
@@ -190,4 +191,7 @@ class ContinuousBackupWorkload:
 
 
 def _table_names(point: RestorePoint) -> dict[bytes, str]:
-    return {bytes.fromhex(table["id"]): table["name"] for table in point.manifest.tables}
+    return {
+        bytes.fromhex(table["id"]): public_names([table["name"]])[0]
+        for table in point.manifest.tables
+    }

@@ -12,7 +12,7 @@ from kvorum.client.api.crdt_types import AsyncCounter, AsyncElementTable, AsyncM
 from kvorum.client.arguments import JSON
 from kvorum.client.results import Stored
 from kvorum.errors import KvorumError, Refused
-from kvorum.model.dynamodb_names import CATALOG_TABLE
+from kvorum.model.dynamodb_names import PREFIX
 from kvorum.model.key_hashing import SPACE_HINTS, engine_key
 from kvorum.model.tables import TableOptions
 from kvorum.simulator.checks.restore_points import (
@@ -24,11 +24,12 @@ from kvorum.simulator.checks.restore_points import (
     NumberedWrite,
     RestorePointChecker,
 )
-from kvorum.simulator.plans.plan import PlannedWork
+from kvorum.simulator.plans.plan import SECOND, PlannedWork
 from kvorum.simulator.runtime.coroutine_client import CoroutineClient
 from kvorum.simulator.simulation import World
+from kvorum.simulator.workloads.dynamodb_calls import appending
+from kvorum.simulator.workloads.dynamodb_sdk import CallFailed, Sdk
 from kvorum.simulator.workloads.key_value import SimulatedClient
-from kvorum.simulator.workloads.transactions import register_functions, transact
 
 COLLECTIONS: Final = ("set", "map", "counter")
 TTL_SECONDS: Final = 1
@@ -36,19 +37,25 @@ ITEMS: Final = [Key(table, b"item%d" % number) for table in ITEM_TABLES for numb
 
 
 def table_options() -> dict[str, TableOptions]:
-    """Return the tables that the workload needs, besides the default table."""
-    tables = {CATALOG_TABLE: TableOptions(resolution="atomic")}
+    """Return the native tables that the workload needs, besides the default table."""
+    tables = {}
     for name, resolution in TABLES.items():
         if resolution in COLLECTIONS:
             # With strict quorums, a removal sees the additions that its region has acknowledged.
             tables[name] = TableOptions(resolution=resolution, sloppy=False, durability="quorum")
-        elif name != "default":
+        elif name not in ("default", *ITEM_TABLES):
             tables[name] = TableOptions(resolution=resolution)
     return tables
 
 
+async def create_item_tables(sdk: Sdk) -> None:
+    for name in ITEM_TABLES:
+        await sdk.create_table(name.removeprefix(PREFIX), {})
+        await sdk.sleep(SECOND // 2)  # The next call may go to a node in another region.
+
+
 def items_of(dice: int) -> list[Key]:
-    """Return the items of a planned transaction, in the order in which it locks them."""
+    """Return the items of a planned transaction."""
     return sorted(Random(dice).sample(ITEMS, 2))
 
 
@@ -56,14 +63,13 @@ class NumberedWrites:
     """Runs each planned operation as a coroutine of its own."""
 
     def __init__(self, world: World, checker: RestorePointChecker) -> None:
-        register_functions()
         self._world = world
         self._checker = checker
         self._processes: list[CoroutineClient] = []
 
     def start(self, client: SimulatedClient, work: PlannedWork) -> CoroutineClient:
         self._world.operations += 1
-        process = CoroutineClient(client, self._world.plan.client_timeout)
+        process = Sdk(self._world, client)
         self._processes.append(process)
         process.start(_Operation(self._world, self._checker, process, work).run())
         return process
@@ -80,7 +86,7 @@ class _Operation:
         self,
         world: World,
         checker: RestorePointChecker,
-        process: CoroutineClient,
+        process: Sdk,
         work: PlannedWork,
     ) -> None:
         self._world = world
@@ -95,8 +101,7 @@ class _Operation:
         table = self._work.table
         try:
             if table in ITEM_TABLES:
-                items = items_of(self._work.dice)
-                await transact(self._process, self._checker.begin(items))
+                await self._transact()
             elif table == "counter":
                 await self._change_counter()
             elif table in ("set", "map"):
@@ -108,6 +113,21 @@ class _Operation:
             self._world.schedule.note(f"{self._write or self._work} has failed: {error!r}")
             if self._write is not None and isinstance(error, Refused):
                 self._write.may_remove = set()
+
+    async def _transact(self) -> None:
+        write = self._checker.begin(items_of(self._work.dice))
+        updates = [
+            appending(key.name.decode(), write.number)
+            | {"TableName": key.table.removeprefix(PREFIX)}
+            for key in write.keys
+        ]
+        try:
+            items = [{"Update": update} for update in updates]
+            await self._process.call("TransactWriteItems", TransactItems=items)
+            write.acked_at = self._process.now()
+        except CallFailed as failure:
+            self._world.count("numbered writes failed")
+            write.is_aborted = not failure.is_uncertain
 
     def _on_stored(self, stored: Stored[Any] | None) -> None:
         """Record an acknowledgment. ``stored`` is None if there was nothing to write."""

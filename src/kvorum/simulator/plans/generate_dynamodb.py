@@ -1,0 +1,96 @@
+"""Generates a random plan in which applications call the DynamoDB API.
+
+The cluster and the faults come from ``draw_plan`` or ``draw_regions``. Faults after which atomic
+tables promise nothing are left out: a rolled-back disk, and the loss of several disks or a region.
+"""
+
+from dataclasses import replace
+from random import Random
+from typing import Final
+
+from msgspec import structs
+
+from kvorum.config import NodeConfig
+from kvorum.simulator.plans.generate import INSIDE, SEED_RANGE, draw_fault, draw_plan
+from kvorum.simulator.plans.generate_multi_region import draw_regions
+from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork
+from kvorum.simulator.workloads.dynamodb_calls import INDEXED, TABLES
+
+REGIONS_SHARE: Final = 0.1
+CALM_SHARE: Final = 0.15  # Share of the plans without faults, in which nothing may be left behind.
+BACKFILL_SHARE: Final = 0.15
+MEMBERS_MAX: Final = 6
+DURATION_MAX_US: Final = 6 * SECOND
+OPERATIONS: Final = 60
+FAULTS: Final = (*INSIDE, "join", "leave", "cut_regions", "power_loss_of_region")
+DISK_LOSSES: Final = ("wiped_disk", "flipped_bit")
+# A backfill relies on clocks and on bounded delays (see ``dynamodb/tables/backfill.py``).
+BACKFILL_FAULTS: Final = ("kill", "kill_in_turn", "kill_all", "clean_restart", "reset", "join")
+# The kinds of operations, and their weights.
+MIX: Final = {
+    "get": 2, "update": 6, "replace": 2, "job": 2, "transact": 4, "snapshot": 2, "batch_get": 1,
+    "query": 2, "scan": 1,
+}  # fmt: skip
+KINDS: Final = (*MIX, "add_index")
+
+
+def draw_dynamodb(seed: int) -> Plan:
+    """Generate a plan with the workload of ``workloads/dynamodb.py``."""
+    random = Random(f"{seed}/dynamodb")
+    draw = draw_regions if random.random() < REGIONS_SHARE else draw_plan
+    plan = draw(seed)
+    while plan.members > MEMBERS_MAX or plan.duration > DURATION_MAX_US:
+        plan = draw(random.randrange(SEED_RANGE))
+    plan.keys = random.choice((1, 2, 3))
+    work, faults = _draw_work(plan, random), _draw_faults(plan, random)
+    if random.random() < BACKFILL_SHARE:
+        work.append(PlannedWork(random.randrange(plan.duration // 2), 1, "add_index", INDEXED))
+        faults = [fault for fault in faults if fault.kind in BACKFILL_FAULTS]
+    if random.random() < CALM_SHARE:
+        faults, plan.points = [], ()
+    return replace(
+        plan,
+        seed=seed,
+        dynamodb=True,
+        tables=plan.tables[:1],
+        volatile=(),
+        only_given=False,
+        partitions=random.choice((2, 4, 8)),
+        freeze_bytes=max(plan.freeze_bytes, 8_000),
+        config=structs.replace(
+            plan.config,
+            # A retry is recognized only within this window, which must outlast an SDK's attempts.
+            retry_window_ms=NodeConfig().retry_window_ms,
+            requests_in_flight_max=random.choice((20, *[20_000] * 5)),
+            # Frequent background work would take most of the simulation's time.
+            reap_interval_ms=1_000,
+            exchange_interval_ms=5_000,
+        ),
+        faults=tuple(sorted(faults, key=lambda fault: fault.at)),
+        work=tuple(sorted(work, key=lambda operation: operation.at)),
+    )
+
+
+def _draw_faults(plan: Plan, random: Random) -> list[PlannedFault]:
+    faults = [fault for fault in plan.faults if fault.kind in FAULTS]
+    if plan.regions and random.randrange(2):
+        faults.append(draw_fault(plan, random, "move_home"))
+    if plan.n >= 3 and not plan.regions and not any(fault.kind == "leave" for fault in faults):
+        faults += [fault for fault in plan.faults if fault.kind in DISK_LOSSES][:1]
+    return faults
+
+
+def _draw_work(plan: Plan, random: Random) -> list[PlannedWork]:
+    """Generate bursts of overlapping calls. Half of the bursts begin just before a fault."""
+    kinds = [kind for kind in MIX if kind == "update" or random.random() < 0.8]
+    longest = random.choice((2, 6, 20))
+    spread = 4 * (plan.delay + plan.jitter + plan.disk_delay + plan.gather)
+    work: list[PlannedWork] = []
+    while len(work) < OPERATIONS:
+        end = random.choice((random.randrange(plan.duration), random.choice(plan.faults).at))
+        size = random.randint(1, longest)
+        for kind in random.choices(kinds, [MIX[kind] for kind in kinds], k=size):
+            at, client = max(end - random.randrange(spread), 0), random.randint(1, plan.clients)
+            key, dice = random.randrange(plan.keys), random.randrange(SEED_RANGE)
+            work.append(PlannedWork(at, client, kind, random.choice(TABLES), key, dice))
+    return work

@@ -1,0 +1,234 @@
+"""Runs applications against the real DynamoDB API during the faults, and then checks the result."""
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from random import Random
+from typing import Final, TypeVar
+
+from kvorum.dynamodb.native_port import NativePort
+from kvorum.dynamodb.store.index_maintenance import CLAIM_ABANDONED_AFTER_US
+from kvorum.simulator.checks.dynamodb_history import DynamoHistory
+from kvorum.simulator.checks.dynamodb_leftovers import leftovers
+from kvorum.simulator.faults.membership_changes import recover
+from kvorum.simulator.plans.plan import SECOND, PlannedWork
+from kvorum.simulator.simulation import World
+from kvorum.simulator.workloads.dynamodb_calls import (
+    CONDITION_FAILED,
+    INDEXED,
+    STREAMED,
+    TABLES,
+    TAGS,
+    RecordedCalls,
+    index_definition,
+    log_of,
+)
+from kvorum.simulator.workloads.dynamodb_sdk import (
+    RETRIED,
+    SCRIPT_TIMEOUT_US,
+    UNCERTAIN,
+    CallFailed,
+    Sdk,
+    definitions,
+    run_script,
+)
+from kvorum.simulator.workloads.key_value import SimulatedClient
+
+T = TypeVar("T")
+CONFLICTS: Final = ("TransactionConflictException", "TransactionCanceledException")
+POLL_INTERVAL_US: Final = 300_000
+POLL_TIMEOUT_US: Final = 10 * SECOND
+SETTLE_US: Final = SECOND
+# The stream of an idle table counts as fully read after this many empty responses in a row.
+EMPTY_POLLS: Final = 3
+
+
+class DynamoWorkload:
+    """The DynamoDB applications of one simulation, and the consumer of its stream."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._random = world.schedule.random_for("dynamodb")
+        self.history = DynamoHistory()
+        self._keys = [f"{table}/k{key}" for table in TABLES for key in range(world.plan.keys)]
+        self._indexes = ["by-tag", "by-version"]
+        self._applications: list[Sdk] = []
+        self._shard: dict[str, str] = {}
+        self._iterator = ""
+        self._sequence_number = ""  # The consumer's checkpoint.
+        self._is_trimmed = False
+
+    async def create_tables(self, sdk: Sdk) -> None:
+        indexes = [index_definition(name) for name in self._indexes]
+        await sdk.create_table(
+            INDEXED, {"tag": "N", "version": "N"}, GlobalSecondaryIndexes=indexes
+        )
+        await sdk.sleep(SETTLE_US)
+        stream = {"StreamEnabled": True, "StreamViewType": "NEW_AND_OLD_IMAGES"}
+        await sdk.create_table(STREAMED, {}, StreamSpecification=stream)
+        await sdk.sleep(SETTLE_US)
+        arn = (await sdk.insist("DescribeTable", TableName=STREAMED))["Table"]["LatestStreamArn"]
+        described = await sdk.insist("DescribeStream", StreamArn=arn)
+        (shard,) = described["StreamDescription"]["Shards"]
+        self._shard = {"StreamArn": arn, "ShardId": shard["ShardId"]}
+        await self._seek(sdk, ShardIteratorType="TRIM_HORIZON")
+
+    def _new_application(self, client: SimulatedClient, timeout: int = 0) -> Sdk:
+        self._applications.append(Sdk(self._world, client, timeout))
+        return self._applications[-1]
+
+    def start(self, client: SimulatedClient, work: PlannedWork) -> None:
+        self._world.operations += 1
+        sdk = self._new_application(client)
+        sdk.start(self._perform(sdk, work))
+
+    async def _perform(self, sdk: Sdk, work: PlannedWork) -> None:
+        random = Random(work.dice)
+        calls = RecordedCalls(sdk, self.history, random)
+        in_table = [key for key in self._keys if key.startswith(work.table)]
+        key = in_table[work.key % len(in_table)]
+        several = random.sample(self._keys, min(len(self._keys), random.randint(2, 3)))
+        index = random.choice(self._indexes)
+        kinds: dict[str, Callable[[], Awaitable[object]]] = {
+            "get": partial(calls.get, key),
+            "update": partial(calls.update, key),
+            "replace": partial(calls.replace, key),
+            "job": partial(calls.job, work.table),
+            "transact": partial(calls.transact, several),
+            "snapshot": partial(calls.snapshot, self._keys),
+            "batch_get": partial(calls.batch_get, work.table, in_table),
+            "query": partial(calls.search, INDEXED, index, random.randrange(TAGS)),
+            "scan": partial(calls.search, work.table, index if work.table == INDEXED else ""),
+            "add_index": partial(self._add_index, sdk),
+        }
+        try:
+            await kinds[work.kind]()
+            self._world.count(f"dynamodb {work.kind} ok")
+        except CallFailed as failure:
+            if failure.name not in (*RETRIED, *CONFLICTS, CONDITION_FAILED):
+                self._world.fail(f"unexpected error: {work} has failed with {failure}")
+
+    async def _add_index(self, sdk: Sdk) -> None:
+        try:
+            await sdk.insist(
+                "UpdateTable",
+                TableName=INDEXED,
+                AttributeDefinitions=definitions({"tag": "N", "id": "S"}),
+                GlobalSecondaryIndexUpdates=[{"Create": index_definition("added")}],
+            )
+        except CallFailed as failure:
+            # An earlier attempt has added the index. Otherwise, the loop below never ends.
+            self._world.schedule.note(f"the index is not added again: {failure}")
+        # Until all nodes know of the index, it is reported as active without being stored as such.
+        await sdk.sleep(self._world.plan.config.request_timeout_ms * 1000 + 2 * SECOND)
+        while "added" not in self._indexes:
+            table = (await sdk.insist("DescribeTable", TableName=INDEXED))["Table"]
+            indexes = table["GlobalSecondaryIndexes"]
+            self._indexes = [one["IndexName"] for one in indexes if one["IndexStatus"] == "ACTIVE"]
+            await sdk.sleep(POLL_INTERVAL_US)
+
+    # The stream.
+
+    async def _seek(self, sdk: Sdk, **position: str) -> None:
+        response = await sdk.insist("GetShardIterator", **self._shard, **position)
+        self._iterator = response["ShardIterator"]
+
+    async def _poll(self, sdk: Sdk) -> bool:
+        """Read some records, sometimes from the checkpoint. Return whether there were any."""
+        try:
+            if self._sequence_number and self._random.randrange(4) == 0:
+                after = "AFTER_SEQUENCE_NUMBER"
+                await self._seek(sdk, ShardIteratorType=after, SequenceNumber=self._sequence_number)
+            limit = self._random.choice((3, 1000))
+            page = await sdk.insist("GetRecords", ShardIterator=self._iterator, Limit=limit)
+        except CallFailed as failure:
+            self._is_trimmed = True
+            if failure.name != "TrimmedDataAccessException" or not self._may_lose_logs:
+                self._world.fail(f"stream: the consumer has failed with {failure}")
+            return False
+        self._iterator = page["NextShardIterator"]
+        for record in page["Records"]:
+            change = record["dynamodb"]
+            if int(change["SequenceNumber"]) <= int(self._sequence_number or 0):
+                self._world.fail(f"stream: the sequence number of {change} does not increase")
+            self._sequence_number = change["SequenceNumber"]
+            images = log_of(change.get("OldImage")), log_of(change.get("NewImage"))
+            self.history.changes.setdefault(change["Keys"]["id"]["S"], []).append(images)
+        return bool(page["Records"])
+
+    @property
+    def _may_lose_logs(self) -> bool:
+        """Whether a partition may have got a replica that lacks the beginning of its Raft log."""
+        world = self._world
+        has_lost_disk = any(each.destroyed_at >= 0 for each in world.all_machines.values())
+        return has_lost_disk or bool(world.moved_at) or "move_home" in world.faults
+
+    async def _consume(self, sdk: Sdk) -> None:
+        while not self._world.healed and not self._is_trimmed:
+            await self._poll(sdk)
+            await sdk.sleep(POLL_INTERVAL_US)
+
+    # The phases of a run.
+
+    def run(self) -> None:
+        """Run the planned calls and faults, heal the cluster, and check the history."""
+        world, schedule = self._world, self._world.schedule
+        consumer = self._new_application(world.add_client(True), POLL_TIMEOUT_US)
+        consumer.start(self._consume(consumer))
+        schedule.run_until(schedule.now + world.plan.duration)
+        world.heal()
+        recover(world)
+        deadline = schedule.now + SCRIPT_TIMEOUT_US
+        while self._is_busy:
+            if schedule.now > deadline:
+                world.fail("endless: a DynamoDB call is still running on a healthy cluster")
+                return
+            schedule.run_until(max(schedule.now, world.network.all_arrived_at) + SETTLE_US)
+        schedule.run_until(world.network.all_arrived_at + SETTLE_US)
+        run_script(world, world.add_client(True), self._read_final_state)
+
+    @property
+    def _is_busy(self) -> bool:
+        return any(sdk.is_running for sdk in self._applications) or any(
+            process.node.feature(NativePort).has_pending_requests for process in self._world.running
+        )
+
+    async def _read_final_state(self, sdk: Sdk) -> None:
+        world, history = self._world, self.history
+        calls = RecordedCalls(sdk, history, self._random)
+        is_undisturbed = (
+            not world.fault_injected
+            and not world.is_crowded
+            and not any(world.counts[f"dynamodb {error}"] for error in UNCERTAIN)
+        )
+        if not is_undisturbed:
+            # Later calls remove what an interrupted call has left, once it is old enough.
+            for machine in world.all_machines.values():
+                machine.skew = 2 * CLAIM_ABANDONED_AFTER_US
+            for key in self._keys:
+                if key.startswith(INDEXED):
+                    await _until_done(partial(calls.update, key))
+        for key in dict.fromkeys([*self._keys, *history.by_key]):
+            history.final[key] = await _until_done(partial(calls.get, key))
+            if key.startswith(STREAMED):
+                history.changes.setdefault(key, [])
+        for index in self._indexes:
+            for tag in range(TAGS):
+                await _until_done(partial(calls.search, INDEXED, index, tag))
+        empty_polls = 0
+        while empty_polls < EMPTY_POLLS and not self._is_trimmed:
+            empty_polls = 0 if await self._poll(sdk) else empty_polls + 1
+            await sdk.sleep(POLL_INTERVAL_US if empty_polls else 0)
+        history.is_stream_complete = not self._is_trimmed
+        world.count("dynamodb streams " + ("trimmed" if self._is_trimmed else "read to the end"))
+        items = sum(key.startswith(INDEXED) and bool(log) for key, log in history.final.items())
+        for problem in [*history.problems(), *leftovers(world, items, is_undisturbed)]:
+            world.fail(problem)
+
+
+async def _until_done(call: Callable[[], Awaitable[T]]) -> T:
+    while True:
+        try:
+            return await call()
+        except CallFailed as failure:
+            if failure.name not in RETRIED:
+                raise

@@ -1,0 +1,116 @@
+"""Calls the DynamoDB API from a simulated client, with the retries of an AWS SDK."""
+
+from collections.abc import Callable, Coroutine
+from typing import Any, Final
+
+import msgspec
+
+from kvorum.client.ops.control_requests import ControlRequest
+from kvorum.errors import KvorumError
+from kvorum.simulator.plans.plan import SECOND
+from kvorum.simulator.runtime.client_io import SimulatedIoAdapter
+from kvorum.simulator.runtime.coroutine_client import CoroutineClient
+from kvorum.simulator.simulation import World
+from kvorum.wire.messages.dynamodb import DynamoAnswer, DynamoQuery
+
+ATTEMPTS: Final = 6
+FIRST_BACKOFF_US: Final = 50_000
+NO_RESPONSE: Final = "NoResponse"
+# After these errors, the attempt may have taken effect, or may still do so.
+UNCERTAIN: Final = (NO_RESPONSE, "InternalServerError", "ServiceUnavailable")
+RETRIED: Final = (*UNCERTAIN, "ThrottlingException", "ProvisionedThroughputExceededException")
+SCRIPT_TIMEOUT_US: Final = 300 * SECOND
+
+
+class CallFailed(Exception):
+    """The error of a call's last attempt. ``is_uncertain`` covers the earlier attempts too."""
+
+    def __init__(self, name: str, document: object, is_uncertain: bool) -> None:
+        super().__init__(name, document)
+        self.name = name
+        self.is_uncertain = is_uncertain
+
+
+class Sdk(CoroutineClient):
+    """An application that sends each attempt to a random node, as through a load balancer."""
+
+    def __init__(self, world: World, io: SimulatedIoAdapter, timeout: int = 0) -> None:
+        self._attempt_timeout = timeout or world.plan.client_timeout
+        super().__init__(io, self._attempt_timeout)
+        self._world = world
+        self._random = world.schedule.random_for("sdk")
+
+    async def call(self, operation: str, **request: Any) -> Any:
+        """Return the response to a call. Raises ``CallFailed``."""
+        world = self._world
+        body, call_id = msgspec.json.encode(request), self.draw_id().hex()
+        is_uncertain = False
+        for attempt in range(1, ATTEMPTS + 1):
+            error, document = await self._attempt(DynamoQuery(0, operation, body, call_id, attempt))
+            world.schedule.note(f"{operation} {call_id}, attempt {attempt}: {error or 'ok'}")
+            world.count(f"dynamodb {error or 'ok'}")
+            if not error:
+                return document
+            is_uncertain |= error in UNCERTAIN
+            if error not in RETRIED:
+                break
+            await self.sleep(self._random.randrange(FIRST_BACKOFF_US << attempt))
+        raise CallFailed(error, document, is_uncertain)
+
+    async def insist(self, operation: str, **request: Any) -> Any:
+        """Repeat a call that is safe to repeat for as long as its errors are temporary."""
+        while True:
+            try:
+                return await self.call(operation, **request)
+            except CallFailed as failure:
+                if failure.name not in RETRIED:
+                    raise
+
+    async def _attempt(self, query: DynamoQuery) -> tuple[str, Any]:
+        """Return the name of the error, which is empty on success, and the response."""
+        target = self._random.choice(list(self._world.machines))
+        request = ControlRequest(query, DynamoAnswer, target=target)
+        request.repeatable = False
+        request.timeout = self._attempt_timeout
+        try:
+            answer = await self.run(request)
+        except KvorumError as error:
+            return NO_RESPONSE, str(error)
+        document = msgspec.json.decode(answer.body)
+        return "" if answer.status == 200 else document["__type"].rpartition("#")[2], document
+
+    async def create_table(self, name: str, types: dict[str, str], **options: Any) -> None:
+        """Create a table with the partition key ``id``. ``types`` has its indexes' attributes."""
+        try:
+            await self.insist(
+                "CreateTable",
+                TableName=name,
+                BillingMode="PAY_PER_REQUEST",
+                KeySchema=key_schema("id"),
+                AttributeDefinitions=definitions({"id": "S"} | types),
+                **options,
+            )
+        except CallFailed as failure:
+            if failure.name != "ResourceInUseException":
+                raise
+
+
+def key_schema(*names: str) -> list[dict[str, str]]:
+    kinds = zip(names, ("HASH", "RANGE"), strict=False)
+    return [{"AttributeName": name, "KeyType": kind} for name, kind in kinds]
+
+
+def definitions(types: dict[str, str]) -> list[dict[str, str]]:
+    return [{"AttributeName": name, "AttributeType": kind} for name, kind in types.items()]
+
+
+def run_script(
+    world: World, io: SimulatedIoAdapter, script: Callable[[Sdk], Coroutine[None, None, None]]
+) -> None:
+    """Run the simulation until a patient application has finished on a healthy cluster."""
+    sdk = Sdk(world, io, SCRIPT_TIMEOUT_US // 10)
+    sdk.start(script(sdk))
+    world.schedule.run_until(world.schedule.now + SCRIPT_TIMEOUT_US, lambda: not sdk.is_running)
+    if sdk.is_running:
+        sdk.kill()
+        world.fail(f"unavailable: {script.__name__} does not finish on a healthy cluster")

@@ -1,0 +1,58 @@
+"""The DynamoDB API under faults, and mistakes that its checkers must catch."""
+
+from dataclasses import replace
+from random import Random
+
+import pytest
+
+from kvorum.model.quorum import Durability
+from kvorum.simulator.plans.generate_dynamodb import draw_dynamodb
+from kvorum.simulator.plans.plan import SECOND, Plan, PlannedWork, TablePlan
+from kvorum.simulator.plans.plan_file import read_plan, write_plan
+from kvorum.simulator.run import run_plan
+from kvorum.simulator.workloads.dynamodb_calls import INDEXED, TABLES
+from tests.simulation.mistakes import dynamodb as mistakes
+from tests.support.mistake_plans import assert_checker_catches
+from tests.support.seeds import assert_seeds_pass
+
+pytestmark = pytest.mark.long
+
+
+def calm_plan(seed: int, kinds: list[str], duration: int = SECOND // 2) -> Plan:
+    """Return a cheap plan without faults, in which calls of these kinds compete for two items."""
+    random = Random(seed)
+    work = [
+        PlannedWork(random.randrange(duration), 1, kind, TABLES[number % 2], 0, seed + number)
+        for number, kind in enumerate(kinds)
+    ]
+    plan = Plan(seed, 3, 3, 4, (TablePlan("default", 2, 2, Durability.ONE),), dynamodb=True)
+    return replace(plan, clients=1, duration=duration, jitter=3_000, work=tuple(work))
+
+
+def draw_for(mistake, seed: int) -> Plan:
+    if mistake is mistakes.applies_a_retried_call_again:
+        return replace(calm_plan(seed, ["update"] * 10), client_timeout=20_000)
+    if mistake is mistakes.reads_a_snapshot_only_once:
+        return calm_plan(seed, ["transact"] * 10 + ["snapshot"] * 60)
+    if mistake is mistakes.backfill_rewrites_no_items:
+        plan = calm_plan(seed, ["update"])
+        return replace(plan, work=(*plan.work, PlannedWork(plan.duration, 1, "add_index", INDEXED)))
+    return calm_plan(seed, ["update", "transact", "query"] * 10, SECOND // 10)
+
+
+def test_guarantees_hold_under_faults() -> None:
+    assert_seeds_pass(draw_dynamodb, 10)
+
+
+def test_plan_file_repeats_the_run() -> None:
+    plan = calm_plan(1, ["update", "transact", "job"])
+    plan.work = tuple(sorted(plan.work, key=lambda work: work.at))
+    assert run_plan(read_plan(write_plan(plan, []))).digest == run_plan(plan).digest
+
+
+@pytest.mark.pure
+@pytest.mark.parametrize("mistake", mistakes.MISTAKES)
+def test_checker_catches_the_mistake(mistake, monkeypatch) -> None:
+    assert not run_plan(draw_for(mistake, 1)).failures
+    mistake(monkeypatch)
+    assert_checker_catches(lambda seed: draw_for(mistake, seed), mistakes.MISTAKES[mistake])
