@@ -3,7 +3,13 @@
 from pathlib import Path
 
 # Oldest first. The names cannot be sorted, because some differ only in a commit hash.
-NAMES = ("0.1.0.dev0", "0.1.0.dev0+0199deb", "0.2.0.dev0+b936c2a", "0.2.0.dev0+4a426a3")
+NAMES = (
+    "0.1.0.dev0",
+    "0.1.0.dev0+0199deb",
+    "0.2.0.dev0+b936c2a",
+    "0.2.0.dev0+4a426a3",
+    "0.2.0.dev0+4d77673",
+)
 # The first release that stores a summary of the records with each flush.
 FIRST_WITH_SUMMARY = "0.2.0.dev0+4a426a3"
 

@@ -88,7 +88,9 @@ def test_trigger_keeps_its_position_and_dead_letters_after_the_upgrade(
         assert values_of(trigger(nodes, table, len(unhandled))) == unhandled
         assert [one.id for one in letters.all()] == [ids["failed"]]
         assert not LegacyLetterRecords(client, table, "ship").keys()
-        assert not client.table("kvorum.consumers").get(f"{table}/trigger/ship")
+        # Only releases that kept a trigger's state in this table have created it.
+        if any(each.name == "kvorum.consumers" for each in client.tables()):
+            assert not client.table("kvorum.consumers").get(f"{table}/trigger/ship")
         assert [one.name for one in log_triggers(client, client.tables(), table)] == listed
 
         assert letters.retry() == 1

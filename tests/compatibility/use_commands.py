@@ -62,6 +62,9 @@ def use_commands(shell: CommandLine, cluster: RunningCluster, offered: Promises)
     if "kvorum trigger" in offered:
         use_triggers(shell, nodes, ask)
         use_region_and_node_commands(shell, nodes, ask)
+    if "kvorum undo" in offered:
+        use_encrypted_backup(shell, ask)
+        use_listing_and_undo_options(shell, nodes, ask)
     start_nodes(shell, cluster)
 
 
@@ -446,6 +449,45 @@ def use_region_and_node_commands(shell: CommandLine, nodes: str, ask: Any) -> No
         ("dynamodb", "--listen", "127.0.0.1:8000", "--load", "x", "--data", "x", "--json"),
         ("dynamodb", "--port", "7401", "--admin", "127.0.0.1:7601", "--config", "settings.toml"),
         ("dynamodb", "--allow-insecure-network"),
+    ):
+        result = shell.run(*words, "--help")
+        assert result.code == 0, (words, result)
+
+
+def use_encrypted_backup(shell: CommandLine, ask: Any) -> None:
+    folder, key = str(shell.folder / "encrypted"), str(shell.folder / "backup.key")
+    assert shell.run("backup", "keygen", key, "--json").code == 0
+    ask("backup", folder, "--key-file", key, "--require-complete")
+    for command in ("list", "verify"):
+        assert shell.run("backup", command, folder, "--key-file", key).code == 0
+    table = ("--table", "typed-map", "--as", "decrypted")
+    ask("restore", folder, *table, "--key-file", key, "--incomplete")
+
+
+def use_listing_and_undo_options(shell: CommandLine, nodes: str, ask: Any) -> None:
+    """List with a quorum, and parse the options that need a running service or a stream."""
+    quorum = ("-t", "default", "--r", "2", "--allow-incomplete")
+    assert "pump" in shell.run("keys", *quorum, "--nodes", nodes).stdout
+    ask("export", str(shell.folder / "quorum.jsonl"), *quorum)
+    undo = (
+        "undo",
+        "backup",
+        "--table",
+        "a",
+        "--since",
+        "2020-01-01 10:00",
+        "--nodes",
+        nodes,
+        "--json",
+    )
+    for words in (
+        (*undo, "--until", "2020-01-01 11:00", "--prefix", "a", "--dry-run", "--key-file", "x"),
+        (*undo, "--key", "61", "--sort-key", "62", "--hex-key", "--overwrite", "--yes"),
+        ("backup", "backup", "--continuous"),
+        ("simulate", "--backups", "--listings", "--feeds", "--continuous"),
+        ("trigger", "ship", "--retry-for", "1h", "--filter", "{}"),
+        *(("trigger", "ship", "--starting-position", at) for at in ("TRIM_HORIZON", "LATEST")),
+        ("dead-letters", "retry", "--force"),
     ):
         result = shell.run(*words, "--help")
         assert result.code == 0, (words, result)
