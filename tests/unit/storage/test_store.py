@@ -394,3 +394,20 @@ def test_store_does_not_open_until_the_replayed_entries_are_flushed(disk: Direct
             attempt.open()
         assert attempt.engine.get(b"\x01k") is not None, free_bytes
     assert any("segment cannot be created" in refusal for refusal in refusals)
+
+
+def test_positions_continue_after_the_only_segment_has_lost_its_header(disk: Directory) -> None:
+    store = disk.open()
+    for number in range(18):
+        store.put(b"\x01%d" % number, b"v")
+    assert drain(store.buffer)
+    store.close_abruptly()
+    (name,) = [name for name in disk.files.names() if segment_number(name) >= 0]
+    disk.files.open(name).truncate(5)
+    reopened = disk.open()
+    assert reopened.position == 18
+    assert not reopened.has_lost(store.start_count, store.nonce, 18)
+    assert reopened.has_lost(store.start_count, store.nonce, 19)
+    reopened.put(b"\x01k", b"v")
+    assert reopened.close_clean(0)
+    assert disk.open().position == 19

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 
 from kvorum.protocol.members.disk_marks import mark_key
+from kvorum.storage.identity import Identity
 from kvorum.wire.messages import DiskMark
 
 if TYPE_CHECKING:
@@ -30,13 +31,15 @@ class RollbackChecker:
         self._world = world
         self._witnessed: list[_Witnessed] = []
 
-    def on_rollback(self, machine: "Machine", data_id: bytes, position: int) -> None:
-        """Find the witnesses of a rollback to a snapshot that has no write after ``position``."""
+    def on_rollback(self, machine: "Machine", identity: Identity, position: int) -> None:
+        """Find the witnesses of a rollback to a snapshot that ends at ``position`` of a start."""
         for process in self._world.running:
             stored = process.stored(mark_key(machine.member))
             if stored and process.store.durable_position == process.store.position:
                 mark = msgspec.msgpack.decode(stored, type=DiskMark)
-                if mark.data_id == data_id and mark.position > position:
+                # A snapshot includes all earlier starts, whatever their positions were.
+                is_later = mark.start_count >= identity.start_count and mark.position > position
+                if mark.data_id == identity.data_id and is_later:
                     now = self._world.schedule.now
                     self._witnessed.append(_Witnessed(machine, process.machine, now))
 

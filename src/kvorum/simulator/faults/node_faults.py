@@ -178,13 +178,13 @@ def rolled_back_disk(world: World, fault: PlannedFault, random: Random) -> str:
     if fault.amount:
         machine.stop_clean()
     snapshot = machine.snapshot(image=fault.amount > 0 or random.random() < 0.5)
-    data_id, position = store.identity.data_id, store.position
+    identity, position = store.identity, store.position
     machine.start()
 
     def restore() -> None:
         machine.kill()
         machine.restore(snapshot)
-        world.rollbacks.on_rollback(machine, data_id, position)
+        world.rollbacks.on_rollback(machine, identity, position)
         for _ in range(fault.amount - 1):
             machine.start()
             machine.stop_clean()
