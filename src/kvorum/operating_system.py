@@ -10,6 +10,7 @@ imported inside the functions that need them. So are modules that do not exist o
 import errno
 import os
 import sys
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final
@@ -44,6 +45,18 @@ def require_posix(action: str) -> None:
             "clients and commands such as `kvorum get` work on Windows, and can connect to "
             "nodes that run in WSL or in a container."
         )
+
+
+def elapsed_us() -> int:
+    """Return a monotonic time that keeps counting while the machine is suspended.
+
+    On Linux and macOS, ``time.monotonic`` stops during that time.
+    """
+    if sys.platform == "win32" or not IS_POSIX:
+        return time.monotonic_ns() // 1000
+    else:
+        # macOS has no CLOCK_BOOTTIME, but its CLOCK_MONOTONIC has the same meaning.
+        return time.clock_gettime_ns(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)) // 1000
 
 
 def enable_terminal_styles() -> None:

@@ -108,6 +108,10 @@ class SimulatedRuntime(BlockingRuntime):
         return self.cluster.now
 
     @override
+    def lease_now(self) -> int:
+        return self.now()
+
+    @override
     def sleep(self, duration: int) -> None:
         self._pause(duration, is_idle=False)
 

@@ -94,7 +94,7 @@ class AsyncWorker(Generic[V]):
         self._created = 0
         self._is_atomic = False
         self._max_clock_skew = 0
-        self._wall_offset = 0  # The nodes' wall clock minus the client's monotonic clock.
+        self._wall_offset = 0  # The nodes' wall clock minus ``lease_now``.
         # The lease.
         self._context = b""
         self._unchanged_since = 0  # When another worker's lease was first seen with ``_context``.
@@ -126,7 +126,7 @@ class AsyncWorker(Generic[V]):
         self._created = answer.consumers[0].created
         self._is_atomic = answer.consumers[0].is_atomic
         self._max_clock_skew = answer.max_clock_skew
-        self._wall_offset = answer.wall - self.runtime.now()
+        self._wall_offset = answer.wall - self.runtime.lease_now()
         self._consumer = requests.consumer_in(answer)
 
     async def take(self, limit: int = BATCH_KEYS, wait: int | None = None) -> list[LatestChange[V]]:
@@ -223,12 +223,15 @@ class AsyncWorker(Generic[V]):
     @property
     def is_renewal_due(self) -> bool:
         """Whether a third of the lease has passed, so that ``renew`` should be called."""
-        return self.is_active and self.runtime.now() >= self._renewed_at + self._lease_us // 3
+        return self.is_active and self.runtime.lease_now() >= self._renewed_at + self._lease_us // 3
 
     @property
     def has_valid_lease(self) -> bool:
         """Whether the lease was renewed so recently that no other worker can have taken it."""
-        return self.is_active and self.runtime.now() < self._renewed_at + self._lease_us * 9 // 10
+        return (
+            self.is_active
+            and self.runtime.lease_now() < self._renewed_at + self._lease_us * 9 // 10
+        )
 
     async def renew(self) -> bool:
         """Extend the lease. Return False if another worker has taken it."""
@@ -293,7 +296,7 @@ class AsyncWorker(Generic[V]):
 
     async def _write_lease(self, holder: bytes) -> bool:
         """Store the open keys and the index. Return False if another worker has taken the lease."""
-        began_at, wall = self.runtime.now(), self._wall()
+        began_at, wall = self.runtime.lease_now(), self._wall()
         keys = [*self._unconfirmed, *self._confirmed]
         lease = Lease(
             holder, wall + self._lease_us, self._lease_us, self._index, keys, self._skip_before
@@ -339,7 +342,9 @@ class AsyncWorker(Generic[V]):
                 error,
             )
         now = self.runtime.now()
-        wait = min(LONGEST_POLL_US, self._renewed_at + self._lease_us // 3 - now)
+        wait = min(
+            LONGEST_POLL_US, self._renewed_at + self._lease_us // 3 - self.runtime.lease_now()
+        )
         if self._stored_keys or self._skip_before:
             wait = min(wait, CLOSE_DELAY_US)
         if deadline is not None:
@@ -351,7 +356,7 @@ class AsyncWorker(Generic[V]):
             self._opened, limit, wait, self.runtime.timeout_us
         )
         answer: CandidatesAnswer = await self._run(request)
-        self._wall_offset = answer.wall - self.runtime.now()
+        self._wall_offset = answer.wall - self.runtime.lease_now()
         return answer
 
     async def _open_batch(self, answer: CandidatesAnswer, limit: int) -> list[LatestChange[V]]:
@@ -473,7 +478,7 @@ class AsyncWorker(Generic[V]):
 
     def _wall(self) -> int:
         """Return the time by the nodes' clocks. The client's own wall clock may be wrong."""
-        return self.runtime.now() + self._wall_offset
+        return self.runtime.lease_now() + self._wall_offset
 
     async def _run(self, request: Request[Any]) -> Any:
         return (await self.runtime.run_many([request], False))[0]

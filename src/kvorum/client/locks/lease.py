@@ -31,6 +31,8 @@ if TYPE_CHECKING:
     from kvorum.client.runtime.interface import Runtime
 
 RENEWALS_PER_TTL: Final = 3
+# Timers stop while the machine is suspended, so a holder compares the clock at least this often.
+RENEWAL_CHECK_US: Final = 1_000_000
 CLOCK_MARGIN_DIVISOR: Final = 10  # The holder does not rely on the last tenth of the time to live.
 # Twice the default of ``max_clock_skew_ms``, because the leader that sets the expiry time may be
 # behind by that much, and the next leader ahead.
@@ -89,9 +91,9 @@ class Lease:
         """How long the lease remains valid without another renewal; 0 if it is not held."""
         if self._is_released or self._process != os.getpid():
             return 0
-        if self.token and self.loss is None and self._runtime.now() >= self._valid_until:
+        if self.token and self.loss is None and self._runtime.lease_now() >= self._valid_until:
             self.loss = "it could not be renewed within its time to live"
-        return 0 if self.loss else max(0, self._valid_until - self._runtime.now())
+        return 0 if self.loss else max(0, self._valid_until - self._runtime.lease_now())
 
     def check(self) -> None:
         """Raise ``LockLost`` unless the lease is held. This sends no request."""
@@ -158,7 +160,7 @@ class Lease:
                 except Conflict as conflict:
                     found = conflict.found
                     continue
-                if runtime.now() >= self._valid_until:  # The response took too long.
+                if runtime.lease_now() >= self._valid_until:  # The response took too long.
                     found = table.get(self.key, sort_key=self._sort_key)
                     continue
                 self.token = stored.index
@@ -232,7 +234,7 @@ class Lease:
             self.table, self.key, record.encode(), self._context, self._sort_key, options
         )
         put.timeout = timeout_us
-        sent_at = self._runtime.now()
+        sent_at = self._runtime.lease_now()
         stored: Stored[bytes] = self._runtime.run(put)
         self._context = stored.context
         self.payload = payload
@@ -249,11 +251,13 @@ class Lease:
         return True
 
     def _time_to_renewal(self) -> int:
+        """Return 0 if a renewal is due, and otherwise how long to pause before checking again."""
         sent_at = self._valid_until + self._ttl_us // CLOCK_MARGIN_DIVISOR - self._ttl_us
-        return max(0, sent_at + self._ttl_us // RENEWALS_PER_TTL - self._runtime.now())
+        due_at = sent_at + self._ttl_us // RENEWALS_PER_TTL
+        return max(0, min(due_at - self._runtime.lease_now(), RENEWAL_CHECK_US))
 
     def _renew(self) -> int | None:
-        """Renew the lease if that is due. Returns the time until the next renewal, or None."""
+        """Renew the lease if that is due. Returns the time until the next check, or None."""
         try:
             with self._renewal.mutex:
                 self.check()

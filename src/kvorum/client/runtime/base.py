@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 from kvorum.client.locks.observed_versions import ObservedVersions
 from kvorum.client.results import NOT_PICKLABLE
 from kvorum.model.cluster.regions import view_of
+from kvorum.operating_system import elapsed_us
 from kvorum.overrides import override
 
 if TYPE_CHECKING:
@@ -68,6 +69,13 @@ class BaseRuntime(ABC):
 
     def now(self) -> int:
         return time.monotonic_ns() // 1000
+
+    def lease_now(self) -> int:
+        """Return the time by which a holder measures its lease. It is not comparable with ``now``.
+
+        Unlike a timeout, a lease also runs out while its holder's machine is suspended.
+        """
+        return elapsed_us()
 
     @override
     def __reduce__(self) -> NoReturn:

@@ -77,3 +77,7 @@ class _KillableRuntime(Runtime):
     @override
     def now(self) -> int:
         return self._schedule.now
+
+    @override
+    def lease_now(self) -> int:
+        return self.now()

@@ -93,3 +93,7 @@ class CoroutineClient(AsyncRuntime):
     @override
     def now(self) -> int:
         return self._schedule.now
+
+    @override
+    def lease_now(self) -> int:
+        return self.now()

@@ -3,13 +3,17 @@
 import asyncio
 import itertools
 import threading
+import time
+from contextlib import closing
 
 import pytest
 
 import kvorum
 from kvorum.client.locks.lease import Lease
+from kvorum.client.runtime.base import BaseRuntime
 from kvorum.model.tables import LEASES, LOCKS
 from kvorum.testing import Cluster
+from tests.support.requirements import requires
 
 SECOND = 1_000_000
 
@@ -294,3 +298,42 @@ def test_attempt_with_an_unknown_outcome_frees_the_lease_and_can_be_repeated(cli
     assert lease.acquire(0)
     assert lease.remaining_us > 0
     lease.release()
+
+
+def suspend(client, monkeypatch, seconds):
+    """Advance only the clock that keeps running while the client's machine is suspended."""
+    runtime = client.runtime
+    monkeypatch.setattr(runtime, "lease_now", lambda: runtime.now() + seconds * SECOND)
+
+
+def test_lock_is_lost_at_once_after_a_long_suspend(cluster, client, monkeypatch):
+    told = threading.Event()
+    lock = client.lock("job", ttl_seconds=60, on_lost=told.set)
+    lock.acquire()
+    suspend(client, monkeypatch, 3600)
+    assert not lock.is_held
+    cluster.sleep(2)
+    assert told.is_set()
+
+
+def test_lock_is_renewed_in_time_after_a_short_suspend(cluster, client, monkeypatch):
+    with client.lock("job", ttl_seconds=60) as lock:
+        suspend(client, monkeypatch, 50)
+        cluster.sleep(10)
+        assert lock.is_held
+
+
+def test_consumer_does_not_rely_on_its_lease_after_a_suspend(client, monkeypatch):
+    client.table("default").put("cart", b"book")
+    with closing(client.table("default").follow("search", lease_seconds=60)) as changes:
+        next(changes)
+        (reader,) = client.runtime.readers
+        assert reader.worker.has_valid_lease
+        suspend(client, monkeypatch, 3600)
+        assert not reader.worker.has_valid_lease
+
+
+@requires("linux")
+def test_real_clients_time_leases_with_the_clock_that_includes_suspends(client, monkeypatch):
+    monkeypatch.setattr(time, "clock_gettime_ns", {time.CLOCK_BOOTTIME: 7_000}.get)
+    assert BaseRuntime.lease_now(client.runtime) == 7
