@@ -58,6 +58,7 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     reconnect_first_ms: int = 50
     reconnect_last_ms: int = 2_000
     stop_timeout_ms: int = 5_000
+    stop_drain_ms: int = 8_000
     exchange_interval_ms: int = 5_000
     scrub_interval_s: int = 7 * 24 * 3600
 
@@ -163,6 +164,11 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
             "the put twice."
         ),
         "stop_timeout_ms": "Time that a stopping node waits for requests in progress to finish.",
+        "stop_drain_ms": (
+            "Time that a stopping node keeps serving while it fails its readiness check, so that "
+            "a load balancer can move its HTTP clients. The node waits only if it has had both "
+            "HTTP clients and readiness checks recently. If 0, it never waits."
+        ),
         "http_head_bytes_max": (
             "Maximum combined size of the URL path and the headers in an HTTP request."
         ),
@@ -287,6 +293,7 @@ _MAY_BE_ZERO: Final = (
     "hint_bytes_per_peer_max",
     "missed_keys_bytes_max",
     "replace_after_s",
+    "stop_drain_ms",
 )
 
 # Matches the empty string, "*", or a value of the HTTP header Origin.

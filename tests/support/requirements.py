@@ -20,6 +20,7 @@ from tempfile import TemporaryDirectory
 import pytest
 
 REASON_PREFIX = "requires "
+HAPROXY = shutil.which("haproxy") or "/usr/sbin/haproxy"
 
 # A check returns why the requirement is not met, or "" if it is met.
 Check = Callable[[], str]
@@ -118,6 +119,7 @@ CHECKS: dict[str, Check] = {
     "compiler": _runs("gcc --version"),
     "go": _runs("go version"),
     "mariadb": _check_mariadb,
+    "haproxy": lambda: _try(HAPROXY, "-v"),
     "uwsgi": _check_uwsgi,
     "bdb": lambda: "" if find_spec("berkeleydb") else "the package berkeleydb is not installed",
     # wrk cannot be tried, because it has no option that does nothing and exits with 0.

@@ -80,6 +80,7 @@ class Api:
 
     def _why_not_ready(self) -> str:
         """Return the reason why clients should use another node, or "" if this node is ready."""
+        self._node.readiness_checked_at = self._node.driver.env.now
         if self._node.stopping:
             return "the node is stopping"
         status = self._node.status()

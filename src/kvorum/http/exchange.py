@@ -162,6 +162,7 @@ class HttpExchange(ABC):
         connection = self.connection
         server = connection.server
         if self.close or server.closing:
+            self.close = True
             ending = b"Connection: close\r\n\r\n"
         elif self.version_1_0:
             ending = b"Connection: keep-alive\r\n\r\n"

@@ -326,7 +326,7 @@ class RequestReader:
             raise HttpProblem(
                 "expectation_failed", "the only supported value of Expect is 100-continue"
             )
-        if server.closing:
+        if server.is_refusing:
             raise HttpProblem("stopping", "the node is stopping")
 
     def _check_host(self, host: bytes) -> None:

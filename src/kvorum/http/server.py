@@ -48,7 +48,10 @@ class HttpServer(ABC):
         # Whether the port listens on a loopback address. If so, the Host header of each request is
         # checked, to prevent DNS rebinding attacks.
         self.loopback = loopback
+        # Whether the node is stopping, so that each response tells the client to reconnect.
         self.closing = False
+        self.is_refusing = False  # Whether the shutdown has advanced too far for new requests.
+        self._last_closed_at: int | None = None  # When a connection was last closed.
         self.connections_max = config.clients_max
         # Cache of the Host headers that have passed validation.
         self.hosts_known: dict[bytes, None] = {}
@@ -81,10 +84,23 @@ class HttpServer(ABC):
     def refuse(self) -> None:
         """Stop accepting new work because the node is stopping, but finish running requests."""
         if not self.outlasts_requests:
-            self.closing = True
-            self._stop_listening()
+            self.closing = self.is_refusing = True
+            self.stop_listening()
 
-    def _stop_listening(self) -> None:
+    def has_had_clients(self, since: int) -> bool:
+        """Return whether a connection is open, or was open at some time after ``since``."""
+        closed_at = self._last_closed_at
+        return bool(self._open) or (closed_at is not None and closed_at > since)
+
+    def close_idle(self) -> None:
+        """Close the connections on which no request is in progress or likely to be in transit."""
+        since = self.driver.env.now - IDLE_AFTER_US
+        for connection in list(self._open):
+            if connection.idle and not connection.is_in_use(since):
+                connection.end()
+
+    def stop_listening(self) -> None:
+        """Accept the connections that wait in the listen backlog, and no further ones."""
         for server, listening in self._listening:
             for connection in stop_listening(server, listening):
                 self._backlog_tasks.append(asyncio.create_task(self._adopt(connection)))
@@ -115,12 +131,12 @@ class HttpServer(ABC):
 
     async def close(self) -> None:
         """Close all connections. Subclasses also release their own resources here."""
-        self._stop_listening()
+        self.stop_listening()
         await asyncio.gather(*self._backlog_tasks)
         self.end_all()
 
     def end_all(self) -> None:
-        self.closing = True
+        self.closing = self.is_refusing = True
         for connection in list(self._open):
             connection.end()
         if self._timeout_timer is not None:
@@ -172,6 +188,7 @@ class HttpServer(ABC):
 
     def on_closed(self, connection: HttpConnection) -> None:
         self._open.pop(connection, None)
+        self._last_closed_at = self.driver.env.now
 
     def _check_timeouts(self) -> None:
         self._timeout_timer = None

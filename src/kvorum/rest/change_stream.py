@@ -19,7 +19,7 @@ from typing import Final
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from kvorum.errors import BAD_REQUEST, FAILURES
+from kvorum.errors import BAD_REQUEST, FAILURES, QUORUM_NOT_MET
 from kvorum.http.errors import HttpProblem
 from kvorum.http.exchange import HttpResponse
 from kvorum.http.openapi_schemas import Bytes, Yes, bytes_document
@@ -133,6 +133,8 @@ class ChangeFeedRequest(NodeRequest):
     @override
     def _send_next(self) -> None:
         wait_ms = max(self._until - self.connection.driver.env.now, 0) // 1000
+        if self._position == [NOW]:
+            wait_ms = 0  # Learn the position first, because a shutdown may end the wait.
         self._send(ChangesQuery(0, self._table, self._position, wait_ms))
 
     @override
@@ -163,6 +165,10 @@ class ChangeFeedRequest(NodeRequest):
             # the node also rejects the retry, and that second error is reported.
             self._position = [OLDEST]
             self._send_next()
+        elif self.api.closing and refusal.code == QUORUM_NOT_MET and self._position[0] >= 0:
+            # The node is stopping. End the wait, so that the client continues on another node.
+            self._until = 0
+            self.on_message(ChangesAnswer(0, position=self._position, changes=[]))
         elif self._last_id and FAILURES[problem_code(refusal.code)].status in TRANSIENT_STATUSES:
             self._request_reconnect(refusal.text)
         else:

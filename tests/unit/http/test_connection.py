@@ -346,7 +346,7 @@ def test_stopping_node_finishes_running_requests_and_rejects_new_ones(one: OneNo
     http = HttpNode(one)
     busy, idle = http.client(), http.client()
     busy.send(request("GET", GET))
-    http.api.closing = True
+    http.api.refuse()
     one.accepts(2)
     (reply,) = busy.take_now()
     assert (reply.status, reply.headers["connection"]) == (404, "close")
@@ -354,6 +354,32 @@ def test_stopping_node_finishes_running_requests_and_rejects_new_ones(one: OneNo
     (reply,) = http.client().send(request("GET", "/")).take()
     assert reply.headers["retry-after"] == "1"
     http.api.end_all()
+
+
+def test_draining_node_serves_a_last_request_on_each_connection() -> None:
+    http = HttpNode()
+    used, idle = http.client(), http.client()
+    http.api.closing = True
+    reply = used.ask("PUT", PUT, b"v")
+    assert (reply.status, reply.headers["connection"], used.ended) == (204, "close", True)
+    http.api.close_idle()
+    assert not idle.ended, "a request may be in transit"
+    http.pass_time(IDLE_AFTER_US)
+    http.api.close_idle()
+    assert idle.ended
+
+
+@pytest.mark.parametrize("event", ["timeout check", "half-close"])
+def test_last_response_survives_an_event_before_its_flush(event: str) -> None:
+    http = HttpNode()
+    client = http.client()
+    client.connection.process_input(request("GET", "/", Connection="close"))
+    client.connection.run_deferred()
+    if event == "half-close":
+        client.connection.process_input(b"")
+    else:
+        client.connection.check_timeouts(http.one.env.now + 60_000_000)
+    assert [reply.status for reply in client.take_now()] == [200]
 
 
 def test_stopping_node_waits_briefly_for_requests_in_transit() -> None:
@@ -364,7 +390,7 @@ def test_stopping_node_waits_briefly_for_requests_in_transit() -> None:
     http = HttpNode()
     new, keep_alive, idle = http.client(), http.client(), http.client()
     assert keep_alive.ask("PUT", PUT, b"v").status == 204
-    http.api.closing = True
+    http.api.refuse()
     for client in (new, keep_alive):
         assert http.api.busy
         refused(client, request("PUT", PUT, b"w"), "stopping")

@@ -5,6 +5,7 @@ from typing import Any
 
 from kvorum.features.atomic.change_feed import POLL_INTERVAL_US
 from kvorum.features.atomic.change_reader import READ_BYTES
+from kvorum.protocol.connections.inbound import CleanShutdown, InboundSessions
 from kvorum.rest.change_stream import encode_position
 from tests.support.fakes.http_node import Client, HttpNode, problem, request
 from tests.support.processes.http import HttpResponse
@@ -126,3 +127,14 @@ def test_event_stream_stays_empty_until_its_missing_table_is_recreated() -> None
     put(http, client, "12A", b"ben")
     changes, _ = events_of(client.ask("GET", CHANGES, **reconnect_headers))
     assert [change["value"]["text"] for change in changes] == ["ben"]
+
+
+def test_waiting_request_ends_with_its_position_when_the_node_stops() -> None:
+    http, client = node_with_atomic_table()
+    put(http, client, "12A", b"ann")
+    _, position = events_of(client.ask("GET", CHANGES))
+    assert client.send(request("GET", f"{CHANGES}?wait=30")).take() == []
+    http.api.refuse()
+    CleanShutdown(InboundSessions(http.one.node, http.one.config), SECOND_US).advance_stop()
+    (reply,) = client.take_now()
+    assert events_of(reply) == ([], position)

@@ -62,6 +62,8 @@ if TYPE_CHECKING:
 HELLO_IDLE_US: Final = 1_000_000
 # Interval between checks for requests in flight while the node is stopping.
 STOP_POLL_US: Final = 10_000
+# How many of these intervals a stopping node waits for members to stop forwarding requests to it.
+DISMISSAL_POLLS: Final = 50
 STOPPED: Final = -1
 HTTP_RESPONSE: Final = (
     b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n"
@@ -490,6 +492,18 @@ class InboundSession(ConnectionSession):
             number = unpack_request_number(payload, REQUEST_NUMBER_OFFSET)[0]
             self.connection.send(refused_frame(number, NOT_OWNER, "this node is stopping"))
 
+    def dismiss_forwarder(self) -> bool:
+        """If a member forwards requests here and none is in flight, tell it to disconnect.
+
+        The member then knows that its unanswered requests were not started. If this node closed the
+        connection itself, a request in transit could reset it before the member has read that.
+        """
+        connection = self.connection
+        if not connection.forwards or connection.in_flight:
+            return False
+        connection.send(encode(Reject(STOPPING, "this node is stopping")))
+        return True
+
     def close_if_finished(self) -> None:
         """Close the connection unless a request is in flight. Postponed requests are discarded."""
         connection = self.connection
@@ -543,7 +557,14 @@ class CleanShutdown:
     connections, syncs the write-ahead log, and writes the clean shutdown marker.
     """
 
-    __slots__ = ("_deadline", "_is_draining_done", "_sessions", "_timeout_us")
+    __slots__ = (
+        "_deadline",
+        "_dismissal_polls",
+        "_dismissed",
+        "_is_draining_done",
+        "_sessions",
+        "_timeout_us",
+    )
 
     def __init__(self, sessions: InboundSessions, timeout: int) -> None:
         """``timeout`` is how long to wait for requests in flight, in microseconds."""
@@ -552,6 +573,9 @@ class CleanShutdown:
         self._timeout_us = timeout
         # When to stop waiting for requests in flight, or -1 until the shutdown has begun.
         self._deadline = -1
+        # The sessions of forwarding members that were told to disconnect.
+        self._dismissed: list[InboundSession] = []
+        self._dismissal_polls = 0
         self._is_draining_done = False
 
     def advance_stop(self, busy: bool = False, announce_stop: bool = True) -> int:
@@ -573,6 +597,13 @@ class CleanShutdown:
             for feature in node.features:
                 feature.on_stop()
         if now < self._deadline and (busy or sessions.busy or node.has_pending_requests):
+            sessions.close_finished()
+            return STOP_POLL_US
+        if not self._dismissal_polls:
+            self._dismissed = [each for each in sessions.open if each.dismiss_forwarder()]
+        is_awaited = any(each in sessions.open for each in self._dismissed)
+        if is_awaited and self._dismissal_polls < DISMISSAL_POLLS:
+            self._dismissal_polls += 1
             sessions.close_finished()
             return STOP_POLL_US
         # Close the finished connections before announcing the shutdown. A member that hears the

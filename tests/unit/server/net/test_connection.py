@@ -14,6 +14,12 @@ from kvorum.errors import NOT_OWNER
 from kvorum.http.server import IDLE_AFTER_US, HttpServer
 from kvorum.model.records.stored_record import record_of
 from kvorum.model.tables import DEFAULT_TABLE_ID
+from kvorum.protocol.connections.inbound import (
+    DISMISSAL_POLLS,
+    STOP_POLL_US,
+    STOPPED,
+    CleanShutdown,
+)
 from kvorum.protocol.node import Node
 from kvorum.protocol.tables.table_service import CONFIRM_TIMEOUT_US
 from kvorum.server.net.connection import HELLO_SECONDS, Connection, InboundConnection, Listener
@@ -350,6 +356,24 @@ def test_stopping_node_closes_connection_only_after_output_is_sent(caller: Calle
     assert not caller.listener.busy
     caller.listener.close_finished()
     assert caller.connection.closed
+
+
+@pytest.mark.parametrize("disconnects", [True, False])
+def test_stopping_node_lets_a_forwarding_member_close_the_connection(
+    caller: Caller, disconnects: bool
+) -> None:
+    """If the node closed it, a reset could destroy the notice that no request was started."""
+    caller.connection.forwards = True
+    caller.connection.session._hello.role = ROLE_FORWARD
+    stop = CleanShutdown(caller.listener, 1_000_000)
+    assert stop.advance_stop() == STOP_POLL_US
+    caller.driver.end()
+    assert [decode_reply(payload).code for payload in caller.take()] == [STOPPING]
+    assert not caller.transport.closed
+    if disconnects:
+        caller.connection.connection_lost(None)
+    pauses = list(iter(stop.advance_stop, STOPPED))
+    assert len(pauses) == (1 if disconnects else DISMISSAL_POLLS)
 
 
 def start_shutdown_drain(caller: Caller, *services: HttpServer) -> asyncio.Task[None]:

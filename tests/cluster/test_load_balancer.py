@@ -1,0 +1,81 @@
+"""A rolling restart behind a real HAProxy, with clients that never retry."""
+
+import subprocess
+import threading
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from http.client import HTTPConnection
+from pathlib import Path
+from socket import create_server
+
+import pytest
+
+from tests.support.processes.cluster import KVORUM, running_cluster
+from tests.support.requirements import HAPROXY, requires
+from tests.support.waiting import wait_until
+
+CONFIGURATION = Path(__file__).parents[2] / "deploy" / "haproxy" / "haproxy.cfg"
+TABLES = ("siblings", "lww", "atomic")
+
+
+@contextmanager
+def haproxy(cluster, folder):
+    """Run the shipped configuration with the cluster's addresses, and yield its port."""
+    with create_server(("127.0.0.1", 0)) as listening:
+        text = CONFIGURATION.read_text().replace("inter 2s", "inter 200ms")
+        text = text.replace("10.0.0.100:7480", f"fd@{listening.fileno()}")
+        text = text[: text.index("    server a")] + "    timeout check 30s\n"
+        for name, node in cluster.processes.items():
+            text += f"    server {name} {node.http} port {node.admin.port}\n"
+        (folder / "haproxy.cfg").write_text(text)
+        command = [HAPROXY, "-db", "-n", "100", "-f", folder / "haproxy.cfg"]
+        with subprocess.Popen(command, pass_fds=[listening.fileno()]) as process:
+            try:
+                yield listening.getsockname()[1]
+            finally:
+                process.kill()
+
+
+@pytest.mark.long
+@requires("haproxy")
+def test_rolling_restart_causes_no_error_behind_haproxy(tmp_path):
+    stopped, rounds, errors = threading.Event(), Counter(), []
+
+    def write_and_read(port, number):
+        with closing(HTTPConnection("127.0.0.1", port, timeout=60)) as connection:
+            while not stopped.wait(0.02):
+                path = f"/tables/{TABLES[number % 3]}/keys/{number}-{rounds[number]}"
+                for method, body, expected in (("PUT", b"v", 204), ("GET", None, 200)):
+                    connection.request(method, path, body)
+                    response = connection.getresponse()
+                    content = response.read()
+                    if response.status != expected:
+                        errors.append((method, path, response.status, content))
+                rounds[number] += 1
+
+    def wait_for_traffic():
+        wanted = rounds.total() + 150
+        wait_until(lambda: rounds.total() >= wanted, "the clients make no progress")
+
+    # With four nodes, some requests are forwarded to the node that is stopping.
+    config = {"stop_drain_ms": 1000, "request_timeout_ms": 30_000}
+    with running_cluster(4, "lmdb", config, partitions=16, admin=True, http=True) as cluster:
+        with cluster.connect() as client:
+            for table in TABLES:
+                client.create_table(table, resolution=table)
+        check = [*KVORUM, "status", "--check", "--wait", "1min", "-N", ",".join(cluster.addresses)]
+        with haproxy(cluster, tmp_path) as port, ThreadPoolExecutor(6) as pool:
+            clients = [pool.submit(write_and_read, port, number) for number in range(6)]
+            try:
+                wait_for_traffic()
+                for name, node in cluster.processes.items():
+                    assert node.stop() == 0
+                    cluster.start_again(name)
+                    subprocess.run(check, check=True)
+                wait_for_traffic()
+            finally:
+                stopped.set()
+            for each in clients:
+                each.result()
+        assert not errors, "\n".join(map(str, errors))
