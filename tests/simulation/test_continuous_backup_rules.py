@@ -13,7 +13,8 @@ from kvorum.backup.continuous import service
 from kvorum.config import NodeConfig
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.quorum import Durability
-from kvorum.simulator.checks.restore_points import ITEM_TABLES
+from kvorum.simulator.checks.restore_points import ITEM_TABLES, Key
+from kvorum.simulator.faults.membership_changes import add_member
 from kvorum.simulator.plans.generate_continuous import draw_continuous
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedWork, TablePlan
 from kvorum.simulator.plans.plan_file import read_plan, write_plan
@@ -89,9 +90,9 @@ class Scene:
         self.wait(8)
         return pairs
 
-    def start_write(self, table="default", kind="write", via=0, dice=0):
+    def start_write(self, table="default", kind="write", via=0, dice=0, key=0):
         client = self.world.add_client(True, only=via)
-        return self.backup.writes.start(client, PlannedWork(0, 1, kind, table, 0, dice))
+        return self.backup.writes.start(client, PlannedWork(0, 1, kind, table, key, dice))
 
     def write(self, *arguments, **options):
         self.wait(0.001)
@@ -176,6 +177,19 @@ def write_only_on_two_restarted_nodes(scene):
     scene.wait(3)
 
 
+def write_only_on_a_dead_new_member(scene):
+    scene.begin(n=1, partitions=16)
+    with patch.object(service.BaseSchedule, "is_due", return_value=False):
+        add_member(scene.world)
+        while not (scene.world.ring.is_stable and scene.world.ring.partitions_of(6)):
+            scene.poll()
+        key = next(key for key in count() if scene.owner_of(Key("default", b"k%d" % key)) == 6)
+        scene.write(key=key)
+        scene.world.machines[6].kill()
+        scene.poll(4)
+        scene.world.machines[6].start()
+
+
 def addition_to_a_reaped_set(scene, table="set"):
     scene.begin()
     scene.write(table, "expire")
@@ -241,6 +255,7 @@ CASES = [
     (4, write_only_in_raft_logs, mistakes.counts_undrained_nodes, "restore lacks"),
     (5, write_only_on_two_dead_nodes, mistakes.tolerates_w_missing_nodes, "restore lacks"),
     (5, write_only_on_two_restarted_nodes, mistakes.counts_broken_logs, "restore lacks"),
+    (5, write_only_on_a_dead_new_member, mistakes.needs_no_new_members, "restore lacks"),
     (6, addition_to_a_reaped_set, mistakes.node_leaves_no_notes, "restore revives"),
     (6, addition_to_a_reaped_map, mistakes.node_leaves_no_notes, "restore revives"),
     (
@@ -269,6 +284,28 @@ def test_checker_catches_the_removal_of_a_rule(rule, scenario, mistake, checker,
     with closing(Scene()) as scene:
         scenario(scene)
         assert scene.failed_checkers() == {checker}, f"rule {rule}"
+
+
+@pytest.mark.pure
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("mistake", "checkers"),
+    [
+        (lambda patch: None, set()),
+        (mistakes.ignores_the_final_gap, {"restore is stale"}),
+        (mistakes.takes_lost_disks_for_crashes, {"restore crosses a loss"}),
+    ],
+)
+def test_default_restore_after_a_partial_failure_and_a_disaster(mistake, checkers, monkeypatch):
+    mistake(monkeypatch)
+    with closing(Scene()) as scene:
+        scene.begin()
+        scene.write()
+        scene.service.stop()
+        scene.service.close()
+        scene.backup.fail_in_two_steps(list(scene.fallbacks), 14)
+        scene.backup.lose_all_disks()
+        assert set(map(checker_of, scene.world.failures)) == checkers
 
 
 def test_rolling_restart_leaves_no_gap_and_needs_no_new_base():

@@ -20,7 +20,7 @@ class SteppedService(ServiceEvents):
     def __init__(self, cluster, location, **options):
         self.cluster, self.location, self.options = cluster, location, options
         self.clock_offset = timedelta()
-        self.failures = []
+        self.failures, self.losses = [], []
         self.client = cluster.client()
         self.start()
 
@@ -35,6 +35,9 @@ class SteppedService(ServiceEvents):
 
     def on_failure(self, error):
         self.failures.append(error)
+
+    def on_data_loss(self, loss):
+        self.losses.append(loss.span.verdict.nodes)
 
     def now(self):
         return START + timedelta(microseconds=self.client.runtime.now()) + self.clock_offset

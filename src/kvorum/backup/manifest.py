@@ -12,7 +12,7 @@ from kvorum.backup.location import (
     BackupPath,
 )
 from kvorum.errors import SettingsInvalid
-from kvorum.model.dynamodb_names import CATALOG_TABLE
+from kvorum.model.dynamodb_names import CATALOG_TABLE, PREFIX, parse_storage_name
 from kvorum.model.users import AclRegister
 
 FORMAT: Final = 1  # The format of a newly created backup.
@@ -32,6 +32,13 @@ def table_ids_named(tables: list[BackupTable], name: str) -> set[bytes]:
     named = [table for table in tables if name in (table["name"], table["id"])]
     catalogs = [table for table in tables if table["name"] == CATALOG_TABLE]
     return {bytes.fromhex(table["id"]) for table in named or catalogs}
+
+
+def is_named(table: BackupTable, name: str) -> bool:
+    """Return whether a table has the records or DynamoDB items of the table that a user names."""
+    parts = parse_storage_name(table["name"])
+    has_items = parts and not parts.is_index and name in (parts.table, PREFIX + parts.table)
+    return bool(has_items) or name in (table["name"], table["id"])
 
 
 class SavedUsers(msgspec.Struct):

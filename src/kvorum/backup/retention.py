@@ -21,6 +21,7 @@ from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from kvorum.backup.continuous.losses import held_bases
 from kvorum.backup.continuous.periods import time_of
 from kvorum.backup.continuous.timeline import Timeline
 from kvorum.backup.data_file import BackupDamaged, DataFile, LeafSnapshot
@@ -119,8 +120,9 @@ def _expired(
         ages.append(age)
     ages.reverse()
     expired: list[BackupPath] = []
+    held = held_bases(timeline)
     for number in range(_newest_complete(backups, timeline)):
-        if ages[number] < keep:
+        if ages[number] < keep or backups[number].path.name in held:
             break
         expired.append(backups[number].path)
     return expired

@@ -2,10 +2,11 @@
 
 from datetime import datetime
 
-from kvorum.backup.continuous.periods import EPOCH, GapCause, time_of
+from kvorum.backup.continuous.periods import GapCause
 from kvorum.backup.continuous.timeline import NotRestorable, RestorePoint, Timeline
 from kvorum.backup.location import BackupPath
 from kvorum.backup.manifest import readable_manifests
+from kvorum.backup.newest_state import newest_state
 from kvorum.backup.repository import backups_in, find_backup
 
 
@@ -20,16 +21,11 @@ def select(
 
     ``at`` is a time, the name of a backup, or None for the newest state.
     """
+    if at is None:
+        return newest_state(source, tables, allow_incomplete).chosen
     newest = find_backup(source)
     if newest == source or isinstance(at, str) or not (timeline := Timeline(source)).last_file:
         return find_backup(source, at)
-    if at is None:
-        point = timeline.last_point(allow_incomplete)
-        if not _is_newer(newest, time_of(timeline.spans[-1].end_us) if timeline.spans else EPOCH):
-            timeline.check_end()
-        if point is None or (newest.name != point.base.name and _is_newer(newest, point.ended)):
-            return newest
-        return point
     try:
         return timeline.point_at(at, now, tables, allow_incomplete)
     except NotRestorable as error:
@@ -46,9 +42,3 @@ def select(
         if error.cause not in outside or not candidates:
             raise
         return source / max(candidates)[1]
-
-
-def _is_newer(backup: BackupPath, time: datetime) -> bool:
-    for _, manifest in readable_manifests([backup]):
-        return datetime.fromisoformat(manifest.snapshot_at or manifest.started_at) > time
-    return False

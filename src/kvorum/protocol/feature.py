@@ -112,6 +112,12 @@ class Feature:
         """
         return _no_partitions
 
+    def hasten_drain(self, overdue: list[int]) -> None:
+        """Do now what ``drain_writes``, on this or another node, otherwise has to wait for.
+
+        ``overdue`` lists the partitions for which this node has already waited.
+        """
+
     # Periodic events.
 
     def on_sweep(self) -> bool:

@@ -1,6 +1,7 @@
 """Each function removes a rule of ``backup/continuous/rules.py``, or the node's part of it."""
 
-from kvorum.backup.continuous import rules
+from kvorum.backup import newest_state
+from kvorum.backup.continuous import disk_watch, rules
 from kvorum.backup.continuous.periods import microseconds_of
 from kvorum.backup.state import BackupState
 from kvorum.features.atomic.raft.log_drain import LogDrain
@@ -68,3 +69,15 @@ def does_not_cover_the_next_point(patch):
 
 def reports_unsaved_points(patch):
     patch.setattr(rules, "reportable", lambda saved, including_unsaved: including_unsaved)
+
+
+def needs_no_new_members(patch):
+    patch.setattr(rules, "has_no_writes", lambda member, base, point: member >= base.next_member)
+
+
+def ignores_the_final_gap(patch):
+    patch.setattr(newest_state, "check_final_gap", lambda *arguments: "")
+
+
+def takes_lost_disks_for_crashes(patch):
+    patch.setattr(disk_watch, "has_lost_disk", lambda *arguments: False)

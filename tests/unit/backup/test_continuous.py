@@ -295,6 +295,7 @@ def test_backlog_leaves_no_gap_and_delays_points_only_if_they_need_it(cluster, b
 
 def test_overflow_of_the_nodes_logs_causes_a_gap_that_a_new_base_ends(cluster, backup):
     write_new(backup)
+    cluster.sleep(0.01)  # A buffer cannot be drained during a sync.
     for node in "abc":
         buffer = cluster._machine(node).process.store.buffer
         buffer.log.retention.bytes_max = 0

@@ -10,9 +10,10 @@ from kvorum.backup.continuous.follower import Poll
 from kvorum.backup.continuous.log_file import Base, BaseId, Verdict
 from kvorum.backup.continuous.periods import GapCause
 from kvorum.backup.survey import assignments_of
-from kvorum.features.rebalancing.transitions import RECOVERY_EPOCH_JUMP
+from kvorum.features.rebalancing.transitions import RECOVERY_EPOCH_JUMP, next_member_id
 from kvorum.model.cluster.regions import entries_of, holders, primary_region_of, region_name
 from kvorum.model.cluster.topology import PartitionEntry, Topology
+from kvorum.model.cluster.topology_history import last_state
 
 MAJORITY: Final = 0  # Stands for the write quorum of atomic tables.
 
@@ -20,10 +21,6 @@ MAJORITY: Final = 0  # Stands for the write quorum of atomic tables.
 def _losses(topology: Topology) -> int:
     """Return a number that grows whenever the cluster has given up acknowledged writes."""
     return len(topology.removals) + topology.epoch // RECOVERY_EPOCH_JUMP
-
-
-def _next_member(topology: Topology) -> int:
-    return topology.next_member or max(member.id for member in topology.members) + 1
 
 
 def begin_base(start: Poll, first_file: int) -> Base:
@@ -35,7 +32,7 @@ def begin_base(start: Poll, first_file: int) -> Base:
         topology.epoch,
         _losses(topology),
         primary_region_of(topology.members, topology.voters),
-        _next_member(topology),
+        next_member_id(topology),
         sorted(start.answers),
     )
     observe(base, start)
@@ -50,6 +47,12 @@ def observe(base: Base, poll: Poll, previous: Poll | None = None) -> None:
         for region in topology.regions:
             fewest = min(len(entry.owners) for entry in entries_of(topology, region))
             base.fewest_owners[region] = min(fewest, base.fewest_owners.get(region, fewest))
+        current = {member.id for member in topology.members}
+        for member in sorted(base.members.keys() - current - base.left_by.keys()):
+            name, region = base.members[member]
+            if region in topology.regions and last_state(topology, name) == "leaving":
+                base.left_by[member] = topology.epoch
+    base.started_after.update(each for each in poll.started_after if each[0] >= base.next_member)
     quorums = list(poll.lowest_w.items())
     if previous is None:
         quorums += [(bytes.fromhex(table["id"]), table["w"]) for table in poll.catalog.tables]
@@ -59,7 +62,15 @@ def observe(base: Base, poll: Poll, previous: Poll | None = None) -> None:
 
 def can_improve(base: Base, poll: Poll) -> bool:
     """Return whether a new base would tolerate more failures than this one."""
-    return base.epoch != poll.topology.epoch or any(
+    if base.losses != _losses(poll.topology):
+        return True
+    if poll.starting:
+        return False
+    if base.epoch != poll.topology.epoch:
+        # While partitions move, a new base would soon be outdated, and helps only after a failure.
+        is_moving = any(entry.others or entry.keepers for entry in poll.topology.partitions)
+        return not is_moving or bool(base.unread or _missing_members(base, poll))
+    return any(
         member in base.unread or not rules.is_present(member, base, poll) for member in poll.answers
     )
 
@@ -137,6 +148,8 @@ class Coverage:
                     unapplied = {each for each in undrained if number in undrained[each]}
                     absent = replicas.voters & (lacking | unapplied)
                     size = replicas.owners // 2 + 1
+                    if len(absent) >= size and _owners_suffice(poll, number, lacking | unapplied):
+                        absent &= lacking
                 else:
                     absent, size = replicas.holders & lacking, min(quorum, replicas.owners)
                 if not rules.has_quorum(len(absent), size):
@@ -187,21 +200,45 @@ class Coverage:
                 yield _Replicas(number, base.fewest_owners.get(region, 1), members, voters)
 
 
+def _owners_suffice(poll: Poll, partition: int, unusable: set[int]) -> bool:
+    """Return whether enough owners have applied their Raft logs to do without the other nodes.
+
+    Every committed entry is on a majority of the owners, and during a cutover also on a majority of
+    the last owners. Future and former owners often cannot apply their logs.
+    """
+    earlier, topology = poll.earlier_topology, poll.topology
+    primary = primary_region_of(topology.members, topology.voters)
+    if earlier is None or primary != primary_region_of(earlier.members, earlier.voters):
+        return False
+    entry = entries_of(topology, primary)[partition]
+    earlier_owners = entries_of(earlier, primary)[partition].owners
+    # A node that became an owner during the poll may have responded before it had the entries.
+    applied = {
+        member
+        for member, answer in poll.answers.items()
+        if member not in unusable
+        and (member in earlier_owners or answer.first_epoch >= entry.epoch)
+    }
+    return any(
+        rules.has_quorum(len({*owners} - applied), len(owners) // 2 + 1)
+        for owners in (entry.owners, entry.last_owners or entry.owners)
+    )
+
+
 def _unseen_members(base: Base, topology: Topology) -> set[int]:
     """Return the members that have both joined and left between two polls."""
-    return set(range(base.next_member, _next_member(topology))) - base.members.keys()
+    return set(range(base.next_member, next_member_id(topology))) - base.members.keys()
 
 
 def _missing_members(base: Base, poll: Poll) -> dict[int, GapCause]:
     missing = dict.fromkeys(_unseen_members(base, poll.topology), GapCause.MEMBERSHIP)
     for member in base.members:
-        if rules.is_present(member, base, poll):
+        if rules.is_present(member, base, poll) or rules.has_no_writes(member, base, poll):
             continue
-        is_polled = member in poll.answers or member in poll.absent
-        if member >= base.next_member or not is_polled:
-            missing[member] = GapCause.MEMBERSHIP
-        elif member in poll.absent:
+        if member in poll.absent:
             missing[member] = poll.absent[member]
+        elif member >= base.next_member or member not in poll.answers:
+            missing[member] = GapCause.MEMBERSHIP
         elif member in base.responded:
             missing[member] = GapCause.LOG_BROKEN
         else:

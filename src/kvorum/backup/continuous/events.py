@@ -1,6 +1,7 @@
 """The events that the backup service reports to its operator."""
 
 from kvorum.backup.continuous.log_file import Verdict
+from kvorum.backup.continuous.losses import DataLoss
 from kvorum.backup.continuous.periods import GapCause
 from kvorum.backup.location import BackupPath
 from kvorum.backup.manifest import Manifest
@@ -18,6 +19,9 @@ class ServiceEvents:
 
     def on_coverage(self, verdict: Verdict) -> None:
         """The newest saved point is the first of a gap, or the first after one."""
+
+    def on_data_loss(self, loss: DataLoss) -> None:
+        """The cluster has lost data. This is repeated now and then until the loss is accepted."""
 
     def on_pruned(self, backups: int) -> None:
         """Expired backups were removed."""

@@ -11,15 +11,17 @@ from typing import Any, Final, NamedTuple, Protocol
 from msgspec.structs import replace
 
 from kvorum.backup.continuous.batch_builder import BatchBuilder
-from kvorum.backup.continuous.log_file import Batch, Checkpoint, Cursor, SavedCatalog
+from kvorum.backup.continuous.log_file import SINCE_ORIGIN, Batch, Checkpoint, Cursor, SavedCatalog
 from kvorum.backup.continuous.logged_catalog import LoggedCatalog
-from kvorum.backup.continuous.node_requests import cause_of, request_to
+from kvorum.backup.continuous.newcomers import Newcomers
+from kvorum.backup.continuous.node_requests import cause_of, reconnect_now, request_to
 from kvorum.backup.continuous.periods import GapCause, microseconds_of
 from kvorum.backup.repository import Clock
 from kvorum.client.ops.control_requests import ControlRequest, make_topology_request
 from kvorum.client.sync_client import Client
 from kvorum.model.cluster.topology import Topology
 from kvorum.storage.wal_replay import WalCorrupt
+from kvorum.wire.messages import DiskMark
 from kvorum.wire.messages.backup import HashesAnswer, HashesQuery, NodeCatalog
 from kvorum.wire.messages.backup_log import (
     FramesAnswer,
@@ -50,6 +52,11 @@ class Poll(NamedTuple):
     answers: dict[int, LogAnswer]  # Of the members whose logs were fetched up to this poll.
     unbroken_since: dict[int, int]  # For the same members, see ``Cursor``.
     absent: dict[int, GapCause]  # The other members that were polled.
+    earlier_topology: Topology | None = None  # One that was chosen before the poll began.
+    starting: frozenset[int] = frozenset()  # The new members that have not responded yet.
+    started_after: tuple[tuple[int, int], ...] = ()  # See ``Base``.
+    # The responses of all members, including those whose logs could not be fetched.
+    responses: tuple[tuple[int, LogAnswer], ...] = ()
 
 
 class LogSink(Protocol):
@@ -68,6 +75,9 @@ class _OpenPoll:
     began_at: int
     ended_at: int
     ended_us: int
+    earlier_topology: Topology
+    topology: Topology
+    responses: list[tuple[int, LogAnswer]] = field(default_factory=list)
     answers: dict[int, LogAnswer] = field(default_factory=dict)
     absent: dict[int, GapCause] = field(default_factory=dict)
     catalogs: dict[int, tuple[NodeCatalog, UserAnswer]] = field(default_factory=dict)
@@ -98,6 +108,8 @@ class LogFollower:
         self.next_number = 1
         self.cursors: dict[int, Cursor] = {}  # Always consistent with what the sink has received.
         self.saved: dict[int, Cursor] = {}  # The nodes may discard their logs up to these cursors.
+        self.disks: dict[int, DiskMark] = {}  # The nodes compare their disks with these marks.
+        self._newcomers = Newcomers()
         self._catalog = LoggedCatalog()
         self._batches = BatchBuilder(self._catalog)
         # The members that have reported their tables and users since their logs last broke.
@@ -113,30 +125,50 @@ class LogFollower:
         self.next_number = checkpoint.next_point
         self.cursors, self.saved = dict(checkpoint.cursors), checkpoint.cursors
 
+    def forget_catalog(self) -> None:
+        """Read the tables and users again, because the cluster may have lost some."""
+        self._catalog = LoggedCatalog()
+        self._batches = BatchBuilder(self._catalog)
+        self._with_catalog.clear()
+
     # Polling.
 
     def poll(self) -> None:
         """Ask all members for the ends of their logs. Earlier polls are fetched in the meantime."""
         client = self._client
         began_at = client.runtime.now()
-        poll = _OpenPoll(self.next_number, began_at, began_at, microseconds_of(self._now()))
-        waiting = {member.id: self._poll_requests(member.id) for member in client.topology.members}
-        requests = [request for each in waiting.values() for request in each]
-        client.runtime.submit(requests, self._call)
+        topology, wall_us = client.topology, microseconds_of(self._now())
+        poll = _OpenPoll(self.next_number, began_at, began_at, wall_us, topology, topology)
+        waiting: dict[int, list[ControlRequest[Any]]] = {}
+        reconnect_now(client, self._newcomers.starting(poll.number))
+        self._ask_remaining(poll, waiting)
         while waiting:
             self._advance([request for each in waiting.values() for request in each])
             for member, each in list(waiting.items()):
                 if all(request.done for request in each):
                     self._add_response(poll, member, waiting.pop(member))
-        self._update_topology(poll)
+            self._update_topology(poll)
+            self._ask_remaining(poll, waiting)
+        self._newcomers.on_poll(poll.number, began_at, poll.topology, poll.answers)
         self._open.append(poll)
         self.next_number += 1
 
+    def _ask_remaining(
+        self, poll: _OpenPoll, waiting: dict[int, list[ControlRequest[Any]]]
+    ) -> None:
+        """Ask the members that a poll has not asked yet, such as those that have just joined."""
+        poll.topology = self._client.topology
+        asked = waiting.keys() | poll.answers.keys() | poll.absent.keys()
+        new = [member.id for member in poll.topology.members if member.id not in asked]
+        if new:
+            waiting |= {member: self._poll_requests(member) for member in new}
+            requests = [request for member in new for request in waiting[member]]
+            self._client.runtime.submit(requests, self._call)
+
     def _poll_requests(self, member: int) -> list[ControlRequest[Any]]:
         saved = self.saved[member].position if member in self.saved else None
-        queries: list[tuple[Any, Any]] = [
-            (LogQuery(0, self.reader, self._lease_seconds, saved=saved), LogAnswer)
-        ]
+        query = LogQuery(0, self.reader, self._lease_seconds, None, saved, self.disks.get(member))
+        queries: list[tuple[Any, Any]] = [(query, LogAnswer)]
         # The catalog is read after the log has begun, so that no change falls between the two.
         if member in self.cursors and member not in self._with_catalog:
             queries.append(
@@ -157,6 +189,7 @@ class LogFollower:
             poll.absent[member] = GapCause.NO_LOG
             return
         poll.answers[member] = answer
+        poll.responses.append((member, answer))
         if reports and reports[0].catalog is not None:
             poll.catalogs[member] = reports[0].catalog, reports[1]
         # The wait for a node that never responds adds nothing to the cut, so it does not count.
@@ -215,6 +248,10 @@ class LogFollower:
             return False
         end, cursor = poll.answers[member].end, self.cursors.get(member)
         assert end is not None
+        joined_after = self._newcomers.joined_after.pop(member, None)
+        if joined_after is not None and (origin := poll.answers[member].origin) is not None:
+            cursor = self.cursors[member] = Cursor(origin, joined_after, SINCE_ORIGIN)
+            self._with_catalog.add(member)  # The log has every table and user that the node knows.
         if cursor is None:
             self.cursors[member] = Cursor(end, poll.number, poll.number)
             poll.catalogs.pop(member, None)
@@ -276,12 +313,16 @@ class LogFollower:
                 # The duration is measured on the monotonic clock, because the wall clock can jump.
                 poll.ended_us - (poll.ended_at - poll.began_at),
                 poll.ended_us,
-                self._client.topology,
+                poll.topology,
                 self._catalog.saved(),
                 self._catalog.take_lowest_w(),
                 self._catalog.lacks_settings,
                 poll.answers,
                 {member: self.cursors[member].unbroken_since for member in poll.answers},
                 poll.absent,
+                poll.earlier_topology,
+                self._newcomers.starting(self.next_number),
+                tuple(self._newcomers.started_after.items()),
+                tuple(poll.responses),
             )
         )

@@ -56,13 +56,13 @@ class LogBuilder:
         self._batches.append(msgspec.Raw(packed))
         self.size += len(packed)
 
-    def add_point(self, point: Poll, following: Poll, verdict: Verdict) -> None:
-        """Add a point, unless its poll took so long that it cannot serve any time."""
+    def add_point(self, point: Poll, following: Poll, verdict: Verdict) -> bool:
+        """Add a point. Return False if its poll took so long that it cannot serve any time."""
         until_us = point.began_us + PRECISION_US
         if following.ended_us >= point.ended_us:  # Otherwise the clock was set back.
             until_us = min(until_us, following.ended_us - 1)
         if until_us < point.ended_us:
-            return
+            return False
         last, number, file = self.spans[-1] if self.spans else None, point.number, self.number
         # A point must not depend on a file from before its base, which pruning may remove.
         has_catalog = (
@@ -80,6 +80,7 @@ class LogBuilder:
             self.spans[-1] = replace(last, end_us=until_us, last_point=number, last_file=file)
         else:
             self.spans.append(Span(verdict, point.ended_us, until_us, number, number, file, file))
+        return True
 
     def pack(self, checkpoint: Checkpoint) -> PackedFile:
         """Finish the current file, and begin the next."""

@@ -22,6 +22,7 @@ from kvorum.backup.compression import zstd
 from kvorum.backup.continuous.periods import GapCause
 from kvorum.backup.manifest import BackupTable, SavedUsers
 from kvorum.errors import SettingsInvalid
+from kvorum.wire.messages import DiskMark
 from kvorum.wire.messages.backup_log import LogPosition
 
 FOLDER: Final = "log"
@@ -41,6 +42,10 @@ class Batch(msgspec.Struct):
     point: int
     records: list[Row]
     reap_notes: list[Row]
+
+
+# The ``unbroken_since`` of a member whose log has been fetched ever since the member joined.
+SINCE_ORIGIN: Final = 0
 
 
 class Cursor(msgspec.Struct, frozen=True):
@@ -78,6 +83,10 @@ class Base(msgspec.Struct):
     # For each member, the partitions whose records or hints the base could not read from it.
     unread: dict[int, list[int]] = {}
     first_point: int = 0  # The first point that began after the base had ended.
+    # For the members that have joined since, the last point that began before they had started.
+    started_after: dict[int, int] = {}
+    # For the members that have left after handing over their data, an epoch that lacks them.
+    left_by: dict[int, int] = {}
 
 
 class Verdict(msgspec.Struct, frozen=True):
@@ -90,6 +99,13 @@ class Verdict(msgspec.Struct, frozen=True):
     regions: tuple[str, ...] = ()
     partitions: int = 0  # The number of partitions that may lack writes.
     complete_tables: tuple[bytes, ...] = ()  # The ids of the tables that the gap does not affect.
+    is_silent: bool = False  # Whether no node responded to the poll.
+    # Whether ``nodes`` have lost their disks, so that later points may lack earlier writes.
+    is_data_loss: bool = False
+
+    @property
+    def shown_cause(self) -> GapCause | None:
+        return GapCause.DATA_LOST if self.is_data_loss else self.cause
 
 
 class Span(msgspec.Struct, frozen=True):
@@ -131,6 +147,15 @@ class SavedPoint(msgspec.Struct):
     catalog: SavedCatalog | None
 
 
+class Disk(msgspec.Struct):
+    """What the service knows about the disk of a current or former member."""
+
+    name: str
+    region: str
+    mark: DiskMark | None  # None if the member was declared lost.
+    lost: list[int] = []  # The partitions whose replicas were lost, until they are refilled.
+
+
 class Checkpoint(msgspec.Struct):
     """The state of the service at the end of a file."""
 
@@ -138,6 +163,8 @@ class Checkpoint(msgspec.Struct):
     next_point: int = 1
     cursors: dict[int, Cursor] = {}
     bases: list[Base] = []
+    disks: dict[int, Disk] = {}
+    unrecorded_loss: tuple[str, ...] = ()  # The nodes of a loss of data that no span shows yet.
 
 
 class Header(msgspec.Struct):

@@ -12,6 +12,7 @@ from kvorum.backup.continuous.events import ServiceEvents
 from kvorum.backup.continuous.jobs import start_job
 from kvorum.backup.continuous.log_builder import PackedFile
 from kvorum.backup.continuous.log_file import Cursor, Span, Verdict, log_name
+from kvorum.backup.continuous.losses import DataLoss
 from kvorum.backup.continuous.node_requests import report_restorable
 from kvorum.backup.continuous.periods import Period
 from kvorum.backup.continuous.spans import latest_second, restorable_seconds
@@ -72,6 +73,9 @@ class LogSaver:
         self._saving, self._reported_spans, self.cursors = None, None, file.cursors
         self.last_file = file.number
         self._spans = _extended(self._spans, file.spans)
+        for span in file.spans:
+            if span.verdict.is_data_loss and span.first_file == file.number:
+                self._events.on_data_loss(DataLoss(span))
         if file.spans and file.spans[-1].last_file == file.number:
             verdict, last = file.spans[-1].verdict, self._announced
             if last is None or (last.cause, last.nodes) != (verdict.cause, verdict.nodes):

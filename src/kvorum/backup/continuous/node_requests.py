@@ -37,6 +37,13 @@ def cause_of(client: Client, member: int, error: BaseException) -> GapCause:
     return GapCause.UNREACHABLE
 
 
+def reconnect_now(client: Client, members: Collection[int]) -> None:
+    """Let the next request to some members connect without waiting for the client's backoff."""
+    for connection in list(client.runtime.routes.connections):
+        if connection.member in members:
+            connection.retry_at = 0
+
+
 def release_logs(
     client: Client, reader: bytes, members: Iterable[int]
 ) -> list[LogAnswer | KvorumError]:

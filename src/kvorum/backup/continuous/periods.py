@@ -42,6 +42,7 @@ class GapCause(StrEnum):
     NOT_IN_BASE = "base_incomplete"
     UNDRAINED = "raft_unapplied"
 
+    DATA_LOST = "data_lost"  # Stored as ``Verdict.is_data_loss``, which earlier releases ignore.
     NO_BASE = "no_base"
     FAILOVER = "failover"
     NOT_POLLED = "not_polled"
@@ -66,6 +67,7 @@ _DESCRIPTIONS: Final = {
     GapCause.LOG_BROKEN: "nodes crashed or discarded their logs after the base backup began",
     GapCause.NOT_IN_BASE: "nodes were unavailable or catching up during the base backup",
     GapCause.UNDRAINED: "replicas of atomic tables were electing a leader or catching up",
+    GapCause.DATA_LOST: "the cluster lost data, because most replicas of a partition were lost",
     GapCause.NO_BASE: "no base backup had finished",
     GapCause.FAILOVER: "a failover or a topology recovery required a new base backup",
     GapCause.NOT_POLLED: "the backup service was stopped or delayed, or its clock jumped ahead",

@@ -5,8 +5,9 @@ Callers write ``rules.name(...)``, so that a test can remove a rule and see the 
 
 from typing import TYPE_CHECKING
 
-from kvorum.backup.continuous.log_file import Base, Batch, Span
+from kvorum.backup.continuous.log_file import SINCE_ORIGIN, Base, Batch, Span
 from kvorum.backup.continuous.transactions import TransactionWindow
+from kvorum.features.rebalancing.transitions import next_member_id
 from kvorum.wire.messages.backup_log import LogAnswer
 
 if TYPE_CHECKING:
@@ -39,12 +40,28 @@ def is_drained(answer: LogAnswer, partition: int) -> bool:
 
 
 def is_present(member: int, base: Base, point: "Poll") -> bool:
-    """Rule 5: a node counts only if its log is unbroken from the starting point to this point."""
+    """Rule 5: a node counts only if its log is unbroken from the starting point to this point.
+
+    A node that has joined since the starting point counts if its whole log has been fetched.
+    """
+    if member >= base.next_member:
+        return point.unbroken_since.get(member) == SINCE_ORIGIN
     return (
         member in base.responded
         and member in point.unbroken_since
         and point.unbroken_since[member] < base.id.start
     )
+
+
+def has_no_writes(member: int, base: Base, point: "Poll") -> bool:
+    """Rule 5: a node is not needed before it has started, or after it has handed over its data."""
+    if member >= next_member_id(point.topology):
+        return True
+    if point.number <= base.started_after.get(member, 0):
+        return True
+    # The handover is in the other nodes' logs if these nodes knew of its end when they responded.
+    epoch = min((answer.epoch for answer in point.answers.values()), default=0)
+    return member in base.left_by and base.left_by[member] <= epoch
 
 
 def has_quorum(missing: int, write_quorum: int) -> bool:

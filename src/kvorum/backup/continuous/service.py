@@ -19,8 +19,10 @@ from kvorum.backup.continuous.log_builder import LogBuilder
 from kvorum.backup.continuous.log_file import Base, BaseId, Batch, Checkpoint
 from kvorum.backup.continuous.log_reader import LogFiles
 from kvorum.backup.continuous.log_saver import LogSaver
+from kvorum.backup.continuous.losses import open_losses
 from kvorum.backup.continuous.node_requests import are_too_many, members_without_log
 from kvorum.backup.continuous.periods import MICROSECOND, GapCause
+from kvorum.backup.continuous.point_judge import PointJudge
 from kvorum.backup.continuous.timeline import Timeline
 from kvorum.backup.continuous.verification import unusable_bases
 from kvorum.backup.create import NewBackup, clock_lead, copy_cluster, notify_nodes
@@ -90,7 +92,7 @@ class ContinuousBackup:
             self._open_repository().close()  # This checks that the location is for this cluster.
             timeline = Timeline(location)
             self._log = LogBuilder(timeline.last_file)
-            checkpoint = self._resume()
+            checkpoint = self._resume(timeline)
             self._coverage = Coverage(checkpoint.bases)
             bases = [base.id for base in checkpoint.bases]
             self._drop_bases(unusable_bases(location, timeline, bases, self._log.number - 1))
@@ -101,6 +103,7 @@ class ContinuousBackup:
             client, self, now, checkpoint.reader, LEASE_SECONDS, POLL_TIMEOUT_US
         )
         self._follower.resume(checkpoint)
+        self._judge = PointJudge(self._coverage, self._log, checkpoint)
         self._saver = LogSaver(
             client, timeline, self._claim, self._events, self._prune, use_threads
         )
@@ -108,7 +111,6 @@ class ContinuousBackup:
         self._latest: Poll | None = None
         # The first log files that can have batches of the latest poll, and of the next poll.
         self._latest_file = self._next_file = self._log.number
-        self._is_in_gap = True
         self._new_base: tuple[Base, Poll] | None = None  # With its starting point.
         # At most one of these jobs runs at a time, because both need the location's lock.
         self._base_job: Future[NewBackup | None] | None = None
@@ -141,7 +143,7 @@ class ContinuousBackup:
     def _open_repository(self) -> BackupRepository:
         return BackupRepository(self._location, self._client.topology.cluster_id.hex(), self._now)
 
-    def _resume(self) -> Checkpoint:
+    def _resume(self, timeline: Timeline) -> Checkpoint:
         """Continue the chain of log files, or begin a new chain if the last file is damaged."""
         if self._log.number > 1:
             try:
@@ -151,7 +153,7 @@ class ContinuousBackup:
             else:
                 self._log.resume(header, checksum)
                 return header.checkpoint
-        return Checkpoint(self._client.runtime.draw_id())
+        return Checkpoint(self._client.runtime.draw_id(), disks=timeline.disks)
 
     @property
     def is_stopping(self) -> bool:
@@ -167,6 +169,7 @@ class ContinuousBackup:
         for _ in range(2):  # A point needs the following point.
             self._follower.poll()
         self._follower.fetch(self._client.runtime.now() + STOP_TIMEOUT_US)
+        self._judge.judge_waiting()
         self._save()
         self._saver.wait()
         self._saver.report([], wait=True)
@@ -188,6 +191,7 @@ class ContinuousBackup:
     def _poll(self) -> None:
         self._poll_at = self._client.runtime.now() + self._intervals.poll_us
         self._follower.saved = self._saver.cursors or self._follower.saved
+        self._follower.disks = self._judge.watch.marks
         self._follower.poll()
         self._follower.fetch(self._poll_at)
         if self._client.runtime.now() >= self._save_at and not self._saver.is_busy:
@@ -206,17 +210,27 @@ class ContinuousBackup:
             observe(base, poll, previous)
         if self._new_base is not None:
             observe(self._new_base[0], poll, previous)
-        if previous is not None:
-            verdict = self._coverage.judge(previous, poll)
-            self._log.add_point(previous, poll, verdict)
-            if self._is_in_gap and verdict.cause is None:
-                self._save_at = 0  # Make the end of the gap known at once.
-            self._is_in_gap = verdict.cause is not None
+        was_in_gap, losses = self._is_in_gap, self._judge.recorded_losses
+        self._judge.on_poll(poll)
+        is_loss = self._judge.recorded_losses > losses
+        if is_loss:
+            self._follower.forget_catalog()
+        if is_loss or (was_in_gap and not self._is_in_gap):
+            self._save_at = 0  # Make a loss of data or the end of a gap known at once.
+
+    @property
+    def _is_in_gap(self) -> bool:
+        return self._judge.is_in_gap
 
     def _save(self) -> None:
         follower = self._follower
         checkpoint = Checkpoint(
-            follower.reader, follower.next_number, follower.cursors, self._coverage.bases
+            follower.reader,
+            follower.next_number,
+            follower.cursors,
+            self._coverage.bases,
+            self._judge.watch.disks,
+            self._judge.unrecorded_loss,
         )
         self._save_at = self._client.runtime.now() + self._intervals.save_us
         self._saver.save(self._log.pack(checkpoint))
@@ -310,6 +324,8 @@ class ContinuousBackup:
         listing = None
         with self._reporting_failure():
             timeline = Timeline(self._location)
+            for loss in open_losses(timeline):
+                self._events.on_data_loss(loss)
             listing = _Listing(timeline, unusable_bases(self._location, timeline, bases, last_file))
         return listing
 

@@ -11,7 +11,7 @@ from kvorum.backup.continuous.periods import Gap, GapCause, Period, round_down, 
 def periods_and_gaps(spans: list[Span]) -> list[Period | Gap]:
     """Divide the time from the earliest span to the latest, in the order of time."""
     parts: list[Period | Gap] = []
-    for part in _parts(spans):
+    for part, _ in parts_of(spans):
         # The fields after the two times are a gap's cause and nodes.
         if parts and parts[-1][2:] == part[2:]:
             parts[-1] = parts[-1]._replace(end=part.end)
@@ -20,7 +20,8 @@ def periods_and_gaps(spans: list[Span]) -> list[Period | Gap]:
     return parts
 
 
-def _parts(spans: list[Span]) -> Iterator[Period | Gap]:
+def parts_of(spans: list[Span]) -> Iterator[tuple[Period | Gap, Span | None]]:
+    """Like ``periods_and_gaps``, but yield the parts unmerged, each with its span if it has one."""
     # The indexes of the spans that begin at a time, or have ended just before it.
     edges: dict[int, set[int]] = {}
     for index, span in enumerate(spans):
@@ -31,11 +32,11 @@ def _parts(spans: list[Span]) -> Iterator[Period | Gap]:
         active ^= edges[edge]
         start, end = time_of(edge), time_of(next_edge - 1)
         if len(active) != 1:
-            yield Gap(start, end, GapCause.CLOCK if active else GapCause.NOT_POLLED)
-        elif (verdict := spans[min(active)].verdict).cause is not None:
-            yield Gap(start, end, verdict.cause, verdict.nodes)
+            yield Gap(start, end, GapCause.CLOCK if active else GapCause.NOT_POLLED), None
+        elif (cause := (span := spans[min(active)]).verdict.shown_cause) is not None:
+            yield Gap(start, end, cause, span.verdict.nodes), span
         else:
-            yield Period(start, end)
+            yield Period(start, end), span
 
 
 def restorable_seconds(spans: list[Span]) -> list[Period]:

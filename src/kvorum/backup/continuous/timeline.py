@@ -83,6 +83,7 @@ class Timeline:
         last = self._last_header(self.last_file)
         # The names of the bases that a service may use for further points.
         self.bases_in_use = {base.id.name for base in last.checkpoint.bases} if last else set()
+        self.disks = last.checkpoint.disks if last else {}
         self._recorded = self._read_spans(last)
         self._first_missing_file: dict[BaseId, int] = {}
         self.spans = self._usable_spans()
@@ -208,15 +209,51 @@ class Timeline:
 
     # Choosing a point.
 
-    def last_point(self, allow_incomplete: bool = False) -> RestorePoint | None:
-        """Return the most recent point of all tables, whatever the clock showed at the time."""
+    def last_point(
+        self,
+        allow_incomplete: bool = False,
+        tables: Collection[str] = (),
+        before: Span | None = None,
+    ) -> RestorePoint | None:
+        """Return the most recent point of some or all tables, whatever the clock showed then."""
+        rejected: set[tuple[bytes, ...]] = {()}
         for span in reversed(self.spans):
-            base, cause = span.verdict.base, span.verdict.cause
-            if cause is None or (allow_incomplete and base and cause is not GapCause.FILE_MISSING):
+            verdict = span.verdict
+            if not verdict.base or verdict.cause is GapCause.FILE_MISSING:
+                continue
+            if before is not None and span.order >= before.order:
+                continue
+            is_accepted = verdict.cause is None or allow_incomplete
+            if is_accepted or (tables and verdict.complete_tables not in rejected):
                 if self.check_files(span):
-                    return self.last_point(allow_incomplete)
-                return self._restore_point(span, *self._find(span, span.end_us))
+                    return self.last_point(allow_incomplete, tables, before)
+                point = self._restore_point(span, *self._find(span, span.end_us), tables)
+                if is_accepted or point.manifest.is_complete:
+                    return point
+                rejected.add(verdict.complete_tables)
         return None
+
+    def catalog_at(self, span: Span, time_us: int) -> SavedCatalog:
+        """Return the tables and users at a time within a span. Raises ``BackupDamaged``."""
+        return self._catalog(self._find(span, time_us)[1])
+
+    def file_at(self, span: Span, time_us: int) -> int:
+        """Return the file that lists the point for a time within a span."""
+        return self._find(span, time_us)[0]
+
+    def first_batch_file(self, file: int) -> int:
+        """Return the first file that can have batches of the points that a file lists.
+
+        A point is listed only after the next poll, and the batches of one poll can fill many files.
+        """
+        first_point = self.files.header(file).points[0].number
+        while (previous := self._last_header(file - 1)) and previous.number == file - 1:
+            if previous.checkpoint.next_point < first_point:
+                break
+            if not self.files.header(file).previous:
+                break
+            file -= 1
+        return file
 
     def check_end(self) -> None:
         """Raise ``BackupDamaged`` if damage hides the most recent points."""
@@ -260,8 +297,8 @@ class Timeline:
             point = self._restore_point(span, *self._find(span, time_us), tables)
             if point.manifest.is_complete or allow_incomplete:
                 return point
-        assert verdict.cause is not None
-        raise self._refusal(time, verdict.cause, verdict.cause.describe(verdict.nodes))
+        assert verdict.shown_cause is not None
+        raise self._refusal(time, verdict.shown_cause, verdict.shown_cause.describe(verdict.nodes))
 
     def point_after(
         self, time: datetime, now: datetime, tables: Collection[str] = ()
@@ -314,8 +351,10 @@ class Timeline:
                 return True  # The damage matters only if the point is not in an earlier file.
             return last.order > span.order or last.end_us >= time_us
 
-        files = range(span.first_file, span.last_file)
-        file = span.first_file + bisect_left(files, True, key=has_reached)
+        file = span.last_file
+        if time_us < span.end_us:
+            files = range(span.first_file, span.last_file)
+            file = span.first_file + bisect_left(files, True, key=has_reached)
         for point in self._points_in(span, file):
             if point.ended_us <= time_us <= point.until_us:
                 return file, point

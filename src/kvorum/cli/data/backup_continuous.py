@@ -11,11 +11,13 @@ import kvorum
 from kvorum.backoff import Backoff
 from kvorum.backup.continuous.events import ServiceEvents
 from kvorum.backup.continuous.log_file import Verdict
+from kvorum.backup.continuous.losses import DataLoss
 from kvorum.backup.continuous.periods import GapCause, local_text
 from kvorum.backup.continuous.service import ContinuousBackup, Intervals
 from kvorum.backup.location import BackupPath
 from kvorum.backup.manifest import Manifest
 from kvorum.backup.repository import now_in_utc
+from kvorum.cli.data.backup_losses import loss_document, show_loss
 from kvorum.cli.data.backup_output import file_errors_as, show_backup, show_failure, show_removed
 from kvorum.cli.framework.common_options import connect_to
 from kvorum.cli.framework.output import out
@@ -44,12 +46,18 @@ class _PrintedEvents(ServiceEvents):
 
     @override
     def on_coverage(self, verdict: Verdict) -> None:
-        now, cause = now_in_utc(), verdict.cause
+        now, cause = now_in_utc(), verdict.shown_cause
         state = f"gap: {cause.describe(verdict.nodes)}" if cause else "saving restore points"
         with self._lock:
             document = {"restorable": cause is None, "cause": cause, "nodes": verdict.nodes}
             out.json(document | {"at": now.isoformat()})
             out.line(f"{local_text(now)}: {state}")
+
+    @override
+    def on_data_loss(self, loss: DataLoss) -> None:
+        with self._lock:
+            out.json({"data_loss": loss_document(loss), "at": now_in_utc().isoformat()})
+            show_loss(loss)
 
     @override
     def on_pruned(self, backups: int) -> None:

@@ -1,11 +1,11 @@
 """The commands ``kvorum backup verify`` and ``kvorum backup list``."""
 
-from collections.abc import Iterator
 from contextlib import closing
 from typing import Annotated
 
-from kvorum.backup.continuous.periods import Gap, Period, round_down, round_up
-from kvorum.backup.continuous.spans import periods_and_gaps
+from kvorum.backup.continuous.gap_listing import ListedGap, listed_periods
+from kvorum.backup.continuous.losses import open_losses
+from kvorum.backup.continuous.periods import Period
 from kvorum.backup.continuous.timeline import RestorePoint, Timeline
 from kvorum.backup.continuous.verification import LogVerification, check_log, check_log_of
 from kvorum.backup.data_file import BackupDamaged
@@ -21,6 +21,7 @@ from kvorum.backup.repository import (
 )
 from kvorum.backup.selection import select
 from kvorum.cli.data.backup_location import KeyFile, open_location
+from kvorum.cli.data.backup_losses import loss_document, show_loss
 from kvorum.cli.data.backup_output import (
     Source,
     completeness,
@@ -92,8 +93,9 @@ def list_backups(
 ) -> None:
     """List the backups in a folder, oldest first, with the time at which each one ended.
 
-    For a continuous backup, the restorable periods follow, with the gaps between them and their
-    causes. You can pass a backup's name or any time in a restorable period to kvorum restore --at.
+    For a continuous backup, the restorable periods follow, with the gaps between them, their
+    causes, and the tables that they affect. You can pass a backup's name or any time in a
+    restorable period to kvorum restore --at.
     Without a continuous backup, you can also pass the time at which a backup ended.
     """
     folder = open_location(location, key_file)
@@ -102,6 +104,7 @@ def list_backups(
     with file_errors_as(folder):
         paths = backups_in(folder)
         timeline = Timeline(folder, list_all=True)
+        periods, losses = list(listed_periods(timeline)), open_losses(timeline)
     for path in paths:
         try:
             manifest = read_manifest(path)
@@ -125,34 +128,33 @@ def list_backups(
             ended += " (incomplete)"
         sizes = size_text(manifest.bytes), size_text(manifest.copied_bytes)
         rows.append([path.name, ended, f"{manifest.records:,}", *sizes])
-    periods = list(_in_whole_seconds(timeline))
+    documents += [{"data_loss": loss_document(loss)} for loss in losses]
     out.json(documents + [_period_document(period) for period in periods])
     out.table(["!backup", "!ended", ">records", ">size", ">copied"], rows)
     if periods:
         out.line("")
-        out.table(["!state", "!from", "!to", "!cause"], [_period_row(period) for period in periods])
+        out.table(
+            ["!state", "!from", "!to", "cause", "tables"],
+            [_period_row(period) for period in periods],
+        )
+    for loss in losses:
+        show_loss(loss)
     for problem in timeline.damaged[:PROBLEMS_MAX]:
         out.note(problem)
 
 
-def _in_whole_seconds(timeline: Timeline) -> Iterator[Period | Gap]:
-    """Round periods inward and gaps outward, so that every time in a listed period is accepted."""
-    for part in periods_and_gaps(timeline.spans):
-        if isinstance(part, Gap):
-            yield part._replace(start=round_down(part.start), end=round_up(part.end))
-        elif rounded := part.in_whole_seconds():
-            yield rounded
-
-
-def _period_document(part: Period | Gap) -> dict[str, object]:
+def _period_document(part: Period | ListedGap) -> dict[str, object]:
     times: dict[str, object] = {"from": part.start.isoformat(), "to": part.end.isoformat()}
-    if isinstance(part, Gap):
-        return {"gap": times | {"cause": part.cause.value, "nodes": part.nodes}}
-    return {"period": times}
+    if isinstance(part, Period):
+        return {"period": times}
+    causes = {"cause": part.causes[0].value, "causes": [cause.value for cause in part.causes]}
+    return {"gap": times | causes | {"nodes": part.nodes, "tables": part.tables}}
 
 
-def _period_row(part: Period | Gap) -> list[str]:
+def _period_row(part: Period | ListedGap) -> list[str]:
     times = local_text(part.start), local_text(part.end)
-    if isinstance(part, Gap):
-        return ["gap", *times, part.cause.describe(part.nodes)]
-    return ["restorable", *times, ""]
+    if isinstance(part, Period):
+        return ["restorable", *times, "", ""]
+    first, *others = part.causes
+    causes = "; ".join([first.describe(tuple(part.nodes)), *[each.describe() for each in others]])
+    return ["gap", *times, causes, "all" if part.tables is None else ", ".join(part.tables)]

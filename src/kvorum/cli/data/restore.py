@@ -1,6 +1,8 @@
 """The command ``kvorum restore``."""
 
-from contextlib import closing
+import shlex
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from typing import Annotated
 
 from kvorum.backup.continuous.timeline import RestorePoint
@@ -10,6 +12,7 @@ from kvorum.backup.location import (
     BackupPath,
 )
 from kvorum.backup.manifest import table_ids_named
+from kvorum.backup.newest_state import ChoiceRequired, newest_state
 from kvorum.backup.repository import (
     PROBLEMS_MAX,
     Backup,
@@ -68,6 +71,9 @@ def restore(
     table only needs a name that is not in use. A table appears under its name only after all of its
     records have been written.
 
+    Without --at, the newest complete state is restored. If the backup has later writes, or if the
+    cluster had lost data by then, the command writes nothing and prints the choices.
+
     If a restore is interrupted, run the same command again. It starts over, and does not create
     duplicate values.
     """
@@ -76,12 +82,19 @@ def restore(
             "--as requires --table, which selects the table to restore under the new name"
         )
     source = open_location(location, key_file)
+    options = {"--table": table, "--as": new_name, "--key-file": key_file}
+    command = ["kvorum", "restore", location, *["--only-users"] * only_users]
+    command += [str(word) for option in options.items() if option[1] for word in option]
+    if nodes != DEFAULT_NODES and "@" not in nodes:  # A URL can contain an access key.
+        command += ["--nodes", nodes]
     if only_users:
         if table:
             raise SettingsInvalid("--only-users and --table cannot be combined")
-        _restore_only_users(source, at, incomplete, nodes)
+        with _offering_choices(command):
+            _restore_only_users(source, at, incomplete, nodes)
         return
     with (
+        _offering_choices(command),
         closing(_open_state(source, at, table, incomplete)) as opened,
         connect_to(nodes) as client,
         file_errors_as(source, CommandFailed),
@@ -123,6 +136,23 @@ def restore(
             f"some records could not be restored, because {len(restored.damaged):,} parts of the "
             "backup are damaged: " + "; ".join(restored.damaged[:PROBLEMS_MAX])
         )
+
+
+@contextmanager
+def _offering_choices(command: list[str]) -> Iterator[None]:
+    """If the operator has to choose a state, fail with the command for each choice."""
+    try:
+        yield
+    except ChoiceRequired as error:
+        lines = [f"nothing was restored, because {error}. Choose what to restore."]
+        for description, state in error.choices:
+            if isinstance(state, RestorePoint):
+                words = [state.ended.astimezone().isoformat(" ")]
+                words += [] if state.manifest.is_complete else ["--incomplete"]
+            else:
+                words = [state.name]
+            lines += [f"  {description}:", f"    {shlex.join([*command, '--at', *words])}"]
+        raise SettingsInvalid("\n".join(lines)) from None
 
 
 def _restore_all(restorer: Restore, client: Client, opened: BackupState) -> Restored:
@@ -183,8 +213,13 @@ def _open_state(
 ) -> BackupState:
     """Open the state to restore. ``table`` is empty for all tables, and None for no table."""
     with file_errors_as(source):
-        choice = None if at is None else at.at
-        chosen = select(source, choice, now_in_utc(), [table] if table else [], incomplete)
+        tables = [table] if table else []
+        if at is not None:
+            chosen = select(source, at.at, now_in_utc(), tables, incomplete)
+        else:
+            chosen, note = newest_state(source, tables, incomplete)
+            if note:
+                out.note(note)
         if not isinstance(chosen, RestorePoint):
             return BackupState(Backup(chosen))
         table_ids = table_ids_named(chosen.manifest.tables, table) if table else set()

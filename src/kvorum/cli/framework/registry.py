@@ -225,6 +225,10 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
             "kvorum.cli.data.backup_inspection:list_backups",
             "List the backups in a folder, oldest first, with the time at which each one ended.",
         ),
+        "backup accept-loss": Command(
+            "kvorum.cli.data.backup_losses:accept_loss",
+            "Let --keep remove the last backup from before the cluster lost data.",
+        ),
         "backup keygen": Command(
             "kvorum.cli.data.backup_location:keygen",
             "Create a key file for encrypted backups.",

@@ -113,6 +113,10 @@ class AtomicTables(Feature):
         return LogDrain(self.groups).remaining
 
     @override
+    def hasten_drain(self, overdue: list[int]) -> None:
+        self.groups.spread_commit_indexes(overdue)
+
+    @override
     def on_sweep(self) -> bool:
         return self.requests.sweep()
 

@@ -7,6 +7,9 @@ until its entries are applied.
 The log consists of whole records and is cut at positions, so wrong clocks, dropped tables, restores
 and moving partitions need no handling here. The reader decides from the topology whose logs it
 needs. If this node finds that it has lost data, the log counts as broken.
+
+A node that joins keeps its log from the very start, so that a backup need not copy its records
+before it can rely on the node.
 """
 
 from collections import deque
@@ -22,11 +25,12 @@ from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature
 from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
+from kvorum.protocol.replicas.partition_state import ReplicaRole
 from kvorum.protocol.request_handlers import RequestHandler
 from kvorum.storage.wal import WriteAheadLog
 from kvorum.storage.wal_retention import Reader
 from kvorum.wire.codec import encode
-from kvorum.wire.messages import Message
+from kvorum.wire.messages import DiskMark, Message
 from kvorum.wire.messages.backup_log import (
     LEASE_SECONDS_MAX,
     READER_ID_BYTES_MAX,
@@ -41,10 +45,14 @@ from kvorum.wire.messages.backup_log import (
 READERS_MAX: Final = 64
 REQUESTS_MAX: Final = 256
 DRAIN_CHECK_US: Final = 25_000
+HASTEN_INTERVAL_US: Final = 100_000
 # An idle leader sends its commit index once in each probe interval. A query waits this much longer.
 DRAIN_MARGIN_US: Final = 250_000
 PAGE_COST: Final = 30  # The cost of opening a segment, in units of the background budget.
 OFFSET_MAX: Final = 1 << 40
+# A node that joins keeps its log under this id, until the backups have had time to find the node.
+EXPECTED_READER: Final = "expected"
+EXPECTED_READER_LEASE_US: Final = 30_000_000
 
 
 class LogServer(Task, Feature):
@@ -56,6 +64,16 @@ class LogServer(Task, Feature):
         self._reads: deque[tuple[OpenRequest, FramesQuery]] = deque()
         self._leases_checked_at = core.env.now
         self._series_count = 0
+        self._hasten_at = 0
+        self._started_at = core.env.now
+        self._origin: LogPosition | None = None
+        log, member = core.store.buffer.log, core.ring.member(core.me)
+        is_joining = core.ring.epoch > 1 and member is not None and not member.disk
+        if log is not None and is_joining and core.store.start_count == 1:
+            self._begin_series(log)
+            reader = Reader(log.number, EXPECTED_READER_LEASE_US)
+            log.retention.readers.by_id[EXPECTED_READER] = reader
+            self._origin = self._end_of(log)
 
     @override
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
@@ -94,7 +112,12 @@ class LogServer(Task, Feature):
             self._renew_lease(log, query)
             drains = [feature.drain_writes() for feature in core.features]
             deadline = core.env.now + core.config.probe_interval_ms * 1000 + DRAIN_MARGIN_US
-            self._drain(log, self._admit(client, query.request), query, drains, deadline)
+            answer = LogAnswer(query.request, LogState.UNBROKEN, None, core.ring.epoch)
+            answer.first_epoch = core.ring.epoch
+            if EXPECTED_READER in log.retention.readers.by_id:
+                answer.origin, answer.age_us = self._origin, core.env.now - self._started_at
+            self._hasten([])
+            self._drain(log, self._admit(client, query.request), query, answer, drains, deadline)
 
     def _renew_lease(self, log: WriteAheadLog, query: LogQuery) -> None:
         readers, name = log.retention.readers.by_id, query.reader.hex()
@@ -105,7 +128,8 @@ class LogServer(Task, Feature):
                 f"{READERS_MAX} backups are already reading this node's write-ahead log; stop some "
                 "of them, or retry later"
             )
-        reader = readers.setdefault(name, Reader(log.number, 0))
+        first = readers[EXPECTED_READER].segment if EXPECTED_READER in readers else log.number
+        reader = readers.setdefault(name, Reader(first, 0))
         reader.lease_us = query.lease_seconds * 1_000_000
         if query.saved is not None and self._state(log, query.saved) is LogState.UNBROKEN:
             reader.segment = query.saved.segment
@@ -121,45 +145,65 @@ class LogServer(Task, Feature):
         log: WriteAheadLog,
         request: OpenRequest,
         query: LogQuery,
+        answer: LogAnswer,
         drains: list[Callable[[], list[int]]],
         deadline: int,
     ) -> None:
         """Wait until the accepted writes are in the log's file, and then respond."""
         core = self._core
         with request:
-            undrained = sorted({partition for drain in drains for partition in drain()})
-            if undrained and core.env.now < deadline:
-                retry = partial(self._drain, log, request, query, drains, deadline)
+            answer.undrained = sorted({partition for drain in drains for partition in drain()})
+            # A former owner no longer hears from the leader, so waiting would not help it.
+            role_in = core.partitions.role_in
+            awaited = [each for each in answer.undrained if role_in(each) >= ReplicaRole.PENDING]
+            if awaited and core.env.now < deadline:
+                self._hasten(awaited)
+                retry = partial(self._drain, log, request, query, answer, drains, deadline)
                 core.timers.at(core.env.now + DRAIN_CHECK_US, retry)
             elif log.failed or log.refused:
                 self._refuse(request)
             else:
                 core.when_durable.then(
-                    partial(self._send_end, log, request, query, undrained),
+                    partial(self._send_end, log, request, query, answer),
                     partial(self._refuse, request),
                 )
+
+    def _hasten(self, overdue: list[int]) -> None:
+        if (now := self._core.env.now) >= self._hasten_at:
+            self._hasten_at = now + HASTEN_INTERVAL_US
+            for feature in self._core.features:
+                feature.hasten_drain(overdue)
 
     def _refuse(self, request: OpenRequest) -> None:
         request.refuse(Overloaded(str(self._core.store.refusal or "")))
 
     def _send_end(
-        self, log: WriteAheadLog, request: OpenRequest, query: LogQuery, undrained: list[int]
+        self, log: WriteAheadLog, request: OpenRequest, query: LogQuery, answer: LogAnswer
     ) -> None:
         with request:
             core, store = self._core, self._core.store
-            end = LogPosition(
-                log.retention.readers.store_id,
-                log.retention.readers.series,
-                store.start_count,
-                store.nonce,
-                log.written_position,
-                log.number,
-                log.segment_bytes,
+            answer.end = self._end_of(log)
+            answer.state = self._state(log, query.after or answer.end)
+            answer.epoch = core.ring.epoch
+            answer.disk = DiskMark(
+                store.identity.data_id, store.start_count, store.nonce, store.durable_position
             )
-            state = self._state(log, query.after or end)
-            behind = [number for number, flag in enumerate(core.partitions.behind) if flag]
-            answer = LogAnswer(query.request, state, end, core.ring.epoch, undrained, behind)
+            answer.behind = [number for number, flag in enumerate(core.partitions.behind) if flag]
+            if (mark := query.disk) is not None:
+                answer.has_lost_disk = store.has_lost(mark.start_count, mark.nonce, mark.position)
             request.respond(encode(answer))
+
+    def _end_of(self, log: WriteAheadLog) -> LogPosition:
+        readers, store = log.retention.readers, self._core.store
+        return LogPosition(
+            readers.store_id,
+            readers.series,
+            store.start_count,
+            store.nonce,
+            log.written_position,
+            log.number,
+            log.segment_bytes,
+        )
 
     def _state(self, log: WriteAheadLog, position: LogPosition) -> LogState:
         """Return whether this node has its whole log from a position on."""

@@ -49,6 +49,14 @@ def removal_note(region: str) -> str:
     return f"the region {region_name(region)} {STATES['lost']}"
 
 
+def last_state(topology: Topology, name: str) -> str:
+    """Return the last ``Member.state`` that the history has for a current or former member."""
+    # Text as a code: the history has no other record of a former member.
+    states = {f"{name} {text}": state for state, text in STATES.items()}
+    changes = [change for note in topology.history for change in note.why.split("; ")]
+    return next((states[change] for change in reversed(changes) if change in states), "")
+
+
 def is_step(note: EpochNote) -> bool:
     """Return whether a history entry describes only an intermediate step of a change.
 

@@ -2,7 +2,8 @@
 
 The service writes to a real temporary folder. It is killed and restarted at the planned times. Once
 the faults are healed, it must make the cluster restorable again. All restore points are
-then read with the real restore code, and checked by ``checks/restore_points.py``.
+then read with the real restore code, and checked by ``checks/restore_points.py``. Some runs end
+with a disaster, after which ``checks/default_restore.py`` checks a restore without a time.
 """
 
 from collections.abc import Callable
@@ -16,6 +17,10 @@ from typing import Final
 from kvorum.backup.continuous.periods import microseconds_of, time_of
 from kvorum.backup.continuous.service import ContinuousBackup, Intervals
 from kvorum.backup.continuous.timeline import NotRestorable, RestorePoint, Timeline
+from kvorum.backup.location import BackupPath
+from kvorum.backup.manifest import read_manifest
+from kvorum.backup.newest_state import ChoiceRequired, newest_state
+from kvorum.backup.repository import Backup
 from kvorum.backup.state import BackupState
 from kvorum.errors import TRANSIENT_ERRORS
 from kvorum.features.backup.reader import BackupReader
@@ -23,9 +28,10 @@ from kvorum.model.dynamodb_names import public_names
 from kvorum.model.key_hashing import engine_key, table_id_of
 from kvorum.simulator.checks.backups import FinishedBackup
 from kvorum.simulator.checks.convergence import record_at
+from kvorum.simulator.checks.default_restore import is_skipped_silently, omitted_writes
 from kvorum.simulator.checks.restore_points import ITEM_TABLES, TABLES, Key, RestorePointChecker
 from kvorum.simulator.faults.membership_changes import recover
-from kvorum.simulator.plans.plan import SECOND
+from kvorum.simulator.plans.plan import SECOND, PlannedWork
 from kvorum.simulator.runtime.blocking_client import BlockingClient, ClientKilled
 from kvorum.simulator.runtime.machine import EPOCH
 from kvorum.simulator.simulation import World
@@ -35,6 +41,8 @@ from kvorum.simulator.workloads.restore import check_restore
 INTERVALS: Final = Intervals(poll_us=SECOND // 3, save_us=SECOND, base_us=7 * SECOND)
 IMPATIENT_SHARE: Final = 0.7  # Share of the services whose bases do not wait for missing nodes.
 RESTORED_SHARE: Final = 0.25  # Share of the runs that also write one point into a second cluster.
+DISASTER_SHARE: Final = 0.3
+FIRST_DISASTER_KEY: Final = 1_000  # The writes before a disaster use keys of their own.
 SETTLE_US: Final = 2 * SECOND
 RECOVERY_TIMEOUT_US: Final = 90 * SECOND
 
@@ -60,6 +68,7 @@ class ContinuousBackupWorkload:
         schedule.run_until(begin + plan.backup_service_starts[0])
         for at in (*plan.backup_service_starts[1:], plan.duration):
             self.serve(begin + min(at, plan.duration))
+            self.check_default_choice()
 
     def serve(self, killed_at: int, is_enough: Callable[[], bool] = lambda: False) -> None:
         """Run the service in any region, kill it, and check the time that it has reported."""
@@ -133,6 +142,76 @@ class ContinuousBackupWorkload:
         points = list(Timeline(self.location).points())
         if points and self._random.random() < RESTORED_SHARE:
             self._restore_into_cluster(self._random.choice(points))
+        has_destroyed_disks = any(each.destroyed_at >= 0 for each in world.all_machines.values())
+        is_intact = not has_destroyed_disks and world.lost_regions.declared_at < 0
+        if is_intact and any(span.verdict.is_data_loss for span in Timeline(self.location).spans):
+            world.fail("false loss: the service reports a loss of data, but all disks are intact")
+        if self.reported_at > idle_at and self._random.random() < DISASTER_SHARE:
+            machines = [process.machine.member for process in world.running]
+            failing = self._random.sample(machines, self._random.randrange(len(machines)))
+            self.fail_in_two_steps(failing, self._random.choice((3, 14)))
+            self.lose_all_disks()
+
+    def fail_in_two_steps(self, first: list[int], seconds: int) -> None:
+        """Kill some members, let a client write for a while, and then kill the others."""
+        world, schedule = self._world, self._world.schedule
+        client = world.add_client(True)
+        for member in first:
+            schedule.after(SECOND, world.all_machines[member].kill)
+
+        def write(key: int) -> None:
+            for table in ("default", "atomic"):
+                self.writes.start(client, PlannedWork(0, 1, "write", table, key, 0))
+
+        for second in range(seconds):
+            schedule.after(second * SECOND, write, FIRST_DISASTER_KEY + second)
+        for process in world.running:
+            schedule.after(seconds * SECOND, process.machine.kill)
+        self.serve(schedule.now + (seconds + 4) * SECOND)
+        self.writes.stop()
+        client.call_session(lambda session: session.close())
+        world.count("disasters")
+        self.check_default_choice()
+
+    def lose_all_disks(self) -> None:
+        """Start all nodes with empty disks, and let the service back up what is left."""
+        world, lost_at = self._world, self._world.schedule.now
+        last = Timeline(self.location).last_point()
+        assert last is not None
+        for machine in list(world.all_machines.values()):
+            machine.kill()
+            machine.wipe()
+        for machine in list(world.machines.values()):
+            machine.start()
+        self.serve(lost_at + 5 * SETTLE_US, lambda: self.reported_at > lost_at)
+        if (choice := self._default_choice([])) is not None:
+            for write in omitted_writes(self.checker, choice[0], self._restore(last), lost_at):
+                world.fail(f"restore crosses a loss: the default state lacks {write}")
+
+    def check_default_choice(self) -> None:
+        """Check that restores without a time do not skip the writes at the end of the log."""
+        latest = Timeline(self.location).last_point(allow_incomplete=True)
+        if latest is None:
+            return
+        saved, until = self._restore(latest), microseconds_of(latest.began) - EPOCH
+        for tables in ([], ["default"], ["atomic"]):
+            if (choice := self._default_choice(tables)) is not None:
+                restored, at, note = choice
+                wanted = {key: saved[key] for key in saved if not tables or key.table in tables}
+                for write in omitted_writes(self.checker, restored, wanted, until):
+                    if is_skipped_silently(write, at, note):
+                        self._world.fail(f"restore is stale: the state of {at} lacks {write}")
+
+    def _default_choice(self, tables: list[str]) -> tuple[dict[Key, bytes], int, str] | None:
+        """Return the records, time and note of a restore without a time, unless it is refused."""
+        try:
+            chosen, note = newest_state(self.location, tables, allow_incomplete=False)
+        except ChoiceRequired:
+            self._world.count("default restores refused")
+            return None
+        self._world.count("default restores checked")
+        time = chosen.ended if isinstance(chosen, RestorePoint) else read_manifest(chosen).ended
+        return self._restore(chosen), microseconds_of(time) - EPOCH, note
 
     def _restore_into_cluster(self, point: RestorePoint) -> None:
         open_state = partial(BackupState.at_point, self.location, point)
@@ -156,10 +235,14 @@ class ContinuousBackupWorkload:
         began, ended = (microseconds_of(time) - EPOCH for time in (point.began, point.ended))
         self.checker.check(self._restore(point), tables, began, ended)
 
-    def _restore(self, point: RestorePoint) -> dict[Key, bytes]:
-        """Return the records that a restore to a point writes."""
-        with closing(BackupState.at_point(self.location, point)) as state:
-            names = _table_names(point)
+    def _restore(self, point: RestorePoint | BackupPath) -> dict[Key, bytes]:
+        """Return the records that a restore of a point or a backup writes."""
+        if isinstance(point, RestorePoint):
+            state = BackupState.at_point(self.location, point)
+        else:
+            state = BackupState(Backup(point))
+        with closing(state):
+            names = _table_names(state)
             records = {
                 Key(names[table_id_of(row.engine_key)], row.partition_key): row.record
                 for row in state.rows(set(names))
@@ -190,7 +273,7 @@ class ContinuousBackupWorkload:
         self._folder.cleanup()
 
 
-def _table_names(point: RestorePoint) -> dict[bytes, str]:
+def _table_names(point: RestorePoint | BackupState) -> dict[bytes, str]:
     return {
         bytes.fromhex(table["id"]): public_names([table["name"]])[0]
         for table in point.manifest.tables

@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from kvorum.wire.messages import Message
+from kvorum.wire.messages import DiskMark, Message
 
 READER_ID_BYTES_MAX: Final = 32
 LEASE_SECONDS_MAX: Final = 86_400
@@ -54,6 +54,7 @@ class LogQuery(Message, tag=220):
     lease_seconds: int
     after: LogPosition | None = None  # How far the reader has fetched the log.
     saved: LogPosition | None = None  # The reader will never need the log before this position.
+    disk: DiskMark | None = None  # From an earlier response.
 
 
 class LogAnswer(Message, tag=221):
@@ -68,6 +69,13 @@ class LogAnswer(Message, tag=221):
     # for example because the partition has no leader.
     undrained: list[int] = []
     behind: list[int] = []  # The owned partitions in which the node is catching up.
+    # Compatibility with 4d77673: its nodes leave the following fields at their defaults.
+    first_epoch: int = 0  # The version of the node's topology when the query arrived.
+    # If the node has just joined: the start of its log, and the log's age when the query arrived.
+    origin: LogPosition | None = None
+    age_us: int = 0
+    disk: DiskMark | None = None
+    has_lost_disk: bool = False  # Whether the disk has less than ``LogQuery.disk``.
 
 
 class FramesQuery(Message, tag=222):

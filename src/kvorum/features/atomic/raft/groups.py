@@ -782,6 +782,21 @@ class RaftGroups:
             self._check_queue = deque(self.active_logs)
             self._check_next_batch()
 
+    def spread_commit_indexes(self, overdue: list[int]) -> None:
+        """Send the commit indexes that followers lack, and ask for those of ``overdue`` logs."""
+        for leader in list(self.leaders.values()):
+            if leader.log.partition in self.active_logs:
+                leader.send_commit_index()
+        for partition in overdue:
+            log = self._logs.get(partition)
+            if log is None or self._partitions.get(partition).state not in WRITABLE_STATES:
+                continue
+            leader_id = self.reachable_leader(log)
+            if leader_id == NO_LEADER_ID:
+                self.campaign(log)
+            elif leader_id != self.me:
+                self._request_heartbeat(log, leader_id)
+
     def _create_all_logs(self) -> None:
         """Create a Raft log for every partition, to be replicated to the future primary region."""
         for partition in self.ring.partitions_of(self.me):

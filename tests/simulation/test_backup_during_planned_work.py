@@ -1,0 +1,78 @@
+"""Joins, leaves and restarts leave no gap, while an atomic and an ordinary table are written."""
+
+from contextlib import closing
+from itertools import count
+
+import pytest
+
+from kvorum.backup.continuous.timeline import Timeline
+from kvorum.simulator.faults.membership_changes import add_member, decommission
+from kvorum.simulator.plans.plan import SECOND, PlannedWork
+from kvorum.simulator.runtime.machine import Machine
+from tests.simulation.test_continuous_backup_rules import Scene
+
+pytestmark = pytest.mark.long
+
+
+def keep_writing(scene):
+    client, numbers = scene.world.add_client(True), count()
+
+    def write():
+        number = next(numbers)
+        table = "atomic" if number % 4 else "default"
+        scene.backup.writes.start(client, PlannedWork(0, 1, "write", table, number, 0))
+        scene.world.schedule.after(70_000, write)
+
+    write()
+
+
+def poll_until_settled(scene, members):
+    for _ in range(200):
+        scene.poll()
+        topology = scene.world.ring.topology
+        owners = {owner for entry in topology.partitions for owner in entry.owners}
+        if scene.world.ring.is_stable and len(owners) == len(topology.members) == members:
+            return
+    pytest.fail("the partitions do not finish moving")
+
+
+def join(scene, patch, nodes=1):
+    for _ in range(nodes):
+        add_member(scene.world)
+    poll_until_settled(scene, 5 + nodes)
+
+
+def three_joins(scene, patch):
+    join(scene, patch, 3)
+
+
+def three_joins_that_start_slowly(scene, patch):
+    start, after = Machine.start, scene.world.schedule.after
+    patch.setattr(Machine, "start", lambda machine: after(3 * SECOND, start, machine))
+    join(scene, patch, 3)
+
+
+def two_leaves(scene, patch):
+    for member in (1, 4):
+        decommission(scene.world, scene.world.machines[member])
+    poll_until_settled(scene, 3)
+
+
+def rolling_restart(scene, patch):
+    for machine in scene.world.machines.values():
+        machine.stop()
+        scene.poll(2)
+        machine.start()
+        scene.poll(3)
+
+
+@pytest.mark.parametrize(
+    "work", [join, three_joins, three_joins_that_start_slowly, two_leaves, rolling_restart]
+)
+def test_planned_work_leaves_no_gap(work, monkeypatch):
+    with closing(Scene()) as scene:
+        scene.begin(partitions=16)
+        keep_writing(scene)
+        work(scene, monkeypatch)
+        assert not scene.failed_checkers(), scene.world.failures
+        assert Timeline(scene.backup.location).gaps() == []
