@@ -56,6 +56,7 @@ CHANGE: Final = 64
 # Get flag for atomic tables: scan the table's records between two engine keys of one partition
 # (``features/atomic/leader_scan.py``). The two keys are sent in the partition key and sort key
 # fields, and ``r`` is 1 for a reverse scan. With ``WHOLE_RECORD``, the scan returns whole records.
+# ``sloppy`` is the number of records that the sender wants, which is only a hint.
 LEADER_SCAN: Final = 4
 # In a put, the next two flags are in a separate field, at ``RETRY_FLAGS_OFFSET``.
 RESENT: Final = 1  # Retry flag: the client might have sent this put before.

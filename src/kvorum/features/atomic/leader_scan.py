@@ -29,6 +29,7 @@ from kvorum.model.keyspace import SPACE_LOG
 from kvorum.model.records.record import HEAD_BYTES, NO_PUT_ID, Value, lww_record, pack_value
 from kvorum.model.records.stored_record import record_of
 from kvorum.protocol.core import Core
+from kvorum.protocol.replicas.scanner import ROWS_MAX
 from kvorum.protocol.replicas.version_writer import NotWritten
 from kvorum.storage.store import Store
 from kvorum.wire.client_frames import GET_HEAD_BYTES, WHOLE_RECORD, unpack_get
@@ -54,17 +55,15 @@ def scan_routing_key(ring: Ring, start: bytes, end: bytes) -> bytes:
 def scan_on_leader(core: Core, leader: RaftLeader, payload: bytes) -> bytes:
     """Serve a scan request. Return a record whose value is the encoded ``LeaderScanResult``."""
     log, unapplied = leader.log, leader.unapplied_records
-    _, flags, key_length, _, reverse, _, _, table_id = unpack_get(payload, 0)
+    _, flags, key_length, _, reverse, wanted, _, table_id = unpack_get(payload, 0)
     start = payload[GET_HEAD_BYTES : GET_HEAD_BYTES + key_length]
     end = payload[GET_HEAD_BYTES + key_length :]
     if start[:1] == SPACE_LOG:
         return scan_log(core.store, log, table_id, start, end, log.last_index)
     end = min(end, core.ring.partition_range(log.partition)[1])
-    # The scan covers the sort keys of one partition key.
-    if reverse or start[:TABLE_ID_OFFSET] == end[:TABLE_ID_OFFSET]:
-        chunk = core.replica.chunks.read(start, end, reverse != 0, False)
-    else:
-        chunk = core.replica.chunks.read_table(table_id, start, end)
+    # Read a few more records than wanted, because each unapplied entry may delete one.
+    most = max(1, min(wanted + len(unapplied), ROWS_MAX))
+    chunk = core.replica.chunks.read_live(table_id, start, end, reverse != 0, core.env.wall, most)
     if chunk.damaged:
         raise NotWritten(
             OVERLOADED,
@@ -90,7 +89,14 @@ def scan_on_leader(core: Core, leader: RaftLeader, payload: bytes) -> bytes:
 def scan_log(
     store: Store, log: RaftLog, table_id: bytes, start: bytes, end: bytes, last_index: int
 ) -> bytes:
-    """Scan a log up to ``last_index``. Return a record whose value is a ``LeaderScanResult``.
+    """Return a record whose value is the encoded result of ``read_log``."""
+    return _as_record(read_log(store, log, table_id, start, end, last_index))
+
+
+def read_log(
+    store: Store, log: RaftLog, table_id: bytes, start: bytes, end: bytes, last_index: int
+) -> LeaderScanResult:
+    """Read a table's next entries from a log, up to ``last_index``.
 
     The result starts later than requested if changes of the table may be missing, because entries
     were discarded or are damaged. If the log ends before ``start``, the result starts at its end.
@@ -113,7 +119,7 @@ def scan_log(
         else:
             rows = [(log_key(partition, number), content) for number, content in spared.entries]
         if index < log.first_stored_index:
-            return _as_record(LeaderScanResult(first, log_key(partition, index), rows, 0, gap_time))
+            return LeaderScanResult(first, log_key(partition, index), rows, 0, gap_time)
     low, high = log_key(partition, index), log_key(partition, end_index)
     scanned = store.scan(low, high, LOG_SCAN_ENTRIES, False, LOG_SCAN_BYTES)
     found = scanned[0][0] if scanned else high
@@ -129,7 +135,7 @@ def scan_log(
         records = records_of(entry)
         if records and records[0][0][TABLE_ID_OFFSET:SECOND_HASH_OFFSET] == table_id:
             rows.append((key, entry))
-    return _as_record(LeaderScanResult(first, log_key(log.partition, index), rows, time, gap_time))
+    return LeaderScanResult(first, log_key(log.partition, index), rows, time, gap_time)
 
 
 def _as_record(result: LeaderScanResult) -> bytes:

@@ -10,6 +10,9 @@ different times.
 An owner that has the same records responds with only a few bytes, so a range read causes little
 more network traffic than the values that the client receives.
 
+Long runs of tombstones are skipped by a *probe*, which is a chunk without records. It ends at the
+first record that is live on any replica of the quorum, so no merged record before it is live.
+
 The chunks of an atomic table are read from the Raft leader instead, as its gets are
 (``features/atomic/leader_scan.py``).
 
@@ -82,7 +85,7 @@ class RangePage:
 
     __slots__ = (
         "end", "examined", "flags", "generation", "has_connected", "has_older_leader", "may_retry",
-        "prefix", "query", "ranges", "received_at", "request", "rows", "size", "start",
+        "prefix", "probe_at", "query", "ranges", "received_at", "request", "rows", "size", "start",
     )  # fmt: skip
 
     def __init__(
@@ -114,6 +117,21 @@ class RangePage:
         # Compatibility with 4a426a3: its leaders cannot return whole records, so the page of an
         # atomic table is read from ``r`` owners.
         self.has_older_leader = False
+        # If the next chunk is a probe, the wall time at which it looks for live records, or else 0.
+        self.probe_at = 0
+
+    def plan_probe(self, core: Core, is_among_tombstones: bool) -> None:
+        """Decide whether the next chunk is a probe."""
+        query, wall = self.query, core.clocks.wall
+        table = core.registry.live(query.table_id)
+        # Only its merged record shows whether a counter is cleared.
+        if self.probe_at or table is None or table.resolution is Resolution.COUNTER:
+            self.probe_at = 0
+            return
+        dead_ranges = core.replica.chunks.dead_ranges
+        start, end = dead_ranges.skip(query.table_id, self.start, self.end, query.reverse, wall)
+        if is_among_tombstones or start != self.start or end != self.end:
+            self.probe_at = wall
 
     def retry(self) -> None:
         """Read the current chunk again."""
@@ -132,6 +150,7 @@ class RangePage:
         keys.sort(reverse=reverse)
         self.start, self.end = (self.start, read.low) if reverse else (read.high, self.end)
         self.examined += len(keys)
+        row_count = len(self.rows)
         self.flags |= flags
         for key in keys:
             record = read.merged_record(key)
@@ -143,6 +162,7 @@ class RangePage:
             self.add_row(key, payload)
             if self.is_full:
                 break
+        self.plan_probe(read.core, len(self.rows) == row_count)
         self.ranges.advance(self)
 
     def add_row(self, key: bytes, payload: bytes) -> None:
@@ -186,7 +206,8 @@ class LeaderChunkRead:
     def start(self) -> None:
         page, flags = self._page, LEADER_SCAN | WHOLE_RECORD
         reverse = int(page.query.reverse)
-        frame = get_frame(0, flags, self._table.id, page.start, page.end, reverse, DEFAULT)
+        most = min(page.query.limit - len(page.rows), ROWS_MAX)
+        frame = get_frame(0, flags, self._table.id, page.start, page.end, reverse, most)
         local_get(self._core, frame, self._on_result)
 
     def _on_result(self, result: GetResult | Refused) -> None:
@@ -271,6 +292,7 @@ class RangeChunkCoordinator(RestartableRead):
         "_encoded_query",
         "_first",
         "_last",
+        "_probe_at",
         "_repaired",
         "_unrepaired_responses",
         "base",
@@ -302,6 +324,7 @@ class RangeChunkCoordinator(RestartableRead):
         self.set_quorum(query.r, query.sloppy)
         self.generation = generation
         self.page = page
+        self._probe_at = page.probe_at
         self.low = self._first = chunk.start
         self.high = self._last = chunk.end
         self.base = {key: record_of(copy) for key, copy in chunk.stored_records.items()}
@@ -312,7 +335,7 @@ class RangeChunkCoordinator(RestartableRead):
         # has the same records as this node.
         self._unrepaired_responses: list[tuple[int, RangeChunkResponse | None]] = []
         self._encoded_query = encode_chunk_message(
-            RangeChunkQuery(chunk.end, query.reverse, chunk.hashes())
+            RangeChunkQuery(chunk.end, query.reverse, chunk.hashes(), page.probe_at)
         )
 
     @override
@@ -385,7 +408,9 @@ class RangeChunkCoordinator(RestartableRead):
         """Merge a peer's records. Raises ``RangeChunkInvalid`` if they are outside this chunk."""
         reverse = self.page.query.reverse
         overlaps = answer.start < self._last if reverse else answer.end > self._first
-        if not overlaps or (answer.end < self._last if reverse else answer.start > self._first):
+        if not (overlaps or self._probe_at) or (
+            answer.end < self._last if reverse else answer.start > self._first
+        ):
             raise RangeChunkInvalid(
                 "a replica's response to a range read does not cover the start of the requested "
                 "range; check that all nodes run compatible kvorum versions"
@@ -400,15 +425,21 @@ class RangeChunkCoordinator(RestartableRead):
                     "requested range; check that all nodes run compatible kvorum versions"
                 )
             rows.append((key, record))
+        low, high = answer.start, answer.end
         for key, record in rows:
+            # Compatibility with 4d77673: its nodes respond to a probe with their records.
+            if self._probe_at:
+                if is_live(record, 0, self._probe_at):
+                    low, high = (max(low, key + b"\0"), high) if reverse else (low, min(high, key))
+                continue
             current = self.merged_record(key)
             if not current or supersedes(record, current):
                 self.changed[key] = record
             elif not supersedes(current, record):
                 self.changed[key] = merge(current, record)
         if not self.answered:
-            self.low = max(self.low, answer.start)
-            self.high = min(self.high, answer.end)
+            self.low = max(self.low, low)
+            self.high = min(self.high, high)
 
     def _count(self, peer: int, answer: RangeChunkResponse | None) -> None:
         """Count a peer's response, and finish the read if the quorum is now reached."""
@@ -550,6 +581,7 @@ class RangeReads(Feature):
             page.received_at = self._core.env.now
             partition = self._core.ring.partition_of_engine_key(key)
             page.may_retry = partition in self._core.partitions.initializing
+            page.plan_probe(self._core, False)
             self.advance(page)
         self._core.schedule_sweep()
 
@@ -584,7 +616,7 @@ class RangeReads(Feature):
             return
         core = self._core
         if not core.store.buffer.is_cold or core.replica.chunks.prefetch(
-            page.start, page.end, page.query.reverse, Wait(page.on_prefetched)
+            page.start, page.end, page.query.reverse, Wait(page.on_prefetched), page.probe_at
         ):
             self.enqueue(page)
 
@@ -650,9 +682,7 @@ class RangeReads(Feature):
         chunk = RangeChunk(page.start, page.end, {})
         if standing is not Standing.UNUSABLE and core.partitions.current[partition] == generation:
             try:
-                chunk = core.replica.chunks.read(
-                    page.start, page.end, query.reverse, replicas.as_fallback
-                )
+                chunk = self._read_local(page, replicas.as_fallback)
             except EngineFailed:
                 # The storage engine has failed. Leave the local replica marked as unusable, so that
                 # the read relies on the other owners.
@@ -665,6 +695,16 @@ class RangeReads(Feature):
         )
         requests.open.append(read)
         read.start(local_state)
+
+    def _read_local(self, page: RangePage, hinted: bool) -> RangeChunk:
+        """Read this node's version of a page's next chunk. Raises ``EngineFailed``."""
+        chunks, reverse = self._core.replica.chunks, page.query.reverse
+        if page.probe_at:
+            chunk = chunks.probe(page.start, page.end, reverse, hinted, page.probe_at)
+            if chunk.start < chunk.end:
+                return chunk
+            page.probe_at = 0
+        return chunks.read(page.start, page.end, reverse, hinted)
 
     def _connect(self, page: RangePage, replicas: ReplicaSet) -> bool:
         """Open any missing connections to the owners. Return whether the page must wait."""

@@ -8,6 +8,9 @@ requests.
 The coordinator sends the hashes of its records. A replica whose records have the same hashes sends
 an empty response. Otherwise it returns the records that the coordinator lacks, and identifies the
 hashes for which it has no record.
+
+A *probe* skips tombstones. It asks only how far a replica has no live record, which the replica
+usually remembers (``protocol/replicas/dead_ranges.py``).
 """
 
 from typing import Final
@@ -18,14 +21,17 @@ from kvorum.model.key_hashing import (
     SPACE_HINTS,
     SPACE_RECORDS,
     TABLE_ID_OFFSET,
+    table_id_of,
 )
 from kvorum.model.merkle import entry_hash
 from kvorum.model.records.hint import stored_record_of_hint
-from kvorum.model.records.stored_record import record_of
+from kvorum.model.records.liveness import is_live, live_until
+from kvorum.model.records.stored_record import record_of, record_offset
 from kvorum.protocol.environment import Environment
-from kvorum.protocol.replicas.scanner import ROWS_MAX, Scanner
+from kvorum.protocol.replicas.dead_ranges import DeadRanges
+from kvorum.protocol.replicas.record_store import RecordStore
+from kvorum.protocol.replicas.scanner import READ_BYTES, ROWS_MAX, Scanner
 from kvorum.protocol.replicas.table_scanner import TableScanner
-from kvorum.protocol.replicas.table_stats import TableStatsIndex
 from kvorum.storage.prefetch import Wait
 from kvorum.storage.store import Store
 from kvorum.wire.messages.ranges import RangeChunkQuery, RangeChunkResponse
@@ -34,12 +40,14 @@ from kvorum.wire.messages.ranges import RangeChunkQuery, RangeChunkResponse
 # in one event loop iteration.
 CHUNKS_PER_ITERATION_MAX: Final = 4
 HASH_BYTES: Final = 8
+# A search for live records reads at most this many chunks in one event loop iteration.
+SEARCH_CHUNKS_MAX: Final = 8
 
 
 class RangeChunk:
     """The records that one node has in a part of a range."""
 
-    __slots__ = ("damaged", "end", "start", "stored_records")
+    __slots__ = ("damaged", "dead_count", "end", "start", "stored_records")
 
     def __init__(
         self, start: bytes, end: bytes, stored_records: dict[bytes, bytes], damaged: bool = False
@@ -50,6 +58,7 @@ class RangeChunk:
         # Stored records by engine key, in the order in which they were read.
         self.stored_records = stored_records
         self.damaged = damaged  # Whether the range also contains records that cannot be read.
+        self.dead_count = 0  # The number of records that ``read_live`` has read and left out.
 
     def hashes(self) -> bytes:
         """Return the concatenated hashes of the records."""
@@ -70,19 +79,23 @@ class ChunkReader:
         "_served",
         "_store",
         "_table_stats",
+        "dead_ranges",
     )
 
-    def __init__(self, env: Environment, store: Store, table_stats: TableStatsIndex) -> None:
+    def __init__(self, env: Environment, store: Store, records: RecordStore) -> None:
         self._env = env
         self._store = store
-        self._table_stats = table_stats
+        self._table_stats = records.table_stats
+        self.dead_ranges = DeadRanges(records)
         self._forward = Scanner(store)
         self._backward = Scanner(store, reverse=True)
         # The start time of the event loop iteration to which the count in ``_served`` applies.
         self._counted_at = -1
         self._served = 0
 
-    def read(self, start: bytes, end: bytes, reverse: bool, hinted: bool) -> RangeChunk:
+    def read(
+        self, start: bytes, end: bytes, reverse: bool, hinted: bool, most: int = ROWS_MAX
+    ) -> RangeChunk:
         """Read the next chunk between two engine keys, from the hints if ``hinted`` is set.
 
         Raises ``EngineFailed``.
@@ -91,7 +104,7 @@ class ChunkReader:
             start, end = _to_hint_space(start), _to_hint_space(end)
         walk = self._backward if reverse else self._forward
         walk.begin(start, end)
-        rows = walk.read(ROWS_MAX)
+        rows = walk.read(most)
         low, high = (walk.end, end) if reverse else (start, walk.at)
         damaged = self._store.buffer.holds_damaged(low, high)
         if hinted:
@@ -109,12 +122,84 @@ class ChunkReader:
         )
         return RangeChunk(start, walk.at, dict(rows), damaged)
 
-    def prefetch(self, start: bytes, end: bytes, reverse: bool, wait: Wait) -> bool:
-        """Return whether ``read`` can run now. If not, add the read in a thread to ``wait``."""
+    def read_live(
+        self, table_id: bytes, start: bytes, end: bytes, reverse: bool, wall: int, most: int
+    ) -> RangeChunk:
+        """Read about ``most`` of a table's next records that are live at the time ``wall``.
+
+        The result may be empty although more records follow. Raises ``EngineFailed``.
+        """
+        result = RangeChunk(start, end, {})
+        live, size = result.stored_records, 0
+        is_one_key = reverse or start[:TABLE_ID_OFFSET] == end[:TABLE_ID_OFFSET]
+        for number in range(SEARCH_CHUNKS_MAX):
+            start, end = self.dead_ranges.skip(table_id, start, end, reverse, wall)
+            if start >= end:
+                break
+            if is_one_key:
+                chunk = self.read(start, end, reverse, False, ROWS_MAX if number else most)
+            else:
+                chunk = self.read_table(table_id, start, end)
+            start, end = (start, chunk.start) if reverse else (chunk.end, end)
+            result.damaged = chunk.damaged
+            for key, stored in chunk.stored_records.items():
+                size += len(stored)
+                if not is_live(stored, record_offset(stored), wall):
+                    result.dead_count += 1
+                elif table_id_of(key) == table_id:
+                    live[key] = stored
+            if chunk.damaged or not result.dead_count:
+                break
+            self._remember_dead_start(table_id, chunk, reverse, wall)
+            # If the store is cold, only the first chunk has been prefetched.
+            if len(live) >= most or size > READ_BYTES or self._store.buffer.is_cold:
+                break
+        if reverse:
+            result.start = end
+        else:
+            result.end = start
+        return result
+
+    def _remember_dead_start(
+        self, table_id: bytes, chunk: RangeChunk, reverse: bool, wall: int
+    ) -> None:
+        """Remember the dead records with which a chunk begins."""
+        last, count, since = b"", 0, 0
+        for key, stored in chunk.stored_records.items():
+            until = live_until(stored, record_offset(stored))
+            if until > wall:
+                break
+            last, count, since = key, count + 1, max(since, until)
+        if count:
+            low, high = (last, chunk.end) if reverse else (chunk.start, last + b"\0")
+            self.dead_ranges.add(table_id, low, high, since, count)
+
+    def probe(self, start: bytes, end: bytes, reverse: bool, hinted: bool, wall: int) -> RangeChunk:
+        """Return the bounds of the next part of a range that has no live record.
+
+        The part may be empty. Raises ``EngineFailed``.
+        """
+        if hinted:
+            chunk = self.read(start, end, reverse, True)
+        else:
+            chunk = self.read_live(table_id_of(start), start, end, reverse, wall, 1)
+        low, high = chunk.start, chunk.end
+        for key in chunk.stored_records:
+            low, high = (max(low, key + b"\0"), high) if reverse else (low, min(high, key))
+        return RangeChunk(low, high, {}, chunk.damaged)
+
+    def prefetch(self, start: bytes, end: bytes, reverse: bool, wait: Wait, wall: int = 0) -> bool:
+        """Return whether ``read`` can run now. If not, add the read in a thread to ``wait``.
+
+        With ``wall``, this prepares for ``read_live`` or ``probe`` instead.
+        """
+        if wall:
+            start, end = self.dead_ranges.skip(table_id_of(start), start, end, reverse, wall)
         return Scanner(self._store, start, end, reverse).prefetch(ROWS_MAX, wait)
 
     def prefetch_table(self, table_id: bytes, start: bytes, end: bytes, wait: Wait) -> bool:
-        """Like ``prefetch``, for ``read_table``."""
+        """Like ``prefetch``, for ``read_live`` across partition keys."""
+        start, end = self.dead_ranges.skip(table_id, start, end, False, self._env.wall)
         walk = TableScanner(self._store, self._table_stats, table_id, start, end)
         return walk.prefetch(ROWS_MAX, wait)
 
@@ -131,6 +216,9 @@ class ChunkReader:
         self, start: bytes, query: RangeChunkQuery, behind: bool, hinted: bool
     ) -> RangeChunkResponse:
         """Compare the local chunk with the hashes in a query. Raises ``EngineFailed``."""
+        if query.probe_at:
+            chunk = self.probe(start, query.end, query.reverse, hinted, query.probe_at)
+            return RangeChunkResponse(chunk.start, chunk.end, behind or chunk.damaged, [], [])
         chunk = self.read(start, query.end, query.reverse, hinted)
         hashes = query.hashes
         unknown = {

@@ -125,7 +125,7 @@ class ReplicaHandler(BatchHandler):
         self._merger = merger
         self._dropped = shared.registry.dropped_ids
         self._large_bytes = shared.config.large_bytes
-        self.chunks = ChunkReader(shared.env, shared.store, records.table_stats)
+        self.chunks = ChunkReader(shared.env, shared.store, records)
         # Why the writes in the current batch are refused, or None if they are accepted.
         self._refusal: StorageError | None = None
         self._ring = shared.ring

@@ -52,6 +52,8 @@ class RangeChunkQuery(msgspec.Struct, array_like=True, gc=False):
     end: bytes  # The exclusive end of the chunk.
     reverse: bool  # Read the chunk in descending order.
     hashes: bytes  # The hash of each of the coordinator's records, as eight little-endian bytes.
+    # If not 0, the replica only reports how far it has no record that is live at this wall time.
+    probe_at: int = 0
 
 
 class RangeChunkResponse(msgspec.Struct, array_like=True, gc=False):
@@ -79,6 +81,8 @@ class RangeChunkInvalid(ValueError):
 
 def encode_chunk_message(message: RangeChunkQuery | RangeChunkResponse) -> bytes:
     """Encode a query or a response for use in a batch."""
+    if isinstance(message, RangeChunkQuery) and not message.probe_at:
+        return _encode((message.end, message.reverse, message.hashes))  # Omits the default.
     return _encode(message)
 
 
