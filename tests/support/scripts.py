@@ -376,6 +376,20 @@ class Stage:
         queries = process.node.feature(AtomicTables).occupancy
         process.run_turn(partial(queries.find, table.id, 0, show))
 
+    def _do_batch(self, words: list[str], options: dict[str, str]) -> None:
+        """Make a node read keys of an atomic table without their leaders."""
+        process = self.world.process(self._member(words[0]))
+        table = process.node.registry.by_name(words[1])
+        assert table is not None
+        locator = process.node.requests.locator
+        gets = [(locator.engine_key(table.id, key.encode(), b""), b"") for key in words[2:]]
+
+        def show(results: dict[int, bytes | None]) -> None:
+            self._add_line(f"{words[0]}: read {list(results.values())}")
+
+        reads = process.node.feature(AtomicTables).replica_reads
+        process.run_turn(partial(reads.read, table.id, gets, show))
+
     def _do_list(self, words: list[str], options: dict[str, str]) -> None:
         table = self._operation("list", "").table
         SimulatedListing(self.client, table, None).advance()

@@ -28,7 +28,8 @@ COMPILED: Final = {
     "dynamodb/store": "writes",
     "dynamodb_server": "exchange runtime",
     "features": "read_your_writes",
-    "features/atomic": "feature leader_scan mutations relay_flags requests",
+    "features/atomic": "feature leader_scan log_survey mutations owner_quorum relay_flags"
+    " replica_reads requests",
     "features/atomic/raft": "append_entries apply entry groups leader log primary_region retention",
     "features/ranges": "range_read",
     "http": "connection exchange request_parser",

@@ -128,6 +128,12 @@ from kvorum.wire.messages.record_pages import (
     RecordPageAnswer,
     RecordPageQuery,
 )
+from kvorum.wire.messages.replica_reads import (
+    LogSurveyQuery,
+    LogSurveyResponse,
+    ReplicaReadQuery,
+    ReplicaReadResponse,
+)
 from kvorum.wire.messages.slow_peers import SlownessNotice
 from kvorum.wire.messages.union import Control
 from kvorum.wire.record_runs import unpack_run
@@ -243,7 +249,7 @@ class TraceFormatter:
             line = (
                 _anti_entropy(message)
                 or _election(message)
-                or _occupancy(message)
+                or _bulk_read(message)
                 or _reaping(message, self.key, self.host)
                 or _range(message, self._found)
                 or _record_page(message, self._found)
@@ -477,8 +483,16 @@ def _anti_entropy(message: Control) -> str:
     return f"AntiEntropy: {text}"
 
 
-def _occupancy(message: Control) -> str:
-    """Return the line for a message that finds a table's empty partitions, or an empty string."""
+def _bulk_read(message: Control) -> str:
+    """Return the line for a message about many partitions of a table, or an empty string."""
+    if isinstance(message, ReplicaReadQuery):
+        return f"ReplicaReadQuery: logs {message.partitions}, {len(message.reads)} reads"
+    if isinstance(message, ReplicaReadResponse):
+        return f"ReplicaReadResponse: logs {list(message.log_ends)}, {len(message.results)} results"
+    if isinstance(message, LogSurveyQuery):
+        return f"LogSurveyQuery: {len(message.positions)} logs"
+    if isinstance(message, LogSurveyResponse):
+        return f"LogSurveyResponse: {sum(count >= 0 for count in message.skippable)} are quiet"
     if isinstance(message, OccupancyResponse):
         occupied = ", ".join(map(str, message.occupied)) or "none"
         return f"OccupancyResponse: {occupied if message.end else 'cannot tell'}"

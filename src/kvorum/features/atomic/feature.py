@@ -16,8 +16,10 @@ from collections.abc import Callable, Mapping
 from kvorum.errors import Refused
 from kvorum.features.atomic.change_feed import check_capacity
 from kvorum.features.atomic.change_feed_relay import RelayedRequest, RemoteConsumer
+from kvorum.features.atomic.log_survey import LogSurveys
 from kvorum.features.atomic.occupancy import OccupancyQueries
 from kvorum.features.atomic.raft.log_drain import LogDrain
+from kvorum.features.atomic.replica_reads import ReplicaReads
 from kvorum.features.atomic.requests import AtomicRequests
 from kvorum.model.quorum import Resolution
 from kvorum.overrides import override
@@ -30,12 +32,28 @@ from kvorum.wire.messages import ControlRefused, Message, StatusAnswer
 from kvorum.wire.messages.changes import ChangesAnswer, ChangesQuery
 from kvorum.wire.messages.occupancy import OccupancyQuery, OccupancyResponse
 from kvorum.wire.messages.raft import RaftTerms, RaftWakeUp, RequestVote, RequestVoteResponse
+from kvorum.wire.messages.replica_reads import (
+    LogSurveyQuery,
+    LogSurveyResponse,
+    ReplicaReadQuery,
+    ReplicaReadResponse,
+)
 
 
 class AtomicTables(Feature):
     """The node feature that serves atomic tables."""
 
-    __slots__ = ("_core", "_replica", "_ring", "feeds", "groups", "occupancy", "requests")
+    __slots__ = (
+        "_core",
+        "_replica",
+        "_ring",
+        "feeds",
+        "groups",
+        "log_surveys",
+        "occupancy",
+        "replica_reads",
+        "requests",
+    )
 
     def __init__(self, core: Core) -> None:
         self._core = core
@@ -45,6 +63,8 @@ class AtomicTables(Feature):
         self.groups = self.requests.groups
         self.feeds = self.requests.feeds
         self.occupancy = OccupancyQueries(core, self.groups)
+        self.replica_reads = ReplicaReads(core, self.groups)
+        self.log_surveys = LogSurveys(core, self.groups)
         if not (self.groups.primary_region.is_here or self.groups.primary_region.is_moving_here):
             # Only the primary region keeps Raft logs. Drop any logs that are left over because the
             # node crashed just after its region stopped being the primary.
@@ -64,6 +84,10 @@ class AtomicTables(Feature):
             RaftTerms: handler,
             OccupancyQuery: self.occupancy.on_query,
             OccupancyResponse: self._core.queries.on_response,
+            ReplicaReadQuery: self.replica_reads.on_query,
+            ReplicaReadResponse: self._core.queries.on_response,
+            LogSurveyQuery: self.log_surveys.on_query,
+            LogSurveyResponse: self._core.queries.on_response,
             ChangesQuery: self._on_member_query,
             ChangesAnswer: self._core.queries.on_response,
             ControlRefused: self._core.queries.on_response,

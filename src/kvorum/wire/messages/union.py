@@ -59,6 +59,12 @@ from kvorum.wire.messages.record_pages import (
     RecordPageAnswer,
     RecordPageQuery,
 )
+from kvorum.wire.messages.replica_reads import (
+    LogSurveyQuery,
+    LogSurveyResponse,
+    ReplicaReadQuery,
+    ReplicaReadResponse,
+)
 from kvorum.wire.messages.rollbacks import RollbackMessage
 from kvorum.wire.messages.slow_peers import SlownessNotice
 from kvorum.wire.messages.stale_copies import StaleCopyMessage
@@ -119,6 +125,10 @@ Control = (
     | SlownessNotice
     | OccupancyQuery
     | OccupancyResponse
+    | LogSurveyQuery
+    | LogSurveyResponse
+    | ReplicaReadQuery
+    | ReplicaReadResponse
     | UserMessage
     | ChangesQuery
     | ChangesAnswer

@@ -6,30 +6,18 @@ from kvorum.features.atomic import occupancy
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.occupancy import LOCAL_TIMEOUT_US, Occupancy
 from kvorum.features.rebalancing.transitions import successor_of
-from kvorum.wire.client_frames import DEFAULT, TOMBSTONE
+from kvorum.wire.client_frames import TOMBSTONE
 from kvorum.wire.messages.occupancy import OccupancyQuery, OccupancyResponse
 from tests.support.fakes.announcements import learn_peer
-from tests.support.fakes.wired_nodes import Cluster
+from tests.support.fakes.atomic_table import AtomicTable
 
 
-class Seats:
-    """An atomic table in a cluster of connected nodes."""
+class Seats(AtomicTable):
+    """Adds occupancy queries."""
 
-    def __init__(self, count: int = 3, n: int = 3, regions: tuple[str, ...] = ("",)) -> None:
-        self.cluster = Cluster(count, n, regions=regions)
-        self.id = self.cluster.create("seats", resolution="atomic")
-        self.ring = self.cluster[1].ring
-        self.everything = Occupancy(list(range(self.ring.partitions)), self.ring.partitions)
-
-    def put(self, key: bytes = b"alice", member: int = 1, flags: int = 0) -> int:
-        """Write a key, wait for the acknowledgment, and return the key's partition."""
-        node = self.cluster[member]
-        node.put(key, b"" if flags else b"ann", table=self.id, sloppy=DEFAULT, flags=flags)
-        while not node.client.payloads:
-            self.cluster.advance(10_000)
-            self.cluster.sync()
-        node.client.stored()
-        return self.ring.partition_of_engine_key(node.key(key, self.id))
+    @property
+    def everything(self) -> Occupancy:
+        return Occupancy(list(range(self.ring.partitions)), self.ring.partitions)
 
     def start_query(self, member: int = 1, first: int = 0) -> list[Occupancy]:
         results: list[Occupancy] = []

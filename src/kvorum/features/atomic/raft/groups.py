@@ -277,6 +277,36 @@ class RaftGroups:
             or (log.unapplied and log.has_unapplied_changes(table_id))
         ]
 
+    def loaded(self, partition: int) -> RaftLog | None:
+        """Return a partition's log if it is in memory. Unlike ``find``, this has no effects."""
+        return self._logs.get(partition)
+
+    def may_report_to(self, member: int) -> bool:
+        """Return whether a member may count this node toward the majority of a read."""
+        return (
+            self._store.writable
+            and not self.primary_region.is_moving
+            and (member == self.me or self._has_handshake(member))
+        )
+
+    def is_reliable(self, partition: int) -> bool:
+        """Return whether this owner has all entries that it has acknowledged, and their records.
+
+        The result is False while the partition moves, and until its log has been loaded.
+        """
+        if not (
+            0 <= partition < self.ring.partitions
+            and self.primary_region.owns(partition)
+            and not self._partitions.behind[partition]
+            and self.ring.is_settled(partition)
+            and not self._awaits_witness(partition)
+        ):
+            return False
+        log = self._logs.get(partition)
+        if log is None:
+            return partition not in self._known_terms and self._partitions.get(partition).complete
+        return log.is_readable and log.is_voting
+
     def _put_id_time(self) -> int:
         """Return the current time on the clock that measures the age of retried puts.
 

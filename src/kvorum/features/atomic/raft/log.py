@@ -73,6 +73,7 @@ SCAN_ENTRIES: Final = 1024
 # The log is compacted in batches. While the log is receiving writes, each batch has at least this
 # many entries.
 COMPACTION_ENTRIES_MIN: Final = 64
+TRACKED_TABLES_MAX: Final = 128  # The number of tables whose last change a log remembers.
 
 # The layout of a log's persistent state. The fields are ``term``, ``compacted_index``,
 # ``compacted_term``, ``applied_index``, ``in_sync_epoch`` + 1, ``is_voting`` and
@@ -135,9 +136,11 @@ class RaftLog:
         "_clock",
         "_compaction_points",
         "_expired_points",
+        "_last_changes",
         "_last_index_seen",
         "_saved_applied_index",
         "_store",
+        "_untracked_index",
         "accounted_bytes",
         "accounted_table_bytes",
         "applied_index",
@@ -235,6 +238,9 @@ class RaftLog:
         # Whether the log entries could be read from the storage engine. While this is False, the
         # replica does not vote, lead or accept entries.
         self.is_readable = True
+        # The index of each table's last change, for the entries after ``_untracked_index``.
+        self._last_changes: dict[bytes, int] = {}
+        self._untracked_index = 0
         if state:
             self._load(state)
 
@@ -263,6 +269,7 @@ class RaftLog:
         self.unapplied = []
         self.size_bytes = 0
         self.last_index, self.last_term = self.compacted_index, self.compacted_term
+        self._track_changes_after(self.last_index)
         try:
             self._scan_entries()
         except EngineFailed:
@@ -375,6 +382,15 @@ class RaftLog:
             for key, _ in changes
         )
 
+    def last_change_of(self, table_id: bytes) -> int:
+        """Return an index after which this log has no change of a table, and lacks no entry."""
+        index = self._last_changes.get(table_id)
+        return min(self._untracked_index if index is None else index, self.last_index)
+
+    def _track_changes_after(self, index: int) -> None:
+        self._last_changes.clear()
+        self._untracked_index = index
+
     def term_at(self, index: int) -> int:
         """Return the term of the entry at an index, or 0 if the entry cannot be read."""
         if index == self.last_index:
@@ -398,6 +414,9 @@ class RaftLog:
         self.last_term = term_and_time(entry)[0]
         changes = changes_among(entry, records)
         if changes:
+            self._last_changes[changes[0][0][TABLE_ID_OFFSET:SECOND_HASH_OFFSET]] = index
+            if len(self._last_changes) > TRACKED_TABLES_MAX:
+                self._track_changes_after(index)
             stored = changes[0][1]
             record_index = index_of(stored, record_offset(stored))
             if record_index > index and record_index > self.max_record_index:
@@ -556,6 +575,7 @@ class RaftLog:
         )
         assert not self.unapplied, "skipping indexes must not discard entries"
         self.compacted_index = self.last_index = self.applied_index = index
+        self._track_changes_after(index)
         self.first_stored_index = index + 1
         self.compacted_term = self.last_term
         self.size_bytes = self.retained_bytes = 0
@@ -575,6 +595,7 @@ class RaftLog:
         if self.last_index:
             self._store.drop_range(self._key(0), end_of_spared(self.partition))
         self.compacted_index = self.last_index = self.applied_index = index
+        self._track_changes_after(index)
         self.compacted_term = self.last_term = term
         self.first_stored_index = index + 1
         self.size_bytes = self.retained_bytes = self.min_match_index = 0

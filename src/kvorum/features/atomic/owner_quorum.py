@@ -1,0 +1,92 @@
+"""Asks a majority of the owners of many Raft logs, with one query for each node.
+
+``replica_reads.py`` and ``log_survey.py`` rest on the same fact as an election: every committed
+entry is in the log of at least one owner in any majority. A replica therefore responds only under
+the conditions under which it would vote, and only while the partition's owners are not changing.
+"""
+
+from collections.abc import Callable
+from typing import Any
+
+from kvorum.features.atomic.occupancy import LOCAL_TIMEOUT_US, REMOTE_TIMEOUT_US
+from kvorum.features.atomic.raft.groups import RaftGroups
+from kvorum.protocol.core import Core
+from kvorum.wire.messages import Message
+
+
+class OwnerQuorum:
+    """Chooses the members to ask, and decides whether this node may respond."""
+
+    __slots__ = ("_core", "_groups")
+
+    def __init__(self, core: Core, groups: RaftGroups) -> None:
+        self._core = core
+        self._groups = groups
+
+    def members(self, kind: type[Message]) -> list[int]:
+        """Return the responsive members of the primary region that handle a kind of query.
+
+        If every member owns every partition, only this node and the fastest others that make a
+        majority are returned.
+        """
+        core, primary_region = self._core, self._groups.primary_region
+        region = [
+            member.id
+            for member in core.ring.topology.members
+            if member.region == primary_region.region
+        ]
+        by_latency: list[tuple[int, int]] = []
+        for member in region:
+            link = core.env.links.get(member)
+            if member == core.me:
+                by_latency.append((-1, member))
+            elif (
+                # Compatibility with 4d77673: its nodes do not handle these queries.
+                core.peer_features.handles(member, kind)
+                and core.env.reaches(member)
+                and (link is None or not link.silent)
+            ):
+                by_latency.append((0 if link is None else link.expected_us, member))
+        members = [member for _, member in sorted(by_latency)]
+        owns_all = len(region) == len(primary_region.owners(0))
+        return members[: len(region) // 2 + 1] if owns_all else members
+
+    def ask(
+        self,
+        queries: dict[int, Any],
+        expected: type[Message],
+        respond: Callable[[int, Any], Message],
+        on_done: Callable[[dict[int, Any]], None],
+    ) -> None:
+        """Send each member its query, and call ``on_done`` with the responses that have arrived.
+
+        ``respond`` serves this node's own query. It runs last, when the local logs have most likely
+        received the entries that the other members report.
+        """
+        core = self._core
+        epoch = core.ring.topology.epoch
+
+        def on_results(results: dict[int, Any]) -> None:
+            responses = {
+                member: result for member, result in results.items() if isinstance(result, expected)
+            }
+            if core.me in queries:
+                responses[core.me] = respond(core.me, queries[core.me])
+            on_done(responses if core.ring.topology.epoch == epoch else {})
+
+        core.queries.ask_all(
+            {member: query for member, query in queries.items() if member != core.me},
+            expected,
+            LOCAL_TIMEOUT_US if self._groups.primary_region.is_here else REMOTE_TIMEOUT_US,
+            on_results,
+        )
+
+    def may_respond(self, member: int, table_id: bytes, epoch: int) -> bool:
+        """Return whether this node may describe any of its logs to a member."""
+        core = self._core
+        return (
+            epoch == core.ring.topology.epoch
+            and core.fencing.by is None
+            and core.registry.live(table_id) is not None
+            and self._groups.may_report_to(member)
+        )

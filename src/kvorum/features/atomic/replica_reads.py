@@ -1,0 +1,223 @@
+"""Linearizable reads from many partitions, with one query for each node and without leaders.
+
+A leader confirms each read with a round of heartbeats for its partition, which is expensive for a
+batch that touches hundreds of partitions. Here, one owner of each partition reads from its store,
+and a majority of the owners, including that *reader*, report where their Raft logs end.
+
+**A result is used only if the reader's log is at least as up to date as the others.** By the
+election restriction (Raft paper, section 5.4.1), the log then has every entry that was committed
+before the read began. The reader also declines a read if an unapplied entry touches its keys. Its
+store thus has the latest committed values, and never has uncommitted ones.
+
+The caller sends all other reads to the leaders. These include reads of values that may have
+expired, because only the leader's clock decides that, and reads that would wait for a disk.
+"""
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from kvorum.features.atomic.leader_scan import read_log
+from kvorum.features.atomic.mutations import expires_by, is_alive
+from kvorum.features.atomic.owner_quorum import OwnerQuorum
+from kvorum.features.atomic.raft.entry import parse_log_key
+from kvorum.features.atomic.raft.groups import RaftGroups
+from kvorum.features.atomic.raft.log import RaftLog
+from kvorum.model.key_hashing import is_in_record_space, table_id_of
+from kvorum.model.records.record import HEAD_BYTES, Value
+from kvorum.model.records.stored_record import record_of
+from kvorum.protocol.core import Core
+from kvorum.protocol.environment import count_duration
+from kvorum.protocol.internal_errors import contain
+from kvorum.protocol.replicas.scanner import ROWS_MAX
+from kvorum.storage.engine import EngineFailed
+from kvorum.wire.messages.replica_reads import ReplicaReadQuery, ReplicaReadResponse
+from kvorum.wire.scan_result import LeaderScanResult, encode_scan_result
+
+READS_MAX: Final = 256  # In one call of ``ReplicaReads.read``.
+# A member stops reading once its results exceed this size, or once it has scanned this many rows.
+RESPONSE_BYTES: Final = 384 << 10
+SCANNED_ROWS_MAX: Final = 1024
+
+
+class ReplicaReads:
+    """Sends this node's replica reads, and serves those of other members."""
+
+    __slots__ = ("_clock_skew_us", "_core", "_groups", "_quorum", "_scanned_rows")
+
+    def __init__(self, core: Core, groups: RaftGroups) -> None:
+        self._core = core
+        self._groups = groups
+        self._quorum = OwnerQuorum(core, groups)
+        self._clock_skew_us = core.config.max_clock_skew_ms * 1000
+        self._scanned_rows = 0  # For the query that is being served.
+
+    def _partition_of(self, key: bytes) -> int:
+        if is_in_record_space(key):
+            return self._core.ring.partition_of_engine_key(key)
+        return parse_log_key(key)[0]
+
+    # The asking node.
+
+    def read(
+        self,
+        table_id: bytes,
+        reads: list[tuple[bytes, bytes]],
+        on_done: Callable[[dict[int, bytes | None]], None],
+    ) -> None:
+        """Run gets and scans, whose forms ``ReplicaReadQuery`` and its response describe.
+
+        ``on_done`` receives the results by position, possibly before this method returns. The first
+        read always has a result. Others lack one if a response was full, and can be repeated.
+        """
+        core, started_at = self._core, self._core.env.now
+        partitions = [self._partition_of(start) for start, _ in reads]
+        majorities = self._majorities(partitions)
+        queries: dict[int, Any] = {}
+        for partition, majority in majorities.items():
+            for member in majority:
+                if member not in queries:
+                    epoch = core.ring.topology.epoch
+                    queries[member] = ReplicaReadQuery(0, table_id, epoch, [], [])
+                queries[member].partitions.append(partition)
+        for position, partition in enumerate(partitions):
+            if partition in majorities:
+                queries[majorities[partition][0]].reads.append(reads[position])
+
+        def on_responses(responses: dict[int, Any]) -> None:
+            if responses and core.registry.live(table_id) is not None:
+                count_duration(core.env.counters.tables[table_id].get, core.env.now - started_at)
+            on_done(_confirmed_results(partitions, majorities, responses))
+
+        self._quorum.ask(queries, ReplicaReadResponse, self.on_query, on_responses)
+
+    def _majorities(self, partitions: list[int]) -> dict[int, list[int]]:
+        """Return the owners to ask about each partition that has enough, with the reader first."""
+        me, members = self._core.me, set(self._quorum.members(ReplicaReadQuery))
+        majorities: dict[int, list[int]] = {}
+        for partition in partitions:
+            owners = self._groups.primary_region.owners(partition)
+            usable = [owner for owner in owners if owner != me and owner in members]
+            if me in owners:
+                usable.insert(0, me)
+            needed = len(owners) // 2 + 1
+            if len(usable) >= needed:
+                majorities[partition] = usable[:needed]
+        return majorities
+
+    # The owners.
+
+    def on_query(self, member: int, query: ReplicaReadQuery) -> ReplicaReadResponse:
+        """Report the ends of the logs, and serve the reads that do not need a leader."""
+        core, groups = self._core, self._groups
+        log_ends: dict[int, tuple[int, int]] = {}
+        results: list[bytes | None] = []
+        if self._quorum.may_respond(member, query.table_id, query.epoch):
+            for partition in query.partitions:
+                if groups.is_reliable(partition):
+                    log = groups.loaded(partition)
+                    log_ends[partition] = (0, 0) if log is None else (log.last_term, log.last_index)
+        size = self._scanned_rows = 0
+        try:
+            for start, end in query.reads:
+                partition, result = self._partition_of(start), None
+                if partition in log_ends and not core.store.buffer.is_cold:
+                    result = self._serve(groups.loaded(partition), query.table_id, start, end)
+                results.append(result)
+                size += len(result or b"")
+                if size > RESPONSE_BYTES or self._scanned_rows > SCANNED_ROWS_MAX:
+                    break
+        except EngineFailed:
+            log_ends.clear()  # The leaders serve the reads, or report the failure.
+        except Exception as error:
+            contain(core, "a batch of reads", error)
+            log_ends.clear()
+        return ReplicaReadResponse(query.query_id, log_ends, results)
+
+    def _serve(
+        self, log: RaftLog | None, table_id: bytes, start: bytes, end: bytes
+    ) -> bytes | None:
+        if not is_in_record_space(start):
+            return None if log is None else self._scan_log(log, table_id, start, end)
+        if log is not None and has_unapplied_change(log, table_id, start, end or start + b"\0"):
+            return None
+        return self._scan(table_id, start, end) if end else self._get(start)
+
+    def _get(self, key: bytes) -> bytes | None:
+        stored = self._core.records.get(key)
+        if stored is None:
+            return b""
+        if not stored:
+            return None  # The record is damaged.
+        record = record_of(stored)
+        # An empty value is left to the leader, because it would look like a missing key.
+        return self._unexpired_value(record) or None if is_alive(record) else b""
+
+    def _unexpired_value(self, record: bytes) -> bytes | None:
+        if expires_by(record, self._core.env.wall + self._clock_skew_us):
+            return None
+        return Value(record[HEAD_BYTES:]).data
+
+    def _scan(self, table_id: bytes, start: bytes, end: bytes) -> bytes | None:
+        core = self._core
+        end = min(end, core.ring.partition_range(self._partition_of(start))[1])
+        # With the time 0, only tombstones are skipped, so a wrong clock cannot hide a value.
+        chunk = core.replica.chunks.read_live(table_id, start, end, False, 0, ROWS_MAX)
+        self._scanned_rows += len(chunk.stored_records) + chunk.dead_count
+        if chunk.damaged:
+            return None
+        rows: list[tuple[bytes, bytes]] = []
+        for key, stored in chunk.stored_records.items():
+            value = self._unexpired_value(record_of(stored))
+            if value is None:
+                return None
+            rows.append((key, value))
+        return encode_scan_result(LeaderScanResult(chunk.start, chunk.end, rows))
+
+    def _scan_log(self, log: RaftLog, table_id: bytes, start: bytes, end: bytes) -> bytes | None:
+        if min(parse_log_key(end)[1] - 1, log.last_index) > log.applied_index:
+            return None
+        result = read_log(self._core.store, log, table_id, start, end, log.applied_index)
+        if result.start != start:
+            return None  # The leader decides whether entries are missing.
+        self._scanned_rows += parse_log_key(result.end)[1] - parse_log_key(start)[1]
+        return encode_scan_result(result)
+
+
+def has_unapplied_change(log: RaftLog, table_id: bytes, start: bytes, end: bytes) -> bool:
+    """Return whether an unapplied entry changes one of a table's records in a range."""
+    for _, changes in log.unapplied:
+        for key, _ in changes:
+            if start <= key < end and table_id_of(key) == table_id:
+                return True
+    return False
+
+
+def is_up_to_date(partition: int, majority: list[int], responses: dict[int, Any]) -> bool:
+    """Return whether all of ``majority`` have reported a log, and none is ahead of the first."""
+    ends = []
+    for member in majority:
+        end = responses[member].log_ends.get(partition) if member in responses else None
+        if end is None:
+            return False
+        ends.append(end)
+    return bool(ends[0] == max(ends))
+
+
+def _confirmed_results(
+    partitions: list[int], majorities: dict[int, list[int]], responses: dict[int, Any]
+) -> dict[int, bytes | None]:
+    results: dict[int, bytes | None] = {}
+    read_counts: dict[int, int] = {}  # By reader.
+    for position, partition in enumerate(partitions):
+        majority = majorities.get(partition)
+        if majority is None:
+            results[position] = None
+            continue
+        reader = majority[0]
+        number = read_counts.get(reader, 0)
+        read_counts[reader] = number + 1
+        if not is_up_to_date(partition, majority, responses):
+            results[position] = None
+        elif number < len(responses[reader].results):
+            results[position] = responses[reader].results[number]
+    return results

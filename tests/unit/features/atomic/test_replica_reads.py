@@ -1,0 +1,143 @@
+"""Replica reads and log surveys never miss an acknowledged write, and ask each node only once."""
+
+import pytest
+
+from kvorum.features.atomic import replica_reads
+from kvorum.features.atomic.feature import AtomicTables
+from kvorum.features.atomic.log_survey import MUST_READ
+from kvorum.features.atomic.occupancy import LOCAL_TIMEOUT_US
+from kvorum.features.atomic.raft import log
+from kvorum.wire.client_frames import TOMBSTONE
+from kvorum.wire.messages.replica_reads import ReplicaReadQuery
+from tests.support.fakes.announcements import learn_peer
+from tests.support.fakes.atomic_table import AtomicTable
+
+NEEDS_LEADER = {0: None}
+
+
+class Seats(AtomicTable):
+    def feature(self, member):
+        return self.cluster[member].node.feature(AtomicTables)
+
+    def start_read(self, member, keys):
+        results = []
+        gets = [(self.cluster[member].key(key, self.id), b"") for key in keys]
+        self.feature(member).replica_reads.read(self.id, gets, results.append)
+        return results
+
+    def read(self, member, keys=(b"alice",)):
+        results = self.start_read(member, keys)
+        self.cluster.settle()
+        return results[0]
+
+    def end_of_log(self, partition):
+        return self.feature(1).groups.loaded(partition).last_index + 1
+
+    def skippable(self, member, partition, position, table_id=None):
+        results = []
+        surveys = self.feature(member).log_surveys
+        surveys.survey(table_id or self.id, partition, [position], results.append)
+        self.cluster.settle()
+        return results[0].skippable[0]
+
+
+def with_applied_value():
+    seats = Seats()
+    partition = seats.put()
+    seats.cluster.live(1)
+    assert seats.read(1) == {0: b"ann"}
+    return seats, partition
+
+
+@pytest.mark.parametrize(("count", "n", "queries"), [(1, 1, 0), (3, 3, 1), (5, 3, 4)])
+def test_batch_takes_at_most_one_query_for_each_node(count, n, queries):
+    seats, keys = Seats(count, n), [b"%d" % number for number in range(20)]
+    for key in keys[:10]:
+        seats.put(key)
+    seats.put(keys[9], flags=TOMBSTONE)
+    seats.cluster.live(1)
+    results = seats.start_read(1, keys)
+    assert len(seats.cluster[1].env.sent) <= queries
+    seats.cluster.settle()
+    assert results == [dict(enumerate([b"ann"] * 9 + [b""] * 11))]
+
+
+def test_follower_declines_a_key_with_an_unapplied_write():
+    seats, partition = with_applied_value()
+    seats.put(flags=TOMBSTONE)
+    leader, *followers = seats.ring.owners(partition)
+    assert seats.read(leader) == {0: b""}
+    assert [seats.read(member) for member in followers] == [NEEDS_LEADER] * 2
+
+
+def test_replica_that_missed_a_write_does_not_hide_it():
+    seats, partition = with_applied_value()
+    position = seats.end_of_log(partition)
+    *others, stale = seats.ring.owners(partition)
+    assert seats.skippable(stale, partition, position) == 0
+    seats.cluster.stop(stale)
+    seats.put(member=others[0], flags=TOMBSTONE)
+    assert seats.read(stale) == NEEDS_LEADER
+    for other in others:
+        seats.cluster.join(stale, other)
+    assert seats.read(stale) == NEEDS_LEADER
+    assert seats.skippable(stale, partition, position) == MUST_READ
+
+
+@pytest.mark.parametrize("members", [[1], [2, 3]])
+def test_replica_that_may_have_lost_entries_is_not_counted(members):
+    seats, partition = with_applied_value()
+    for member in members:
+        seats.feature(member).groups.open(partition).become_non_voting()
+    assert seats.read(1) == NEEDS_LEADER
+    assert seats.skippable(1, partition, seats.end_of_log(partition)) == MUST_READ
+
+
+def test_nodes_of_an_older_release_are_not_asked():
+    seats, _ = with_applied_value()
+    learn_peer(seats.cluster[1].node, 2, without=ReplicaReadQuery)
+    assert seats.read(1) == {0: b"ann"}
+    learn_peer(seats.cluster[1].node, 3, without=ReplicaReadQuery)
+    assert seats.start_read(1, [b"alice"]) == [NEEDS_LEADER]
+
+
+def test_read_goes_to_the_leader_if_no_other_owner_responds():
+    seats, _ = with_applied_value()
+    seats.cluster.cut(1)
+    results = seats.start_read(1, [b"alice"])
+    seats.cluster.advance(LOCAL_TIMEOUT_US + 10_000)
+    assert results == [NEEDS_LEADER]
+
+
+def test_value_that_may_have_expired_by_another_clock_is_left_to_the_leader():
+    seats = Seats(1, 1)
+    seats.put(b"soon", ttl=5_000_000)
+    seats.put(b"later", ttl=3_600_000_000)
+    assert seats.read(1, [b"soon", b"later"]) == {0: None, 1: b"ann"}
+
+
+def test_damaged_record_is_not_reported_as_missing():
+    seats = Seats(1, 1)
+    seats.put()
+    seats.cluster[1].damage(seats.cluster[1].key(table=seats.id))
+    assert seats.read(1) == NEEDS_LEADER
+
+
+def test_full_response_leaves_later_reads_without_a_result(monkeypatch):
+    seats, _ = with_applied_value()
+    monkeypatch.setattr(replica_reads, "RESPONSE_BYTES", 1)
+    assert seats.read(1, [b"alice", b"bob"]) == {0: b"ann"}
+
+
+def test_survey_skips_only_the_entries_of_other_tables(monkeypatch):
+    seats, partition = with_applied_value()
+    quiet = seats.cluster.create("quiet", resolution="atomic")
+    end = seats.end_of_log(partition)
+    assert seats.skippable(1, partition, end - 1) == MUST_READ
+    assert seats.skippable(1, partition, end - 1, quiet) == 1
+    # These positions belong to another log, so reading must report that changes are gone.
+    assert seats.skippable(1, partition, end + 1, quiet) == MUST_READ
+    assert seats.skippable(1, partition, end - 100, quiet) == MUST_READ
+    monkeypatch.setattr(log, "TRACKED_TABLES_MAX", 0)
+    seats.put()
+    assert seats.skippable(1, partition, end) == MUST_READ
