@@ -43,6 +43,7 @@ class FakeNodes:
         )
         node = SimpleNamespace(
             ring=ring,
+            limits=SimpleNamespace(applies_to=lambda table: True),  # All reads go to leaders.
             records=SimpleNamespace(
                 table_stats=SimpleNamespace(of=lambda table: (local_size, local_size))
             ),
@@ -78,7 +79,7 @@ class FakeNodes:
         yield
         return results[0]
 
-    def send_all(self, requests: list[Callable[[], bytes]]) -> Steps[list[bytes]]:
+    def try_send_all(self, requests: list[Callable[[], bytes]]) -> Steps[list[bytes]]:
         yield
         return [request() for request in requests]
 

@@ -395,9 +395,11 @@ class ApiCall(ClientChannel):
         partition_key, sort_key = key
         return lambda number: get_frame(number, 0, table, partition_key, sort_key, 0, DEFAULT)
 
-    def scan_request(self, table: bytes, start: bytes, end: bytes, reverse: bool) -> NodeRequest:
+    def scan_request(
+        self, table: bytes, start: bytes, end: bytes, reverse: bool, wanted: int = DEFAULT
+    ) -> NodeRequest:
         """Build a request that reads the next records of one partition, in a storage key range."""
-        return lambda number: get_frame(number, LEADER_SCAN, table, start, end, reverse, DEFAULT)
+        return lambda number: get_frame(number, LEADER_SCAN, table, start, end, reverse, wanted)
 
     def change_request(
         self,

@@ -15,6 +15,8 @@ from typing import TYPE_CHECKING
 from kvorum.dynamodb.leader_functions import register_functions
 from kvorum.dynamodb.runtime import ApiRuntime
 from kvorum.errors import BadRequest, UnknownTable
+from kvorum.features.atomic.feature import AtomicTables
+from kvorum.features.atomic.raft.entry import changed_table_of
 from kvorum.model.dynamodb_names import PREFIX, is_storage_name, parse_storage_name
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import TableSettings
@@ -27,6 +29,7 @@ from kvorum.wire.messages.dynamodb import DynamoQuery
 
 if TYPE_CHECKING:
     from kvorum.dynamodb.native_calls import NativeCalls
+    from kvorum.dynamodb.tables.expired_items import ExpiredItems
 
 
 class NativePort(Feature):
@@ -45,6 +48,7 @@ class NativePort(Feature):
         feature = cls(runtime)
         runtime.node.features.append(feature)
         runtime.node.request_handlers.update(feature.request_handlers())
+        runtime.node.feature(AtomicTables).groups.state_machine.on_expiry = feature._on_expiry
 
     @override
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
@@ -71,6 +75,19 @@ class NativePort(Feature):
 
         self._has_calls = True
         return NativeCalls(self._runtime)
+
+    @cached_property
+    def _expired_items(self) -> "ExpiredItems":
+        from kvorum.dynamodb.tables.expired_items import ExpiredItems
+
+        return ExpiredItems(self.calls.api)
+
+    def _on_expiry(self, entry: bytes) -> None:
+        """Have an expired item's index entries removed, even on a node without a DynamoDB port."""
+        table = self._registry.live(changed_table_of(entry))
+        name = None if table is None else parse_storage_name(table.name)
+        if name is not None and not name.is_index:
+            self._expired_items.add(entry)
 
     def _on_operation(self, client: ClientChannel, query: DynamoQuery) -> None:
         self.calls.answer(client, query)

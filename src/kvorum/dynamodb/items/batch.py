@@ -6,15 +6,15 @@ leaves the entire batch unprocessed, the batch therefore fails with an error, wh
 off.
 """
 
+from collections import deque
 from collections.abc import Iterable
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import msgspec
 
-from kvorum.dynamodb.api_call import LARGE_WORK_BYTES, ApiCall, NodeRequest, Steps
+from kvorum.dynamodb.api_call import LARGE_WORK_BYTES, ApiCall, Steps
 from kvorum.dynamodb.errors import Failure, invalid
-from kvorum.dynamodb.expressions.document_paths import Projection
 from kvorum.dynamodb.items.operations import (
     ReadProjection,
     check_kinds,
@@ -35,6 +35,7 @@ from kvorum.dynamodb.schema.request_types import (
     WriteRequest,
 )
 from kvorum.dynamodb.schema.request_validation import decode, validation_error
+from kvorum.dynamodb.store.bulk_reads import BulkRead, ReadResult, bulk_get
 from kvorum.dynamodb.store.catalog import DynamoTable
 from kvorum.dynamodb.store.commit_records import resolve_locks
 from kvorum.dynamodb.store.consumed_capacity import CapacityTotals, consumed_capacity_of, read_units
@@ -45,64 +46,42 @@ GETS_MAX: Final = 100
 WRITES_MAX: Final = 25
 RESPONSE_BYTES_MAX: Final = 16 << 20
 WRITE_CHUNK_BYTES: Final = 1 << 20  # The total size in bytes of the writes that are sent together.
-# The number of keys that are read together. It is small, so that few reads are wasted when the
-# response reaches its size limit.
-READ_CHUNK_KEYS: Final = 25
 DUPLICATES: Final = "Provided list of item keys contains duplicates"
-
-
-class _Get(NamedTuple):
-    """The read of one key in a batch."""
-
-    table: str  # The table's name or ARN, as written in the request.
-    key: Item
-    request: NodeRequest
-    projection: Projection | None
-    is_consistent: bool
 
 
 def batch_get_item(call: ApiCall) -> Steps[bytes]:
     """Handle BatchGetItem."""
     body = call.body
     request, checked = yield from call.compute(body, partial(_checked_gets, body))
-    gets: list[_Get] = []
+    reads: dict[str, BulkRead] = {}
     for name, table_request in request.request_items.items():
-        gets += yield from _gets_of(call, name, table_request, checked[name])
+        reads[name] = yield from _reads_of(call, name, table_request, checked[name])
     items_by_table: dict[str, list[msgspec.Raw]] = {name: [] for name in request.request_items}
     units: dict[str, float] = dict.fromkeys(items_by_table, 0.0)
     unprocessed_keys: dict[str, list[Item]] = {}
     failures: list[Failure] = []
     size = 0
-    for start in range(0, len(gets), READ_CHUNK_KEYS):
-        chunk = gets[start : start + READ_CHUNK_KEYS]
-        # Start with a failure for each key. If the response is already full, the keys are not read,
-        # and the failures cause them to be returned as unprocessed.
-        answers: list[Any] = [Failure("", "")] * len(chunk)
-        if size < RESPONSE_BYTES_MAX:
-            answers = yield from call.try_send_all([get.request for get in chunk])
-            values = [None if isinstance(response, Failure) else response for response in answers]
-            values = yield from resolve_locks(call, values)
-            answers = [
-                response if isinstance(response, Failure) else value
-                for response, value in zip(answers, values, strict=True)
-            ]
-        for get, answer in zip(chunk, answers, strict=True):
-            name = get.table
-            if not isinstance(answer, Failure) and size + len(answer or b"") > RESPONSE_BYTES_MAX:
-                # Mark the response as full, so that no more keys are read.
-                size = RESPONSE_BYTES_MAX
-                answer = Failure("", "")
-            if isinstance(answer, Failure):
-                unprocessed_keys.setdefault(name, []).append(get.key)
-                failures.append(answer)
+    is_counted = request.return_consumed_capacity is not None
+    for name, table_request in request.request_items.items():
+        projection, _ = checked[name]
+        buffered: deque[ReadResult] = deque()
+        for key in table_request.keys:
+            if not buffered and size < RESPONSE_BYTES_MAX:
+                buffered += yield from _next_items(call, reads[name])
+            # Once the response is full, the remaining keys are returned as unprocessed.
+            result = buffered.popleft() if buffered else Failure("", "")
+            if not isinstance(result, Failure) and size + len(result or b"") > RESPONSE_BYTES_MAX:
+                size, result = RESPONSE_BYTES_MAX, Failure("", "")
+            if isinstance(result, Failure):
+                unprocessed_keys.setdefault(name, []).append(key)
+                failures.append(result)
                 continue
-            is_counted = request.return_consumed_capacity is not None
-            item, item_size = yield from read_item(call, answer, get.projection, is_counted)
+            item, item_size = yield from read_item(call, result, projection, is_counted)
             if item is not None:
                 items_by_table[name].append(item)
-            size += len(answer or b"")
-            units[name] += read_units(item_size, get.is_consistent)
-    _check_some_done(failures, len(gets))
+            size += len(result or b"")
+            units[name] += read_units(item_size, table_request.consistent_read)
+    _check_some_done(failures, sum(len(one.keys) for one in request.request_items.values()))
     unprocessed = {}
     for name, keys in unprocessed_keys.items():
         unprocessed[name] = msgspec.structs.replace(request.request_items[name], keys=keys)
@@ -155,18 +134,24 @@ def _checked_gets(body: bytes) -> tuple[BatchGetItem, dict[str, ReadProjection]]
     return request, checked
 
 
-def _gets_of(
+def _reads_of(
     call: ApiCall, name: str, table_request: KeysAndAttributes, checked: ReadProjection
-) -> Steps[list[_Get]]:
-    """Build one read for each key that a BatchGetItem request lists for the table ``name``."""
-    projection, nested = checked
+) -> Steps[BulkRead]:
+    """Prepare to read the keys that a BatchGetItem request lists for the table ``name``."""
+    _, nested = checked
     table = yield from call.api.catalog.find(call, name, AccessLevel.READ)
     storage_keys = [table.schema.key_of(key) for key in table_request.keys]
     table.check_scalars(nested)
-    is_consistent = bool(table_request.consistent_read)
+    return bulk_get(call, table.id, storage_keys)
+
+
+def _next_items(call: ApiCall, reads: BulkRead) -> Steps[list[ReadResult]]:
+    """Return the next results, in which locked items are replaced by their committed versions."""
+    results = yield from reads.try_next()
+    values = [None if isinstance(result, Failure) else result for result in results]
     return [
-        _Get(name, key, call.get_request(table.id, storage_key), projection, is_consistent)
-        for key, storage_key in zip(table_request.keys, storage_keys, strict=True)
+        result if isinstance(result, Failure) else value
+        for result, value in zip(results, (yield from resolve_locks(call, values)), strict=True)
     ]
 
 

@@ -14,8 +14,9 @@ A reader follows each entry to its item, and skips the entry if the item does no
 therefore never misses an item, never returns an extra one, and is as up to date as the table. A
 node that crashes between the steps leaves a claim behind, which a later reader releases.
 
-No writer releases the claims of an item that expires. Such claims expire on their own some time
-after the item, and an item whose lifetime is extended beyond its claims needs new ones.
+``tables/expired_items.py`` releases the claims of an item that expires. In case that fails, they
+also expire on their own some time after the item, so an item whose lifetime is extended beyond its
+claims needs new ones.
 """
 
 from typing import Any, Final

@@ -1,12 +1,14 @@
 """Reads entries from the Raft logs of partitions."""
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 from kvorum.dynamodb.api_call import ApiCall, NodeRequest, Steps
 from kvorum.dynamodb.errors import Failure
-from kvorum.dynamodb.store.table_scan import PARTITIONS_AT_ONCE
+from kvorum.dynamodb.store.bulk_reads import scan_all
 from kvorum.features.atomic.feature import AtomicTables
+from kvorum.features.atomic.log_survey import LogSurvey
 from kvorum.features.atomic.raft.entry import log_key, parse_log_key
 from kvorum.wire.client_frames import DEFAULT, LEADER_SCAN, get_frame
 from kvorum.wire.scan_result import LeaderScanResult, decode_scan_result
@@ -16,6 +18,7 @@ LOGS_AT_ONCE: Final = 128
 # Maximum number of logs that are read in parallel while the responses are large. Each log can
 # return a megabyte.
 FEW_LOGS: Final = 16
+ENDS_AT_ONCE: Final = 32  # Asking for the end of a log can start an election.
 RESPONSE_BYTES_MAX: Final = 1 << 20
 LOG_INDEX_MAX: Final = (1 << 63) - 1  # An index that no log ever reaches.
 
@@ -33,10 +36,8 @@ class LogEntryReader:
 
     def read(self, spans: Sequence[Span]) -> Steps[list[LeaderScanResult]]:
         """Read the first entries of each of the given Raft log ranges."""
-        answers = yield from self._call.send_all(
-            [log_request(self._table, *span) for span in spans]
-        )
-        payloads = [answer for answer in answers if answer is not None]
+        ranges = [(log_key(number, first), log_key(number, end)) for number, first, end in spans]
+        payloads = yield from scan_all(self._call, self._table, ranges)
         is_small = sum(map(len, payloads)) < RESPONSE_BYTES_MAX
         self.at_once = min(2 * self.at_once, LOGS_AT_ONCE) if is_small else FEW_LOGS
         reads = [decode_scan_result(answer) for answer in payloads]
@@ -112,7 +113,7 @@ def log_ends(call: ApiCall, partitions: Sequence[int] = ()) -> Steps[list[int]]:
     partitions = partitions or range(call.node.ring.partitions)
     ends: list[int] = []
     while partitions:
-        batch, partitions = partitions[:PARTITIONS_AT_ONCE], partitions[PARTITIONS_AT_ONCE:]
+        batch, partitions = partitions[:ENDS_AT_ONCE], partitions[ENDS_AT_ONCE:]
         requests = [
             log_request(table, partition, LOG_INDEX_MAX - 1, LOG_INDEX_MAX) for partition in batch
         ]
@@ -120,3 +121,10 @@ def log_ends(call: ApiCall, partitions: Sequence[int] = ()) -> Steps[list[int]]:
             assert answer is not None
             ends.append(parse_log_key(decode_scan_result(answer).end)[1])
     return ends
+
+
+def survey_logs(call: ApiCall, table: bytes, first: int, positions: list[int]) -> Steps[LogSurvey]:
+    """Find out which of the logs from ``first`` on may have changes at or after ``positions``."""
+    surveys = call.node.feature(AtomicTables).log_surveys
+    survey: LogSurvey = yield from call.wait_for(partial(surveys.survey, table, first, positions))
+    return survey

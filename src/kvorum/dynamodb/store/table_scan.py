@@ -7,12 +7,13 @@ from functools import partial
 from typing import Final
 
 from kvorum.dynamodb.api_call import ApiCall, Steps
+from kvorum.dynamodb.store.bulk_reads import scan_all
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.occupancy import Occupancy
 from kvorum.model.key_hashing import POSITION_BYTES, SPACE_RECORDS
 from kvorum.wire.scan_result import LeaderScanResult, decode_scan_result
 
-PARTITIONS_AT_ONCE: Final = 32  # Maximum number of partitions that are read in parallel.
+PARTITIONS_AT_ONCE: Final = 128  # Maximum number of partitions that are read in parallel.
 # While responses are small, the number of partitions read in parallel grows by this factor.
 GROWTH_FACTOR: Final = 4
 # The target total size of the responses to one set of parallel reads. For comparison, a DynamoDB
@@ -120,32 +121,38 @@ def walk_ring(
         size = 0
         while parts:
             size += yield from _read(call, table, [part for part in parts if part.read is None])
-            while parts and (read := parts[0].read) is not None:
+            while parts and parts[0].read is not None:
+                read = _take_slice(parts, partitions)
                 if (yield from consume(read)):
                     return
                 rows_consumed += len(read.rows)
-                if read.rows:
-                    parts[0].may_be_empty = False
-                has_more = read.end < parts[0].end
-                if has_more:
-                    parts[0].start, parts[0].read = read.end, None
-                else:
-                    partitions.is_sparse |= parts.pop(0).may_be_empty
-                if has_more or rows_consumed >= ROWS_PER_YIELD:
+                if parts or rows_consumed >= ROWS_PER_YIELD:
                     rows_consumed = 0
                     yield from call.pause(0)  # Let other requests run.
         wanted = at_once * BYTES_AT_ONCE // size
         at_once = max(1, min(wanted, at_once * GROWTH_FACTOR, PARTITIONS_AT_ONCE))
 
 
+def _take_slice(parts: list[_PendingRange], partitions: _Partitions) -> LeaderScanResult:
+    """Join the buffered results at the start of ``parts``, and remove the finished ranges."""
+    joined = LeaderScanResult(parts[0].start, parts[0].start, [])
+    while parts and (read := parts[0].read) is not None and len(joined.rows) < ROWS_PER_YIELD:
+        joined.rows += read.rows
+        joined.end = read.end
+        if read.rows:
+            parts[0].may_be_empty = False
+        if read.end < parts[0].end:
+            parts[0].start, parts[0].read = read.end, None
+        else:
+            partitions.is_sparse |= parts.pop(0).may_be_empty
+    return joined
+
+
 def _read(call: ApiCall, table: bytes, parts: list[_PendingRange]) -> Steps[int]:
     """Read the next records of each range, and return the total size of the responses."""
-    answers = yield from call.send_all(
-        [call.scan_request(table, part.start, part.end, False) for part in parts]
-    )
+    answers = yield from scan_all(call, table, [(part.start, part.end) for part in parts])
     size = 0
     for part, answer in zip(parts, answers, strict=True):
-        assert answer is not None
         size += len(answer)
         part.read = decode_scan_result(answer)
     for part in parts[1:]:

@@ -23,9 +23,11 @@ from kvorum.dynamodb.store.log_reader import (
     end_of,
     log_ends,
     start_of,
+    survey_logs,
 )
 from kvorum.dynamodb.streams.records import LockedItem, StreamLogEntry, locked_in
 from kvorum.features.atomic.leader_scan import LOG_SCAN_ENTRIES
+from kvorum.features.atomic.log_survey import MUST_READ, LogSurvey
 from kvorum.features.atomic.raft.entry import parse_log_key, term_and_time
 from kvorum.model.dynamodb_locks import lock_of
 from kvorum.wire.scan_result import LeaderScanResult
@@ -35,6 +37,7 @@ FOREVER: Final = 1 << 63
 MergeKey = tuple[int, int]  # The sort key for merging entries: the timestamp and the partition.
 
 _time: Final = attrgetter("time")
+_min_time: Final = attrgetter("min_time")
 
 
 class PartitionLogCursor:
@@ -168,6 +171,8 @@ class LogMerger:
         self._env = call.env
         self._table = table
         self.entry_reader = LogEntryReader(call, table.id, at_once)
+        # A survey that this request has already made for the logs' current positions.
+        self.survey: LogSurvey | None = None
 
     @property
     def has_next(self) -> bool:
@@ -181,12 +186,15 @@ class LogMerger:
         transaction, or that has probably been read to its end.
         """
         self._is_exact = is_exact
-        yield from self._read(limit, until)
-        unread = [log.reached for log in self._unread()]
+        logs = yield from self._begin(limit)
+        yield from self._read(logs, limit, until)
+        unread = [log.reached for log in self._unread(logs)]
         if is_exact:
-            unread += [log.reached for log in self.logs if log.is_blocked]
+            unread += [log.reached for log in logs if log.is_blocked]
         return _page(
-            merge(*[log.entries for log in self.logs], key=_time), limit, min(unread, default=None)
+            merge(*[log.entries for log in logs if log.entries], key=_time),
+            limit,
+            min(unread, default=None),
         )
 
     def read_to(self, ends: Mapping[PartitionLogCursor, int]) -> Steps[None]:
@@ -202,28 +210,42 @@ class LogMerger:
             self._check_gap(log, read)
             log.add_fetched(read, end)
 
-    def _unread(self) -> list[PartitionLogCursor]:
+    def _unread(self, logs: list[PartitionLogCursor]) -> list[PartitionLogCursor]:
         """Return the logs from which more entries must be fetched to determine the next page."""
-        is_any = not self._is_exact and any(log.entries for log in self.logs)
+        is_any = not self._is_exact and any(log.entries for log in logs)
         return [
             log
-            for log in self.logs
+            for log in logs
             if log.has_more and not log.is_blocked and not (is_any and log.is_short)
         ]
 
-    def _read(self, limit: int, until: int) -> Steps[None]:
+    def _begin(self, limit: int) -> Steps[list[PartitionLogCursor]]:
+        """Prepare the logs for one response, and return those that may have entries for it."""
+        survey, self.survey = self.survey, None
+        if survey is None:
+            first, positions = self.logs[0].partition, [log.next_index for log in self.logs]
+            survey = yield from survey_logs(self._call, self._table.id, first, positions)
+        at_once = 2 + 2 * limit // max(1, survey.skippable.count(MUST_READ))
+        for log, skippable in zip(self.logs, survey.skippable, strict=True):
+            log.begin(at_once)
+            if skippable == MUST_READ:
+                log.min_time = max(log.min_time, survey.times.get(log.partition, -1))
+            elif log.has_more:
+                log.next_index, log.has_more = min(log.end, log.next_index + skippable), False
+        return [log for log in self.logs if log.has_more or log.entries]
+
+    def _read(self, logs: list[PartitionLogCursor], limit: int, until: int) -> Steps[None]:
         """Fetch enough entries to determine the next page, up to each log's current end."""
-        for log in self.logs:
-            log.begin(2 + 2 * limit // len(self.logs))
         before = FOREVER, 0
         while True:
-            rows = sorted([entry for log in self.logs for entry in log.entries], key=_time)
+            rows = sorted([entry for log in logs for entry in log.entries], key=_time)
             page = _page(rows, limit)
             if len(page) == limit or len(page) < len(rows):
                 before = page[-1].time, page[-1].partition
-                for log in self.logs:
+                for log in logs:
                     log.drop_after(page[-1].time)
-            to_fetch = [log for log in self._unread() if log.reached < before]
+            to_fetch = [log for log in self._unread(logs) if log.reached < before]
+            to_fetch.sort(key=_min_time)
             if self._env.now >= until:
                 # The request has run out of time, so fetch only from the logs that have not been
                 # read at all. If there are no entries, also take the second look that finds the end
@@ -231,15 +253,15 @@ class LogMerger:
                 to_fetch = [
                     log
                     for log in to_fetch
-                    if log.min_time < 0 or (not rows and log.fetch_count == 1)
+                    if not log.fetch_count or (not rows and log.fetch_count == 1)
                 ]
             to_fetch = to_fetch[: self.entry_reader.at_once]
+            if not to_fetch:
+                return
             yield from self._limit_to_current_ends(
                 [log for log in to_fetch if log.fetch_count == 1]
             )
             to_fetch = [log for log in to_fetch if log.has_more]
-            if not to_fetch:
-                return
             ends = [
                 log.bound
                 if log.is_sparse or log.next_index == log.first

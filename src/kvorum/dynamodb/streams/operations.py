@@ -8,11 +8,12 @@ from base64 import urlsafe_b64decode, urlsafe_b64encode
 from binascii import Error as Base64Error
 from collections.abc import Iterable
 from functools import wraps
-from operator import itemgetter
+from operator import add, itemgetter
 from typing import Annotated, Any, Final, Literal
 
 import msgspec
 from msgspec import Meta
+from msgspec.structs import replace
 
 from kvorum.dynamodb.api_call import RESOURCE_NOT_FOUND, ApiCall, Operation, Steps
 from kvorum.dynamodb.errors import Failure, invalid
@@ -20,7 +21,7 @@ from kvorum.dynamodb.leader_functions import encode
 from kvorum.dynamodb.schema.request_types import Name, Shape
 from kvorum.dynamodb.schema.request_validation import decode, table_named
 from kvorum.dynamodb.store.catalog import DynamoTable, StreamRecord, TableRecord
-from kvorum.dynamodb.store.log_reader import FEW_LOGS, LOG_INDEX_MAX, LOGS_AT_ONCE
+from kvorum.dynamodb.store.log_reader import FEW_LOGS, LOG_INDEX_MAX, LOGS_AT_ONCE, survey_logs
 from kvorum.dynamodb.streams.records import FIRST_RUN, PAGE_DIGITS, sequence_number
 from kvorum.dynamodb.streams.shard_order import order_of, partitions_of, shards_of
 from kvorum.dynamodb.streams.shard_reader import RECORDS_MAX, ShardReader, StreamEnded
@@ -300,8 +301,12 @@ def _iterator_of(call: ApiCall, reader: ShardReader, name: str, label: str, shar
     if not reader.has_order:
         return urlsafe_b64encode(_pack(begin)).decode()
     position = reader.page, reader.is_fresh, reader.at_once, call.node.ring.cluster_id
-    packed = urlsafe_b64encode(_pack(ShardPosition(*begin, *position, reader.has_skipped))).decode()
-    return f"{arn_of(call, name)}/stream/{label}|1|{packed}"
+    return _encode_iterator(call, ShardPosition(*begin, *position, reader.has_skipped))
+
+
+def _encode_iterator(call: ApiCall, position: ShardPosition) -> str:
+    packed = urlsafe_b64encode(_pack(position)).decode()
+    return f"{arn_of(call, position.table)}/stream/{position.label}|1|{packed}"
 
 
 # Records.
@@ -325,13 +330,20 @@ def get_records(call: ApiCall) -> Steps[bytes]:
     partitions = partitions_of(stream, iterator.shard)
     if not partitions or len(partitions) != len(iterator.passed):
         raise invalid("Invalid ShardIterator")
+    survey = None
+    if not (is_old or iterator.is_fresh or stream.ends):
+        # Most polls find nothing, and can respond without setting up a cursor for each log.
+        positions = [*map(add, stream.starts[partitions.start : partitions.stop], iterator.passed)]
+        survey = yield from survey_logs(call, table.id, partitions.start, positions)
+        if survey.is_quiet:
+            return _empty_response(call, request, iterator, survey.skippable)
     order = yield from order_of(call, table.id, stream, iterator.shard)
     position = iterator.passed, max(0, iterator.page), iterator.is_fresh, iterator.at_once
     reader = ShardReader(call, table, stream, order, *position, iterator.has_skipped)
     if is_old:
         yield from reader.join_order()
     response: dict[str, Any] = {
-        "Records": (yield from reader.read_records(request.limit or RECORDS_MAX))
+        "Records": (yield from reader.read_records(request.limit or RECORDS_MAX, survey))
     }
     if request.report_end:
         # After a page of records, the reader may not have looked at the rest of the logs.
@@ -340,6 +352,15 @@ def get_records(call: ApiCall) -> Steps[bytes]:
         shard_identity = iterator.table, iterator.label, iterator.shard
         response["NextShardIterator"] = _iterator_of(call, reader, *shard_identity)
     return encode(response)
+
+
+def _empty_response(
+    call: ApiCall, request: GetRecords, iterator: ShardPosition, skipped: list[int]
+) -> bytes:
+    passed = [*map(add, iterator.passed, skipped)]
+    advanced = replace(iterator, created=call.env.wall // 1_000_000, passed=passed)
+    response = {"Records": [], "NextShardIterator": _encode_iterator(call, advanced)}
+    return encode({**response, "IsAtEnd": True} if request.report_end else response)
 
 
 OPERATIONS: Final[dict[bytes, Operation]] = {

@@ -29,6 +29,7 @@ from kvorum.dynamodb.streams.records import (
     sequence_number,
 )
 from kvorum.dynamodb.streams.shard_order import Run, ShardOrder, StoredPage
+from kvorum.features.atomic.log_survey import LogSurvey
 from kvorum.features.atomic.raft.entry import term_and_time
 from kvorum.model.users import AccessLevel
 
@@ -123,12 +124,14 @@ class ShardReader:
         logs = self._logs.logs
         return not self._has_legacy_entries and not any(log.has_more or log.entries for log in logs)
 
-    def read_records(self, limit: int) -> Steps[list[Raw]]:
+    def read_records(self, limit: int, survey: LogSurvey | None = None) -> Steps[list[Raw]]:
         """Return up to ``limit`` next records, as many as fit into one response.
 
-        Raises ``Failure`` if the next records have been trimmed.
+        ``survey`` must be for the current position. Raises ``Failure`` if the next records have
+        been trimmed.
         """
         logs, until = self._logs, self._env.now + SEARCH_TIME_US
+        logs.survey = survey
         records: list[Raw] = []
         size = 0
         while self._has_legacy_entries:

@@ -130,6 +130,10 @@ class RateLimiter:
         handler = self._shared.request_handlers.get(type(message))
         return handler is not None and handler.is_counted
 
+    def applies_to(self, table_id: bytes) -> bool:
+        """Return whether each of a table's requests has to pass through ``admit``."""
+        return self._gate is not None or table_id in self.limited_tables
+
     def set_gate(self, gate: Gate) -> None:
         """Let the function ``gate`` admit or refuse all client requests, in place of the limits."""
         self._gate = gate

@@ -144,7 +144,7 @@ def reader_of(responses: list[bytes]) -> LogEntryReader:
 
     groups = SimpleNamespace(primary_region=SimpleNamespace(owners=lambda _: (0, 1, 2)))
     node = SimpleNamespace(feature=lambda _: SimpleNamespace(groups=groups))
-    call = SimpleNamespace(node=node, env=None, send_all=answered, try_send_all=answered)
+    call = SimpleNamespace(node=node, env=None, scan_request=lambda *_: None, try_send_all=answered)
     return LogEntryReader(cast(ApiCall, call), b"")
 
 

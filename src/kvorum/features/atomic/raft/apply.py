@@ -6,7 +6,7 @@ Gets, anti-entropy and backups see only these records, so they never see an unco
 from collections.abc import Callable
 
 from kvorum.features.atomic.mutations import index_of
-from kvorum.features.atomic.raft.entry import changes_of
+from kvorum.features.atomic.raft.entry import EXPIRED, changes_of
 from kvorum.features.atomic.raft.log import RaftLog
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET
 from kvorum.model.keyspace import KEY_NOTE_SKIPPED
@@ -36,6 +36,7 @@ class StateMachine:
         "_records",
         "_replicate_to_regions",
         "_store",
+        "on_expiry",
     )
 
     def __init__(
@@ -55,6 +56,8 @@ class StateMachine:
         self._lag = lag
         self._replicate_to_regions = replicate_to_regions
         self._max_clock_skew_us = max_clock_skew_us
+        # On the leader, receives each committed entry that deletes an expired value.
+        self.on_expiry: Callable[[bytes], None] | None = None
 
     def apply(self, log: RaftLog, up_to: int, is_compacted: bool = False) -> None:
         """Apply the entries of a log up to the committed index ``up_to``.
@@ -89,6 +92,9 @@ class StateMachine:
                 if regions:
                     generation = self._partitions.current[log.partition]
                     self._replicate_to_regions(key, stored, generation, regions)
+            entry = log.unapplied[offset][0]
+            if leader is not None and entry[1] & EXPIRED and self.on_expiry is not None:
+                self.on_expiry(entry)
         log.mark_applied(count)
 
     def _write(self, key: bytes, stored: bytes) -> bool:

@@ -1,0 +1,106 @@
+"""Reads many keys or partitions of a storage table, with one request for each node if possible.
+
+The reads that replicas cannot serve (``features/atomic/replica_reads.py``) go to their leaders.
+"""
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final
+
+from kvorum.dynamodb.api_call import ApiCall, NodeRequest
+from kvorum.dynamodb.errors import Failure
+from kvorum.dynamodb.runtime import Steps
+from kvorum.dynamodb.store.index_maintenance import StorageKey
+from kvorum.features.atomic.feature import AtomicTables
+from kvorum.features.atomic.replica_reads import READS_MAX
+
+# The number of reads that are sent to leaders together. It is small, because each can return
+# 400 KB, and the caller may not need all results.
+LEADER_READS_AT_ONCE: Final = 32
+READ_COST_BYTES: Final = 2048  # A read takes about as long as processing this many bytes.
+
+ReadResult = bytes | Failure | None  # None stands for a missing key.
+
+
+class BulkRead:
+    """A list of reads whose results are fetched on demand, and returned in order."""
+
+    def __init__(
+        self,
+        call: ApiCall,
+        table: bytes,
+        reads: list[tuple[bytes, bytes]],
+        leader_request: Callable[[int], NodeRequest],
+    ) -> None:
+        """``leader_request`` builds the ordinary request for a position in ``reads``."""
+        self._call = call
+        self._table = table
+        self._reads = reads
+        self._leader_request = leader_request
+        self._next = 0
+        # The replicas' results by position, with None for the reads that need a leader.
+        self._buffered: dict[int, bytes | None] = {}
+        if len(reads) == 1 or call.node.limits.applies_to(table):
+            self._buffered = dict.fromkeys(range(len(reads)))
+
+    @property
+    def is_done(self) -> bool:
+        return self._next == len(self._reads)
+
+    def try_next(self) -> Steps[list[ReadResult]]:
+        """Return the next results, of which there is at least one."""
+        first = self._next
+        if first not in self._buffered:
+            yield from self._ask_replicas()
+        results: list[ReadResult] = []
+        declined: list[int] = []
+        while self._next in self._buffered and len(declined) < LEADER_READS_AT_ONCE:
+            result = self._buffered.pop(self._next)
+            if result is None:
+                declined.append(self._next)
+            results.append(result or None)
+            self._next += 1
+        responses = yield from self._call.try_send_all([*map(self._leader_request, declined)])
+        for position, response in zip(declined, responses, strict=True):
+            results[position - first] = response
+        return results
+
+    def next(self) -> Steps[list[bytes | None]]:
+        """Like ``try_next``, but raise the first ``Failure``."""
+        values = []
+        for result in (yield from self.try_next()):
+            if isinstance(result, Failure):
+                raise result
+            values.append(result)
+        return values
+
+    def all(self) -> Steps[list[bytes | None]]:
+        """Return all remaining results. Raises ``Failure``."""
+        values: list[bytes | None] = []
+        while not self.is_done:
+            values += yield from self.next()
+        return values
+
+    def _ask_replicas(self) -> Steps[None]:
+        window = range(self._next, min(self._next + READS_MAX, len(self._reads)))
+        positions = [position for position in window if position not in self._buffered]
+        replicas = self._call.node.feature(AtomicTables).replica_reads
+        results: dict[int, bytes | None] = yield from self._call.wait_for(
+            partial(replicas.read, self._table, [self._reads[position] for position in positions])
+        )
+        self._buffered.update({positions[number]: result for number, result in results.items()})
+        size = sum([len(result) for result in results.values() if result])
+        yield from self._call.count_work(size + READ_COST_BYTES * len(results))
+
+
+def bulk_get(call: ApiCall, table: bytes, keys: Sequence[StorageKey]) -> BulkRead:
+    """Prepare to read the values of keys."""
+    engine_key = call.node.requests.locator.engine_key
+    reads = [(engine_key(table, *key), b"") for key in keys]
+    return BulkRead(call, table, reads, lambda position: call.get_request(table, keys[position]))
+
+
+def scan_all(call: ApiCall, table: bytes, ranges: list[tuple[bytes, bytes]]) -> Steps[list[bytes]]:
+    """Return an encoded ``LeaderScanResult`` for the start of each range of records or of a log."""
+    scans = BulkRead(call, table, ranges, lambda at: call.scan_request(table, *ranges[at], False))
+    return [result for result in (yield from scans.all()) if result is not None]
