@@ -24,7 +24,7 @@ from kvorum.cli.framework.common_options import (
 from kvorum.cli.framework.error_handling import using
 from kvorum.cli.framework.output import out, records_text
 from kvorum.cli.importer.data_warnings import DataWarnings
-from kvorum.cli.importer.dynamodb_items import ItemReader, ItemWriter, check_columns
+from kvorum.cli.importer.dynamodb_items import ItemReader, ItemWriter, check_columns, read_types
 from kvorum.cli.importer.files import data_files
 from kvorum.cli.importer.readers import BadRow, lines_of
 from kvorum.cli.importer.resume_point import CountedFile, ResumePoint
@@ -172,11 +172,12 @@ class _ItemTarget:
     def __init__(self, client: Client, table: ItemTable, columns: Columns) -> None:
         self._client = client
         self._table = table
+        self._types = read_types(client, table)
         self._numbers = columns.numbers
         self.table_id = table.storage.encode()
 
     def rows(self, lines: Iterator[str], kind: FormatName | None, warnings: DataWarnings) -> Rows:
-        return ItemReader(self._table, self._numbers, warnings).rows(lines, kind)
+        return ItemReader(self._table, self._types, self._numbers, warnings).rows(lines, kind)
 
     def loading(
         self, done: ImportProgress, show: ProgressCallback, notify: NoteCallback

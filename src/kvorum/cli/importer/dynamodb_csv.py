@@ -6,7 +6,7 @@ states the types, as in ``id (S),price (N)``.
 """
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 from itertools import chain
 from typing import Any, Final
 
@@ -20,13 +20,23 @@ from kvorum.cli.importer.readers import BadRow, read_table
 # A row by attribute name: the text of each cell, or an attribute value if its type is known.
 Cells = dict[str, str | dict[str, Any]]
 _TYPED_COLUMN: Final = re.compile(r"(.+) \((S|N|B|BOOL|NULL|L|M|SS|NS|BS)\)")
+_BASE64: Final = "[A-Za-z0-9+/]+=*"
+_UNQUOTED_BINARY_SET: Final = re.compile(rf"\s*\{{\s*{_BASE64}(?:\s*,\s*{_BASE64})*\s*\}}\s*")
 _QUOTED_HEADER: Final = re.compile(r'"[^"]+"(?:,"[^"]+")*\s*')
 
 
 def read_items(
-    lines: Iterator[str], keys: Mapping[str, str], numbers: tuple[str, ...], warnings: DataWarnings
+    lines: Iterator[str],
+    keys: Mapping[str, str],
+    numbers: tuple[str, ...],
+    scalars: Container[str],
+    warnings: DataWarnings,
 ) -> Iterator[tuple[int, Cells] | BadRow]:
-    """Yield each row with its line number. ``keys`` has the type of each key attribute."""
+    """Yield each row with its line number.
+
+    ``keys`` has the type of each key attribute. The columns in ``scalars`` are returned as text,
+    because the table defines their types.
+    """
     header = next(lines)
     typed_keys = [f"{name} ({kind})" for name, kind in keys.items()]
     # The key columns decide, because in an ordinary file "volume (L)" is just a name.
@@ -49,7 +59,7 @@ def read_items(
                     yield BadRow(line, f"{cell[:40]!r} does not have the type of {column!r}")
                     break
                 item[typed[1]] = value
-            elif column in needed:
+            elif column in needed or column in scalars:
                 item[column] = cell
             elif is_from_console:
                 item[column] = _console_collection(cell) or cell
@@ -57,7 +67,17 @@ def read_items(
             else:
                 item[column] = typed_collection(cell) or cell
         else:
+            warnings.check_cells(line, cells[needed[0]], _texts_in(item))
             yield line, item
+
+
+def _texts_in(item: Cells) -> dict[str, str]:
+    """Return the strings and numbers of a row, which a spreadsheet may have changed."""
+    texts = {
+        name: value if isinstance(value, str) else value.get("S", value.get("N"))
+        for name, value in item.items()
+    }
+    return {name: text for name, text in texts.items() if text and not typed_collection(text)}
 
 
 def _warn_if_ambiguous(
@@ -79,16 +99,19 @@ def _value_of_type(kind: str, cell: str) -> dict[str, Any] | None:
     if word == "null" or (kind, word) == ("NULL", "true"):
         return {"NULL": True}
     if kind == "N":
-        return {kind: word}
+        return {kind: cell.strip()}
     if kind == "BOOL":
         return {kind: word == "true"} if word in ("true", "false") else None
+    if kind == "BS" and _UNQUOTED_BINARY_SET.fullmatch(cell):
+        return {kind: re.findall(_BASE64, cell)}
     contents = (_console_collection(cell) or {}).get("SS" if kind == "BS" else kind)
     return None if contents is None else {kind: contents}
 
 
 def _console_collection(cell: str) -> dict[str, Any] | None:
     """Convert a list or a map, even an empty one, or a set such as ``{"a","b"}`` or ``{1,2}``."""
-    brackets, inner = cell[0] + cell[-1], cell[1:-1].strip()
+    cell = cell.strip()  # The older console writes a space after each set.
+    brackets, inner = cell[:1] + cell[-1:], cell[1:-1].strip()
     if brackets in ("[]", "{}") and not inner:
         return {"L": []} if brackets == "[]" else {"M": {}}
     if (collection := typed_collection(cell)) or brackets != "{}":

@@ -1,20 +1,22 @@
 """Imports into a DynamoDB table by converting rows to items and writing them in batches."""
 
 import re
+import time
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, islice
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 from msgspec import DecodeError, Raw
 from msgspec.json import Decoder, encode
 
-from kvorum.cli.data.dynamodb_tables import new_call_id
+from kvorum.cli.data.dynamodb_tables import new_call_id, run_operation
 from kvorum.cli.data.export import FormatName
 from kvorum.cli.importer.data_warnings import DataWarnings
 from kvorum.cli.importer.dynamodb_csv import Cells, read_items
 from kvorum.cli.importer.foreign_formats import (
     INCREMENTAL_EXPORT,
+    JSON_NUMBER,
     Fields,
     is_typed,
     without_request_wrapper,
@@ -26,6 +28,7 @@ from kvorum.client.dynamodb import DynamoRequest, ItemTable, body_of, error_of
 from kvorum.client.sync_client import Client
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.schema.key_encoding import KeyAttribute, KeySchema
+from kvorum.dynamodb.store.index_maintenance import expiry_of
 from kvorum.errors import CommandFailed, KvorumError, SettingsInvalid
 from kvorum.model.dynamodb_names import PREFIX
 from kvorum.overrides import override
@@ -64,13 +67,36 @@ def check_columns(table: ItemTable, columns: Columns, has_value: bool) -> None:
             )
 
 
+class TableTypes(NamedTuple):
+    """The attributes whose types a table defines."""
+
+    keys: dict[str, str]  # The type of each key attribute of the table and of its indexes.
+    expiry: str = ""  # The time-to-live attribute, which must be a number to have an effect.
+
+
+def read_types(client: Client, table: ItemTable) -> TableTypes:
+    def describe(operation: str) -> Any:
+        return msgspec.json.decode(run_operation(client, operation, {"TableName": table.name}))
+
+    definitions = describe("DescribeTable")["Table"]["AttributeDefinitions"]
+    expiry = describe("DescribeTimeToLive")["TimeToLiveDescription"]
+    is_enabled = expiry["TimeToLiveStatus"] in ("ENABLED", "ENABLING")
+    return TableTypes(
+        {one["AttributeName"]: one["AttributeType"] for one in definitions},
+        expiry["AttributeName"] if is_enabled else "",
+    )
+
+
 class ItemReader:
     """Reads DynamoDB JSON, plain JSON or CSV as the items of one table."""
 
-    def __init__(self, table: ItemTable, numbers: tuple[str, ...], warnings: DataWarnings) -> None:
+    def __init__(
+        self, table: ItemTable, types: TableTypes, numbers: tuple[str, ...], warnings: DataWarnings
+    ) -> None:
         self._key_types = dict(table.keys)
         attributes = tuple(KeyAttribute(*key) for key in table.keys)
         self._schema = KeySchema(attributes[:1], attributes[1:])
+        self._types = types
         self._numbers = numbers
         self._warnings = warnings
 
@@ -87,7 +113,8 @@ class ItemReader:
             return
         records: Iterator[tuple[int, Fields | Cells] | BadRow]
         if file_format == "csv":
-            records = read_items(lines, self._key_types, self._numbers, self._warnings)
+            scalars = {*self._types.keys, self._types.expiry}
+            records = read_items(lines, self._key_types, self._numbers, scalars, self._warnings)
         else:
             records = read_documents(lines, self._warnings, self._items_in)
         for record in records:
@@ -127,8 +154,13 @@ class ItemReader:
             # every attribute is an object such as {"S": "a"}, whereas a key in plain JSON is never
             # an object.
             if not all(_has_type(fields[name]) for name in self._key_types):
-                item = {name: self._attribute(name, field) for name, field in fields.items()}
+                item = {
+                    name: value
+                    for name, field in fields.items()
+                    if (value := self._attribute(name, field)) is not None
+                }
             key = {name: _key_value(encode(item[name])) for name in self._key_types}
+            self._warn_about(line, key, item)
             return Row(line, *self._schema.key_in(key), [RowValue(encode(item), "", 0)])
         except Failure as failure:
             return BadRow(line, failure.message)
@@ -137,18 +169,55 @@ class ItemReader:
         except (DecodeError, ValueError, RecursionError) as error:
             return BadRow(line, str(error))
 
-    def _attribute(self, name: str, field: str | bytes | Raw | dict[str, Any]) -> dict[str, Any]:
-        """Convert a CSV cell or a plain JSON field to a DynamoDB attribute value."""
+    def _warn_about(self, line: int, key: dict[str, dict[str, str]], item: dict[str, Any]) -> None:
+        for value in key.values():
+            self._warnings.check_key(line, value.get("S", "").encode())
+        name = self._types.expiry
+        if name in item and not _is_expiry(json := encode(item[name])):
+            text = (
+                f"the item will never expire, because its time-to-live attribute {name!r} is "
+                f"{json.decode()[:60]} instead of a recent or future time in seconds since 1970"
+            )
+            self._warnings.note("expiry", line, text)
+
+    def _attribute(
+        self, name: str, field: str | bytes | Raw | dict[str, Any]
+    ) -> dict[str, Any] | None:
+        """Convert a CSV cell or a plain JSON field to an attribute value, or None to omit it."""
         if isinstance(field, dict):
-            return field
-        value = {"S": field} if isinstance(field, str) else _typed(bytes(field))
-        wanted_type = self._key_types.get(name, "N" if name in self._numbers else "")
+            value = field
+        else:
+            value = self._converted(
+                name, {"S": field} if isinstance(field, str) else _typed(bytes(field))
+            )
+        # An index key cannot be null. An item without it is just not in the index.
+        is_index_key = name in self._types.keys and name not in self._key_types
+        return None if is_index_key and "NULL" in value else value
+
+    def _converted(self, name: str, value: dict[str, Any]) -> dict[str, Any]:
+        """Give a string or a number the type that the table or ``--numbers`` asks for."""
         text = value.get("S", value.get("N"))
-        if not wanted_type or text is None:
+        if text is None:
             return value
-        if name not in self._key_types and text.strip() in MISSING_NUMBERS:
-            return {"NULL": True}
-        return {wanted_type: text.strip() if wanted_type == "N" else text}
+        word = text.strip()
+        is_number = name in self._numbers or (
+            name == self._types.expiry and (word in MISSING_NUMBERS or JSON_NUMBER.fullmatch(word))
+        )
+        kind = self._types.keys.get(name, "N" if is_number else "")
+        if kind != "N":
+            return {kind: text} if kind else value
+        is_missing = word in MISSING_NUMBERS and name not in self._key_types
+        return {"NULL": True} if is_missing else {"N": word}
+
+
+def _is_expiry(json: bytes) -> bool:
+    """Return whether an attribute value makes its item expire, or clearly asks for no expiry."""
+    match msgspec.json.decode(json):
+        case {"NULL": _} | {"N": "0"}:
+            return True
+        case {"N": str(number)} if JSON_NUMBER.fullmatch(number):
+            return expiry_of({"at": {"N": f"{float(number):f}"}}, "at", int(time.time())) > 0
+    return False
 
 
 def _has_type(field: object) -> bool:
