@@ -1,7 +1,7 @@
 """One in-memory node with the DynamoDB API, behind the pytest fixture ``kvorum_dynamodb``."""
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
@@ -62,12 +62,17 @@ class DynamoDB:
             "AWS_DEFAULT_REGION": region or DEFAULT_REGION,
         }
 
-    def load(self, folder: str | os.PathLike[str]) -> None:
-        """Create the tables of a folder with their items, as ``kvorum dynamodb --load`` does."""
+    def load(
+        self, folder: str | os.PathLike[str], parameters: Mapping[str, str] | None = None
+    ) -> None:
+        """Create the tables of a folder, template or model, as ``kvorum dynamodb --load`` does.
+
+        ``parameters`` takes the place of the option ``--parameter``.
+        """
         # Imported here, so that tests which load nothing start faster.
         from kvorum.cli.local.dynamodb_seeds import load_seeds, read_seeds
 
-        load_seeds(read_seeds(Path(folder)), self.address)
+        load_seeds(read_seeds(Path(folder), parameters), self.address)
 
     def reset(self) -> None:
         """Delete all tables, even protected ones, and all else that a test has stored."""

@@ -11,9 +11,12 @@ import boto3
 import pytest
 
 from kvorum.cli.node.child_processes import free_ports
+from kvorum.errors import CommandFailed
+from kvorum.testing.dynamodb import dynamodb_node
 from tests.support.fakes.dynamodb import index, table
 from tests.support.mentions import assert_mentions
 from tests.support.processes.cluster import KVORUM
+from tests.support.table_files import MODEL, TEMPLATE
 from tests.support.waiting import wait_until
 
 APPLICATION_TESTS = """
@@ -151,3 +154,26 @@ def test_invalid_input_exits_with_code_2_and_names_the_cause(tables, file, text,
     result = subprocess.run(arguments, capture_output=True, text=True, check=False)
     assert result.returncode == 2
     assert message in result.stderr
+
+
+@pytest.mark.long
+def test_template_and_model_are_loaded_with_their_items(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / ".state"))
+    (tmp_path / "template.yaml").write_text(TEMPLATE)
+    (tmp_path / "test-orders.items.csv").write_text("no,total,until\na,12,4000000000\n")
+    model = tmp_path / "music.json"
+    model.write_text(json.dumps(MODEL))
+    with dynamodb_node() as node:
+        node.load(tmp_path, parameters={"Stage": "test"})
+        session = boto3.Session("any", "any", region_name="us-east-1")
+        with closing(session.client("dynamodb", endpoint_url=node.endpoint_url)) as client:
+            assert client.list_tables()["TableNames"] == ["Sessions", "songs", "test-orders"]
+            assert client.scan(TableName="songs", IndexName="by-year")["Count"] == 2
+            assert client.scan(TableName="test-orders", IndexName="by-total")["Items"] == [
+                {"no": {"S": "a"}, "total": {"N": "12"}, "until": {"N": "4000000000"}}
+            ]
+        node.reset()
+        model.write_text(json.dumps(MODEL).replace("2001", "soon"))
+        with pytest.raises(CommandFailed) as failure:
+            node.load(model)
+        assert_mentions(str(failure.value), "music.json", "songs", "item 2")

@@ -46,10 +46,17 @@ ApiAddress = Annotated[
 ]
 SeedFolder = Annotated[
     Path | None,
-    "--load DIR",
-    "Create a table from each definition file NAME.table.json in DIR, and import the matching "
-    "files NAME.items.* into that table.",
+    "--load PATH",
+    "Create the tables of a CloudFormation, SAM or serverless template, or of a NoSQL Workbench "
+    "model. A directory can contain several of these, definitions named NAME.table.json, and "
+    "items in files named NAME.items.*.",
     {"check": directory},
+]
+Parameters = Annotated[
+    list[str] | None,
+    "--parameter NAME=VALUE",
+    "The value of a parameter or variable in a template of --load, such as Stage=test or "
+    "AWS::StackName=shop. Repeat the option for each one.",
 ]
 DataFolder = Annotated[
     Path | None,
@@ -83,6 +90,7 @@ def dynamodb(
     port: NativePortNumber = FIRST_PORT,
     admin: AdminAddress = "127.0.0.1:7490",
     config: SettingsFile = None,
+    parameter: Parameters = None,
 ) -> int:
     """Run a single node with the DynamoDB API until Ctrl-C, as a replacement for DynamoDB Local.
 
@@ -105,7 +113,11 @@ def dynamodb(
                 "who connects could read and write all data. To accept this risk, add "
                 "--allow-insecure-network"
             )
-    seeds = [] if load is None else read_seeds(load)
+    for assignment in parameter or ():
+        if load is None or "=" not in assignment:
+            raise SettingsInvalid(f"--parameter {assignment} needs --load and the form NAME=VALUE")
+    parameters = dict(assignment.split("=", 1) for assignment in parameter or ())
+    seeds = [] if load is None else read_seeds(load, parameters)
     # Ignore KVORUM_SECURE. This node does not use TLS, so the variable must be meant for another
     # cluster.
     os.environ.pop(SECURE_VARIABLE, None)

@@ -3,11 +3,15 @@
 ``NAME.table.json`` is the input of CreateTable, or the output of CreateTable or DescribeTable. It
 may also have a ``TimeToLiveSpecification`` or a ``TimeToLiveDescription``. ``NAME.items`` with any
 suffix is a file or folder to import, unless it is a backup copy.
+
+Tables can also come from templates and NoSQL Workbench models (``table_files/``).
 """
 
 import re
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from tempfile import TemporaryDirectory
+from typing import Any, Final
 
 import msgspec
 
@@ -16,7 +20,8 @@ from kvorum.cli.framework.common_options import connect_to
 from kvorum.cli.framework.error_handling import using
 from kvorum.cli.framework.output import out
 from kvorum.cli.importer.command import import_records
-from kvorum.cli.importer.readers import lines_of
+from kvorum.cli.local.table_files.detection import may_define_tables, read_templates
+from kvorum.cli.local.table_files.documents import Document, Seed, read_text
 from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest, CommandFailed, SettingsInvalid, UnknownTable
 from kvorum.model.dynamodb_names import PREFIX
@@ -35,27 +40,44 @@ _LEFTOVER: Final = re.compile(
     """,
     re.VERBOSE | re.IGNORECASE,
 )
-Document = dict[str, Any]
 
 
-class Seed(NamedTuple):
-    """One table to create, and the files with its items."""
+def read_seeds(path: Path, parameters: Mapping[str, str] | None = None) -> list[Seed]:
+    """Return the tables that a folder or a file defines. Raises ``SettingsInvalid``."""
+    if not path.is_file():
+        seeds = _read_folder(path, parameters or {})
+    elif path.name.endswith(DEFINITION_SUFFIX) and not may_define_tables(path):
+        seeds = [_read_seed(path, [])]
+    elif not (seeds := read_templates([path], parameters or {})[path]):
+        raise SettingsInvalid(
+            f"{path} defines no DynamoDB table. Expected a CloudFormation, SAM or serverless "
+            f"template, a NoSQL Workbench model, or a file named NAME{DEFINITION_SUFFIX}"
+        )
+    names = [seed.definition["TableName"] for seed in seeds]
+    for seed, name in zip(seeds, names, strict=True):
+        if (first := seeds[names.index(name)]) is not seed:
+            raise SettingsInvalid(f"{seed.file}: the table {name} is also defined in {first.file}")
+    return seeds
 
-    file: Path
-    definition: Document  # The input of CreateTable.
-    time_to_live: Document  # Empty if the file sets no time to live.
-    items: list[Path]
 
-
-def read_seeds(folder: Path) -> list[Seed]:
-    """Return the tables that a folder defines. Raises ``SettingsInvalid``."""
+def _read_folder(folder: Path, parameters: Mapping[str, str]) -> list[Seed]:
     with using(folder):
         files = sorted(file for file in folder.iterdir() if not file.name.startswith("."))
     for file in [file for file in files if _LEFTOVER.search(file.name)]:
         out.note(f"ignoring {file}, because its name is that of a backup or a temporary file")
         files.remove(file)
-    seeds = [_read_seed(file, files) for file in files if file.name.endswith(DEFINITION_SUFFIX)]
-    used = {file for seed in seeds for file in (seed.file, *seed.items)}
+    templates = [file for file in files if ".items" not in file.name and may_define_tables(file)]
+    seeds = [
+        _read_seed(file, files)
+        for file in files
+        if file.name.endswith(DEFINITION_SUFFIX) and file not in templates
+    ]
+    overridden = [seed.definition["TableName"] for seed in seeds]
+    for tables in read_templates(templates, parameters).values():
+        for seed in tables:
+            if (name := seed.definition["TableName"]) not in overridden:
+                seeds.append(seed._replace(items=_item_files(name, files)))
+    used = {file for seed in seeds for file in (seed.file, *seed.items)}.union(templates)
     for file in files:
         if file not in used and ".items" in file.name:
             name = file.name.rpartition(".items")[0]
@@ -64,21 +86,16 @@ def read_seeds(folder: Path) -> list[Seed]:
             )
         if file not in used:
             out.note(
-                f"ignoring {file}, because its name matches neither NAME{DEFINITION_SUFFIX} "
-                "nor NAME.items.*"
+                f"ignoring {file}, because it is not a template or model with tables, and its name "
+                f"matches neither NAME{DEFINITION_SUFFIX} nor NAME.items.*"
             )
-    names = [seed.definition["TableName"] for seed in seeds]
-    for seed, name in zip(seeds, names, strict=True):
-        if names.count(name) > 1:
-            raise SettingsInvalid(f"{seed.file}: the table {name} is also defined in another file")
     return seeds
 
 
 def _read_seed(file: Path, others: list[Path]) -> Seed:
     name = file.name.removesuffix(DEFINITION_SUFFIX)
     try:
-        with using(file), file.open("rb") as stream:
-            definition = msgspec.json.decode("".join(lines_of(stream, "")), type=Document)
+        definition = msgspec.json.decode(read_text(file), type=Document)
         for wrapper in ("Table", "TableDescription"):
             if wrapper in definition:
                 definition |= _definition_of(definition.pop(wrapper))
@@ -91,18 +108,23 @@ def _read_seed(file: Path, others: list[Path]) -> Seed:
     if "KeySchema" not in definition:
         raise SettingsInvalid(
             f"{file} has no KeySchema. It must contain the input of CreateTable, or the output of "
-            "CreateTable or DescribeTable, not a CloudFormation template or a NoSQL Workbench model"
+            "CreateTable or DescribeTable"
         )
+    if isinstance(stream := definition.get("StreamSpecification"), dict):
+        stream.setdefault("StreamEnabled", True)  # A definition copied from a template lacks this.
     definition.setdefault("TableName", name)
     if "ProvisionedThroughput" not in definition:
         definition.setdefault("BillingMode", "PAY_PER_REQUEST")
-    items = [
+    return Seed(file, definition, time_to_live, _item_files(name, others))
+
+
+def _item_files(name: str, others: list[Path]) -> list[Path]:
+    return [
         other
         for other in others
         if f"{other.name}.".startswith(f"{name}.items.")
         and not other.name.endswith(DEFINITION_SUFFIX)
     ]
-    return Seed(file, definition, time_to_live, items)
 
 
 def _definition_of(described: Document) -> Document:
@@ -160,7 +182,22 @@ def _load(client: Client, seed: Seed, nodes: str) -> None:
     ):
         specification = {"TimeToLiveSpecification": {"Enabled": True} | ttl_setting}
         call("UpdateTimeToLive", table | specification, writes=True)
+    if seed.inline_items:
+        _import_inline_items(seed, nodes)
     if seed.items:
         first, *more = map(str, seed.items)
         import_records(first, more, table=PREFIX + name, from_start=True, nodes=nodes)
     call("UntagResource", {"ResourceArn": arn, "TagKeys": [LOADING_TAG]}, writes=True)
+
+
+def _import_inline_items(seed: Seed, nodes: str) -> None:
+    name = seed.definition["TableName"]
+    with TemporaryDirectory(prefix="kvorum-") as folder:
+        file = Path(folder, "TableData")
+        lines = [{"Item": item} for item in seed.inline_items]
+        file.write_bytes(msgspec.json.Encoder().encode_lines(lines))
+        try:
+            import_records(str(file), table=PREFIX + name, from_start=True, nodes=nodes)
+        except CommandFailed as error:
+            cause = str(error).replace(f"{file}, line", "item")
+            raise CommandFailed(f"{seed.file}, table {name}, {cause}") from None

@@ -1,0 +1,1 @@
+"""Reads the DynamoDB tables that the files of other tools define, for ``--load``."""
