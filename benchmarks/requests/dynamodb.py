@@ -4,7 +4,6 @@ All servers keep their data in memory. In each round, wrk loads one server after
 servers and wrk share all cores.
 """
 
-import http.client
 import json
 import shutil
 import statistics
@@ -23,6 +22,7 @@ from benchmarks.harness.clusters import Cluster, ClusterFailed, kvorum_cluster
 from benchmarks.harness.load import LoadFailed
 from benchmarks.harness.other_stores import NotInstalled, started, wait_until
 from benchmarks.harness.results import append, show
+from benchmarks.requests.dynamodb_client import connect, request, send
 from benchmarks.requests.macro import cpu_seconds, settle
 from kvorum.cli.node.child_processes import free_ports
 from scripts import compiled
@@ -65,7 +65,7 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
                 kvorum_cluster("memory", None, cluster_folder, count, "--dynamodb", source)
             )
         try:
-            targets[EMULATOR] = stack.enter_context(_emulator(folder))
+            targets[EMULATOR] = stack.enter_context(emulator(folder))
         except NotInstalled as error:
             console.print(f"not measured: {EMULATOR}: {error}")
         for cluster in targets.values():
@@ -100,7 +100,7 @@ def _row(
 
 
 @contextmanager
-def _emulator(folder: Path) -> Iterator[Cluster]:
+def emulator(folder: Path) -> Iterator[Cluster]:
     program = shutil.which(EMULATOR)
     if program is None:
         raise NotInstalled(f"{EMULATOR} is not on the PATH (npm install {EMULATOR})")
@@ -130,20 +130,8 @@ def call_operation(port: int, operation: str, document: dict[str, Any]) -> dict[
 
 
 def _request(port: int, operation: str, document: dict[str, Any]) -> tuple[int, bytes]:
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=60)
-    headers = {
-        "Content-Type": "application/x-amz-json-1.0",
-        "X-Amz-Target": f"DynamoDB_20120810.{operation}",
-        "X-Amz-Date": "20260101T000000Z",
-        "Authorization": "AWS4-HMAC-SHA256 SignedHeaders=host, Signature=0, "
-        "Credential=key/20260101/us-east-1/dynamodb/aws4_request",
-    }
-    try:
-        connection.request("POST", "/", json.dumps(document), headers)
-        response = connection.getresponse()
-        return response.status, response.read()
-    finally:
-        connection.close()
+    with connect(port) as connection:
+        return send(connection, request(operation, **document))
 
 
 def _load(plan: Plan, cluster: Cluster, operation: str) -> dict[str, Any]:

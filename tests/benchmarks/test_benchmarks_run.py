@@ -25,6 +25,7 @@ from benchmarks.requests import (
     clients,
     crdts,
     dynamodb,
+    dynamodb_costs,
     dynamodb_start,
     follow,
     http,
@@ -246,6 +247,15 @@ def test_dynamodb_benchmark_measures_one_and_three_nodes(tmp_path: Path):
     stores = [(row["store"], row["operation"]) for row in rows if "kvorum" in row["store"]]
     assert stores == list(product(("kvorum, 1 node", "kvorum, 3 nodes"), dynamodb.OPERATIONS))
     assert all(row["a second"] > 0 for row in rows)
+
+
+def test_dynamodb_cost_benchmark_runs_its_workloads(tmp_path: Path):
+    # The two scenarios that are left out spend most of their time waiting.
+    plan = dynamodb_costs.Plan(1, "^(?!Adding|Latency)", scale=0.002, partitions=4)
+    rows = dynamodb_costs.run(plan, Console(quiet=True), tmp_path)
+
+    assert len(rows) == len(dynamodb_costs.workloads()) + 3
+    assert all(row["cost"] > 0 for row in rows)
 
 
 def test_fill_benchmark_restores_a_node_with_an_empty_disk(tmp_path: Path):
