@@ -134,12 +134,15 @@ class DynamoWorkload:
 
     async def _poll(self, sdk: Sdk) -> bool:
         """Read some records, sometimes from the checkpoint. Return whether there were any."""
+        began = sdk.now()
         try:
             if self._sequence_number and self._random.randrange(4) == 0:
                 after = "AFTER_SEQUENCE_NUMBER"
                 await self._seek(sdk, ShardIteratorType=after, SequenceNumber=self._sequence_number)
             limit = self._random.choice((3, 1000))
-            page = await sdk.insist("GetRecords", ShardIterator=self._iterator, Limit=limit)
+            page = await sdk.insist(
+                "GetRecords", ShardIterator=self._iterator, Limit=limit, ReportEnd=True
+            )
         except CallFailed as failure:
             self._is_trimmed = True
             if failure.name != "TrimmedDataAccessException" or not self._may_lose_logs:
@@ -153,7 +156,17 @@ class DynamoWorkload:
             self._sequence_number = change["SequenceNumber"]
             images = log_of(change.get("OldImage")), log_of(change.get("NewImage"))
             self.history.changes.setdefault(change["Keys"]["id"]["S"], []).append(images)
+        if page["IsAtEnd"]:
+            self._check_delivered(began)
         return bool(page["Records"])
+
+    def _check_delivered(self, time: int) -> None:
+        """Check that the consumer has received the writes that were acknowledged before a time."""
+        for key, writes in self.history.by_key.items():
+            received = {number for _, new in self.history.changes.get(key, ()) for number in new}
+            for write in writes if key.startswith(STREAMED) else ():
+                if write.ended < time and not write.is_delete and write.number not in received:
+                    self._world.fail(f"stream: a poll has reported the end without {write}")
 
     @property
     def _may_lose_logs(self) -> bool:

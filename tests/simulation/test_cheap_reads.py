@@ -1,0 +1,85 @@
+"""Reads that bypass leaders or skip tombstones, and mistakes in them that checkers must catch."""
+
+from dataclasses import replace
+from random import Random
+
+import pytest
+
+from kvorum.features.atomic import replica_reads
+from kvorum.features.atomic.raft.log import RaftLog
+from kvorum.features.ranges.range_read import RangePage
+from kvorum.model.quorum import Durability
+from kvorum.protocol.replicas import dead_ranges
+from kvorum.simulator.plans.generate_dynamodb import draw_dynamodb
+from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork, TablePlan
+from kvorum.simulator.run import run_plan
+from kvorum.simulator.workloads.dynamodb_calls import TABLES
+from tests.support.mistake_plans import assert_checker_catches
+from tests.support.plans import draw_ranges
+from tests.support.seeds import assert_seeds_pass
+
+pytestmark = [pytest.mark.long, pytest.mark.pure]
+
+
+@pytest.fixture(autouse=True)
+def skip_single_tombstones(monkeypatch):
+    """Simulated tables are too small for the long runs of tombstones that nodes normally skip."""
+    plan_probe = RangePage.plan_probe
+    monkeypatch.setattr(dead_ranges, "RECORDS_MIN", 1)
+    monkeypatch.setattr(RangePage, "plan_probe", lambda page, core, _: plan_probe(page, core, True))
+
+
+def draw_reads(seed: int) -> Plan:
+    """Return a plan with many reads, during which one replica falls behind."""
+    random = Random(seed)
+    work = [
+        PlannedWork(random.randrange(4 * SECOND), 1, kind, random.choice(TABLES), 0, seed + number)
+        for number, kind in enumerate(["update", "query", "batch_get", "batch_get"] * 20)
+    ]
+    plan = Plan(seed, 3, 3, 2, (TablePlan("default", 2, 2, Durability.ONE),), dynamodb=True)
+    plan.faults = (PlannedFault(2 * SECOND, "isolate", seed, duration=2 * SECOND),)
+    return replace(plan, clients=1, keys=2, duration=4 * SECOND, jitter=3_000, work=tuple(work))
+
+
+def reads_beneath_unapplied_entries(patch):
+    patch.setattr(replica_reads, "has_unapplied_change", lambda *_: False)
+
+
+def keeps_a_dead_range_after_a_write(patch):
+    patch.setattr(dead_ranges._TableRanges, "on_write", lambda *_: None)
+
+
+def survey_overlooks_the_last_change(patch):
+    last_change_of = RaftLog.last_change_of
+    patch.setattr(RaftLog, "last_change_of", lambda log, table: last_change_of(log, table) - 1)
+
+
+def trusts_the_reader_alone(patch):
+    patch.setattr(
+        replica_reads.ReplicaReads,
+        "_majorities",
+        lambda reads, partitions: {partition: [reads._core.me] for partition in partitions},
+    )
+
+
+@pytest.mark.parametrize("draw", [draw_dynamodb, draw_ranges])
+def test_guarantees_hold_under_faults_when_every_tombstone_is_skipped(draw):
+    assert_seeds_pass(draw, 2)
+
+
+def test_reads_are_correct_without_a_mistake():
+    assert not run_plan(draw_reads(1)).failures
+
+
+@pytest.mark.parametrize(
+    ("mistake", "checker"),
+    [
+        (reads_beneath_unapplied_entries, "item"),
+        (trusts_the_reader_alone, "item"),
+        (keeps_a_dead_range_after_a_write, "index"),
+        (survey_overlooks_the_last_change, "stream"),
+    ],
+)
+def test_checker_catches_the_mistake(mistake, checker, monkeypatch):
+    mistake(monkeypatch)
+    assert_checker_catches(draw_reads, checker)
