@@ -134,11 +134,18 @@ KEY = SPACE_RECORDS + bytes(16) + TABLES[0] + bytes(8)
     0,
     [("write", KEY), ("forget", KEY), ("read", (TABLES[0], SPACE_RECORDS, 1)), ("write", KEY)],
 )
-@given(st.sampled_from(((4, 2), (8192, 4096))), st.sampled_from((0, 8)), steps)
+@given(st.sampled_from(((4, 2), (8192, 2), (8192, 4096))), st.sampled_from((0, 8)), steps)
 def test_table_scan_and_statistics_match_the_model(
     limits: tuple[int, int], seek_rows: int, steps: list[tuple[str, Any]]
 ) -> None:
-    with thresholds(UNSORTED_MAX=limits[0], DISTINCT_MAX=limits[1], SEEK_ROWS=seek_rows):
+    with thresholds(
+        POSITIONS_MAX=limits[0],
+        UNSLICED_MAX=limits[1],
+        FRESH_MAX=1,
+        POSITIONS_PER_CHECK=1,
+        SMALL_TABLE_POSITIONS=1,
+        SEEK_ROWS=seek_rows,
+    ):
         state = StoreWithModel()
         for step, argument in [*steps, ("scan", 1000)]:
             if step != "read":

@@ -66,7 +66,12 @@ class Record(NamedTuple, Generic[V]):
 
 
 def make_keys_request(
-    table: str, prefix: bytes, start: bytes, r: int = 0, sloppy: int = DEFAULT
+    table: str,
+    prefix: bytes,
+    start: bytes,
+    r: int = 0,
+    sloppy: int = DEFAULT,
+    skips_sort_keys: bool = False,
 ) -> ControlRequest[KeysAnswer]:
     """Return the request for one page of keys.
 
@@ -75,7 +80,7 @@ def make_keys_request(
     node has failed.
     """
     request = ControlRequest(
-        KeysQuery(0, b"", prefix, start, PAGE_KEYS, r, sloppy), KeysAnswer, table
+        KeysQuery(0, b"", prefix, start, PAGE_KEYS, r, sloppy, skips_sort_keys), KeysAnswer, table
     )
     request.repeatable = False
     return request
@@ -83,6 +88,8 @@ def make_keys_request(
 
 class Listing:
     """Pages through the keys of a table that begin with a prefix, in ring order."""
+
+    _skips_sort_keys = False
 
     def __init__(
         self, table: str, prefix: Key, r: int | None = None, sloppy: bool | None = None
@@ -102,7 +109,9 @@ class Listing:
 
     def next_page(self) -> ControlRequest[KeysAnswer]:
         """Return the request for the next page. Pass its result to ``read_page``."""
-        self._page = make_keys_request(self._table, self.prefix, self.start, self._r, self._sloppy)
+        self._page = make_keys_request(
+            self._table, self.prefix, self.start, self._r, self._sloppy, self._skips_sort_keys
+        )
         return self._page
 
     def read_page(self, result: KeysAnswer | KvorumError) -> list[KeyPair]:
@@ -143,6 +152,8 @@ class Listing:
 
 class KeyWalk(Listing):
     """Lists each key of a table once, even if it has several sort keys."""
+
+    _skips_sort_keys = True
 
     def __init__(
         self,

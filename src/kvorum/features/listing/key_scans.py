@@ -38,6 +38,9 @@ from kvorum.wire.messages.listing import (
 PAGE_BYTES_MAX: Final = 256 << 10  # A scan ends when its keys exceed this many bytes.
 EXAMINED_MAX: Final = 4096  # Approximate maximum number of records that one scan examines.
 SCANS_MAX: Final = 256  # A node refuses scans for other members while this many are in progress.
+# After a scan has skipped sort keys, it reads only this many records, because the next key probably
+# has many sort keys too.
+ROWS_AFTER_SKIP: Final = 8
 NOT_SERVED: Final = "not served here"
 
 Respond = Callable[[KeyScanResponse], object]
@@ -53,6 +56,7 @@ class _Scan:
         self.count = 0
         self.size = 0
         self.cost = 0
+        self.rows_max = ROWS_MAX  # The limit for the next chunk.
 
     @property
     def is_between_ranges(self) -> bool:
@@ -141,7 +145,9 @@ class KeyScans(Task):
         if scan.is_between_ranges:
             start = query.ranges[len(scan.ranges)][0]
             scan.ranges.append(ScannedRange(start, Standing.COMPLETE, [], [], []))
-        cost = self._read_chunk(scan, scan.pending, min(allowance // RECORD_READ + 1, ROWS_MAX))
+        cost = self._read_chunk(
+            scan, scan.pending, min(allowance // RECORD_READ + 1, scan.rows_max)
+        )
         scan.cost += cost
         return cost
 
@@ -161,18 +167,27 @@ class KeyScans(Task):
         start, end = result.end, query.ranges[len(scan.ranges) - 1][1]
         wall = core.clocks.wall
         scanner = TableScanner(core.store, core.records.table_stats, query.table_id, start, end)
+        skip_to, count_before = b"", scan.count
         for key, stored in scanner.read(records):
+            if key < skip_to:
+                continue
             offset = record_offset(stored)
-            partition_key = stored[HEAD_BYTES:offset]
-            if partition_key.startswith(query.prefix) and is_live(stored, offset, wall):
-                sort_key = key[SORT_KEY_OFFSET:]
+            partition_key, sort_key = stored[HEAD_BYTES:offset], key[SORT_KEY_OFFSET:]
+            is_match = partition_key.startswith(query.prefix)
+            if is_match and not is_live(stored, offset, wall):
+                continue
+            if sort_key and (query.skips_sort_keys or not is_match):
+                skip_to = min(_after_partition_key(key), end)
+            if is_match:
                 result.keys.append((partition_key, sort_key))
                 scan.size += len(partition_key) + len(sort_key)
                 scan.count += 1
                 if scan.count >= query.limit:
                     scanner.at = key + b"\0"  # The next page begins here.
                     break
-        result.end = scanner.at
+        is_long_key = skip_to > scanner.at and scan.count - count_before <= 1
+        scan.rows_max = ROWS_AFTER_SKIP if is_long_key and query.skips_sort_keys else ROWS_MAX
+        result.end = max(scanner.at, skip_to)
         result.damaged += damaged_keys(core, query.table_id, start, result.end)
         result.pending += pending_keys(pending, query.prefix, start, result.end)
         # A partition can move away, or lose its records, between any two chunks.
@@ -184,3 +199,8 @@ class KeyScans(Task):
         if standing is Standing.UNUSABLE:
             scan.ranges[-1] = ScannedRange(end, standing, [], [], [])
         return scanner.cost
+
+
+def _after_partition_key(key: bytes) -> bytes:
+    """Return the position after all records that share an engine key's partition key."""
+    return (int.from_bytes(key[:SORT_KEY_OFFSET], "big") + 1).to_bytes(SORT_KEY_OFFSET, "big")

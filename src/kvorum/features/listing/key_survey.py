@@ -99,7 +99,9 @@ class KeySurvey:
     def _ask(self, member: int, segments: list[Segment]) -> None:
         core, query = self._core, self._query
         ranges = [(segment.start, segment.end) for segment in segments]
-        scan = KeyScanQuery(0, query.table_id, query.prefix, ranges, query.limit, self._epoch)
+        scan = KeyScanQuery(
+            0, query.table_id, query.prefix, ranges, query.limit, self._epoch, query.skips_sort_keys
+        )
         on_result = partial(self._on_result, member, segments)
         if member == core.me:
             self._scans.start(scan, on_result, self._request)

@@ -144,6 +144,8 @@ class KeyPage:
         """Estimate from this node's records how many partitions fill the page."""
         core = self._core
         records = core.records.table_stats.of(query.table_id)[0]
+        if query.skips_sort_keys:
+            records = core.records.table_stats.partition_keys_max(query.table_id)
         if records <= 0:
             return core.ring.partitions
         wanted = EXAMINED_MAX if query.prefix else query.limit
@@ -162,6 +164,14 @@ class KeyPage:
                 break
             self._flags |= flags | (MAY_MISS if self._may_have_moved(segment) else 0)
             keys, disputed = segment.merge(self._position_of)
+            if disputed and self._query.skips_sort_keys:
+                certain = {key[0] for key in keys if key not in disputed}
+                keys = [key for key in keys if key not in disputed or key[0] not in certain]
+                if any(sort_key and key not in certain for key, sort_key in disputed):
+                    # If this sort key turns out to be deleted, a skipped one may still be live.
+                    self._query = replace(self._query, skips_sort_keys=False)
+                    self.survey()
+                    return
             self._keys += keys
             self._end = segment.end
             # With too few owners, a get could not decide either, so disputed keys are listed.

@@ -9,6 +9,7 @@ rebuild, only the records below ``counted_to`` have been counted, and only write
 change the counts. Likewise, any position at or after ``found_to`` may hold records of any table.
 """
 
+from operator import attrgetter
 from typing import Final
 
 from kvorum.model.key_hashing import (
@@ -29,6 +30,12 @@ from kvorum.protocol.replicas.table_positions import (
 FIRST_KEY: Final = SPACE_RECORDS + b"\0\0"
 # Number of records that can be read sequentially in the time that one seek takes.
 SEEK_ROWS: Final = 8
+# The number of ring positions that are tracked individually, for all tables together. Each takes
+# about 12 bytes of memory, and 4 bytes in the stored summary.
+POSITIONS_MAX: Final = 1 << 20
+# A table with at most this many positions always keeps them, because a bitmap would save little.
+SMALL_TABLE_POSITIONS: Final = 4096
+POSITIONS_PER_CHECK: Final = 16_384  # The limit is enforced after this many new positions.
 
 # The saved statistics of one table: its id, record count, size in bytes, and the two parts of
 # ``TablePositions.encoded``.
@@ -53,11 +60,12 @@ class TableStatsIndex:
     are removed.
     """
 
-    __slots__ = ("_entries", "_tables", "counted_to", "found_to", "is_estimate")
+    __slots__ = ("_entries", "_tables", "_unchecked", "counted_to", "found_to", "is_estimate")
 
     def __init__(self) -> None:
         self._tables: dict[bytes, _TableStats] = {}  # The statistics by table id.
         self._entries = 0  # Number of stored records in all tables, including tombstones.
+        self._unchecked = 0  # Number of positions added since their limit was last enforced.
         self.counted_to = SPACE_HINTS
         self.found_to = SPACE_HINTS
         # Whether the counts are only estimates. That happens when records disappear without being
@@ -109,7 +117,20 @@ class TableStatsIndex:
             # Track the ring position of a new record. This includes a record that replaces a
             # damaged one, because a scan might have skipped the damaged record and not tracked its
             # position.
-            stats.positions.add(key)
+            self._add_position(stats, key)
+
+    def _add_position(self, stats: _TableStats, key: bytes) -> None:
+        """Track a position. If there are too many, the largest tables switch to bitmaps."""
+        stats.positions.add(key)
+        self._unchecked += 1
+        if self._unchecked < POSITIONS_PER_CHECK:
+            return
+        self._unchecked = 0
+        tables = [each.positions for each in self._tables.values()]
+        large = [positions for positions in tables if positions.count > SMALL_TABLE_POSITIONS]
+        large.sort(key=attrgetter("count"))
+        while sum([positions.count for positions in large]) > POSITIONS_MAX:
+            large.pop().switch_to_bitmap()
 
     def scanned(self, rows: list[tuple[bytes, bytes]], start: bytes, end: bytes) -> int:
         """Account for the result of a scan. ``rows`` are all records from ``start`` to ``end``.
@@ -127,7 +148,7 @@ class TableStatsIndex:
                 stats.bytes += len(copy)
                 self._entries += 1
             if finds and key >= self.found_to:
-                stats.positions.add(key)
+                self._add_position(stats, key)
             elif not self.finds(key):
                 stats.positions.add(key)
                 wrong += 1
@@ -169,6 +190,11 @@ class TableStatsIndex:
         """Return a table's record count and size in bytes, as far as they have been counted."""
         stats = self._tables.get(table_id)
         return (0, 0) if stats is None else (max(0, stats.records), max(0, stats.bytes))
+
+    def partition_keys_max(self, table_id: bytes) -> int:
+        """Return an upper estimate of the number of a table's partition keys."""
+        stats = self._tables.get(table_id)
+        return 0 if stats is None else min(stats.records, stats.positions.count or stats.records)
 
     def agrees_with(self, other: "TableStatsIndex") -> bool:
         """Return whether two indexes have the same counts, or True if either has only estimates."""
@@ -216,7 +242,8 @@ class TableStatsIndex:
             # Clamp the record count, because it can be negative after the removal of a damaged
             # record that was never counted.
             gap = SEEK_ROWS * PREFIXES // (max(self._entries, 0) + 1)
-            for first, last in stats.positions.runs(prefix_of_bound(at), gap, most):
+            runs = stats.positions.runs(prefix_of_bound(at), prefix_of_bound(until), gap, most)
+            for first, last in runs:
                 low, high = max(at, key_at(first)), min(until, key_at(last))
                 if low >= high:
                     break

@@ -34,6 +34,8 @@ class KeysQuery(Message, tag=84):
     # With 1, fewer than ``r`` owners are enough. With 0, not even another region may stand in for
     # them. With 255, another region may do so if the table is sloppy.
     sloppy: int = 255
+    # The client needs only partition keys, so the page may omit all but one sort key of each.
+    skips_sort_keys: bool = False
 
 
 class KeysAnswer(Message, tag=85):
@@ -82,6 +84,7 @@ class KeyScanQuery(Message, tag=225):
     ranges: list[tuple[bytes, bytes]]  # The start and exclusive end of each range, in ring order.
     limit: int  # The maximum number of keys in all ranges together.
     epoch: int  # The version (epoch) of the sender's topology.
+    skips_sort_keys: bool = False  # As in ``KeysQuery``.
 
 
 class KeyScanResponse(Message, tag=226):

@@ -72,6 +72,21 @@ def damage(cluster: Cluster, name: str, indexes: slice) -> None:
         machine_of(cluster, name).rot(key)
 
 
+@pytest.mark.parametrize("written", [3, 4])
+def test_key_is_listed_if_a_sort_key_after_the_missed_deletes_is_live(cluster, written):
+    """Each owner has missed the delete of another one of the first three sort keys."""
+    table = table_at(cluster, "c")
+    for number in range(written):
+        table.put("key", b"value", sort_key=str(number), w=3)
+    before = {name: list(records_on(cluster, name).items()) for name in "abc"}
+    for number in range(3):
+        table.delete("key", sort_key=str(number), w=3)
+    for number, name in enumerate("abc"):
+        key, stored = before[name][number]
+        node_of(cluster, name).records.write(key, records_on(cluster, name)[key], stored)
+    assert keys(table) == [b"key"] * (written - 3)
+
+
 @both_listings
 @pytest.mark.parametrize("variant", ["plain", "small pages", "older peers", "prefix"])
 def test_listing_has_the_writes_and_deletes_that_one_owner_has_missed(
