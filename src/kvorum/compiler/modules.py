@@ -40,7 +40,7 @@ COMPILED: Final = {
     "protocol": "clock_monitor core durability_queue environment feature node outcomes"
     " request_handlers shared_state timers",
     "protocol/connections": "fair_queue inbound outbound peer_connector session",
-    "protocol/replicas": "merge_remote reap_generations record_sender record_store"
+    "protocol/replicas": "expiry_queue merge_remote reap_generations record_sender record_store"
     " table_positions table_stats version_writer",
     "protocol/requests": "admission cross_region_read cross_region_write deduplication forward"
     " get put put_replication quorum_read range_chunks replica_handler replica_set validation",

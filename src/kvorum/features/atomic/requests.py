@@ -533,8 +533,8 @@ class AtomicRequests(TableKind):
             try:
                 self._delete_expired(key, partition_key_of(stored), leader)
             except NotWritten:
-                # The record has become unreadable since the scan read it, so scan again later.
-                self._core.records.schedule_scan(key, self.env.wall)
+                # The record has become unreadable since the scan read it, so try again later.
+                self._core.records.examine_at(key, self.env.wall)
 
     def _delete_expired(self, key: bytes, partition_key: bytes, leader: RaftLeader) -> None:
         """Append a delete to the Raft log if the key's value has expired.

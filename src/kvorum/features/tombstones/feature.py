@@ -18,7 +18,6 @@ from kvorum.features.tombstones.reap_scan import ReapScan
 from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.feature import Feature, MessageHandler
-from kvorum.protocol.replicas.record_store import NOW
 from kvorum.wire.messages import Message, StatusAnswer
 from kvorum.wire.messages.reaping import (
     GenerationState,
@@ -56,7 +55,8 @@ class TombstoneReaper(Feature):
     def on_checkpoint(self) -> None:
         # Mark the partitions with unfinished tombstone scans as due, so that the scans run again
         # when the node restarts.
-        self._core.records.due.update(dict.fromkeys(self.scan.unfinished(), NOW))
+        for partition, table_ids in self.scan.unfinished().items():
+            self._core.records.scan_soon(partition, table_ids)
 
     @override
     def describe(self, status: StatusAnswer) -> None:

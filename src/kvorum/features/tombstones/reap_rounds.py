@@ -315,9 +315,8 @@ class ReapRounds(Task):
             if notes is core.records.unreaped and not core.records.is_reapable(
                 key, record, expired_by
             ):
-                # The record cannot be removed yet. Schedule a scan for the time when it becomes
-                # removable.
-                core.records.schedule_expiry_scan(key, record)
+                # The record cannot be removed yet. Examine it again when it becomes removable.
+                core.records.schedule_expiry(key, record)
                 continue
             (keys if self._kind_allows_reaping(key, record) else waiting).append(key)
         candidates.update(dict.fromkeys(keys + waiting))

@@ -1,8 +1,10 @@
-"""Scans partitions for reapable records that are not yet reap candidates.
+"""Finds expired and other reapable records that are not yet reap candidates.
 
-Writes make the keys of deleted records reap candidates (``protocol/replicas/record_store.py``), but
-only up to a limit for each partition, and values that will expire later do not become candidates at
-all. In both cases the partition is marked as **due** for a scan instead. The scan reads its records
+Writes make the keys of deleted records reap candidates, and put the keys of expiring values into
+the expiry queue (``protocol/replicas/record_store.py``). This task examines each queued key when
+its time has come.
+
+If a key fits into neither, its partition is **due** for a scan. The scan reads the affected tables
 once, in chunks, for as long as there is room for more candidates, and continues when reap rounds
 have made room. While an assigned node is down, rounds make no progress, so the candidate list fills
 up and the scan pauses.
@@ -10,7 +12,7 @@ up and the scan pauses.
 Another region may be unavailable for a long time. Scans then continue without waiting for room, in
 order to drop the data of expired values.
 
-In a partition where values expire continuously, a scan would always be due. Scans for expired
+If far more values expire than the queue holds, a scan would always be due. Scans for expired
 values therefore pause in proportion to their cost, and take no more than about 2% of the node's
 time. Readers never see expired values, whether or not they have been scanned.
 """
@@ -18,15 +20,15 @@ time. Readers never see expired values, whether or not they have been scanned.
 from typing import Final
 
 from kvorum.model.records.liveness import NEVER
-from kvorum.model.records.reapable import reapable_at
 from kvorum.model.records.record import EXPIRES
 from kvorum.model.records.stored_record import record_of
 from kvorum.overrides import override
-from kvorum.protocol.background_scheduler import RECORD_RECEIVED, Task
+from kvorum.protocol.background_scheduler import RECORD_READ, RECORD_RECEIVED, Task
 from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.partition_state import ReplicaRole
-from kvorum.protocol.replicas.record_store import NOW
+from kvorum.protocol.replicas.record_store import ALL_TABLES, NOW
 from kvorum.protocol.replicas.scanner import ROWS_MAX, Scanner
+from kvorum.protocol.replicas.table_scanner import TableScanner
 from kvorum.storage.engine import EngineFailed
 
 # A scan for removable records continues only if the partition's list of removal candidates has room
@@ -34,10 +36,11 @@ from kvorum.storage.engine import EngineFailed
 FREE_CANDIDATES_MIN: Final = 64
 # Minimum pause between two scans of a partition for expired values.
 SCAN_PAUSE_MIN_US: Final = 5_000_000
-# After a scan, the same partition is not scanned again for a while. The pause is the scan's cost,
-# times this factor, times the number of owned partitions. This limits scanning to about 2% of the
-# node's time.
+# Scans for expired values pause for this many times their cost, which limits them to about 2% of
+# the node's time. A pause applies only to the part that exceeds ``SCAN_CREDIT_US``.
 SCAN_PAUSE_FACTOR: Final = 50
+SCAN_CREDIT_US: Final = 60_000_000
+EXAMINE_COST: Final = 4 * RECORD_READ  # The cost of examining one key of the expiry queue.
 
 
 class ReapScan(Task):
@@ -45,8 +48,10 @@ class ReapScan(Task):
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self.scanners: dict[int, Scanner] = {}  # The scans in progress, by partition.
-        self._costs: dict[int, int] = {}  # The cost so far of each scan in progress.
+        # The scans in progress, by partition. Each has a scanner per table, and the last one runs.
+        self.scanners: dict[int, list[Scanner]] = {}
+        self._tables: dict[int, list[bytes]] = {}  # The table ids of each scan in progress.
+        self._rested_at = 0  # When the pauses for all scans so far will have passed.
         # For each partition, the earliest time at which it may next be scanned for expired values.
         self._paused_until: dict[int, int] = {}
 
@@ -66,15 +71,22 @@ class ReapScan(Task):
             for partition in [number for number, at in data_due.items() if at <= expired_by]:
                 if self.awaits_region(partition) and self._may_begin(partition):
                     self._begin(partition)
-        if self._next() >= 0:
+        if self._next() >= 0 or core.records.expiring.due(expired_by, 1):
             core.background.wake(self)
 
     def _begin(self, partition: int) -> None:
         core = self._core
         core.records.due.pop(partition, None)
         core.records.data_due.pop(partition, None)
-        self.scanners[partition] = Scanner(core.store, *core.ring.partition_range(partition))
-        self._costs[partition] = 0
+        tables = self._tables[partition] = list(core.records.due_tables.pop(partition))
+        low, high = core.ring.partition_range(partition)
+        stats = core.records.table_stats
+        if ALL_TABLES in tables or stats.found_to < high:
+            self.scanners[partition] = [Scanner(core.store, low, high)]
+        else:
+            self.scanners[partition] = [
+                TableScanner(core.store, stats, table_id, low, high) for table_id in tables
+            ]
 
     def awaits_region(self, partition: int) -> bool:
         """Return whether an unreachable node in another region is blocking tombstone removal."""
@@ -85,23 +97,24 @@ class ReapScan(Task):
         )
 
     def _may_begin(self, partition: int, due: int = NEVER) -> bool:
+        not_before = max(self._paused_until.get(partition, 0), self._rested_at - SCAN_CREDIT_US)
         return (
             partition not in self.scanners
             and self._core.partitions.owned[partition] >= 0
-            and (due == NOW or self._core.env.now >= self._paused_until.get(partition, 0))
+            and (due == NOW or self._core.env.now >= not_before)
         )
 
-    def unfinished(self) -> list[int]:
-        """Return the partitions that are being scanned, or that await a scan after a crash.
+    def unfinished(self) -> dict[int, list[bytes]]:
+        """Return by partition the tables that are being scanned, or await a scan after a crash.
 
         After a crash, the scrub's verification pass finds the removable records.
         """
         core = self._core
-        return [*self.scanners] + [
-            partition
+        return self._tables | {
+            partition: [ALL_TABLES]
             for partition in core.scrub.unverified_partitions()
             if core.partitions.role_in(partition) >= ReplicaRole.PENDING
-        ]
+        }
 
     @property
     def unlisted(self) -> int:
@@ -128,16 +141,41 @@ class ReapScan(Task):
 
     @override
     def work_for(self, allowance: int) -> int:
+        return self._examine_queued(allowance) or self._scan(allowance)
+
+    def _examine_queued(self, allowance: int) -> int:
+        """Examine some keys of the expiry queue whose time has come, and return the cost."""
+        core = self._core
+        records, buffer, expired_by = core.records, core.store.buffer, core.clocks.expired_by
+        keys = records.expiring.due(expired_by, min(allowance // EXAMINE_COST + 1, ROWS_MAX))
+        if not keys or not core.store.writable:
+            return 0
+        if sum(not buffer.prefetch(key, None, core.env.now) for key in keys):
+            return allowance
+        records.expiring.remove_earliest(len(keys))
+        cost = len(keys) * EXAMINE_COST
+        for key in keys:
+            partition = core.ring.partition_of_engine_key(key)
+            stored = records.get(key)
+            if stored and core.partitions.owned[partition] >= 0:
+                cost += self._examine(key, stored, self.awaits_region(partition))
+            elif stored is not None:
+                # A scan waits until this node serves the partition and can read it.
+                records.schedule_scan(key, expired_by)
+        return cost
+
+    def _scan(self, allowance: int) -> int:
+        """Read the next chunk of a scan, and return the cost."""
         core = self._core
         partition = self._next()
         if partition < 0:
             return 0
-        records, scanner = core.records, self.scanners[partition]
+        records, scanners = core.records, self.scanners[partition]
+        scanner = scanners[-1]
         if core.partitions.owned[partition] < 0:
-            self._end(partition)
             # This node no longer serves the partition. Mark the scan as due, so that the scan
             # restarts if this node serves the partition again.
-            records.due[partition] = records.data_due[partition] = NOW
+            records.scan_soon(partition, self._end(partition))
             return 1
         if not scanner.prefetch():
             return allowance
@@ -146,36 +184,29 @@ class ReapScan(Task):
         try:
             rows = scanner.read(most if drops else min(most, records.candidate_capacity(partition)))
         except EngineFailed:
-            self._end(partition)
             # Abandon the scan, and mark it as due, so that the next periodic check restarts it.
-            records.due[partition] = records.data_due[partition] = NOW
+            records.scan_soon(partition, self._end(partition))
             return 0
-        cost = scanner.cost
-        expired_by = core.clocks.expired_by
-        for key, stored in rows:
-            copy = records.drop_data(key, stored) if drops else stored
-            if copy is not stored:
-                cost += RECORD_RECEIVED
-            records.track_scanned(key, copy, expired_by)
-            if record_of(copy)[1] & EXPIRES:
-                kind = core.kind_of(key)
-                if kind is not None:
-                    kind.on_expired(key, copy)
-                    ends = reapable_at(record_of(copy), 0)
-                    if ends > expired_by:
-                        # Scan again when the value expires. No extra delay is needed while another
-                        # region is down, because atomic tables delete expired values through their
-                        # Raft log.
-                        records.schedule_scan(key, ends)
+        cost = scanner.cost + sum(self._examine(key, stored, drops) for key, stored in rows)
         core.env.counters.records_scanned += len(rows)
-        self._costs[partition] += cost
+        self._rested_at = max(self._rested_at, core.env.now) + cost * SCAN_PAUSE_FACTOR
         if scanner.done:
-            self._end(partition)
+            scanners.pop()
+            if not scanners:
+                self._end(partition)
         return cost
 
-    def _end(self, partition: int) -> None:
+    def _examine(self, key: bytes, stored: bytes, drops_data: bool) -> int:
+        """Make a record a candidate for removal, or schedule it again. Return any extra cost."""
         core = self._core
+        copy = core.records.drop_data(key, stored) if drops_data else stored
+        core.records.track_scanned(key, copy, core.clocks.expired_by)
+        if record_of(copy)[1] & EXPIRES and (kind := core.kind_of(key)) is not None:
+            kind.on_expired(key, copy)
+        return 0 if copy is stored else RECORD_RECEIVED
+
+    def _end(self, partition: int) -> list[bytes]:
+        """End a scan, and return the ids of its tables."""
         del self.scanners[partition]
-        owned = sum([state.role == ReplicaRole.OWNER for state in core.partitions.held()])
-        pause_us = max(self._costs.pop(partition) * SCAN_PAUSE_FACTOR * owned, SCAN_PAUSE_MIN_US)
-        self._paused_until[partition] = core.env.now + pause_us
+        self._paused_until[partition] = self._core.env.now + SCAN_PAUSE_MIN_US
+        return self._tables.pop(partition)

@@ -37,6 +37,13 @@ MASK_BYTES: Final = 2
 LATEST_EPOCH: Final = 1 << 62  # A value greater than any real topology version number (epoch).
 
 
+class ExpirySchedule(msgspec.Struct, array_like=True):
+    """When a node must look for expired records, as wall times (``record_store.py``)."""
+
+    queued: list[tuple[bytes, int]]  # The engine key and time of each entry in the expiry queue.
+    scans: list[tuple[int, int, list[bytes]]]  # The partition, time and table ids of each scan.
+
+
 class Checkpoint(msgspec.Struct, array_like=True):
     """The state that a clean shutdown saves for the next start."""
 
@@ -55,6 +62,8 @@ class Checkpoint(msgspec.Struct, array_like=True):
     sizes: list[tuple[bytes, int, int]] | None = None
     # The statistics of each table, or None if they are unknown.
     table_stats: list[EncodedTableStats] | None = None
+    # If this is present, it replaces ``due``, which then serves only earlier releases.
+    expiry: ExpirySchedule | None = None
 
 
 def encode_checkpoint(checkpoint: Checkpoint) -> bytes:

@@ -9,10 +9,11 @@ would otherwise need a scan of all records:
 - the reap candidates: the keys of records that contain a tombstone, or that name more actors than
   the key has owners.
 
-The number of reap candidates in a partition is limited. If there are more, or if values will expire
-later, the whole partition is marked as **due** for a scan at a certain time.
-``features/tombstones/reap_scan.py`` then reads the partition once and adds the candidates that it
-finds. So no tombstone is overlooked, and partitions without deletes cost nothing.
+A record that becomes removable later, because it expires, waits in the expiry queue. Both that
+queue and each partition's reap candidates are limited. If a key does not fit, its partition is
+marked as **due** for a scan of the key's table at a certain time.
+``features/tombstones/reap_scan.py`` examines the queued keys and runs the scans. So no tombstone is
+overlooked, and tables without deletes or expiring values cost nothing.
 
 Nothing can be reaped while another region is unavailable. To bound disk use during that time, each
 owner drops the **data** of values that expired more than an hour ago, which leaves about as much as
@@ -30,7 +31,7 @@ from mypy_extensions import i64
 from kvorum.model.key_hashing import SPACE_HINTS, partition_range, table_id_of
 from kvorum.model.merkle import LEAVES, MerkleTrees
 from kvorum.model.records.hint import stored_record_of_hint
-from kvorum.model.records.liveness import NEVER, is_live, may_be_deleted
+from kvorum.model.records.liveness import NEVER, is_live, live_until, may_be_deleted
 from kvorum.model.records.merge import without_data
 from kvorum.model.records.reapable import is_reapable, reapable_at
 from kvorum.model.records.record import (
@@ -48,7 +49,8 @@ from kvorum.model.records.stored_record import (
     record_offset,
 )
 from kvorum.protocol.clock_monitor import PeerClocks
-from kvorum.protocol.replicas.catch_up import CatchUp
+from kvorum.protocol.replicas.catch_up import CatchUp, Checkpoint, ExpirySchedule
+from kvorum.protocol.replicas.expiry_queue import ExpiryQueue
 from kvorum.protocol.replicas.table_stats import TableStatsIndex
 from kvorum.protocol.shared_state import SharedState
 
@@ -59,6 +61,9 @@ CHECKPOINT_CANDIDATES_MAX: Final = 4096
 # A later scan finds any further candidates.
 REAP_CANDIDATES_MAX: Final = 256
 NOW: Final = 0  # The time in ``due`` for a partition that should be scanned immediately.
+# If a partition's scan is due for this many tables, it reads all tables instead.
+DUE_TABLES_MAX: Final = 64
+ALL_TABLES: Final = b""  # In ``due_tables``, this stands for the ids of all tables.
 # The contents of an expired value are kept this long before they may be discarded to save space.
 # The clocks of two regions must differ by less than this.
 EXPIRED_DATA_GRACE_US: Final = 3_600_000_000
@@ -85,6 +90,8 @@ class RecordStore:
         "_store",
         "data_due",
         "due",
+        "due_tables",
+        "expiring",
         "many_actors",
         "table_stats",
         "trees",
@@ -123,6 +130,9 @@ class RecordStore:
         # For each partition, the wall time at which it should be scanned for expired values whose
         # contents can be discarded.
         self.data_due: dict[int, int] = {}
+        # For each partition, the ids of the tables that its next scan must read.
+        self.due_tables: dict[int, dict[bytes, None]] = {}
+        self.expiring = ExpiryQueue()
 
     def add_observer(self, table_id: bytes, observer: Callable[[bytes], None]) -> None:
         """Have a function receive the key of each record of a table that is written or removed.
@@ -143,7 +153,8 @@ class RecordStore:
         self._all_tables_observer = observer
         self._has_observers = bool(self._observers) or observer is not None
 
-    def _notify(self, key: bytes) -> None:
+    def notify(self, key: bytes) -> None:
+        """Pass a key to the observers of its table."""
         observers = self._observers.get(table_id_of(key))
         if observers is not None:
             for observer in observers:
@@ -185,7 +196,7 @@ class RecordStore:
         else:
             self._buffer.put(key, copy)
         if self._has_observers:
-            self._notify(key)
+            self.notify(key)
             if self._all_tables_observer is not None:
                 self._all_tables_observer(key)
         if is_damaged(held):
@@ -202,7 +213,7 @@ class RecordStore:
         self.table_stats.change(key, held, None)
         self._store.delete(key)
         if self._has_observers:
-            self._notify(key)
+            self.notify(key)
         self.remove_candidate(self.unreaped, key)
         self.remove_candidate(self.many_actors, key)
 
@@ -242,13 +253,13 @@ class RecordStore:
     def track_for_reaping(self, key: bytes, copy: bytes) -> None:
         """Track a record for cleanup if it may be deleted, expires or has obsolete metadata.
 
-        The record becomes a candidate for removal, or a scan is scheduled that finds it later.
+        The record becomes a candidate for removal, or is scheduled to be examined later.
         """
         offset = record_offset(copy)
         if may_be_deleted(copy, offset):
             self._add_candidate(self.unreaped, key)
         elif record_flags(copy, offset) & EXPIRES:
-            self.schedule_expiry_scan(key, copy[offset:])
+            self.schedule_expiry(key, copy[offset:])
         if actor_count(copy, offset) > self._actors_usual:
             self._add_candidate(self.many_actors, key)
 
@@ -269,10 +280,8 @@ class RecordStore:
         ):
             self._add_candidate(self.unreaped, key)
             if is_live(copy, offset, 0):
-                partition = self._shared.ring.partition_of_engine_key(key)
-                _put_earlier(
-                    self.data_due, partition, self._shared.env.wall + EXPIRED_DATA_GRACE_US
-                )
+                at = self._shared.env.wall + EXPIRED_DATA_GRACE_US
+                _put_earlier(self.data_due, self._note_due_table(key), at)
         else:
             self.track_for_reaping(key, copy)
 
@@ -283,18 +292,46 @@ class RecordStore:
         kind = self._shared.kind_of(key)
         return kind is not None and kind.is_deleted(record)
 
-    def schedule_expiry_scan(self, key: bytes, record: bytes) -> None:
-        """Schedule a scan for the time at which the record becomes removable, if it ever does."""
-        self.schedule_scan(key, reapable_at(record, self._max_clock_skew), EXPIRED_DATA_GRACE_US)
+    def schedule_expiry(self, key: bytes, record: bytes) -> None:
+        """Have a record examined when it expires or becomes removable, if it ever does."""
+        at = reapable_at(record, self._max_clock_skew)
+        if at == NEVER:
+            return
+        if self._shared.kind_of(key) is not None:
+            # In an atomic table, the leader's clock alone decides when a value expires, so the
+            # margin for clock skew does not apply.
+            expiry = live_until(record, 0)
+            if expiry > self._shared.env.wall:
+                at = expiry - self._max_clock_skew
+        self.examine_at(key, at)
 
-    def schedule_scan(self, key: bytes, at: int, longer: int = 0) -> None:
-        """Schedule a scan of the key's partition for when the time ``at`` has passed on all nodes.
+    def examine_at(self, key: bytes, at: int) -> None:
+        """Have a record examined when the wall time ``at`` has passed on all nodes."""
+        expiring = self.expiring
+        expiring.add(key, max(at, 0))
+        while expiring.is_overfull:
+            latest, latest_at = expiring.pop_latest()
+            self.schedule_scan(latest, latest_at)
 
-        While another region is unavailable, the scan is delayed by ``longer`` microseconds.
-        """
-        partition = self._shared.ring.partition_of_engine_key(key)
+    def schedule_scan(self, key: bytes, at: int) -> None:
+        """Like ``examine_at``, but by a scan of the key's table in the key's partition."""
+        partition = self._note_due_table(key)
         _put_earlier(self.due, partition, at)
-        _put_earlier(self.data_due, partition, at + longer)
+        # While another region is unavailable, only atomic tables can delete expired values.
+        is_atomic = self._shared.kind_of(key) is not None
+        _put_earlier(self.data_due, partition, at if is_atomic else at + EXPIRED_DATA_GRACE_US)
+
+    def scan_soon(self, partition: int, table_ids: list[bytes]) -> None:
+        """Make a scan of some tables in a partition due at once."""
+        self.due_tables.setdefault(partition, {}).update(dict.fromkeys(table_ids))
+        self.due[partition] = self.data_due[partition] = NOW
+
+    def _note_due_table(self, key: bytes) -> int:
+        """Add a key's table to the next scan of the key's partition, and return the partition."""
+        partition = self._shared.ring.partition_of_engine_key(key)
+        tables = self.due_tables.setdefault(partition, {})
+        tables[table_id_of(key) if len(tables) < DUE_TABLES_MAX else ALL_TABLES] = None
+        return partition
 
     def without_data(self, key: bytes, copy: bytes) -> bytes:
         """Return the record, with its data removed if the value expired over an hour ago."""
@@ -333,26 +370,40 @@ class RecordStore:
             len(by_partition.get(partition, ())) for by_partition in candidates
         )
 
-    def checkpoint_candidates(self) -> tuple[list[bytes], list[tuple[int, int]]]:
-        """Return the candidates for removal and the scan times, to be saved at a clean shutdown."""
+    def save_candidates(self, checkpoint: Checkpoint) -> None:
+        """Add the candidates for removal, the expiry queue and the scan times to a checkpoint."""
         notes = (*self.unreaped.values(), *self.many_actors.values())
         keys = dict.fromkeys(chain.from_iterable(notes))
-        due = {**self.due}
         for key in islice(keys, CHECKPOINT_CANDIDATES_MAX, None):
-            due[self._shared.ring.partition_of_engine_key(key)] = NOW
-        return list(islice(keys, CHECKPOINT_CANDIDATES_MAX)), sorted(due.items())
+            self.due[self._note_due_table(key)] = NOW
+        checkpoint.noted = list(islice(keys, CHECKPOINT_CANDIDATES_MAX))
+        due, queued = {**self.due}, self.expiring.items()
+        scans = [(number, at, list(self.due_tables[number])) for number, at in due.items()]
+        checkpoint.expiry = ExpirySchedule(queued, scans)
+        # Compatibility with 4d77673: after a rollback, it finds expired values only by scans.
+        for key, at in queued:
+            _put_earlier(due, self._shared.ring.partition_of_engine_key(key), at)
+        checkpoint.due = sorted(due.items())
 
-    def restore_candidates(self, keys: list[bytes], due: list[tuple[int, int]]) -> None:
-        """Restore the saved candidates for removal, except those that are no longer removable."""
-        for partition, at in due:
+    def restore_candidates(self, checkpoint: Checkpoint) -> None:
+        """Restore what ``save_candidates`` saved, except candidates that are not removable."""
+        schedule = checkpoint.expiry
+        if schedule is None:
+            schedule = ExpirySchedule(
+                [], [(number, at, [ALL_TABLES]) for number, at in checkpoint.due]
+            )
+        for partition, at, tables in schedule.scans:
             if 0 <= partition < self._partitions:
                 self.due[partition] = self.data_due[partition] = at
-        for key in keys:
+                self.due_tables[partition] = dict.fromkeys(tables)
+        for key, at in schedule.queued:
+            self.examine_at(key, at)
+        for key in checkpoint.noted:
             held = self.get(key)
             if held:
                 self.track_scanned(key, held, NEVER - 1)
             elif held is not None and self._buffer.unavailable_reason:
-                self.due[self._shared.ring.partition_of_engine_key(key)] = NOW
+                self.due[self._note_due_table(key)] = NOW
 
     @property
     def candidate_count(self) -> int:
@@ -368,7 +419,7 @@ class RecordStore:
         elif len(noted) < REAP_CANDIDATES_MAX:
             noted[key] = None
         elif key not in noted:
-            self.due[partition] = NOW
+            self.due[self._note_due_table(key)] = NOW
 
 
 def _put_earlier(times: dict[int, int], partition: int, at: int) -> None:

@@ -35,7 +35,7 @@ def test_expired_record_that_cannot_be_read_again_is_deleted_by_a_later_scan():
     one, table = cluster[1], cluster.create("seats", resolution="atomic")
     key, stored = one.key(table=table), put(cluster, table, b"held", ttl=1_000_000)
     one.env.wall += 2_000_000
-    one.node.records.due.clear()  # As during the scan that has found the record.
+    one.node.records.expiring.remove_earliest(1)  # As while the record is being examined.
     one.damage(key)
     one.node.kind_of(key).on_expired(key, stored)
     one.store.put(key, stored)

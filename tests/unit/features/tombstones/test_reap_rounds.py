@@ -18,6 +18,7 @@ from kvorum.model.records.stored_record import (
     record_of,
     with_local_dot,
 )
+from kvorum.protocol.replicas.catch_up import decode_checkpoint
 from kvorum.protocol.replicas.reap_generations import make_generation
 from kvorum.protocol.replicas.record_store import CHECKPOINT_CANDIDATES_MAX, NOW
 from kvorum.storage.engine import EngineFull
@@ -178,7 +179,8 @@ def test_checkpoint_saves_a_limited_number_of_tombstones_and_rescans_for_the_res
     keys = [number.to_bytes(33, "big") for number in range(CHECKPOINT_CANDIDATES_MAX + 5)]
     for index, key in enumerate(keys):
         harness.node.records.unreaped.setdefault(index % 40, {})[key] = None
-    saved, due = harness.node.records.checkpoint_candidates()
+    checkpoint = decode_checkpoint(harness.node.checkpoint())
+    saved, due = checkpoint.noted, checkpoint.due
     assert len(set(saved)) == CHECKPOINT_CANDIDATES_MAX
     omitted = {harness.ring.partition_of_engine_key(key) for key in keys} - {
         harness.ring.partition_of_engine_key(key) for key in saved

@@ -10,6 +10,7 @@ from kvorum.features.tombstones.reap_scan import FREE_CANDIDATES_MIN, SCAN_PAUSE
 from kvorum.model.records.liveness import is_live
 from kvorum.model.records.stored_record import record_offset
 from kvorum.protocol.replicas import record_store
+from kvorum.protocol.replicas.catch_up import decode_checkpoint
 from kvorum.protocol.replicas.record_store import NOW, REAP_CANDIDATES_MAX
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.client_frames import TOMBSTONE
@@ -103,11 +104,13 @@ def test_data_of_expired_values_is_dropped_while_a_region_is_unavailable(
 def test_expiry_scans_pause_between_runs() -> None:
     """When records expire continuously, each scan collects a batch of them."""
     cluster = Cluster(config=QUICK)
+    for harness in cluster.nodes.values():
+        harness.node.records.expiring.bytes_max = 0
     for number in range(40):
         fill(cluster, 1, flags=0, ttl=SECOND, first=number)
         cluster.live(0.5)
     scans = 20 * SECOND // SCAN_PAUSE_MIN_US + 1
-    assert all(count <= scans * 40 // 2 for count in scanned(cluster))
+    assert all(0 < count <= scans * 40 // 2 for count in scanned(cluster))
     cluster.live(20)
     assert record_counts(cluster) == [0] * 3
 
@@ -120,13 +123,40 @@ def test_tombstone_scan_schedule_survives_a_clean_restart() -> None:
     harness.sync()
     due = dict(harness.node.records.due)
     assert sorted(due.values())[0] == NOW
-    assert len(due) == 2
+    queued = harness.node.records.expiring.items()
+    assert len(due) == len(queued) == 1
     harness.restart()
+    assert harness.node.records.expiring.items() == queued
     assert harness.node.records.due == due
     for _ in range(200):
         harness.advance(SECOND // 2)
         harness.sync()
     assert harness.store.scan(b"\x01", b"\x02", MANY) == []
+
+
+def test_checkpoint_of_an_earlier_release_schedules_scans_for_expiring_values() -> None:
+    harness = OneNode(count=1, n=1, config=QUICK)
+    harness.put(b"bob", b"", ttl=SECOND)
+    checkpoint = decode_checkpoint(harness.node.checkpoint())
+    checkpoint.expiry = None
+    harness.node.records.expiring.remove_earliest(1)
+    harness.node.records.restore_candidates(checkpoint)
+    for _ in range(20):
+        harness.advance(SECOND // 2)
+        harness.sync()
+    assert harness.store.scan(b"\x01", b"\x02", MANY) == []
+
+
+def test_full_expiry_queue_keeps_the_earliest_keys_and_scans_for_the_others() -> None:
+    cluster = Cluster(config=QUICK)
+    for harness in cluster.nodes.values():
+        harness.node.records.expiring.bytes_max = 1_000
+    fill(cluster, 20, flags=0, ttl=10 * SECOND)
+    fill(cluster, 2, flags=0, ttl=SECOND, first=20)
+    cluster.live(8)
+    assert (record_counts(cluster), scanned(cluster)) == ([20] * 3, [0] * 3)
+    cluster.live(20)
+    assert record_counts(cluster) == [0] * 3
 
 
 def node_with_paused_scan() -> tuple[OneNode, int]:
@@ -152,9 +182,9 @@ def make_room(harness: OneNode, partition: int) -> None:
 @pytest.mark.long
 def test_paused_tombstone_scan_resumes_where_it_stopped() -> None:
     harness, partition = node_with_paused_scan()
-    position = harness.node.feature(TombstoneReaper).scan.scanners[partition].at
+    position = harness.node.feature(TombstoneReaper).scan.scanners[partition][0].at
     make_room(harness, partition)
-    assert harness.node.feature(TombstoneReaper).scan.scanners[partition].at > position
+    assert harness.node.feature(TombstoneReaper).scan.scanners[partition][0].at > position
 
 
 def failing_scan(*_: object) -> list[tuple[bytes, bytes]]:
@@ -162,7 +192,7 @@ def failing_scan(*_: object) -> list[tuple[bytes, bytes]]:
 
 
 def break_engine(harness: OneNode, partition: int) -> None:
-    harness.store.scan = failing_scan
+    harness.store.scan_runs = failing_scan
 
 
 def lose_partition(harness: OneNode, partition: int) -> None:
@@ -174,12 +204,12 @@ def test_failed_tombstone_scan_is_restarted_later(
     trouble: Callable[[OneNode, int], None],
 ) -> None:
     harness, partition = node_with_paused_scan()
-    scan, owned = harness.store.scan, harness.node.partitions.owned[partition]
+    scan, owned = harness.store.scan_runs, harness.node.partitions.owned[partition]
     trouble(harness, partition)
     make_room(harness, partition)
     assert harness.node.feature(TombstoneReaper).scan.scanners == {}
     assert harness.node.records.due == {partition: NOW}
-    harness.store.scan = scan
+    harness.store.scan_runs = scan
     harness.node.partitions.owned[partition] = owned
     harness.advance(2 * SECOND)
     assert harness.node.records.unreaped[partition]

@@ -118,7 +118,7 @@ def test_checkpoint_decoder_reads_all_formats_and_treats_garbage_as_empty() -> N
     assert (
         msgspec.msgpack.decode(encode_checkpoint(with_stats), type=EarlierCheckpoint).sizes is None
     )
-    later = [b"leaves", b"owed", [b"key"], [], None, None, [1, 2]]
+    later = [b"leaves", b"owed", [b"key"], [], None, None, None, [1, 2]]
     with_more = msgspec.msgpack.encode(later)
     assert decode_checkpoint(with_more).noted == [b"key"]
     for garbage in (b"", b"garbage", b"\x92\x01\x02", encode_checkpoint(checkpoint)[:-1]):

@@ -116,11 +116,11 @@ class StateMachine:
             return False
         self._records.write(key, current, stored)
         if record_flags(stored, at) & EXPIRES:
-            # Schedule the scan that deletes this value when it expires. ``schedule_scan`` adds a
+            # Schedule the delete of this value, even if it has expired. ``examine_at`` adds a
             # margin for clock skew between nodes. Subtract that margin, because in an atomic table
             # the leader's clock alone decides when a value expires.
             expiry = Value(stored[at + HEAD_BYTES :]).expiry
-            self._records.schedule_scan(key, expiry - self._max_clock_skew_us)
+            self._records.examine_at(key, expiry - self._max_clock_skew_us)
         return True
 
     def repair(self, log: RaftLog, key: bytes) -> None:
