@@ -1,7 +1,9 @@
 """Lets an idle consumer wait for the next write of a table, without polling its partitions.
 
 A search for changes visits every partition. Waiting costs one query for each node of the region,
-which responds as soon as it stores a record of the table (``wire/messages/activity.py``).
+which responds as soon as it stores a record of the table (``wire/messages/activity.py``). Triggers
+wait with a request of their own. For change feeds and ``follow()``, the node that serves them keeps
+one subscription for each table, however many consumers are waiting.
 
 The result is only a hint. A consumer searches whenever a table is not reported as quiet, and now
 and then in any case. So nothing is stored, and restarts, restores, moving partitions, lost regions
@@ -15,6 +17,7 @@ from typing import Final
 from kvorum.errors import Overloaded
 from kvorum.model.dynamodb_names import public_names
 from kvorum.model.quorum import Resolution
+from kvorum.model.tables import TableSettings
 from kvorum.model.users import AccessLevel
 from kvorum.overrides import override
 from kvorum.protocol.core import Core
@@ -34,6 +37,10 @@ MEMBER_TIMEOUT_US: Final = 500_000  # How long a member may take beyond the wait
 GATHER_US: Final = 20_000
 UNUSED_US: Final = 60_000_000  # Writes are no longer counted if nobody has asked for this long.
 REQUESTS_MAX: Final = 10_000
+# A subscription hears from each member at most this often, and consumers search no more often.
+WAKE_INTERVAL_US: Final = 50_000
+
+Subscriber = Callable[[bytes], None]  # Receives the id of a table that may have been written.
 
 
 class _LocalStamp:
@@ -107,6 +114,56 @@ class _Wait:
             self._request.respond(encode(response))
 
 
+class _Subscription:
+    """Keeps a query for one table's stamp open at each member of the region."""
+
+    def __init__(self, core: Core, table_id: bytes, local: Callable[[bytes], _LocalStamp]) -> None:
+        self._core = core
+        self._table_id = table_id
+        self._local = local
+        self.subscribers: dict[Subscriber, None] = {}
+        # The last stamp of each member. A member's first stamp counts as a write, so that no write
+        # is missed between a subscriber's search and the arrival of the query.
+        self._stamps: dict[int, int] = {}
+        self.asking: set[int] = set()  # The members with an open or scheduled query.
+
+    def ask_all(self) -> None:
+        """Query the members that are not being queried, such as those that were unreachable."""
+        core = self._core
+        for member in (core.me, *core.peer_ids):
+            if member not in self.asking and not core.ring.is_remote(member):
+                self._ask(member)
+
+    def wake(self) -> None:
+        for subscriber in list(self.subscribers):
+            subscriber(self._table_id)
+
+    def _ask(self, member: int) -> None:
+        core, known = self._core, self._stamps.get(member, 0)
+        self.asking.discard(member)
+        if not self.subscribers:
+            return
+        if member == core.me:
+            self.asking.add(member)
+            self._local(self._table_id).wait(known, WAIT_MAX_MS, partial(self._on_stamp, member))
+        elif core.peer_features.handles(member, StampQuery) or member in core.env.on_demand:
+            query = StampQuery(0, self._table_id, known, WAIT_MAX_MS)
+            timeout = WAIT_MAX_MS * 1000 + MEMBER_TIMEOUT_US
+            if core.queries.ask(member, query, Stamp, timeout, partial(self._on_result, member)):
+                self.asking.add(member)
+
+    def _on_result(self, member: int, result: Stamp | NoResponse) -> None:
+        self._on_stamp(member, result.stamp if isinstance(result, Stamp) else 0)
+
+    def _on_stamp(self, member: int, stamp: int) -> None:
+        """Handle a member's stamp. It is 0 after a failure, when other owners have to take over."""
+        has_changed = stamp != self._stamps.get(member, 0)
+        self._stamps[member] = stamp
+        self._core.timers.at(self._core.env.now + WAKE_INTERVAL_US, partial(self._ask, member))
+        if has_changed:
+            self.wake()
+
+
 class TableActivity(Feature):
     """Counts the writes of the tables for which consumers are waiting."""
 
@@ -114,6 +171,33 @@ class TableActivity(Feature):
         self._core = core
         self._stamps: dict[bytes, _LocalStamp] = {}  # By table id.
         self.requests = OpenRequests(core, "a wait for writes")
+        self._subscriptions: dict[bytes, _Subscription] = {}  # By table id.
+
+    def subscribe(self, table_id: bytes, subscriber: Subscriber) -> None:
+        """Call ``subscriber`` soon after each later write of a table in this region.
+
+        It is also called when the table's settings or the topology change, or a member fails. It
+        should only schedule its work.
+        """
+        subscription = self._subscriptions.get(table_id)
+        if subscription is None:
+            subscription = _Subscription(self._core, table_id, self._stamp_of)
+            self._subscriptions[table_id] = subscription
+        subscription.subscribers[subscriber] = None
+        subscription.ask_all()
+
+    def unsubscribe(self, table_id: bytes, subscriber: Subscriber) -> None:
+        del self._subscriptions[table_id].subscribers[subscriber]
+
+    @override
+    def on_table(self, settings: TableSettings) -> None:
+        if settings.id in self._subscriptions:
+            self._subscriptions[settings.id].wake()
+
+    @override
+    def on_topology(self, changed: list[int]) -> None:
+        for subscription in self._subscriptions.values():
+            subscription.wake()
 
     @override
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
@@ -125,6 +209,11 @@ class TableActivity(Feature):
 
     @override
     def on_probe_interval(self) -> None:
+        for table_id, subscription in list(self._subscriptions.items()):
+            if subscription.subscribers:
+                subscription.ask_all()
+            elif not subscription.asking:
+                del self._subscriptions[table_id]
         for table_id, stamp in list(self._stamps.items()):
             if self._core.env.now >= stamp.asked_at + UNUSED_US:
                 del self._stamps[table_id]

@@ -3,8 +3,8 @@
 import json
 from typing import Any
 
-from kvorum.features.atomic.change_feed import POLL_INTERVAL_US
 from kvorum.features.atomic.change_reader import READ_BYTES
+from kvorum.features.table_activity import WAKE_INTERVAL_US
 from kvorum.protocol.connections.inbound import CleanShutdown, InboundSessions
 from kvorum.rest.change_stream import encode_position
 from tests.support.fakes.http_node import Client, HttpNode, problem, request
@@ -25,7 +25,7 @@ def node_with_atomic_table() -> tuple[HttpNode, Client]:
 
 def put(http: HttpNode, client: Client, key: str, value: bytes, table: str = "seats") -> None:
     client.send(request("PUT", f"/tables/{table}/keys/{key}", value))
-    http.one.advance(POLL_INTERVAL_US)
+    http.one.advance(WAKE_INTERVAL_US)
     (reply,) = client.take_now()
     assert reply.status == 204
 
@@ -78,7 +78,7 @@ def test_waiting_request_returns_as_soon_as_change_arrives() -> None:
     http.one.advance(12 * SECOND_US)
     assert not waiting.take_now()
     put(http, client, "12A", b"ann")
-    http.one.advance(POLL_INTERVAL_US)
+    http.one.advance(WAKE_INTERVAL_US)
     (reply,) = waiting.take_now()
     assert events_of(reply)[0][0]["key"] == {"text": "12A"}
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvorum.features.ranges.watch import POLL_INTERVAL_US, WATCH_MAX_US
+from kvorum.features.ranges.watch import WAKE_DELAY_US, WATCH_MAX_US
 from kvorum.protocol.connections.inbound import CleanShutdown, InboundSessions
 from tests.support.fakes.http_node import Client, HttpNode, problem, request
 from tests.support.processes.http import HttpResponse
@@ -16,7 +16,7 @@ def start_long_poll(client: Client, etag: str = "", seconds: int = 30) -> None:
     client.send(request("GET", f"{KEY}?wait={seconds}", None, **headers))
 
 
-def responses_after(client: Client, microseconds: int = POLL_INTERVAL_US) -> list[HttpResponse]:
+def responses_after(client: Client, microseconds: int = WAKE_DELAY_US) -> list[HttpResponse]:
     client.http.one.advance(microseconds)
     return client.take_now()
 
@@ -39,8 +39,8 @@ def test_long_poll_returns_as_soon_as_value_changes() -> None:
 
 def test_long_poll_returns_current_state_when_wait_expires(client: Client) -> None:
     start_long_poll(client, seconds=7)
-    assert not responses_after(client, 7 * SECOND_US - POLL_INTERVAL_US)
-    (reply,) = responses_after(client, 2 * POLL_INTERVAL_US)
+    assert not responses_after(client, 7 * SECOND_US - WAKE_DELAY_US)
+    (reply,) = responses_after(client, 2 * WAKE_DELAY_US)
     assert reply.status == 404
     for value in (b"book", b"pen"):
         client.ask("PUT", f"{KEY}?durability=none", value)

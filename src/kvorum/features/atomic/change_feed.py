@@ -5,6 +5,7 @@ to any node. That node reads its own logs, and queries one owner of each other p
 means the same on all owners, and only committed entries are returned, so the consumer can send its
 next request to a different node. Nodes keep no state for a consumer between requests.
 ``change_reader.py`` reads the logs, and ``change_feed_start.py`` finds a new consumer's position.
+This module responds as soon as it has read the logs, and ``waiting_feeds.py`` lets requests wait.
 
 Entries stay on disk for a day after they are compacted (``raft/retention.py``). If no owner has the
 next entries any more, the request is refused, so a consumer never receives changes with a gap.
@@ -64,11 +65,8 @@ from kvorum.wire.messages.changes import (
     ChangesQuery,
 )
 
-# The interval at which the logs are polled while a consumer is waiting.
-POLL_INTERVAL_US: Final = 100_000
+RETRY_INTERVAL_US: Final = 100_000  # The pause before an incomplete read is continued.
 OWNER_TIMEOUT_US: Final = 1_000_000  # How long to wait for the responses of other owners.
-# The longest time for which a request waits for changes. The consumer then sends a new one.
-WAIT_MAX_US: Final = 5_000_000
 WAITING_REQUESTS_MAX: Final = 10_000
 # How long a request may take beyond its wait, to try other owners or to find its start position.
 OVERTIME_US: Final = 3_000_000
@@ -92,7 +90,7 @@ class _PositionCheck(Enum):
 
 
 class _FeedRequest:
-    """A consumer's request that is waiting for changes."""
+    """A consumer's request whose changes are being read."""
 
     __slots__ = (
         "changes", "deadline", "details", "failed_owners", "is_querying", "owners_without_entries",
@@ -142,22 +140,24 @@ class ChangeFeeds:
         self._core = core
         self._groups = groups
         self._reader = ChangeReader(core, groups)
-        # The open requests, including those that ``change_feed_relay.py`` has admitted.
+        # The open requests, including those that are waiting or being relayed.
         self.requests = OpenRequests(core, "a change feed")
-        # The requests for the next poll, which is scheduled whenever this list is not empty.
+        # The requests for the next retry, which is scheduled whenever this list is not empty.
         self._waiters: list[_FeedRequest] = []
 
-    def on_query(self, client: ClientChannel, query: ChangesQuery) -> None:
-        """Accept a consumer's request, and respond as soon as there is a change."""
-        core = self._core
-        table = core.tables.live(query.table_id)
+    def check_table(self, table_id: bytes) -> None:
+        """Raise ``Refused`` unless the table exists and has a change feed."""
+        table = self._core.tables.live(table_id)
         if table.resolution != Resolution.ATOMIC:
             text = f"table {table.name} has no change feed, because it is not an atomic table"
             raise BadRequest(text)
-        check_capacity(self.requests)
+
+    def serve(self, client: ClientChannel, query: ChangesQuery) -> None:
+        """Respond with the changes that are available, without waiting for more."""
+        core = self._core
         if len(query.position) == 1:
             query.position = query.position * core.ring.partitions
-        deadline = core.env.now + min(query.wait_ms * 1000, WAIT_MAX_US)
+        deadline = core.env.now + OVERTIME_US
         with self.requests.admit(client, query.request) as request:
             waiter = _FeedRequest(request, query, deadline)
             if len(query.position) != core.ring.partitions or any(
@@ -166,7 +166,7 @@ class ChangeFeeds:
                 waiter.report_gap(OTHER_HISTORY)
                 return
             self._query_owners(waiter)
-            self._poll_later(waiter)
+            self._retry_later(waiter)
 
     def read(self, request: int, table_id: bytes, position: list[int]) -> ChangesAnswer:
         """Return a table's committed changes after a position, from this node's logs."""
@@ -269,7 +269,7 @@ class ChangeFeeds:
             if response.ahead and waiter.position_check is _PositionCheck.NOT_ASKED:
                 waiter.position_check = _PositionCheck.AWAITED
                 self._verify_position(waiter, response.ahead[0])
-        if not has_new_failure:  # Otherwise the next poll tries another owner first.
+        if not has_new_failure:  # Otherwise the next retry asks another owner first.
             self._respond_if_ready(waiter)
 
     def _verify_position(self, waiter: _FeedRequest, partition: int) -> None:
@@ -287,7 +287,7 @@ class ChangeFeeds:
         ask_leader(self._core, waiter.query.table_id, partition, NOW, on_result)
 
     def _respond_if_ready(self, waiter: _FeedRequest) -> None:
-        """Respond to the consumer if there are changes or an error, or if the wait has ended."""
+        """Respond to the consumer unless other owners or a leader have yet to be heard."""
         core = self._core
         if self._refuse_if_dropped(waiter):
             return
@@ -300,7 +300,7 @@ class ChangeFeeds:
                 # The oldest changes were discarded just after they were found, so search again.
                 waiter.position[partition] = OLDEST
                 del waiter.owners_without_entries[partition]
-        is_overdue = core.env.now >= waiter.deadline + OVERTIME_US
+        is_overdue = core.env.now >= waiter.deadline
         if min(waiter.position) < 0 or waiter.owners_without_entries:
             if is_overdue:
                 text = (
@@ -308,9 +308,7 @@ class ChangeFeeds:
                     "replicas that may have the next changes are responding; try again later"
                 )
                 waiter.request.refuse(QuorumNotMet(text))
-        elif waiter.position_check is _PositionCheck.AWAITED and not is_overdue:
-            return
-        elif waiter.changes or core.env.now >= waiter.deadline:
+        elif waiter.position_check is not _PositionCheck.AWAITED or is_overdue:
             response = ChangesAnswer(
                 waiter.query.request,
                 waiter.position,
@@ -328,24 +326,24 @@ class ChangeFeeds:
             return True
         return False
 
-    def _poll_later(self, waiter: _FeedRequest) -> None:
+    def _retry_later(self, waiter: _FeedRequest) -> None:
         if waiter.request.is_open:
             if not self._waiters:
-                self._core.timers.at(self._core.env.now + POLL_INTERVAL_US, self._poll)
+                self._core.timers.at(self._core.env.now + RETRY_INTERVAL_US, self._retry)
             self._waiters.append(waiter)
 
-    def _poll(self) -> None:
-        """Query the owners again for every waiting request."""
+    def _retry(self) -> None:
+        """Query the owners again for every incomplete request."""
         waiters, self._waiters = self._waiters, []
         for waiter in waiters:
             with waiter.request:
                 if not waiter.request.is_awaited:
                     waiter.request.abandon()
-                elif self._core.env.now >= waiter.deadline + OVERTIME_US:
+                elif self._core.env.now >= waiter.deadline:
                     self._respond_if_ready(waiter)
                 elif not self._refuse_if_dropped(waiter) and not waiter.is_querying:
                     self._query_owners(waiter)
-                self._poll_later(waiter)
+                self._retry_later(waiter)
 
     def stop(self) -> None:
         """Refuse all waiting requests, because the node is stopping."""

@@ -2,8 +2,7 @@
 
 Only the primary region has Raft logs. A node in another region therefore forwards each request to
 one node in the primary region, which waits for changes and responds as it would to a consumer
-(``change_feed.py``). The polling thus stays within the primary region, and only one request and its
-response cross between the regions.
+(``waiting_feeds.py``). Only one request and its response thus cross between the regions.
 """
 
 from functools import partial
@@ -12,8 +11,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from kvorum.errors import QuorumNotMet
-from kvorum.features.atomic.change_feed import OVERTIME_US, OWNER_TIMEOUT_US, WAIT_MAX_US
+from kvorum.features.atomic.change_feed import OVERTIME_US, OWNER_TIMEOUT_US
 from kvorum.features.atomic.raft.primary_region import PrimaryRegion
+from kvorum.features.atomic.waiting_feeds import WAIT_MAX_US
 from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel, Environment
@@ -25,7 +25,8 @@ from kvorum.wire.messages import ControlRefused, Message
 from kvorum.wire.messages.changes import ChangesAnswer, ChangesQuery
 
 # The interval between checks that the nodes which were queried are still reachable.
-CHECK_INTERVAL_US: Final = 100_000
+CHECK_INTERVAL_US: Final = 1_000_000
+RETRY_INTERVAL_US: Final = 100_000  # The pause before the next attempt if no node is reachable.
 RESPONSES: Final[tuple[type[Message], ...]] = (ChangesAnswer, ControlRefused)
 
 
@@ -76,7 +77,8 @@ class RelayedRequest:
                 return
             if self._target not in self._primary_region.reachable_members():
                 self._send()
-            self._core.timers.at(self._core.env.now + CHECK_INTERVAL_US, self.advance)
+            pause = RETRY_INTERVAL_US if self._target is None else CHECK_INTERVAL_US
+            self._core.timers.at(self._core.env.now + pause, self.advance)
 
     def _send(self) -> None:
         now = self._core.env.now
@@ -103,4 +105,4 @@ class RelayedRequest:
                 )
                 request.refuse(QuorumNotMet(text))
             elif member == self._target:
-                self._target = None
+                self._send()

@@ -21,6 +21,7 @@ from kvorum.features.atomic.occupancy import OccupancyQueries
 from kvorum.features.atomic.raft.log_drain import LogDrain
 from kvorum.features.atomic.replica_reads import ReplicaReads
 from kvorum.features.atomic.requests import AtomicRequests
+from kvorum.features.atomic.waiting_feeds import WaitingFeeds
 from kvorum.model.quorum import Resolution
 from kvorum.overrides import override
 from kvorum.protocol.core import Core
@@ -47,6 +48,7 @@ class AtomicTables(Feature):
         "_core",
         "_replica",
         "_ring",
+        "_waiting",
         "feeds",
         "groups",
         "log_surveys",
@@ -62,6 +64,7 @@ class AtomicTables(Feature):
         self.requests = AtomicRequests(core)
         self.groups = self.requests.groups
         self.feeds = self.requests.feeds
+        self._waiting = WaitingFeeds(core, self.feeds)
         self.occupancy = OccupancyQueries(core, self.groups)
         self.replica_reads = ReplicaReads(core, self.groups)
         self.log_surveys = LogSurveys(core, self.groups)
@@ -166,7 +169,7 @@ class AtomicTables(Feature):
         """Handle a consumer's change feed request."""
         primary_region = self.groups.primary_region
         if primary_region.is_here:
-            self.feeds.on_query(client, query)
+            self._waiting.on_query(client, query)
         else:
             check_capacity(self.feeds.requests)
             request = self.feeds.requests.admit(client, query.request)
@@ -175,14 +178,14 @@ class AtomicTables(Feature):
     def _on_member_query(self, member: int, query: ChangesQuery) -> ChangesAnswer | None:
         """Handle a change feed request from another node.
 
-        A request without a wait time comes from a node in the primary region that polls this node's
+        A request without a wait time comes from a node in the primary region that reads this node's
         logs. A request with a wait time was relayed from another region.
         """
         if not query.wait_ms:
             return self.feeds.read(query.request, query.table_id, query.position)
         consumer = RemoteConsumer(self.groups.env, member)
         try:
-            self.feeds.on_query(consumer, query)
+            self._waiting.on_query(consumer, query)
         except Refused as error:
             consumer.refuse(query.request, error)
         return None

@@ -173,6 +173,9 @@ class Backlog(Task):
                     partition.in_first_scan = False
                 else:
                     report.in_first_scan = True
+        expires_at = min([partition.expires_at for partition in partitions], default=NEVER)
+        if expires_at != NEVER:
+            report.expires_in = max(expires_at - wall, 0)
         if self._wanted:
             self._background.wake(self)
         now = self._shared.env.now

@@ -8,6 +8,7 @@ from kvorum.errors import BadRequest, Overloaded, QuorumNotMet, Refused, Unknown
 from kvorum.features.follow.backlog import COMPONENT, Backlog
 from kvorum.features.follow.catalog import Catalog
 from kvorum.features.follow.survey import Surveys
+from kvorum.features.follow.waiting import WaitingSurvey
 from kvorum.model.consumers import ConsumerId, consumer_name_error, consumer_of
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import CONSUMERS, TableSettings
@@ -35,8 +36,6 @@ from kvorum.wire.messages.consumers import (
 )
 from kvorum.wire.messages.listing import Standing
 
-POLL_INTERVAL_US: Final = 100_000  # The pause between two surveys for a waiting worker.
-SEARCH_INTERVAL_US: Final = 20_000  # The same pause while owners are still comparing records.
 WAIT_MAX_US: Final = 5_000_000
 COUNT_WAIT_US: Final = 1_000_000  # How long a list of consumers waits for owners to count.
 REQUESTS_MAX: Final = 1024  # The limit on requests that are waiting for surveys.
@@ -211,7 +210,7 @@ class Consumers(Feature):
 
         until = self._core.env.now + COUNT_WAIT_US
         for entry in response.consumers:
-            self._poll(admitted, entry.receipts_table, 0, until, partial(on_counted, entry))
+            self._survey_until(admitted, entry.receipts_table, 0, until, partial(on_counted, entry))
 
     def local_entries(self) -> list[ConsumerEntry]:
         """Describe every consumer, counting only the partitions whose first owner is this node.
@@ -253,14 +252,14 @@ class Consumers(Feature):
             admitted.respond(encode(response))
 
         until = self._core.env.now + min(query.wait_ms * 1000, WAIT_MAX_US)
-        self._poll(admitted, query.receipts_table, query.limit, until, respond)
+        self._survey_until(admitted, query.receipts_table, query.limit, until, respond)
 
     def _admit(self, client: ClientChannel, number: int) -> OpenRequest:
         if len(self.requests) >= REQUESTS_MAX:
             raise Overloaded(f"this node already serves {REQUESTS_MAX} consumers; retry later")
         return self.requests.admit(client, number)
 
-    def _poll(
+    def _survey_until(
         self,
         request: OpenRequest,
         receipts_table: str,
@@ -270,24 +269,19 @@ class Consumers(Feature):
     ) -> None:
         """Repeat a survey until it has candidates or, if ``limit`` is 0, until they are counted."""
 
-        def on_total(total: LocalCandidates) -> None:
-            now = self._core.env.now
-            has_result = bool(total.candidates) if limit else not total.is_searching
+        def is_final(total: LocalCandidates) -> bool:
             backlog = self._backlogs.get(receipts_table)
             if limit and backlog is not None and backlog.has_failed and backlog.internal_error:
                 # The other owners have the same bug, so the worker could otherwise wait forever.
                 request.fail(str(backlog.internal_error))
                 backlog.internal_error = None
-                return
-            if has_result or now >= until or not request.is_awaited or backlog is None:
-                on_done(total)
-                return
-            pause = SEARCH_INTERVAL_US if total.is_searching else POLL_INTERVAL_US
-            repeat = partial(self._poll, request, receipts_table, limit, until, on_done)
-            self._core.timers.at(min(now + pause, until), repeat)
+            return backlog is None or (bool(total.candidates) if limit else not total.is_searching)
 
-        with request:
-            self._surveys.begin(request, receipts_table, limit, on_total)
+        backlog = self._backlogs.get(receipts_table)
+        may_wait = limit and until > self._core.env.now
+        tables = [backlog.table_id, backlog.receipts_id] if backlog is not None and may_wait else []
+        survey = partial(self._surveys.begin, request, receipts_table, limit)
+        WaitingSurvey(self._core, request, survey, is_final, on_done).begin(tables, until)
 
     def _serve(self, member: int, query: LocalCandidatesQuery) -> LocalCandidates:
         """Return this node's candidates in the requested partitions that it can serve."""

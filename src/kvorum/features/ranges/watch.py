@@ -4,9 +4,8 @@ A client first requests the key's change token (the ``mark`` field of the messag
 key, and then sends a request with the token. The node responds when the token has changed.
 
 The token is the hash of the Merkle tree leaf that contains the key, which every write updates
-anyway. Watches therefore add no cost to writes, and the node only has to compare one number
-periodically. A write to another key in the same leaf also changes the token, which costs the client
-one unnecessary read.
+anyway. A write of the key wakes its watches. A write to another key in the same leaf also changes
+the token, which can cost the client one unnecessary read.
 
 A node that does not own the key has no such leaf, so it responds after one second.
 
@@ -15,9 +14,11 @@ wrong wall clock does not affect them.
 """
 
 from collections.abc import Mapping
-from typing import Final, NamedTuple
+from functools import partial
+from typing import Final
 
 from kvorum.errors import Overloaded, QuorumNotMet
+from kvorum.model.key_hashing import table_id_of
 from kvorum.model.merkle import leaf_of
 from kvorum.overrides import override
 from kvorum.protocol.core import Core
@@ -29,8 +30,9 @@ from kvorum.wire.codec import encode
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.changes import WaitAnswer, WaitQuery
 
-# How often the node checks whether any watched key may have changed.
-POLL_INTERVAL_US: Final = 200_000
+# A watch responds this long after a write, so that the other replicas have the write too, and a
+# key that is written constantly does not make its watchers read it constantly.
+WAKE_DELAY_US: Final = 50_000
 # A watch ends after this time even if no change was detected, so that the client reads the key
 # again. That read catches what a watch can overlook: an expired value, or a write that this owner
 # has missed.
@@ -40,23 +42,15 @@ NON_OWNER_WATCH_MAX_US: Final = 1_000_000
 WATCHES_MAX: Final = 50_000
 
 
-class KeyWatch(NamedTuple):
-    """A client's request to be notified when a key may have changed."""
-
-    request: OpenRequest
-    number: int
-    key: bytes
-    mark: int | None
-    until: int
-
-
 class KeyWatches(Feature):
     """The node feature that serves watches."""
 
     def __init__(self, core: Core) -> None:
         self._core = core
         self.requests = OpenRequests(core, "a wait for a change")
-        self._open: list[KeyWatch] = []
+        # The waiting requests with their request numbers, by table id and engine key.
+        self._open: dict[bytes, dict[bytes, dict[OpenRequest, int]]] = {}
+        self._written: dict[bytes, None] = {}  # The keys whose watches are about to be woken.
         self._stopping = False
 
     @override
@@ -72,7 +66,7 @@ class KeyWatches(Feature):
         if not query.wait_ms or mark != query.mark:
             client.send(encode(WaitAnswer(query.request, mark)))
             return
-        if len(self._open) >= WATCHES_MAX:
+        if len(self.requests) >= WATCHES_MAX:
             raise Overloaded(
                 f"this node has reached its limit of {WATCHES_MAX} requests that wait for a "
                 "change; retry later"
@@ -80,11 +74,13 @@ class KeyWatches(Feature):
         longest = NON_OWNER_WATCH_MAX_US if mark is None else WATCH_MAX_US
         until = core.env.now + min(query.wait_ms * 1000, longest)
         request = self.requests.admit(client, query.request)
-        self._open.append(KeyWatch(request, query.request, key, mark, until))
+        if query.table_id not in self._open:
+            self._open[query.table_id] = {}
+            core.records.add_observer(query.table_id, self._on_write)
+        self._open[query.table_id].setdefault(key, {})[request] = query.request
+        core.timers.at(until, partial(self._end, key, request))
         if self._stopping:
             self.on_stop()
-        elif len(self._open) == 1:
-            core.timers.at(core.env.now + POLL_INTERVAL_US, self._poll)
 
     def _change_token(self, key: bytes) -> int | None:
         core = self._core
@@ -92,24 +88,41 @@ class KeyWatches(Feature):
             return None
         return core.records.trees.leaves[leaf_of(key)]
 
-    def _poll(self) -> None:
-        """Respond to the watches whose key may have changed, or whose time is up."""
-        now = self._core.env.now
-        waiting, self._open = self._open, []
-        for watch in waiting:
-            with watch.request as request:
-                mark = self._change_token(watch.key)
-                if request.is_awaited and mark == watch.mark and now < watch.until:
-                    self._open.append(watch)
-                else:
-                    request.respond(encode(WaitAnswer(watch.number, mark)))
-        if self._open:
-            self._core.timers.at(now + POLL_INTERVAL_US, self._poll)
+    def _on_write(self, key: bytes) -> None:
+        if key in self._open[table_id_of(key)] and key not in self._written:
+            self._written[key] = None
+            self._core.timers.at(self._core.env.now + WAKE_DELAY_US, partial(self._wake, key))
+
+    def _wake(self, key: bytes) -> None:
+        del self._written[key]
+        for request in list(self._open.get(table_id_of(key), {}).get(key, ())):
+            self._end(key, request)
+
+    def _end(self, key: bytes, request: OpenRequest) -> None:
+        """Respond to a watch with the key's change token, unless the watch has already ended."""
+        table_id = table_id_of(key)
+        by_key = self._open.get(table_id, {})
+        if request not in by_key.get(key, ()):
+            return
+        number = by_key[key].pop(request)
+        if not by_key[key]:
+            del by_key[key]
+        if not by_key:
+            del self._open[table_id]
+            self._core.records.remove_observer(table_id, self._on_write)
+        with request:
+            request.respond(encode(WaitAnswer(number, self._change_token(key))))
+
+    @override
+    def on_probe_interval(self) -> None:
+        """If no further watch can be admitted, release those of disconnected clients."""
+        if len(self.requests) >= WATCHES_MAX:
+            for request in [each for each in self.requests.open if each.client.closed]:
+                request.abandon()
 
     @override
     def on_stop(self) -> None:
         """Refuse all current and future watches, because the node is stopping."""
         self._stopping = True
-        waiting, self._open = self._open, []
-        for watch in waiting:
-            watch.request.refuse(QuorumNotMet("this node is stopping"))
+        for request in list(self.requests.open):
+            request.refuse(QuorumNotMet("this node is stopping"))

@@ -45,7 +45,7 @@ def test_watch_times_out_when_the_key_does_not_change() -> None:
         send_watch(harness, mark, wait_ms)
         harness.advance(longest - 1)
         assert not harness.client.payloads
-        harness.advance(watch.POLL_INTERVAL_US)
+        harness.advance(watch.WAKE_DELAY_US)
         assert response_mark(harness) == mark
     assert not harness.node.feature(KeyWatches)._open, "no watch remains open"
 
@@ -58,7 +58,7 @@ def test_watch_on_a_node_that_does_not_own_the_key_ends_after_one_second() -> No
     send_watch(harness, None, 60_000, key=unowned_key)
     harness.advance(watch.NON_OWNER_WATCH_MAX_US - 1)
     assert not harness.client.payloads
-    harness.advance(watch.POLL_INTERVAL_US)
+    harness.advance(watch.WAKE_DELAY_US)
     assert response_mark(harness) is None
 
 
@@ -73,7 +73,7 @@ def test_watches_are_limited_and_released_when_the_client_disconnects() -> None:
     send_watch(harness, mark, 60_000)
     assert rejection_code(harness) == OVERLOADED
     disconnected.closed = True
-    harness.advance(watch.POLL_INTERVAL_US)
+    harness.advance(SECOND)
     send_watch(harness, mark, 60_000)
     assert not [*harness.client.payloads, *disconnected.payloads]
 

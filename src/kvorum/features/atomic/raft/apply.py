@@ -111,6 +111,7 @@ class StateMachine:
         if current and index_of(current, record_offset(current)) >= index_of(stored, at):
             # A restore needs every version that holds a transaction's lock.
             self._store.log_note(KEY_NOTE_SKIPPED, key, stored)
+            self._records.notify(key)  # Change feeds can read the entry only now.
             return True
         if current is not None and not current and self._store.buffer.unavailable_reason:
             return False
