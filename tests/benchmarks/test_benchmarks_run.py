@@ -18,7 +18,16 @@ from benchmarks.harness.load import Load, Step
 from benchmarks.harness.micro_case import Case
 from benchmarks.harness.results import ROOT, machine
 from benchmarks.latency import cold_reads
-from benchmarks.maintenance import backups, continuous_backup, idle, importing, refill, scan, upkeep
+from benchmarks.maintenance import (
+    backups,
+    continuous_backup,
+    idle,
+    importing,
+    refill,
+    scan,
+    small_jobs,
+    upkeep,
+)
 from benchmarks.maintenance import small_table as beside
 from benchmarks.requests import (
     atomic,
@@ -184,6 +193,15 @@ def test_small_table_benchmark_measures_each_operation(tmp_path: Path):
     rows = [json.loads(line) for line in (tmp_path / "beside.jsonl").read_text().splitlines()]
     assert [row["read by"] for row in rows] == ["Scan", "keys", "export", "drop"]
     assert all(row["ratio"] > 0 for row in rows)
+
+
+def test_small_jobs_benchmark_measures_each_job(tmp_path: Path):
+    plan = small_jobs.Plan(
+        10, 100, 3, missed=50, listed=50, rounds=1, idle_seconds=0.1, partitions=8
+    )
+    rows = small_jobs.run(plan, Console(quiet=True), tmp_path)
+    assert len(rows) == 5
+    assert all(row["large"] >= 0 for row in rows)
 
 
 @pytest.mark.usefixtures("_skip_settling")
