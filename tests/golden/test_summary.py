@@ -41,6 +41,7 @@ def sample_summary() -> Summary:
     for key in KEYS:
         trees.change(key, None, RECORD)
         table_stats.change(key, None, RECORD)
+    table_stats._tables[b"largeid\0"].positions.switch_to_bitmap()
     trees.mark_stale(STALE_LEAF)
     return summarize(trees, table_stats)
 
