@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from kvorum import BadRequest
+from kvorum.backup.continuous import log_merger
 from kvorum.backup.continuous.timeline import Timeline
 from kvorum.backup.continuous.verification import check_log
 from kvorum.backup.create import make_backup
@@ -54,7 +55,7 @@ def test_backup_of_an_old_release_restores_all_records(
 
 
 @pytest.mark.parametrize(
-    "name", ["format-1", "format-2", "with-users", "with-consumers", "continuous"]
+    "name", ["format-1", "format-2", "with-users", "with-consumers", "continuous", "compressed"]
 )
 def test_backup_folder_of_an_old_release_accepts_new_backups_and_pruning(
     name: str, tmp_path: Path
@@ -184,3 +185,26 @@ def test_backup_folder_of_an_old_release_can_be_continued_with_a_log(
             service.clock_offset = last.ended - START + timedelta(days=1)
             assert service.values_at(service.mark()) == {"new": [b"value"]}
         assert select(folder, last.ended + timedelta(hours=1), service.now(), [], False) == path
+
+
+def test_stored_compressed_backup_restores_its_merged_log(tmp_path: Path) -> None:
+    """Two bases, whose data has a dictionary. The log files 2 to 12 are merged."""
+    extract(FOLDER / "compressed.tar.xz", tmp_path)
+    folder = tmp_path / "compressed"
+    assert [read_manifest(path).format for path in backups_in(folder)] == [5, 4]
+    unchanged = {f"key {number}": [b"%d," % number * 2_000] for number in range(120)}
+    for seconds, value in [(8, b"0"), (18, b"1"), (28, b"2")]:
+        time = START + timedelta(seconds=seconds)
+        with closing(BackupState.at_point(folder, Timeline(folder).point_at(time, time))) as state:
+            assert values_in(state) == unchanged | {"alice": [value]}
+
+
+def test_uncompressed_log_can_be_merged(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(log_merger, "MERGED_FILES_MIN", 2)
+    extract(FOLDER / "continuous.tar.xz", tmp_path)
+    folder = tmp_path / "continuous"
+    log = Timeline(folder).files
+    before = list(Timeline(folder).points()), list(log.batches(1, 4))
+    log_merger.merge_log(log, 1, 3)
+    assert [file[:2] for file in log.all_stored()] == [(1, 3), (4, 4)]
+    assert (list(Timeline(folder).points()), list(log.batches(1, 4))) == before

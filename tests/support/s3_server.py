@@ -20,9 +20,10 @@ _numbers = count()
 Fault = Callable[[Request], Response | None]
 
 
-def error_response(status: int, code: str) -> Response:
+def error_response(status: int, code: str, message: str = "") -> Response:
     """Return an error that quotes a secret, as S3 does with a session token."""
-    return Response(f"<Error><Code>{code}</Code><Token>{SECRET}</Token></Error>", status)
+    fields = f"<Code>{code}</Code><Message>{message}</Message><Token>{SECRET}</Token>"
+    return Response(f"<Error>{fields}</Error>", status)
 
 
 class _Handler(WSGIRequestHandler):
@@ -31,15 +32,20 @@ class _Handler(WSGIRequestHandler):
 
 
 class S3Server:
-    def __init__(self) -> None:
+    def __init__(self, tls: tuple[str, str] | None) -> None:
         self.fault: Fault | None = None
         self.requests: list[Request] = []
         self._moto = create_backend_app("s3")
         self._mutex = threading.Lock()  # moto is not thread-safe.
         self.http = make_server(
-            "127.0.0.1", 0, Request.application(self._respond), True, request_handler=_Handler
+            "127.0.0.1",
+            0,
+            Request.application(self._respond),
+            True,
+            request_handler=_Handler,
+            ssl_context=tls,
         )
-        self.endpoint = f"http://127.0.0.1:{self.http.port}"
+        self.endpoint = f"{'https' if tls else 'http'}://127.0.0.1:{self.http.port}"
 
     def _respond(self, request: Request) -> Response:
         request.get_data()
@@ -69,7 +75,7 @@ class S3Server:
         ):
             monkeypatch.setenv(name, self.endpoint)
         for name in ("GCE_METADATA_HOST", "GCE_METADATA_ROOT", "GCE_METADATA_IP"):
-            monkeypatch.setenv(name, self.endpoint.removeprefix("http://"))
+            monkeypatch.setenv(name, self.endpoint.partition("://")[2])
         monkeypatch.setenv("HOME", os.devnull)
         monkeypatch.setenv("AWS_ACCESS_KEY_ID", "test")
         monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", SECRET)
@@ -79,8 +85,9 @@ class S3Server:
 
 
 @contextmanager
-def s3_server() -> Iterator[S3Server]:
-    server = S3Server()
+def s3_server(tls: tuple[str, str] | None = None) -> Iterator[S3Server]:
+    """``tls`` has the paths of a certificate and its key."""
+    server = S3Server(tls)
     thread = threading.Thread(target=server.http.serve_forever, args=(0.05,))
     thread.start()
     try:

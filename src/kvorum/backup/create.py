@@ -2,13 +2,15 @@
 
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from itertools import chain
+from math import ceil
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from kvorum.backup.catalog import Catalog
+from kvorum.backup.clocks import CLOCK_TOLERANCE, clock_lead
 from kvorum.backup.consumers import read_consumers
 from kvorum.backup.continuous.overlay import ReadLeaf
 from kvorum.backup.continuous.periods import time_of
@@ -155,6 +157,7 @@ def copy_cluster(
             consumers=read_consumers(client, catalog),
             no_snapshot_cause=cut.failure.value if cut and cut.failure else "",
             first_log_file=first_log_file,
+            clock_lag_seconds=_clock_lag_seconds(client, now),
         )
         if cut is not None and cut.point is not None:
             manifest.snapshot_at = time_of(cut.point.ended_us).isoformat()
@@ -201,14 +204,9 @@ def notify_nodes(client: Client, manifest: Manifest, every: timedelta | None) ->
         raise errors[0]
 
 
-def clock_lead(client: Client, now: Clock) -> timedelta:
-    """Return how far the local clock is ahead of a node's clock.
-
-    Returns zero if the node runs an earlier release that does not report its time.
-    """
-    wall = client.runtime.run(ControlRequest(HashesQuery(0, []), HashesAnswer)).wall
-    # Compatibility with b936c2a: its nodes leave ``wall`` at 0.
-    return now() - datetime.fromtimestamp(wall / 1_000_000, UTC) if wall else timedelta()
+def _clock_lag_seconds(client: Client, now: Clock) -> int:
+    lag = -clock_lead(client, now)
+    return ceil(lag.total_seconds()) if lag > CLOCK_TOLERANCE else 0
 
 
 @contextmanager

@@ -13,6 +13,10 @@ Each snapshot is written as one or more frames of bounded size:
            engine key | partition key | record
 
 Numbers are little-endian. Flag 1 marks the first frame of a snapshot, and flag 2 marks the last.
+
+A compressed frame begins with "KVLZ". In place of the rows, it has a u32 and the rows compressed
+with zstd. Unless the u32 is 0, it is the distance back to the start of a "KVLD" frame, which has a
+zstd dictionary in place of the rows, and lies between two snapshots.
 """
 
 import os
@@ -24,7 +28,9 @@ from typing import BinaryIO, Final, NamedTuple
 
 from xxhash import xxh3_64_intdigest
 
+from kvorum.backup.compression import zstd
 from kvorum.backup.files import open_private
+from kvorum.backup.frame_compression import FrameCompressor
 from kvorum.backup.location import BackupPath
 from kvorum.backup.pieces import PieceReader, PieceWriter, open_for_reading
 from kvorum.backup.stores.store import BackupDamaged as BackupDamaged
@@ -32,7 +38,10 @@ from kvorum.model.merkle import leaf_of, leaf_start
 from kvorum.model.records.stored_record import HEAD_BYTES as COPY_HEAD_BYTES
 from kvorum.operating_system import sync_file
 
-MAGIC: Final = b"KVLF"
+MAGIC: Final = b"KVL"
+PLAIN: Final = MAGIC + b"F"
+COMPRESSED: Final = MAGIC + b"Z"
+DICTIONARY: Final = MAGIC + b"D"
 FRAME_BYTES: Final = 1 << 20  # A frame is written as soon as its rows reach this size.
 # Upper bound for a frame, even with a very large row. A longer length indicates corruption.
 FRAME_BYTES_MAX: Final = 1 << 30
@@ -42,6 +51,7 @@ NO_LEAF: Final = -1
 
 _start = Struct("<4sHHIIQ")
 _checksum = Struct("<Q")
+_distance = Struct("<I")
 _row = Struct("<HHI")
 _pack_row: Final = _row.pack
 ROW_HEAD_BYTES: Final = _row.size
@@ -82,10 +92,11 @@ class _Frame(NamedTuple):
     rows: int
     hash: int
     body: bytes
+    kind: bytes = PLAIN
 
     def pack(self) -> bytes:
         body = self.body
-        start = _start.pack(MAGIC, self.leaf, self.flags, self.rows, len(body), self.hash)
+        start = _start.pack(self.kind, self.leaf, self.flags, self.rows, len(body), self.hash)
         return start + _checksum.pack(xxh3_64_intdigest(start + body)) + body
 
 
@@ -111,6 +122,8 @@ class DataFile:
             self._stream = PieceWriter(path, is_atomic)
         self._writes = writes
         self.is_closed = False
+        self._compressor = FrameCompressor()
+        self._dictionary: tuple[int, zstd.ZstdDict] | None = None  # The last one read, by offset.
         # Whether a read has moved the file position, so that the next write must seek first.
         self._needs_seek = True
         # The Merkle tree leaf whose records are being written. The attributes below track that
@@ -140,7 +153,7 @@ class DataFile:
                 if leaf != self._leaf:
                     completed += self.finish()
                     self._leaf = leaf
-                    self._leaf_offset = self.size
+                    self._leaf_offset = self._begin_snapshot()
             partition_key_length = stored[2] | stored[3] << 8
             row_bytes = key + stored[COPY_HEAD_BYTES:]
             key_length, length = len(key), len(row_bytes)
@@ -180,10 +193,21 @@ class DataFile:
         body = b"".join(self._rows)
         count = len(self._rows) // 2
         flags |= FIRST if self._leaf_offset == self.size else 0
-        self._append(_Frame(self._leaf, flags, count, self._hash, body))
+        self._append(self._compressed(_Frame(self._leaf, flags, count, self._hash, body)))
         self._count += count
         self._rows.clear()
         self._row_bytes = 0
+
+    def _begin_snapshot(self) -> int:
+        """Store the dictionary if that is due, and return the offset of the next snapshot."""
+        if dictionary := self._compressor.dictionary_to_store(self.size):
+            self._append(_Frame(0, 0, 0, 0, dictionary, DICTIONARY))
+        return self.size
+
+    def _compressed(self, frame: _Frame) -> _Frame:
+        distance, packed = self._compressor.compress(frame.body, self.size)
+        body = _distance.pack(distance) + packed
+        return _Frame(*frame[:4], body, COMPRESSED) if len(body) < len(frame.body) else frame
 
     def _append(self, frame: _Frame) -> None:
         assert isinstance(self._stream, PieceWriter) or not isinstance(self._stream, PieceReader)
@@ -197,11 +221,15 @@ class DataFile:
         if is_sync_due and not isinstance(self._stream, PieceWriter):
             sync_file(self._stream.fileno())
 
-    def copy(self, snapshot: LeafSnapshot, source: "DataFile") -> None:
-        """Copy a leaf snapshot unchanged from another file. Raises ``BackupDamaged``."""
+    def copy(self, snapshot: LeafSnapshot, source: "DataFile") -> LeafSnapshot:
+        """Copy a leaf snapshot from another file, and return the copy. Raises ``BackupDamaged``."""
+        offset = self._begin_snapshot()
         # The source is another instance of this class, so the private call stays within the class.
-        for frame in source._frames(snapshot):  # noqa: SLF001
-            self._append(frame)
+        for frame, rows in source._frames(snapshot):  # noqa: SLF001
+            # A plain frame stays plain, because it may belong to a backup of an earlier format.
+            is_plain = frame.kind == PLAIN
+            self._append(frame if is_plain else self._compressed(_Frame(*frame[:4], rows)))
+        return snapshot._replace(file=self.number, offset=offset, size=self.size - offset)
 
     def sync(self) -> None:
         """Make the file durable. Nothing may be appended afterward."""
@@ -240,8 +268,8 @@ class DataFile:
     def rows(self, snapshot: LeafSnapshot) -> Iterator[BackupRow]:
         """Yield the records of a leaf snapshot. Raises ``BackupDamaged``."""
         actual_hash = 0
-        for frame in self._frames(snapshot):
-            for row in _rows_of(frame.body):
+        for _, rows in self._frames(snapshot):
+            for row in _rows_of(rows):
                 actual_hash ^= xxh3_64_intdigest(b"".join(row))
                 yield row
         if actual_hash != snapshot.hash:
@@ -249,17 +277,34 @@ class DataFile:
                 f"{self.path}: records are missing from the block at byte {snapshot.offset}"
             )
 
-    def _frames(self, snapshot: LeafSnapshot) -> Iterator[_Frame]:
+    def _frames(self, snapshot: LeafSnapshot) -> Iterator[tuple[_Frame, bytes]]:
+        """Yield the frames of a snapshot, each with its uncompressed rows."""
         offset, end = snapshot.offset, snapshot.offset + snapshot.size
         while offset < end:
             frame = self._frame(offset)
-            if frame is None or frame.leaf != snapshot.leaf:
+            if frame is None or frame.kind == DICTIONARY or frame.leaf != snapshot.leaf:
                 raise BackupDamaged(
                     f"{self.path}: the backup is damaged: the expected records are not at "
                     f"byte {offset}"
                 )
+            yield frame, frame.body if frame.kind == PLAIN else self._decompressed(frame, offset)
             offset += HEAD_BYTES + len(frame.body)
-            yield frame
+
+    def _decompressed(self, frame: _Frame, offset: int) -> bytes:
+        (distance,) = _distance.unpack_from(frame.body)
+        try:
+            dictionary = self._dictionary_at(offset - distance) if distance else None
+            return zstd.decompress(frame.body[_distance.size :], dictionary)
+        except zstd.ZstdError:
+            raise BackupDamaged(f"{self.path}: damaged at byte {offset}") from None
+
+    def _dictionary_at(self, offset: int) -> zstd.ZstdDict:
+        if self._dictionary is None or self._dictionary[0] != offset:
+            frame = self._frame(max(offset, 0))
+            if frame is None or frame.kind != DICTIONARY:
+                raise BackupDamaged(f"{self.path}: damaged at byte {offset}")
+            self._dictionary = offset, zstd.ZstdDict(frame.body)
+        return self._dictionary[1]
 
     def scan_snapshots(self) -> Iterator[LeafSnapshot]:
         """Yield the file's leaf snapshots by scanning only the frame headers.
@@ -316,12 +361,12 @@ class DataFile:
         if not head:
             return None
         if len(head) == HEAD_BYTES:
-            magic, leaf, flags, count, length, leaf_hash = _start.unpack_from(head)
-            if magic == MAGIC and length <= FRAME_BYTES_MAX:
+            kind, leaf, flags, count, length, leaf_hash = _start.unpack_from(head)
+            if kind in (PLAIN, COMPRESSED, DICTIONARY) and length <= FRAME_BYTES_MAX:
                 body = self._stream.read(length)
                 start = head[: _start.size]
                 if _checksum.pack(xxh3_64_intdigest(start + body)) == head[_start.size :]:
-                    return _Frame(leaf, flags, count, leaf_hash, body)
+                    return _Frame(leaf, flags, count, leaf_hash, body, kind)
         raise BackupDamaged(f"{self.path}: damaged at byte {offset}")
 
     def close(self) -> None:

@@ -114,6 +114,16 @@ def is_full(error: OSError) -> bool:
     return error.errno in (errno.ENOSPC, errno.EDQUOT)
 
 
+class UnlessFull:
+    """A context manager that leaves its block without an error if the location is full."""
+
+    def __enter__(self) -> None:
+        """There is nothing to prepare."""
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
+        return isinstance(error, OSError) and is_full(error)
+
+
 def describe_error(error: OSError, folder: object) -> str:
     """Return a message that names the file and the cause of an error in a backup folder."""
     path = str(error.filename if isinstance(error.filename, str | Path) else folder)

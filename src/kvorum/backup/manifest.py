@@ -15,9 +15,11 @@ from kvorum.errors import SettingsInvalid
 from kvorum.model.dynamodb_names import CATALOG_TABLE, PREFIX, parse_storage_name
 from kvorum.model.users import AclRegister
 
-FORMAT: Final = 1  # The format of a newly created backup.
+FORMAT_UNCOMPRESSED: Final = 1
+FORMAT: Final = 4  # The format of a newly created backup. The number 3 marks encrypted locations.
 # The format of an older backup whose index is stored as a delta (see ``thinning.py``).
-FORMAT_THINNED: Final = 2
+FORMAT_THINNED: Final = 5
+AFTER_THINNING: Final = {FORMAT_UNCOMPRESSED: 2, FORMAT: FORMAT_THINNED}
 
 
 # The ``name`` of a table, its ``id`` in hexadecimal, and the settings that ``create_table`` takes.
@@ -91,6 +93,8 @@ class Manifest(msgspec.Struct):
     no_snapshot_cause: str = ""  # The value of a ``GapCause``, if a snapshot was attempted.
     # For the base of a continuous backup, the first log file that belongs to it. Otherwise 0.
     first_log_file: int = 0
+    # How far the clock that dated this backup was behind the cluster's. Pruning corrects for it.
+    clock_lag_seconds: int = 0
     full_checksum: str = ""  # Checksum of all other fields, including those of future releases.
 
     def sum(self) -> str:

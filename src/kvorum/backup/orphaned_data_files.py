@@ -18,13 +18,16 @@ from kvorum.backup.data_file import BackupDamaged, DataFile, LeafSnapshot
 from kvorum.backup.index_file import read_checked, unpack_index
 from kvorum.backup.location import (
     BackupPath,
-    delete,
     own_files,
 )
+from kvorum.backup.pieces import delete_data_file
 
 SUFFIX: Final = ".old"
 INDEX_SUFFIX: Final = ".places"
 OPEN_MAX: Final = 4
+
+# The packed indexes of data files by the names of their backups, or None if a scan is needed.
+KnownIndexes = dict[str, bytes | None]
 
 
 class OrphanedDataFiles:
@@ -33,7 +36,8 @@ class OrphanedDataFiles:
     Only a few files are kept open at a time, because there can be thousands.
     """
 
-    def __init__(self, folder: BackupPath) -> None:
+    def __init__(self, folder: BackupPath, indexes: KnownIndexes | None = None) -> None:
+        self._indexes = indexes or {}
         self._folder = folder
         # The paths of the files, oldest first. ``LeafSnapshot.file`` is an index into this list.
         self.paths: list[BackupPath] = []
@@ -77,7 +81,7 @@ class OrphanedDataFiles:
         """Delete a data file. It is closed first, because Windows cannot delete an open file."""
         if (file := self._open.pop(number, None)) is not None:
             file.close()
-        delete(self.paths[number])
+        delete_data_file(self.paths[number])
 
     def refresh(self) -> None:
         """Index the files that have appeared since the last call."""
@@ -93,7 +97,7 @@ class OrphanedDataFiles:
         if path not in self._known:
             try:
                 with closing(DataFile(path, len(self.paths))) as file:
-                    snapshots = [*_snapshots_of(file)]
+                    snapshots = [*_snapshots_of(file, self._indexes.get(path.stem))]
             except FileNotFoundError:
                 return False
             self._known.add(path)
@@ -122,7 +126,9 @@ def data_without_manifest(folder: BackupPath) -> list[BackupPath]:
     return [path for path in files if path.stem not in names and path.stem < newest]
 
 
-def _snapshots_of(file: DataFile) -> Iterable[LeafSnapshot]:
+def _snapshots_of(file: DataFile, index: bytes | None) -> Iterable[LeafSnapshot]:
+    if index:
+        return unpack_index(index)
     try:
         return unpack_index(read_checked(file.path.with_suffix(INDEX_SUFFIX)))
     except BackupDamaged:

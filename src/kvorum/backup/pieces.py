@@ -7,13 +7,24 @@ valid single piece, and backups can be copied between folders and buckets.
 """
 
 import os
+from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final
 
 from kvorum.backup.files import BACKUP_NAME, open_private
-from kvorum.backup.location import BackupPath, StorePath, in_store, own_files, size_of, store_of
+from kvorum.backup.location import (
+    BackupPath,
+    StorePath,
+    delete,
+    in_store,
+    own_files,
+    size_of,
+    store_of,
+)
 from kvorum.backup.stores.encryption import CHUNK_BYTES
-from kvorum.backup.stores.store import BackupDamaged
+from kvorum.backup.stores.parallel import delete_all, run_ahead
+from kvorum.backup.stores.store import BackupDamaged, Store
 from kvorum.overrides import override
 
 PIECES: Final = "pieces"
@@ -43,10 +54,18 @@ def remove_unused_pieces(location: BackupPath) -> None:
     """Remove the pieces of deleted data files. The caller must hold the writer's lock."""
     store = store_of(location)
     used = {path.stem for suffix in (".data", ".old") for path in own_files(location, suffix)}
-    for file in store.list(PIECES):
-        stem = file.name.partition("-")[0]
-        if BACKUP_NAME.fullmatch(stem) and stem not in used:
-            store.delete(f"{PIECES}/{file.name}")
+    _remove_pieces(store, lambda stem: bool(BACKUP_NAME.fullmatch(stem)) and stem not in used)
+
+
+def delete_data_file(path: BackupPath) -> None:
+    """Delete a data file with all its pieces."""
+    delete(path)
+    _remove_pieces(store_of(path.parent), lambda stem: stem == path.stem)
+
+
+def _remove_pieces(store: Store, is_unused: Callable[[str], bool]) -> None:
+    names = [name for name, _ in store.list(PIECES) if is_unused(name.partition("-")[0])]
+    delete_all(store, [f"{PIECES}/{name}" for name in names])
 
 
 class PieceReader:
@@ -61,9 +80,12 @@ class PieceReader:
         self._store = path.store
         self._is_divided = first_size == PIECE_BYTES
         self._size = first_size
+        self._reads_ahead = self._store.parallel_requests > 1
         self._position = 0
         self._buffer = b""
         self._buffer_offset = 0
+        # During a long sequential read, the parts of the file that follow the buffer.
+        self._following: Iterator[tuple[int, Callable[[], bytes]]] | None = None
         if self._is_divided:
             for file in self._store.list(PIECES):
                 stem, _, number = file.name.partition("-")
@@ -93,13 +115,28 @@ class PieceReader:
         if not 0 <= start < len(self._buffer):
             doubled = 2 * len(self._buffer)
             ahead = min(doubled, READ_AHEAD_BYTES_MAX) if 0 <= start < doubled else 0
-            self._buffer = self._fetch(max(length, ahead, READ_AHEAD_BYTES_MIN))
-            self._buffer_offset, start = self._position, 0
+            if ahead == READ_AHEAD_BYTES_MAX and self._reads_ahead:
+                self._buffer_offset, self._buffer = self._next_window()
+            if not 0 <= self._position - self._buffer_offset < len(self._buffer):
+                self._following = None
+                self._buffer = self._fetch(self._position, max(length, ahead, READ_AHEAD_BYTES_MIN))
+                self._buffer_offset = self._position
+            start = self._position - self._buffer_offset
         return self._buffer[start : start + length]
 
-    def _fetch(self, length: int) -> bytes:
-        """Return between one and ``length`` bytes from the current position."""
-        number, offset = 0, self._position
+    def _next_window(self) -> tuple[int, bytes]:
+        """Return the next aligned part of the file and its offset, and request those after it."""
+        size = READ_AHEAD_BYTES_MAX
+        if self._following is None:
+            offsets = range(self._position - self._position % size, self._size, size)
+            fetch = partial(self._fetch, length=size)
+            self._following = run_ahead(self._store, fetch, offsets, lambda _: size)
+        offset, result = next(self._following, (0, bytes))
+        return offset, result()
+
+    def _fetch(self, position: int, length: int) -> bytes:
+        """Return between one and ``length`` bytes."""
+        number, offset = 0, position
         if self._is_divided:
             number, offset = divmod(offset, PIECE_BYTES)
             length = min(length, PIECE_BYTES - offset)
@@ -110,11 +147,11 @@ class PieceReader:
             return bytes(length)
         except BackupDamaged:
             rest_of_chunk = CHUNK_BYTES - offset % CHUNK_BYTES
-            return self._fetch(rest_of_chunk) if length > rest_of_chunk else bytes(length)
+            return self._fetch(position, rest_of_chunk) if length > rest_of_chunk else bytes(length)
         return data or bytes(length)
 
     def close(self) -> None:
-        self._buffer = b""
+        self._buffer, self._following = b"", None
 
 
 class PieceWriter(PieceReader):
@@ -124,6 +161,7 @@ class PieceWriter(PieceReader):
         """With ``is_atomic``, the first piece is stored last, so no reader sees a partial file."""
         super().__init__(path, 0)
         self._is_divided = True
+        self._reads_ahead = False  # The following pieces may not have been stored yet.
         self._is_atomic = is_atomic
         self._unsaved: dict[int, bytearray] = {0: bytearray()}  # Pieces by number.
 

@@ -1,8 +1,8 @@
 """Writes the records of a backup into the tables of a cluster.
 
 A restored table has a new id, so its keys have new positions on the ring, and the order of the
-backup's files is of no use. The records are therefore collected in a buffer, grouped by their
-new partitions, and sent as runs (``features/backup/run_writer.py``).
+backup's files is of no use. The records are therefore sorted (``restore_order.py``), grouped by
+their new partitions, and sent as runs (``features/backup/run_writer.py``).
 
 A record is sent as a put if its run was not stored for any reason, if it is too large for a run, if
 its table is atomic, or if a node runs an earlier release. Only puts are retried and report errors.
@@ -14,13 +14,13 @@ from typing import Any, Final
 from kvorum.backoff import Backoff
 from kvorum.backup.data_file import BackupRow
 from kvorum.backup.restore_buffer import RestoreBuffer
+from kvorum.backup.restore_order import POSITION_BITS, Positioned, sorted_bands
 from kvorum.client.arguments import PutOptions
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.ops.requests import Put
 from kvorum.client.sync_client import Client
 from kvorum.errors import TRANSIENT_ERRORS, CommandFailed, KvorumError
-from kvorum.model.key_hashing import SORT_KEY_OFFSET, begin_hash
-from kvorum.model.merkle import LEAVES
+from kvorum.model.key_hashing import SORT_KEY_OFFSET, begin_hash, blake2b
 from kvorum.model.records.merge import dot_set_of, encode, values_by_dot
 from kvorum.retry import ProgressTimeout
 from kvorum.wire.client_frames import TOMBSTONE, WHOLE_RECORD
@@ -43,8 +43,14 @@ PAUSE_US: Final = 200_000
 class RecordWriter:
     """Writes records unchanged, with all their version metadata."""
 
-    def __init__(self, client: Client, progress: Callable[[int], None]) -> None:
-        """``progress`` is called with the number of records written so far."""
+    def __init__(
+        self,
+        client: Client,
+        progress: Callable[[int], None],
+        on_read: Callable[[int], None] = lambda records: None,
+    ) -> None:
+        """``progress`` receives the number of records written, and ``on_read`` the number read."""
+        self._on_read = on_read
         self._client = client
         self._progress = progress
         self.written = 0
@@ -54,20 +60,25 @@ class RecordWriter:
         topology, tables = self._client.topology, self._client.tables()
         hashes = {table.name: begin_hash(topology.hash_key, table.table_id) for table in tables}
         with_runs = {table.name for table in tables if table.options["resolution"] != "atomic"}
-        leaves_per_partition = LEAVES // topology.ring_size
         buffer = RestoreBuffer(BATCH_ROWS, BATCH_BYTES)
-        for number, (table, row) in enumerate(rows):
-            if table in with_runs:
-                hashing = hashes[table].copy()
-                hashing.update(row.partition_key)
-                position = hashing.digest()
-                group = (position[0] << 8 | position[1]) // leaves_per_partition
-            else:
-                group = number // PUTS_PER_STEP  # Puts are fastest if they go to all partitions.
-            if buffer.add(table, group, row):
+        for band in sorted_bands(self._positioned(rows, hashes), topology.ring_size):
+            for number, (table, partition, row) in enumerate(band):
+                # Puts are fastest if they go to many partitions.
+                group = partition if table in with_runs else number // PUTS_PER_STEP
+                if buffer.add(table, group, row):
+                    self._write_largest(buffer, with_runs)
+            while buffer.rows:
                 self._write_largest(buffer, with_runs)
-        while buffer.rows:
-            self._write_largest(buffer, with_runs)
+
+    def _positioned(
+        self, rows: Iterable[tuple[str, BackupRow]], hashes: dict[str, blake2b]
+    ) -> Iterator[Positioned]:
+        for number, (table, row) in enumerate(rows, 1):
+            hashing = hashes[table].copy()
+            hashing.update(row.partition_key)
+            yield int.from_bytes(hashing.digest()[: POSITION_BITS // 8]), table, row
+            if not number % PUTS_PER_STEP:
+                self._on_read(number)
 
     def _write_largest(self, buffer: RestoreBuffer, with_runs: set[str]) -> None:
         for table, groups in buffer.take_largest().items():

@@ -56,11 +56,12 @@ class Restore:
         client: Client,
         backup: Backup | BackupState,
         progress: Callable[[int], None] = lambda records: None,
+        on_read: Callable[[int], None] = lambda records: None,
     ) -> None:
         """Prepare the restore. ``progress`` is called with the number of records written so far."""
         self._client = client
         self._backup = BackupState(backup) if isinstance(backup, Backup) else backup
-        self._writer = RecordWriter(client, progress)
+        self._writer = RecordWriter(client, progress, on_read)
         # Users are restored only with the whole backup, not with a single table.
         self.users = RestoredUsers([], [])
         # Find out whether any node stores its data on disk. If none does, the restore must relax

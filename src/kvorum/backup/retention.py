@@ -11,12 +11,12 @@ crash:
 4. Remove the orphaned files that no backup needs. If only part of a file is needed, copy that
    part into a new file first. If there are many files, merge the smallest ones.
 
-If a call is interrupted, the next call finishes its work. The caller must hold the folder's lock
-(``BackupRepository``).
+If a call is interrupted, the next call finishes its work. Steps 3 and 4 write files, so in a full
+location the data files that no backup needs are deleted first.
 """
 
 import re
-from contextlib import closing
+from contextlib import ExitStack, closing
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -25,11 +25,12 @@ from kvorum.backup.continuous.losses import held_bases
 from kvorum.backup.continuous.periods import time_of
 from kvorum.backup.continuous.timeline import Timeline
 from kvorum.backup.data_file import BackupDamaged, DataFile, LeafSnapshot
-from kvorum.backup.files import BACKUP_NAME
+from kvorum.backup.files import BACKUP_NAME, UnlessFull, is_full
 from kvorum.backup.index_file import (
     OLDER,
     compress_with_checksum,
     pack_index,
+    read_locations,
 )
 from kvorum.backup.location import (
     BackupPath,
@@ -37,20 +38,21 @@ from kvorum.backup.location import (
     own_files,
     store_of,
 )
-from kvorum.backup.manifest import FORMAT, Manifest, read_manifest
+from kvorum.backup.manifest import AFTER_THINNING, Manifest, read_manifest
 from kvorum.backup.orphaned_data_files import (
     INDEX_SUFFIX,
     SUFFIX,
+    KnownIndexes,
     OrphanedDataFiles,
     data_without_manifest,
 )
 from kvorum.backup.pieces import data_size, remove_unused_pieces
-from kvorum.backup.repository import BackupRepository, backups_in
+from kvorum.backup.repository import BackupRepository, Clock, backups_in
+from kvorum.backup.stores.parallel import run_ahead
 from kvorum.backup.thinning import remove_unused_indexes, snapshots_in_use, thin
 
 # The temporary name of a data file's first piece in an encrypted folder.
 UNPUBLISHED: Final = re.compile(BACKUP_NAME.pattern + r"\.(data|old)\.[0-9a-f]+\.part")
-CLOCK_TOLERANCE: Final = timedelta(minutes=10)
 ORPHANED_FILES_MAX: Final = 32
 # A data file left by a removed backup is compacted when the remaining backups need less than this
 # fraction of the file's data.
@@ -62,6 +64,30 @@ class _ListedBackup(NamedTuple):
     manifest: Manifest
 
 
+def prune(
+    location: BackupPath, cluster: str, keep: timedelta, now: Clock, clock_lead: timedelta
+) -> int:
+    """Lock a location and call ``remove_older``. This also works if the location is full."""
+    try:
+        repository = BackupRepository(location, cluster, now)
+    except OSError as error:
+        backups = _list_backups(location) if is_full(error) and own_files(location, ".json") else []
+        if not backups or backups[-1].manifest.cluster != cluster:
+            raise
+        with ExitStack() as stack:
+            # Some servers refuse even the empty object of a lease. No other writer can then take
+            # the lock either, and one that starts meanwhile relies only on the newest backup.
+            with UnlessFull():
+                stack.enter_context(closing(store_of(location).locks.for_writer()))
+            indexes = _remove_expired(location, backups, now(), keep, clock_lead)
+            _delete_unneeded(location, indexes)
+        with UnlessFull(), closing(BackupRepository(location, cluster, now)) as repository:
+            _reclaim(repository, _list_backups(location), indexes)
+        return len(indexes)
+    with closing(repository):
+        return remove_older(repository, keep, clock_lead)
+
+
 def remove_older(
     repository: BackupRepository, keep: timedelta, clock_lead: timedelta = timedelta()
 ) -> int:
@@ -71,32 +97,97 @@ def remove_older(
     ``clock_lead`` is how far the local clock is ahead of the cluster's. Raises ``BackupDamaged`` or
     ``OSError`` if a backup cannot be read, because it is then unknown which files it needs.
     """
-    if clock_lead > CLOCK_TOLERANCE:
-        # Otherwise a clock that has jumped ahead would make every backup look expired.
-        keep += clock_lead
-    backups = [_ListedBackup(path, read_manifest(path)) for path in backups_in(repository.path)]
+    backups = _list_backups(repository.path)
     if not backups:
         return 0
-    removed = 0
-    timeline = Timeline(repository.path)
-    for path in _expired(backups, timeline, repository.now(), keep):
-        if not repository.store.locks.delete_unless_read(path.name):
-            break
-        removed += 1
-    repository.sync()
-    kept = backups[removed:]
-    _remove_log_files(timeline, kept, repository.now() - keep)
+    indexes = _remove_expired(repository.path, backups, repository.now(), keep, clock_lead)
+    _reclaim(repository, backups[len(indexes) :], indexes)
+    return len(indexes)
+
+
+def _reclaim(
+    repository: BackupRepository, kept: list[_ListedBackup], indexes: KnownIndexes
+) -> None:
+    """Free the space of the removed backups (steps 2 to 4)."""
     _rename_orphans(repository)
     _remove_leftovers(repository.path, kept)
+    with UnlessFull():
+        _reorganize(repository, kept, indexes)
+        return
+    _delete_unneeded(repository.path, indexes)
+    _reorganize(repository, kept, indexes)
+
+
+def _list_backups(location: BackupPath) -> list[_ListedBackup]:
+    manifests = run_ahead(store_of(location), read_manifest, backups_in(location))
+    return [_ListedBackup(path, manifest()) for path, manifest in manifests]
+
+
+def _remove_expired(
+    location: BackupPath,
+    backups: list[_ListedBackup],
+    now: datetime,
+    keep: timedelta,
+    clock_lead: timedelta,
+) -> KnownIndexes:
+    """Remove the expired manifests and log files. Return an entry for each removed backup."""
+    # Otherwise a clock that has jumped ahead would make every backup look expired.
+    keep += max(clock_lead, timedelta())
+    store, timeline = store_of(location), Timeline(location)
+    indexes: KnownIndexes = {}
+    for path, manifest in backups[: len(_expired(backups, timeline, now, keep))]:
+        index = _index_of_own_data(path, manifest)
+        if not store.locks.delete_unless_read(path.name):
+            break
+        indexes[path.stem] = index
+    store.sync()
+    _remove_log_files(timeline, backups[len(indexes) :], now - keep)
+    return indexes
+
+
+def _index_of_own_data(path: BackupPath, manifest: Manifest) -> bytes | None:
+    """Return the snapshots in a backup's own data file, so that the file need not be scanned.
+
+    Later backups can have inherited no other snapshot of that file.
+    """
+    try:
+        locations = read_locations(path, manifest)
+    except BackupDamaged:
+        return None
+    return pack_index(
+        each for each in locations.contents if locations.identity(each)[0] == path.stem
+    )
+
+
+def _reorganize(
+    repository: BackupRepository, kept: list[_ListedBackup], indexes: KnownIndexes
+) -> None:
     for backup in kept:
         thin(repository, *backup, is_newest=backup is kept[-1])
     remove_unused_indexes(repository.path, kept[0].path.stem)
-    with closing(OrphanedDataFiles(repository.path)) as orphans:
+    with closing(OrphanedDataFiles(repository.path, indexes)) as orphans:
         orphans.refresh()
         _compact(repository, orphans, _needed(orphans, repository.path))
         _write_orphan_indexes(repository, orphans)
     remove_unused_pieces(repository.path)
-    return removed
+
+
+def _delete_unneeded(location: BackupPath, indexes: KnownIndexes) -> None:
+    """Delete the orphaned files that no backup needs, without writing anything."""
+    with closing(OrphanedDataFiles(location, indexes)) as orphans:
+        orphans.refresh()
+        # The backups are listed last, because a new backup can make an orphan of a file it uses.
+        needed = {
+            found.file
+            for backup in _list_backups(location)
+            for snapshot in read_locations(*backup).contents
+            if (found := orphans.contents.get((snapshot.leaf, snapshot.hash)))
+        }
+        for number in range(len(orphans.paths)):
+            if number not in needed:
+                orphans.remove(number)
+    for stem in indexes:
+        delete(location / f"{stem}.index")
 
 
 def _expired(
@@ -107,11 +198,7 @@ def _expired(
     The names of the backups give the order in which they were made, even if the clock was wrong. A
     backup that is dated in the future is treated as having the same age as the next backup.
     """
-    # The last time that each backup restores: its own end, or that of the log on top of it.
-    ends = {path.name: manifest.ended for path, manifest in backups}
-    ends |= {
-        span.verdict.base.name: time_of(span.end_us) for span in timeline.spans if span.verdict.base
-    }
+    ends = _ends(backups, timeline, now)
     ages: list[timedelta] = []
     age = timedelta()
     for backup in reversed(backups):
@@ -128,6 +215,21 @@ def _expired(
     return expired
 
 
+def _ends(backups: list[_ListedBackup], timeline: Timeline, now: datetime) -> dict[str, datetime]:
+    """Return the last time that each backup restores: its own end, or that of its log."""
+    ends = {
+        path.name: manifest.ended + timedelta(seconds=manifest.clock_lag_seconds)
+        for path, manifest in backups
+    }
+    for span in timeline.spans:
+        if (base := span.verdict.base) and base.name in ends:
+            # The times of a span may be wrong, but the span certainly follows the previous one.
+            start, end = time_of(span.start_us), time_of(span.end_us)
+            at_least = ends[base.name] + (end - start)
+            ends[base.name] = max(at_least, end) if start <= now else at_least
+    return ends
+
+
 def _newest_complete(backups: list[_ListedBackup], timeline: Timeline) -> int:
     """Return the index of the first backup that the newest complete state may need."""
     complete = [number for number, backup in enumerate(backups) if backup.manifest.is_complete]
@@ -136,6 +238,8 @@ def _newest_complete(backups: list[_ListedBackup], timeline: Timeline) -> int:
     newest = backups[complete[-1]].manifest
     for span in reversed(timeline.spans):
         if span.verdict.cause is None and span.verdict.base is not None:
+            if timeline.check_files(span):
+                return _newest_complete(backups, timeline)
             # A base without a restore point does not replace one, because it is not a snapshot.
             if newest.first_log_file or newest.ended <= time_of(span.end_us):
                 needed = {span.verdict.base.name, *timeline.bases_in_use}
@@ -170,7 +274,7 @@ def _rename_orphans(repository: BackupRepository) -> None:
 def _remove_leftovers(folder: BackupPath, kept: list[_ListedBackup]) -> None:
     """Remove the temporary files of interrupted runs, and the indexes of removed backups."""
     older = folder / OLDER
-    fully_indexed = {path.stem for path, manifest in kept if manifest.format == FORMAT}
+    fully_indexed = {path.stem for path, manifest in kept if manifest.format in AFTER_THINNING}
     for suffix in (".json", ".index", SUFFIX, INDEX_SUFFIX):
         for path in own_files(folder, f"{suffix}.part"):
             delete(path)
@@ -251,15 +355,19 @@ def _copy(
     path = repository.path / f"{repository.new_name()}{SUFFIX}"
     # Files with a corrupt snapshot are kept, because no other file contains that data.
     damaged: set[int] = set()
+    index = bytearray()
     with closing(DataFile(path, 0, writes=True, is_atomic=True)) as new:
         for number in numbers:
             for snapshot in needed[number]:
                 try:
-                    new.copy(snapshot, orphans.file(number))
+                    index += pack_index([new.copy(snapshot, orphans.file(number))])
                 except BackupDamaged:
                     damaged.add(number)
         new.sync()
     if not new.size:
         delete(path)
+    else:
+        with UnlessFull():  # The index is optional, and deleting the old files frees space.
+            repository.write(path.with_suffix(INDEX_SUFFIX), compress_with_checksum(bytes(index)))
     repository.sync()
     return [number for number in numbers if number not in damaged]

@@ -11,7 +11,7 @@ from kvorum.backup.location import (
 )
 from kvorum.backup.manifest import readable_manifests
 from kvorum.backup.repository import Clock, backups_in
-from kvorum.backup.service_claim import ServiceClaim
+from kvorum.backup.service_claim import RestartRequired, ServiceClaim
 from kvorum.errors import BadRequest, InUse, KvorumError, NotAllowed, SettingsInvalid
 
 # How often to check the clock while waiting, because it may jump or the machine may be suspended.
@@ -25,7 +25,12 @@ class BackupScheduler:
     """Schedules periodic backups into one folder."""
 
     def __init__(
-        self, folder: BackupPath, every: timedelta, now: Clock, pause: Callable[[float], None]
+        self,
+        folder: BackupPath,
+        every: timedelta,
+        now: Clock,
+        pause: Callable[[float], None],
+        free_space: Callable[[], None] = lambda: None,
     ) -> None:
         """Reserve the folder for this scheduler. ``pause`` sleeps for a given number of seconds.
 
@@ -36,7 +41,7 @@ class BackupScheduler:
         self._every = every
         self._now = now
         self._pause = pause
-        self._claim = ServiceClaim(folder)
+        self._claim = ServiceClaim(folder, free_space)
 
     def close(self) -> None:
         self._claim.close()
@@ -58,7 +63,9 @@ class BackupScheduler:
                 self._claim.check()
                 attempt()
             except KvorumError as error:
-                is_permanent = isinstance(error, SettingsInvalid | NotAllowed | BadRequest)
+                is_permanent = isinstance(
+                    error, SettingsInvalid | NotAllowed | BadRequest | RestartRequired
+                )
                 if is_permanent and not isinstance(error, InUse):
                     raise
                 wait = timedelta(microseconds=backoff.next_pause_us(error))

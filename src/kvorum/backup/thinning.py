@@ -26,7 +26,7 @@ from kvorum.backup.location import (
     own_files,
     size_of,
 )
-from kvorum.backup.manifest import FORMAT, FORMAT_THINNED, Manifest, pack_manifest
+from kvorum.backup.manifest import AFTER_THINNING, Manifest, pack_manifest
 from kvorum.backup.repository import BackupRepository
 
 # A base is named after the first backup that uses it, with this as the first digit of the year.
@@ -39,14 +39,16 @@ def thin(
     repository: BackupRepository, path: BackupPath, manifest: Manifest, is_newest: bool
 ) -> None:
     """Give a backup its delta, and remove its full index unless it is the newest backup."""
-    if manifest.format != FORMAT:
+    if manifest.format not in AFTER_THINNING:
         return
     delta = repository.path / OLDER / path.stem
     if _read_intact(delta) is None:
         _write_delta(repository, delta, read_locations(path, manifest))
     if not is_newest:
         # The new format number tells earlier releases to read the delta.
-        repository.write(path, pack_manifest(replace(manifest, format=FORMAT_THINNED)))
+        repository.write(
+            path, pack_manifest(replace(manifest, format=AFTER_THINNING[manifest.format]))
+        )
         delete(path.with_suffix(".index"))
 
 

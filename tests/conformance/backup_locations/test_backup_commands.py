@@ -3,6 +3,7 @@
 from contextlib import closing, suppress
 from datetime import UTC, datetime, timedelta
 from itertools import count
+from random import Random
 from shutil import copytree
 
 import pytest
@@ -16,6 +17,7 @@ from kvorum.backup.manifest import read_manifest
 from kvorum.backup.repository import Backup, BackupRepository, backups_in, check_backup
 from kvorum.backup.stores.folder import FolderStore
 from kvorum.cli.data.backup_location import open_location
+from tests.support.cluster_time import allow_backdating
 
 DAY = timedelta(days=1)
 KEYS = 20
@@ -30,16 +32,22 @@ def _small_pieces(monkeypatch):
 
 
 @pytest.fixture
-def back_up(cluster, reopen):
+def back_up(cluster, reopen, monkeypatch):
     """A function that changes some keys, and makes a backup that is dated some days ago."""
+    allow_backdating(monkeypatch)
     client = cluster.client()
 
     def make(days_ago, keys=KEYS):
-        pairs = [(f"key-{number}", b"%d" % days_ago * 1_000) for number in range(keys)]
+        pairs = [(f"key-{number}", value_of(days_ago)) for number in range(keys)]
         client.table("default").set_many(pairs, w=3)
         return make_backup(client, reopen(), "", now=lambda: datetime.now(UTC) - days_ago * DAY)[0]
 
     return make
+
+
+def value_of(day):
+    """Return a value that compression does not shrink."""
+    return Random(day).randbytes(1_000)
 
 
 def prune(location):
@@ -78,7 +86,7 @@ def test_backups_are_incremental_pruned_listed_verified_and_restored(
     )
     table = cluster.client().table("old")
     values = [table.get(f"key-{number}").value for number in range(KEYS)]
-    assert values == [b"2" * 1_000] * 10 + [b"8" * 1_000] * 2 + [b"9" * 1_000] * 8
+    assert values == [value_of(2)] * 10 + [value_of(8)] * 2 + [value_of(9)] * 8
     assert not store_of(reopen()).list(LEASES)
 
 

@@ -7,6 +7,7 @@ import pytest
 
 from kvorum.backup.continuous.service import Intervals
 from kvorum.backup.stores import bucket_client
+from tests.support.cluster_time import allow_backdating
 from tests.support.continuous_backup import SteppedService
 from tests.support.s3_server import error_response
 
@@ -47,7 +48,8 @@ def test_log_file_that_was_stored_despite_errors_is_saved_once(s3, cluster, reop
         assert len(service.failures) == 1
 
 
-def test_service_prunes_its_log_and_keeps_the_rest_restorable(cluster, reopen):
+def test_service_prunes_its_log_and_keeps_the_rest_restorable(cluster, reopen, monkeypatch):
+    allow_backdating(monkeypatch)
     cluster.client().table("default").set("key", b"value")
     options = {"keep": timedelta(seconds=5), "intervals": Intervals(base_us=15_000_000)}
     with closing(SteppedService(cluster, reopen(), **options)) as service:

@@ -1,6 +1,7 @@
 """Encrypted locations reveal no contents, detect changes, and accept only their own key."""
 
 import sys
+from random import Random
 
 import pytest
 
@@ -106,7 +107,9 @@ def test_changed_file_cannot_be_read(key_file, tmp_path, change):
 
 @pytest.mark.parametrize("kind", ["encrypted folder"])
 def test_damaged_chunk_affects_only_its_own_records(terminal, cluster, arguments, tmp_path):
-    cluster.client().table("default").set_many([(f"{n}", bytes(40_000)) for n in range(10)], w=3)
+    cluster.client().table("default").set_many(
+        [(f"{n}", Random(n).randbytes(40_000)) for n in range(10)], w=3
+    )
     assert terminal.run("backup", *arguments) == 0
     [file] = (tmp_path / "backups").glob("*.data")
     file.write_bytes(CHANGES["chunk"](file.read_bytes()))

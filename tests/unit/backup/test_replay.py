@@ -70,6 +70,13 @@ def restored(base=(), earlier=(), cut=(), following=(), batches=()):
     with closing(BackupState(backup)) as state:
         replay(state._overlay, batches, START, POINT, TABLES, {ITEMS})
         values = {key: Value(record[HEAD_BYTES:]).data for _, key, record in state.rows({ITEMS})}
+    # A replay for one key, which may skip the completion of transactions, has the same result.
+    for key, value in values.items():
+        with closing(BackupState(backup)) as state:
+            wanted = item(key, 1, b"").engine_key
+            replay(state._overlay, batches, START, POINT, TABLES, {ITEMS}, {wanted})
+            [record] = [row.record for row in state.rows({ITEMS}) if row.engine_key == wanted]
+            assert Value(record[HEAD_BYTES:]).data == value
     return b" ".join(values[key] or b"deleted" for key in sorted(values)).decode()
 
 

@@ -78,7 +78,7 @@ def back_up(client: kvorum.Client, folder: Path, hour: int, expected: dict[str, 
     """Update the hot keys, write one new key, and make the backup for the given hour."""
     keys = [f"hot-{number}" for number in range(HOT)] + [f"once-{hour}"]
     keys += [f"cold-{number}" for number in range(COLD)] if not hour else []
-    client.table("default").set_many([(key, b"%2d" % hour * 500) for key in keys], w=3)
+    client.table("default").set_many([(key, Random(hour).randbytes(1_000)) for key in keys], w=3)
     path, _ = make_backup(client, folder, "a test", now=lambda: START + hour * HOUR)
     with closing(Backup(path)) as backup:
         rows = [row for content in backup.contents for row in backup.rows(content)]

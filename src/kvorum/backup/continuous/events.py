@@ -1,5 +1,7 @@
 """The events that the backup service reports to its operator."""
 
+from datetime import timedelta
+
 from kvorum.backup.continuous.log_file import Verdict
 from kvorum.backup.continuous.losses import DataLoss
 from kvorum.backup.continuous.periods import GapCause
@@ -22,6 +24,12 @@ class ServiceEvents:
 
     def on_data_loss(self, loss: DataLoss) -> None:
         """The cluster has lost data. This is repeated now and then until the loss is accepted."""
+
+    def on_wrong_clock(self, lead: timedelta) -> None:
+        """The service's clock is ahead of the cluster's or, if ``lead`` is negative, behind it."""
+
+    def on_clock_jump(self, lead: timedelta) -> None:
+        """The clocks of the service and the cluster have jumped ahead, which delays pruning."""
 
     def on_pruned(self, backups: int) -> None:
         """Expired backups were removed."""

@@ -18,7 +18,7 @@ from kvorum.backup.continuous.periods import Period
 from kvorum.backup.continuous.spans import latest_second, restorable_seconds
 from kvorum.backup.continuous.timeline import Timeline
 from kvorum.backup.files import describe_error, is_full
-from kvorum.backup.service_claim import ServiceClaim
+from kvorum.backup.service_claim import RestartRequired, ServiceClaim
 from kvorum.client.sync_client import Client
 from kvorum.errors import CommandFailed, InUse
 
@@ -89,6 +89,8 @@ class LogSaver:
                 self._claim.check()
                 self._create(log_name(file.number), file.data)
                 return
+            except RestartRequired:
+                raise
             except CommandFailed as error:
                 failure = error
             except OSError as error:

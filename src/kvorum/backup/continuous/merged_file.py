@@ -62,4 +62,8 @@ def unpack_headers(run: Run, data: bytes) -> list[Header]:
     packed = data[first_part_end(data) :]
     if xxh3_128_digest(packed) != run.headers_checksum:
         raise LogFileInvalid("is damaged")
-    return msgspec.msgpack.decode(zstd.decompress(packed), type=list[Header])
+    headers = msgspec.msgpack.decode(zstd.decompress(packed), type=list[Header])
+    for header in headers:
+        # An empty field would mean a break in the chain, which a run never has after its start.
+        header.previous = run.previous if header.number == run.first else run.checksum
+    return headers

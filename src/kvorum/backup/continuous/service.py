@@ -2,21 +2,23 @@
 
 from collections.abc import Iterator
 from concurrent.futures import Future
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from datetime import datetime, timedelta
 from functools import partial
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from kvorum.backup.clocks import CLOCK_TOLERANCE, JumpDetector, clock_lead
 from kvorum.backup.continuous import rules
-from kvorum.backup.continuous.base_schedule import BaseSchedule
+from kvorum.backup.continuous.base_schedule import BaseSchedule, has_outgrown
 from kvorum.backup.continuous.coverage import Coverage, begin_base, observe
 from kvorum.backup.continuous.events import ServiceEvents
 from kvorum.backup.continuous.follower import LogFollower, Poll
 from kvorum.backup.continuous.jobs import start_job
 from kvorum.backup.continuous.log_builder import LogBuilder
 from kvorum.backup.continuous.log_file import Base, BaseId, Batch, Checkpoint
+from kvorum.backup.continuous.log_merger import MERGED_FILES_MIN, merge_log
 from kvorum.backup.continuous.log_reader import LogFiles
 from kvorum.backup.continuous.log_saver import LogSaver
 from kvorum.backup.continuous.losses import open_losses
@@ -25,12 +27,13 @@ from kvorum.backup.continuous.periods import MICROSECOND, GapCause
 from kvorum.backup.continuous.point_judge import PointJudge
 from kvorum.backup.continuous.timeline import Timeline
 from kvorum.backup.continuous.verification import unusable_bases
-from kvorum.backup.create import NewBackup, clock_lead, copy_cluster, notify_nodes
+from kvorum.backup.create import NewBackup, copy_cluster, notify_nodes
 from kvorum.backup.data_file import BackupDamaged
 from kvorum.backup.files import describe_error
 from kvorum.backup.location import BackupPath
+from kvorum.backup.manifest import read_manifest
 from kvorum.backup.repository import BackupRepository, Clock, now_in_utc
-from kvorum.backup.retention import remove_older
+from kvorum.backup.retention import prune
 from kvorum.backup.service_claim import ServiceClaim
 from kvorum.client.sync_client import Client
 from kvorum.errors import CommandFailed, KvorumError, SettingsInvalid
@@ -42,6 +45,7 @@ FILE_BYTES: Final = 1 << 20  # A log file is saved early once it has this size.
 # While the previous file is being saved, a file grows to this size before the polls have to wait.
 FILE_BYTES_MAX: Final = 16 << 20
 UPKEEP_INTERVAL: Final = timedelta(hours=1)
+REPORTED_JUMP: Final = timedelta(hours=1)  # A smaller jump hardly delays pruning.
 STOP_TIMEOUT_US: Final = 5_000_000
 
 
@@ -50,12 +54,15 @@ class Intervals(NamedTuple):
 
     poll_us: int = 1_000_000
     save_us: int = 8_000_000
-    base_us: int = 86_400_000_000
+    base_us: int | None = None  # By default, the size of the log decides (``base_schedule.py``).
+    # The newest log files are not merged, because readers and a restarted service begin with them.
+    recent_files: int = 64
 
 
 class _Listing(NamedTuple):
     timeline: Timeline
     unusable: dict[BaseId, BackupDamaged]
+    outgrown: BaseId | None
 
 
 class ContinuousBackup:
@@ -87,7 +94,8 @@ class ContinuousBackup:
         self._allow_incomplete = allow_incomplete
         self._use_threads = use_threads
         self._check_nodes()
-        self._claim = ServiceClaim(location)
+        self._jumps = JumpDetector(client, now)
+        self._claim = ServiceClaim(location, self._prune)
         try:
             self._open_repository().close()  # This checks that the location is for this cluster.
             timeline = Timeline(location)
@@ -107,7 +115,7 @@ class ContinuousBackup:
         self._saver = LogSaver(
             client, timeline, self._claim, self._events, self._prune, use_threads
         )
-        self._schedule = BaseSchedule(self._intervals.base_us, 2 * self._intervals.poll_us)
+        self._schedule = BaseSchedule(self._intervals.base_us, 2 * self._intervals.poll_us, keep)
         self._latest: Poll | None = None
         # The first log files that can have batches of the latest poll, and of the next poll.
         self._latest_file = self._next_file = self._log.number
@@ -115,6 +123,9 @@ class ContinuousBackup:
         # At most one of these jobs runs at a time, because both need the location's lock.
         self._base_job: Future[NewBackup | None] | None = None
         self._upkeep_job: Future[_Listing | None] | None = None
+        self._merge_job: Future[None] | None = None
+        # The first log file that has not been considered for merging.
+        self._unmerged = min((base.first_file for base in bases), default=self._log.number)
         self._poll_at = self._upkeep_at = client.runtime.now()
         self._save_at = self._poll_at + self._intervals.save_us
 
@@ -239,7 +250,7 @@ class ContinuousBackup:
 
     def _start_due_job(self) -> None:
         now, poll = self._client.runtime.now(), self._latest
-        if now >= self._upkeep_at:
+        if self._jumps.has_jumped() or now >= self._upkeep_at:
             bases = [base.id for base in self._coverage.bases]
             upkeep = partial(self._upkeep, bases, self._saver.last_file)
             interval = min(UPKEEP_INTERVAL, self._keep or UPKEEP_INTERVAL)
@@ -260,7 +271,18 @@ class ContinuousBackup:
             if (listing := self._upkeep_job.result()) is not None:
                 self._drop_bases(listing.unusable)
                 self._saver.on_timeline(listing.timeline)
+                self._schedule.outgrown = listing.outgrown
             self._upkeep_job = None
+            self._start_merge()
+
+    def _start_merge(self) -> None:
+        if self._merge_job is not None:
+            if not self._merge_job.done():
+                return
+            self._merge_job.result()
+        last = self._saver.last_file - self._intervals.recent_files
+        if last - self._unmerged >= MERGED_FILES_MIN:
+            self._merge_job = start_job(partial(self._merge, last), self._use_threads)
 
     def _add_base(self, backup: NewBackup) -> None:
         assert self._new_base is not None
@@ -306,7 +328,7 @@ class ContinuousBackup:
                 first_log_file=first_file,
             )
             self._events.on_base(backup.path, backup.manifest)
-            every = timedelta(microseconds=self._intervals.base_us)
+            every = timedelta(microseconds=self._schedule.longest_us)
             notify_nodes(self._client, backup.manifest, every)
         return backup
 
@@ -320,21 +342,42 @@ class ContinuousBackup:
 
     def _upkeep(self, bases: list[BaseId], last_file: int) -> _Listing | None:
         """Prune, and list the files that remain. Those up to ``last_file`` have been saved."""
-        self._prune()
+        with self._reporting_failure():
+            self._claim.check()
+            self._prune()
         listing = None
         with self._reporting_failure():
             timeline = Timeline(self._location)
             for loss in open_losses(timeline):
                 self._events.on_data_loss(loss)
-            listing = _Listing(timeline, unusable_bases(self._location, timeline, bases, last_file))
+            unusable = unusable_bases(self._location, timeline, bases, last_file)
+            outgrown = None
+            if bases and (newest := bases[-1]) not in unusable:
+                log = [file for file in timeline.listed if file.last >= newest.first_file]
+                if has_outgrown(log, read_manifest(self._location / newest.name).bytes):
+                    outgrown = newest
+            listing = _Listing(timeline, unusable, outgrown)
         return listing
 
-    def _prune(self) -> None:
-        if self._keep is None:
-            return
+    def _merge(self, last_file: int) -> None:
         with self._reporting_failure():
             self._claim.check()
+            merge_log(LogFiles(self._location), self._unmerged, last_file)
+            self._unmerged = last_file + 1
+
+    def _prune(self) -> None:
+        """Check the clock, and remove what has expired by every clock."""
+        with self._reporting_failure():
+            # The time is read only once, because the clock can jump again after the check.
+            now, jump = self._jumps.read()
             lead = clock_lead(self._client, self._now)
-            with closing(self._open_repository()) as repository:
-                if removed := remove_older(repository, self._keep, lead):
+            if abs(lead) > CLOCK_TOLERANCE:
+                self._events.on_wrong_clock(lead)
+            elif self._keep is not None and jump > REPORTED_JUMP:
+                self._events.on_clock_jump(jump)
+            if self._keep is not None:
+                cluster = self._client.topology.cluster_id.hex()
+                if removed := prune(
+                    self._location, cluster, self._keep, lambda: now, max(lead, jump)
+                ):
                     self._events.on_pruned(removed)

@@ -79,7 +79,7 @@ class BucketStore(Store):
 
     @override
     def delete(self, name: str) -> None:
-        self._leases.require_held()
+        self._leases.require_held_for_deletion()
         self._client.delete(name)
 
     @override

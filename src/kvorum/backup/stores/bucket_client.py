@@ -1,6 +1,7 @@
 """Sends requests to a bucket through obstore, and retries those that fail temporarily."""
 
 import errno
+import threading
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime, timedelta
@@ -12,16 +13,17 @@ import obstore.store
 from obstore.exceptions import BaseError
 
 from kvorum.backoff import Backoff
-from kvorum.backup.stores.bucket_errors import BucketRefused, convert, summary
-from kvorum.backup.stores.providers import BucketUrl, find_provider
-from kvorum.backup.stores.store import BucketUnavailable
-from kvorum.errors import SettingsInvalid
+from kvorum.backup.stores.bucket_errors import BucketRefused, ChecksumRequired, convert, summary
+from kvorum.backup.stores.providers import BucketUrl, Provider, find_provider
+from kvorum.backup.stores.store import BucketDenied, BucketUnavailable
+from kvorum.errors import CommandFailed, SettingsInvalid
 
 REQUEST_TIMEOUT_SECONDS: Final = 60.0  # This includes the upload of one piece of a data file.
 # A request is repeated for this long after its first failure.
 RETRY_SECONDS: Final = 20.0
 FIRST_PAUSE_US: Final = 100_000
 LONGEST_PAUSE_US: Final = 4_000_000
+RECONNECTS_MAX: Final = 2  # One request may need both new credentials and a checksum.
 # obstore raises NotImplementedError for an operation that a store does not support.
 OBSTORE_ERRORS: Final = (BaseError, OSError, NotImplementedError, ValueError)
 
@@ -42,16 +44,26 @@ class BucketClient:
     def __init__(self, url: BucketUrl) -> None:
         """Raises ``SettingsInvalid`` if the credentials or other settings are unusable."""
         self.url = url
-        self._provider = provider = find_provider(url)
+        self._mutex = threading.Lock()
+        # Checksums are sent only to a server that asks for them, because some servers reject them.
+        self._sends_checksums = False
+        self._provider = find_provider(url)
+        self._store = self._connect(self._provider)
+
+    def _connect(self, provider: Provider) -> obstore.store.S3Store:
+        url = self.url
+        options: dict[str, object] = {
+            "allow_http": provider.endpoint.startswith("http://"),
+            "timeout": timedelta(seconds=REQUEST_TIMEOUT_SECONDS),
+        }
+        if provider.authorities:
+            options["root_certificate"] = provider.authorities
         try:
-            self._store: obstore.store.S3Store = getattr(obstore.store, provider.store_class)(
+            store: obstore.store.S3Store = getattr(obstore.store, provider.store_class)(
                 url.bucket,
                 prefix=url.prefix or None,
                 config={name: value for name, value in provider.config.items() if value},
-                client_options={
-                    "allow_http": provider.endpoint.startswith("http://"),
-                    "timeout": timedelta(seconds=REQUEST_TIMEOUT_SECONDS),
-                },
+                client_options=options,
                 # obstore retries only briefly, so that one failed page does not restart a listing.
                 # It cannot be interrupted, and never repeats a conditional write that timed out.
                 retry_config={"max_retries": 2, "retry_timeout": timedelta(seconds=2)},
@@ -60,15 +72,38 @@ class BucketClient:
             raise SettingsInvalid(
                 f"{url.of()}: {summary(error, provider)}. Check {provider.variables}"
             ) from None
+        return store
+
+    def _reconnect(self, used: Provider, failure: OSError) -> bool:
+        """Read the settings again after a refusal, and return whether they differ from ``used``."""
+        with self._mutex:
+            self._sends_checksums |= isinstance(failure, ChecksumRequired)
+            if self._provider is used:  # Otherwise another thread has just read them.
+                try:
+                    provider = find_provider(self.url)
+                    if self._sends_checksums and self.url.scheme == "s3":
+                        provider.config["checksum_algorithm"] = "sha256"
+                    self._store, self._provider = self._connect(provider), provider
+                except (SettingsInvalid, CommandFailed) as error:
+                    # A file may be in the middle of being rewritten, so this is not permanent.
+                    failure.strerror = f"{failure.strerror}. Reloading the settings failed: {error}"
+            return self._provider != used
 
     def _send(self, name: str, request: Callable[[], T]) -> T:
         backoff = Backoff(FIRST_PAUSE_US, LONGEST_PAUSE_US)
         deadline = None
+        reconnects_left = RECONNECTS_MAX
         while True:
+            provider = self._provider
             try:
                 return request()
             except OBSTORE_ERRORS as error:
-                failure = convert(error, self.url.of(name), self._provider)
+                failure = convert(error, self.url.of(name), provider)
+            # The response to a HEAD request has no body, so an expired token is a bare refusal.
+            is_refusal = isinstance(failure, BucketDenied) or failure.errno == errno.EINVAL
+            if is_refusal and reconnects_left and self._reconnect(provider, failure):
+                reconnects_left -= 1
+                continue
             deadline = deadline or monotonic() + RETRY_SECONDS
             if not isinstance(failure, BucketUnavailable) or monotonic() >= deadline:
                 raise failure
@@ -135,5 +170,12 @@ class BucketClient:
         return [*self._send("", lambda: self._store.list_with_delimiter())["common_prefixes"]]
 
     def delete(self, name: str) -> None:
-        with suppress(FileNotFoundError):
-            self._send(name, lambda: self._store.delete(name))
+        try:
+            with suppress(FileNotFoundError):
+                self._send(name, lambda: self._store.delete(name))
+        except (BucketDenied, FileExistsError) as error:
+            error.strerror = (
+                f"cannot be deleted: {error.strerror}. Backups need to delete objects, so an "
+                "immutable bucket must protect object versions instead of refusing deletions"
+            )
+            raise

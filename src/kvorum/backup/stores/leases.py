@@ -18,7 +18,7 @@ from secrets import token_hex
 from time import monotonic, sleep, time
 from typing import Final
 
-from kvorum.backup.files import LEASES
+from kvorum.backup.files import LEASES, UnlessFull
 from kvorum.backup.stores.bucket_client import BucketClient
 from kvorum.backup.stores.store import Lock, Locks
 from kvorum.errors import InUse
@@ -41,7 +41,7 @@ class Lease(Lock):
         self._is_lost = False
         # This is wall time, because the monotonic clock stops while a machine is suspended.
         self._renewed_at = time()
-        self._mutex = threading.Lock()
+        self._mutex = threading.RLock()
         self.closed = threading.Event()
         client.replace(self._name(0), b"")
         self._renewer = threading.Thread(target=self._keep_renewing, daemon=True)
@@ -49,6 +49,15 @@ class Lease(Lock):
 
     def _name(self, number: int) -> str:
         return f"{LEASES}/{self.holder}_{number}"
+
+    def exists(self) -> bool:
+        """Return False if another process has deleted this lease to take it over."""
+        with self._mutex:
+            try:
+                self._client.size(self._name(self._number))
+            except FileNotFoundError:
+                return False
+            return True
 
     def _keep_renewing(self) -> None:
         while not self.closed.wait(RENEW_SECONDS):
@@ -62,9 +71,7 @@ class Lease(Lock):
                 return
             began, previous = time(), self._name(self._number)
             self._client.replace(self._name(self._number + 1), b"")
-            try:
-                self._client.size(previous)
-            except FileNotFoundError:
+            if not self.exists():
                 self._is_lost = True
                 self._client.delete(self._name(self._number + 1))
                 return
@@ -74,9 +81,14 @@ class Lease(Lock):
 
     @override
     def is_held(self) -> bool:
-        if abs(time() - self._renewed_at) > EXPIRY_SECONDS / 2:
-            self._renew()
+        if self._is_stale():
+            with self._mutex:
+                if self._is_stale():  # Another thread may have renewed the lease meanwhile.
+                    self._renew()
         return not self._is_lost
+
+    def _is_stale(self) -> bool:
+        return abs(time() - self._renewed_at) > EXPIRY_SECONDS / 2
 
     @override
     def close(self) -> None:
@@ -109,10 +121,21 @@ class BucketLocks(Locks):
         """Raise ``InUse`` if this process has lost an exclusive lease that it still relies on."""
         for lease in [*self._exclusive.values()]:
             if not lease.closed.is_set() and not lease.is_held():
-                raise InUse(
-                    f"{self._client.url.of()}: another backup took over while this one was paused "
-                    "or could not reach the bucket"
-                )
+                raise self._takeover()
+
+    def require_held_for_deletion(self) -> None:
+        """Like ``require_held``, but accept leases that a full bucket does not let anyone renew."""
+        with UnlessFull():
+            self.require_held()
+            return
+        if not all(each.closed.is_set() or each.exists() for each in [*self._exclusive.values()]):
+            raise self._takeover()
+
+    def _takeover(self) -> InUse:
+        return InUse(
+            f"{self._client.url.of()}: another backup took over while this one was paused or "
+            "could not reach the bucket"
+        )
 
     @override
     def for_writer(self) -> Lease:
@@ -179,7 +202,7 @@ class BucketLocks(Locks):
         if self._holders(READER + name, READER_EXPIRY_SECONDS):
             return False
         contents = self._client.read(name)
-        self.require_held()
+        self.require_held_for_deletion()
         self._client.delete(name)
         if self._holders(READER + name, READER_EXPIRY_SECONDS):
             # A reader arrived between the first check and the deletion.

@@ -8,19 +8,24 @@ obstore would otherwise ask the machine's metadata service, which outside a clou
 import configparser
 import os
 import re
+import shlex
+import subprocess
 from collections.abc import Callable
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
-from kvorum.errors import SettingsInvalid
+import msgspec
+
+from kvorum.errors import CommandFailed, SettingsInvalid
 
 CREDENTIALS_VARIABLE: Final = "KVORUM_BUCKET_CREDENTIALS"
 BUCKET_URL: Final = re.compile(r"([A-Za-z0-9]+)://([A-Za-z0-9][A-Za-z0-9._-]*)(/[^?#@\\]*)?")
 ENDPOINT: Final = re.compile(
     r"https?://([\w.-]+|\[[0-9a-fA-F:]+\])(:\d{1,5})?(/[\w./-]*)?", re.ASCII
 )
+PROCESS_TIMEOUT_SECONDS: Final = 60
 PARTS_OF_HOST: Final = ("region", "account_name")
 
 
@@ -32,6 +37,7 @@ class Provider(NamedTuple):
     endpoint: str  # Empty for the provider's public endpoint.
     has_credentials: bool
     variables: str  # The most common variables for credentials, for use in messages.
+    authorities: bytes = b""  # Further certificate authorities to trust, in PEM format.
 
 
 class BucketUrl(NamedTuple):
@@ -62,7 +68,7 @@ def parse_url(text: str) -> BucketUrl:
 
 
 def find_provider(url: BucketUrl) -> Provider:
-    """Read the settings for a bucket, without using the network. Raises ``SettingsInvalid``."""
+    """Read the settings for a bucket. Raises ``SettingsInvalid`` or ``CommandFailed``."""
     source = _variable(CREDENTIALS_VARIABLE)
     if source not in ("", "instance"):
         raise SettingsInvalid(f"{CREDENTIALS_VARIABLE}: must be 'instance', or not set")
@@ -114,12 +120,15 @@ def _amazon() -> Provider:
     names = ("access_key_id", "secret_access_key", "session_token")
     config = {name: _variable(f"AWS_{name.upper()}") for name in names}
     if not any(config.values()) and not has_role:
-        if profile.keys() & {"role_arn", "sso_session", "sso_start_url", "credential_process"}:
+        if profile.keys() & {"role_arn", "sso_session", "sso_start_url"}:
             raise SettingsInvalid(
-                "kvorum can only use an AWS profile that has access keys. For this profile, first "
-                'run: eval "$(aws configure export-credentials --format env)"'
+                "kvorum can only use an AWS profile that has access keys or a credential_process. "
+                "Add and select another profile with the line: credential_process = aws configure "
+                f"export-credentials --profile {_variable('AWS_PROFILE') or 'default'}"
             )
         config = {name: profile.get(f"aws_{name}", "") for name in names}
+        if not any(config.values()) and (command := profile.get("credential_process")):
+            config = _run_credential_process(command)
     has_keys = bool(config["access_key_id"] and config["secret_access_key"])
     endpoint = _variable("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
     config |= {
@@ -128,7 +137,44 @@ def _amazon() -> Provider:
         "disable_bulk_delete": "true",  # Not every compatible server has that operation.
     }
     variables = "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE"
-    return Provider("S3Store", config, config["endpoint"], has_keys or has_role, variables)
+    bundle = _variable("AWS_CA_BUNDLE") or profile.get("ca_bundle")
+    authorities = _read_authorities(bundle) if bundle else b""
+    return Provider(
+        "S3Store", config, config["endpoint"], has_keys or has_role, variables, authorities
+    )
+
+
+class _ProcessCredentials(msgspec.Struct, rename="pascal"):
+    access_key_id: str
+    secret_access_key: str
+    session_token: str | None = None
+
+
+def _run_credential_process(command: str) -> dict[str, str]:
+    """Get keys from the command in a profile. Errors do not quote its arguments or its output."""
+    try:
+        output = subprocess.check_output(
+            command if os.name == "nt" else shlex.split(command),
+            stdin=subprocess.DEVNULL,
+            timeout=PROCESS_TIMEOUT_SECONDS,
+        )
+        keys = msgspec.json.decode(output, type=_ProcessCredentials)
+    except (OSError, ValueError, subprocess.SubprocessError, msgspec.DecodeError) as error:
+        raise CommandFailed(
+            f"the credential_process of the AWS profile returned no keys ({type(error).__name__}). "
+            "Run that command yourself to see the cause"
+        ) from None
+    return {name: value or "" for name, value in msgspec.structs.asdict(keys).items()}
+
+
+def _read_authorities(file: str) -> bytes:
+    try:
+        contents = Path(file).expanduser().read_bytes()
+    except OSError as error:
+        raise SettingsInvalid(f"AWS_CA_BUNDLE: {file}: {error.strerror}") from None
+    if b"-----BEGIN CERTIFICATE-----" not in contents:
+        raise SettingsInvalid(f"AWS_CA_BUNDLE: {file}: this file has no certificate in PEM format")
+    return contents
 
 
 def _aws_profile() -> dict[str, str]:

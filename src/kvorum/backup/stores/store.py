@@ -13,6 +13,14 @@ class BucketUnavailable(OSError):
     """A request to a bucket failed in a way that a retry can fix."""
 
 
+class BucketDenied(PermissionError):
+    """A bucket denied access. That may be temporary, for example while a policy takes effect."""
+
+
+class CredentialsExpired(BucketDenied):
+    """The credentials in the environment have expired, so only a new process can succeed."""
+
+
 class StoredFile(NamedTuple):
     """One entry of a listing."""
 

@@ -8,29 +8,30 @@ from time import sleep
 from typing import Annotated
 
 import kvorum
-from kvorum.admin.json_views import duration_text
-from kvorum.backup.create import clock_lead, make_backup, notify_nodes
+from kvorum.backup.clocks import CLOCK_TOLERANCE, clock_lead
+from kvorum.backup.create import make_backup, notify_nodes
 from kvorum.backup.data_file import BackupDamaged
 from kvorum.backup.files import describe_error, is_full
 from kvorum.backup.location import (
     BackupPath,
+    own_files,
 )
-from kvorum.backup.manifest import Manifest, read_manifest
+from kvorum.backup.manifest import Manifest
 from kvorum.backup.repository import (
-    BackupRepository,
-    find_backup,
     now_in_utc,
 )
-from kvorum.backup.retention import CLOCK_TOLERANCE, remove_older
+from kvorum.backup.retention import prune
 from kvorum.backup.scheduler import BackupScheduler
 from kvorum.cli.data.backup_continuous import run_service
 from kvorum.cli.data.backup_location import KeyFile, open_location
 from kvorum.cli.data.backup_nodes import ClusterTracker
 from kvorum.cli.data.backup_output import (
     file_errors_as,
+    service_start_errors,
     show_backup,
     show_failure,
     show_removed,
+    warn_about_clock,
     warn_if_no_snapshot,
 )
 from kvorum.cli.framework.common_options import DEFAULT_NODES, Nodes, directory
@@ -56,7 +57,8 @@ def backup(
         Duration | None,
         "--every TIME",
         "Keep running, and make a backup at this interval, for example 1h. With --continuous, "
-        "this is the interval between base backups, which is 1d by default.",
+        "this is the interval between base backups. By default, one is made when the log has "
+        "grown as large as the last one, at most daily.",
     ] = None,
     keep: Annotated[
         Duration | None, "--keep TIME", "Remove backups that are older than this, for example 30d."
@@ -77,7 +79,7 @@ def backup(
 ) -> None:
     """Back up all tables and users to a folder, while the cluster keeps serving requests.
 
-    Backups are incremental: records that earlier backups in the folder contain are not copied
+    Backups are incremental: of the 65,536 ranges of keys, only those with a change are copied
     again. If a backup is interrupted, run the same command again to resume it.
 
     The backup contains all writes that any region acknowledged before the command began. If it may
@@ -89,7 +91,9 @@ def backup(
     With --continuous or --every, the command runs until Ctrl-C or SIGTERM. It reports failures and
     retries.
     """
-    folder = open_location(destination, key_file, is_written=True)
+    folder = open_location(
+        destination, key_file, is_written=True, is_service=continuous or every is not None
+    )
     if continuous:
         _check_continuous(keep, require_complete)
         run_service(folder, nodes, every, keep, incomplete)
@@ -103,7 +107,7 @@ def backup(
         if ambiguity:
             out.note(f"no backup was removed, because {ambiguity}")
         elif keep is not None:
-            _remove_expired(folder, keep, clock_offset)
+            _remove_expired(folder, manifest.cluster, keep, clock_offset)
         if require_complete:
             _check_complete(manifest)
         return
@@ -119,16 +123,24 @@ def backup(
         manifest, clock_offset = _back_up(cluster, folder, incomplete, every, keep)
         if keep is not None:
             try:
-                _remove_expired(folder, keep, clock_offset)
+                _remove_expired(folder, manifest.cluster, keep, clock_offset)
             except KvorumError as error:
                 # Report the error without raising it, because the backup itself has succeeded.
                 _report_failure(error)
         if require_complete:
             _check_complete(manifest)
 
+    def free_space() -> None:
+        if keep is not None and own_files(folder, ".json"):
+            with cluster.connect() as client:
+                lead, cluster_id = clock_lead(client, now_in_utc), client.topology.cluster_id.hex()
+            _remove_expired(folder, cluster_id, keep, lead)
+
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    with file_errors_as(folder):
-        service = BackupScheduler(folder, every.delta, now_in_utc, partial(_pause, cluster))
+    with service_start_errors(folder):
+        service = BackupScheduler(
+            folder, every.delta, now_in_utc, partial(_pause, cluster), free_space
+        )
     with closing(service), suppress(KeyboardInterrupt):
         service.run(attempt, _report_failure)
     out.note("stopped")
@@ -190,10 +202,11 @@ def _back_up(
     If the disk is full, expired backups are removed so that the next attempt has enough space.
     """
     software = f"kvorum {kvorum.__version__}"
-    clock_offset = timedelta()
+    clock_offset, cluster_id = timedelta(), ""
     try:
         with cluster.connect() as client:
             clock_offset = clock_lead(client, now_in_utc)
+            cluster_id = client.topology.cluster_id.hex()
             path, manifest = make_backup(
                 client, folder, software, incomplete, _show_progress, now_in_utc
             )
@@ -213,7 +226,7 @@ def _back_up(
             # Remove expired backups now to free space. Normally they are removed only after a
             # successful backup.
             with suppress(KvorumError):
-                _remove_expired(folder, keep, clock_offset)
+                _remove_expired(folder, cluster_id, keep, clock_offset)
         advice = (
             "; free some disk space, then run the same command again to resume the backup"
             if full
@@ -228,23 +241,17 @@ def _back_up(
             "single moment. Their records are intact, but were read at different times"
         )
     if abs(clock_offset) > CLOCK_TOLERANCE:
-        direction = "ahead of" if clock_offset > timedelta() else "behind"
-        offset = duration_text(abs(clock_offset) // timedelta(microseconds=1))
-        out.note(
-            f"this machine's clock is {offset} {direction} the cluster's, so the backup's "
-            "timestamp may be wrong. To decide which backups are old, --keep uses the clock "
-            "that shows the earlier time"
-        )
+        warn_about_clock(clock_offset)
     return manifest, clock_offset
 
 
-def _remove_expired(folder: BackupPath, keep: Duration, clock_offset: timedelta) -> None:
+def _remove_expired(
+    folder: BackupPath, cluster: str, keep: Duration, clock_offset: timedelta
+) -> None:
     """Remove expired backups. ``clock_offset`` is how far the local clock is ahead."""
     with file_errors_as(folder, CommandFailed):
         try:
-            cluster = read_manifest(find_backup(folder)).cluster
-            with closing(BackupRepository(folder, cluster, now_in_utc)) as target:
-                removed = remove_older(target, keep.delta, clock_offset)
+            removed = prune(folder, cluster, keep.delta, now_in_utc, clock_offset)
         except BackupDamaged as error:
             raise CommandFailed(f"no older backup was removed: {error}") from None
     if removed:

@@ -8,17 +8,24 @@ from time import sleep
 from typing import Final
 
 import kvorum
+from kvorum.admin.json_views import duration_text
 from kvorum.backoff import Backoff
 from kvorum.backup.continuous.events import ServiceEvents
 from kvorum.backup.continuous.log_file import Verdict
 from kvorum.backup.continuous.losses import DataLoss
-from kvorum.backup.continuous.periods import GapCause, local_text
+from kvorum.backup.continuous.periods import MICROSECOND, GapCause, local_text
 from kvorum.backup.continuous.service import ContinuousBackup, Intervals
 from kvorum.backup.location import BackupPath
 from kvorum.backup.manifest import Manifest
 from kvorum.backup.repository import now_in_utc
 from kvorum.cli.data.backup_losses import loss_document, show_loss
-from kvorum.cli.data.backup_output import file_errors_as, show_backup, show_failure, show_removed
+from kvorum.cli.data.backup_output import (
+    service_start_errors,
+    show_backup,
+    show_failure,
+    show_removed,
+    warn_about_clock,
+)
 from kvorum.cli.framework.common_options import connect_to
 from kvorum.cli.framework.output import out
 from kvorum.cli.framework.time_arguments import Duration
@@ -60,6 +67,20 @@ class _PrintedEvents(ServiceEvents):
             show_loss(loss)
 
     @override
+    def on_wrong_clock(self, lead: timedelta) -> None:
+        with self._lock:
+            warn_about_clock(lead)
+
+    @override
+    def on_clock_jump(self, lead: timedelta) -> None:
+        with self._lock:
+            out.note(
+                f"this machine's clock has jumped ahead by {duration_text(lead // MICROSECOND)}, "
+                "so --keep keeps backups that much longer. If the new time is right, restart the "
+                "service"
+            )
+
+    @override
     def on_pruned(self, backups: int) -> None:
         with self._lock:
             show_removed(backups)
@@ -82,7 +103,7 @@ def run_service(
     intervals = Intervals() if every is None else Intervals(base_us=round(every * 1_000_000))
     try:
         with _connect(nodes) as client:
-            with file_errors_as(location):
+            with service_start_errors(location):
                 service = ContinuousBackup(
                     client,
                     location,

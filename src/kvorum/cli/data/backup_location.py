@@ -11,7 +11,7 @@ from kvorum.backup.marker import check_key
 from kvorum.backup.stores.encryption import EncryptedStore
 from kvorum.backup.stores.key import create_key, read_key
 from kvorum.backup.stores.providers import parse_url
-from kvorum.backup.stores.store import BucketUnavailable
+from kvorum.backup.stores.store import BucketDenied, BucketUnavailable
 from kvorum.cli.framework.output import out
 from kvorum.errors import CommandFailed, SettingsInvalid
 
@@ -27,11 +27,14 @@ KeyFile = Annotated[
 ]
 
 
-def open_location(text: str, key_file: Path | None = None, is_written: bool = False) -> BackupPath:
+def open_location(
+    text: str, key_file: Path | None = None, is_written: bool = False, is_service: bool = False
+) -> BackupPath:
     """Return the location, or the single backup, that an argument names. Nothing is written.
 
     ``is_written`` says that the command will add backups. Raises ``SettingsInvalid`` for a wrong
-    URL, key or credentials, and ``CommandFailed`` if the location is unavailable.
+    URL, key or credentials, and ``CommandFailed`` if the location is unavailable. For a service,
+    denied access counts as unavailable, so that its supervisor starts it again.
     """
     key = None if key_file is None else read_key(key_file)
     try:
@@ -43,6 +46,8 @@ def open_location(text: str, key_file: Path | None = None, is_written: bool = Fa
         check_key(location)
     except OSError as error:
         is_invalid = not isinstance(error, BucketUnavailable) if URL.match(text) else not is_written
+        if is_service and isinstance(error, BucketDenied):
+            is_invalid = False
         failure = SettingsInvalid if is_invalid else CommandFailed
         raise failure(describe_error(error, text)) from None
     return location / manifest if manifest else location

@@ -2,20 +2,21 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Annotated
 
 import msgspec
 
-from kvorum.backup.continuous.periods import GapCause
+from kvorum.admin.json_views import duration_text
+from kvorum.backup.continuous.periods import MICROSECOND, GapCause
 from kvorum.backup.data_file import BackupDamaged
-from kvorum.backup.files import describe_error
+from kvorum.backup.files import describe_error, is_full
 from kvorum.backup.location import (
     BackupPath,
     own_files,
 )
 from kvorum.backup.manifest import Manifest, readable_manifests
-from kvorum.backup.stores.store import BucketUnavailable
+from kvorum.backup.stores.store import BucketDenied, BucketUnavailable
 from kvorum.cli.framework.common_options import directory
 from kvorum.cli.framework.output import out, records_text, size_text
 from kvorum.cli.framework.time_arguments import local_text
@@ -44,6 +45,31 @@ def file_errors_as(
         raise CommandFailed(describe_error(error, folder)) from None
     except OSError as error:
         raise failure(describe_error(error, folder)) from None
+
+
+@contextmanager
+def service_start_errors(folder: BackupPath) -> Iterator[None]:
+    """Like ``file_errors_as``, but a service is to be restarted after a refusal that can end."""
+    with file_errors_as(folder):
+        try:
+            yield
+        except OSError as error:
+            if is_full(error):
+                advice = "Provide more space, or remove old backups with a shorter --keep"
+                raise CommandFailed(f"{describe_error(error, folder)}. {advice}") from None
+            if isinstance(error, BucketDenied):
+                raise CommandFailed(describe_error(error, folder)) from None
+            raise
+
+
+def warn_about_clock(lead: timedelta) -> None:
+    """Say that the local clock is ahead of the cluster's by ``lead``, which may be negative."""
+    direction = "ahead of" if lead > timedelta() else "behind"
+    out.note(
+        f"this machine's clock is {duration_text(abs(lead) // MICROSECOND)} {direction} the "
+        "cluster's, so the times of backups and restore points may be wrong. Correct the clock. "
+        "Until then, --keep uses whichever clock keeps a backup longer"
+    )
 
 
 def show_backup(path: BackupPath, manifest: Manifest) -> None:

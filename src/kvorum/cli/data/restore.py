@@ -109,7 +109,7 @@ def restore(
             out.note(f"using the backup {opened.path}, which ended at {ended}")
         warn_if_incomplete(opened.path, opened.manifest)
         warn_if_no_snapshot(opened.manifest)
-        restorer = Restore(client, opened, out.count)
+        restorer = Restore(client, opened, out.count, on_read=_show_sorting)
         try:
             restored = (
                 _restore_table(restorer, client, opened, table, new_name)
@@ -153,6 +153,10 @@ def _offering_choices(command: list[str]) -> Iterator[None]:
                 words = [state.name]
             lines += [f"  {description}:", f"    {shlex.join([*command, '--at', *words])}"]
         raise SettingsInvalid("\n".join(lines)) from None
+
+
+def _show_sorting(records: int) -> None:
+    out.progress(f"sorting: {records_text(records)} read")
 
 
 def _restore_all(restorer: Restore, client: Client, opened: BackupState) -> Restored:

@@ -38,7 +38,9 @@ from kvorum.simulator.simulation import World
 from kvorum.simulator.workloads.numbered_writes import NumberedWrites
 from kvorum.simulator.workloads.restore import check_restore
 
-INTERVALS: Final = Intervals(poll_us=SECOND // 3, save_us=SECOND, base_us=7 * SECOND)
+INTERVALS: Final = Intervals(
+    poll_us=SECOND // 3, save_us=SECOND, base_us=7 * SECOND, recent_files=1
+)
 IMPATIENT_SHARE: Final = 0.7  # Share of the services whose bases do not wait for missing nodes.
 RESTORED_SHARE: Final = 0.25  # Share of the runs that also write one point into a second cluster.
 DISASTER_SHARE: Final = 0.3

@@ -17,14 +17,15 @@ from kvorum.backup.files import CLAIM, LOCK, MARKER
 from kvorum.backup.repository import Backup, BackupRepository, backups_in, check_backup
 from kvorum.backup.scheduler import BackupScheduler
 from kvorum.errors import InUse, SettingsInvalid
-from tests.support.cluster_time import set_cluster_time
+from tests.support.cluster_time import allow_backdating, set_cluster_time
 
 DAY = timedelta(days=1)
 
 
 @pytest.fixture
-def back_up(cluster, tmp_path):
+def back_up(cluster, tmp_path, monkeypatch):
     """Return a function that changes a key and makes a backup dated ``days`` days from now."""
+    allow_backdating(monkeypatch)
     set_cluster_time(cluster, datetime.now(UTC))
     client = cluster.client()
 

@@ -13,7 +13,7 @@ from kvorum.backup import partition_copier
 from kvorum.backup.data_file import DataFile
 from kvorum.backup.repository import backups_in
 from kvorum.testing import Cluster
-from tests.support.cluster_time import set_cluster_time
+from tests.support.cluster_time import allow_backdating, set_cluster_time
 from tests.support.command_line import Terminal, connect_commands_to
 from tests.support.mentions import assert_mentions
 
@@ -31,6 +31,7 @@ def hours(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Callable[[float]
     moment = datetime(2026, 12, 1, tzinfo=UTC)
     # Pruning does not trust a local clock that is ahead of the cluster's clock.
     set_cluster_time(cluster, moment + timedelta(days=1))
+    allow_backdating(monkeypatch)
 
     def let_pass(count: float) -> None:
         end = moment + timedelta(hours=count)

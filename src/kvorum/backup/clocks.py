@@ -1,0 +1,62 @@
+"""Compares the clock that dates backups with other clocks, so that pruning need not trust it."""
+
+from datetime import datetime, timedelta
+from statistics import median_high
+from typing import Final
+
+from kvorum.backup.continuous.periods import MICROSECOND, time_of
+from kvorum.backup.repository import Clock
+from kvorum.client.ops.control_requests import ControlRequest
+from kvorum.client.sync_client import Client
+from kvorum.errors import KvorumError
+from kvorum.wire.messages.backup import HashesAnswer, HashesQuery
+
+# Smaller differences between clocks are not reported.
+CLOCK_TOLERANCE: Final = timedelta(seconds=5)
+TIMEOUT_US: Final = 500_000
+NODES_COMPARED: Final = 3
+
+
+def clock_lead(client: Client, now: Clock) -> timedelta:
+    """Return how far the local clock is ahead of the median of a few nodes' clocks.
+
+    The duration of the requests does not count as a difference. Raises if no node responds.
+    """
+    requests = [
+        ControlRequest(HashesQuery(0, []), HashesAnswer, target=member.id)
+        for member in client.topology.members[:NODES_COMPARED]
+    ]
+    for request in requests:
+        request.timeout = TIMEOUT_US
+    began = now()
+    responses: list[HashesAnswer | KvorumError] = client.runtime.run_many([*requests], True)
+    answers = [each for each in responses if isinstance(each, HashesAnswer)] or [
+        client.runtime.run(ControlRequest(HashesQuery(0, []), HashesAnswer))
+    ]
+    ended = now()
+    # Compatibility with b936c2a: its nodes leave ``wall`` at 0.
+    times = [time_of(answer.wall) for answer in answers if answer.wall]
+    return median_high([min(max(time, began), ended) - time for time in times] or [timedelta()])
+
+
+class JumpDetector:
+    """Notices jumps of the local clock, even if the nodes' clocks jump with it."""
+
+    def __init__(self, client: Client, now: Clock) -> None:
+        self._client = client
+        self._now = now
+        # The wall time at which the monotonic clock was zero. It changes only in a jump.
+        self._first_origin = self._last_origin = self._origin()
+
+    def _origin(self) -> datetime:
+        return self._now() - self._client.runtime.now() * MICROSECOND
+
+    def has_jumped(self) -> bool:
+        """Return whether the clock has jumped since the previous call."""
+        previous, self._last_origin = self._last_origin, self._origin()
+        return abs(self._last_origin - previous) > CLOCK_TOLERANCE
+
+    def read(self) -> tuple[datetime, timedelta]:
+        """Return the time, and how far the clock has jumped ahead in total."""
+        now = self._now()
+        return now, now - self._client.runtime.now() * MICROSECOND - self._first_origin
