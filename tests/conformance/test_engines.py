@@ -20,7 +20,7 @@ from hypothesis.stateful import (
 from kvorum.model.keyspace import KEY_NOTE_REAPED
 from kvorum.server.disk.filesystem import DiskFolder
 from kvorum.storage.engine import MAX_KEY_BYTES, SCAN_BYTES, Engine
-from kvorum.storage.engines import lmdb
+from kvorum.storage.engines import lmdb, online_copy
 from kvorum.storage.engines.lmdb import LmdbEngine
 from kvorum.storage.engines.memory import DurableMemoryEngine
 from kvorum.storage.engines.mysql import MysqlEngine
@@ -193,6 +193,7 @@ class EngineAgainstDict(RuleBasedStateMachine):
     def begin(self) -> None:
         self.patch = pytest.MonkeyPatch()
         self.patch.setattr(lmdb, "COMPACTION_GAIN_BYTES_MIN", 1)
+        self.patch.setattr(online_copy, "STEP_RECORDS", 40)
         self.folder = Path(mkdtemp(prefix="kvorum-engine-"))
         self.engine = OPENERS[self.name](self.folder)
         self.model: dict[bytes, bytes] = {}
@@ -254,6 +255,11 @@ class EngineAgainstDict(RuleBasedStateMachine):
     @rule()
     def trim(self) -> None:
         self.engine.trim()
+
+    @rule(steps=st.integers(min_value=1, max_value=4))
+    def compact(self, steps: int) -> None:
+        for step in range(steps):
+            self.engine.compact(step == 0)
 
     @rule()
     def reopen(self) -> None:

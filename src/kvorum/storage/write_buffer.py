@@ -75,6 +75,9 @@ DEFAULT_FREEZE_BYTES: Final = 8 << 20
 DEFAULT_LIMIT_BYTES: Final = 64 << 20
 # The maximum number of keys that one step of a scan examines, unless the scan's limit is higher.
 STRIDE_MAX: Final = 1024
+# The cost of a flush, and of each key in it, in units of one key that a scan skips.
+SKIPS_PER_FLUSH: Final = 20_000
+SKIPS_PER_FLUSHED_KEY: Final = 8
 ENTRY_OVERHEAD_BYTES: Final = 160  # The memory overhead of a dict slot and two bytes objects.
 
 _crc_field: Final = Struct("<I")
@@ -144,10 +147,10 @@ class Memtable:
         "bytes",
         "drops",
         "entries",
-        "has_deletes",
         "next_segment",
         "order",
         "position",
+        "skipped_keys",
         "start_count",
         "state",
         "summary",
@@ -159,7 +162,7 @@ class Memtable:
         self.order = SortedKeys(self.entries)
         # The dropped key ranges, maintained by `_add_drop`.
         self.drops: list[tuple[bytes, bytes]] = []
-        self.has_deletes = False  # Whether the memtable contains any delete or drop.
+        self.skipped_keys = 0  # How many removed keys scans have stepped over.
         self.bytes = 0  # The estimated memory use.
         # The remaining attributes are set when the memtable is frozen.
         self.position = 0  # The position of the last entry, which must be durable before the flush.
@@ -233,7 +236,7 @@ class WriteBuffer:
         self.frozen: Memtable | None = None
         # Receives the position of each memtable that is frozen, and returns `Memtable.summary`.
         self.on_freeze: Callable[[int], Commit | None] | None = None
-        # Whether to flush soon, even if the memtable is empty, in order to store a new summary.
+        # Whether to flush soon, even if the memtable is empty, for example to store a new summary.
         self.flush_requested = False
         self.position = 0
         # How many times the store has been started. Each flush records this number in the engine.
@@ -292,7 +295,6 @@ class WriteBuffer:
 
     def _log_entry(self, operation: int, key: bytes, value: bytes) -> None:
         self.position += 1
-        self._active.has_deletes = True
         self._active.bytes += len(key) + len(value) + ENTRY_OVERHEAD_BYTES
         if self.log is not None:
             self.log.add(operation, key, value)
@@ -386,9 +388,8 @@ class WriteBuffer:
         # are skipped quickly.
         stride = 1
         while lo < hi and len(rows) < limit:
-            step_rows, low, high = self._scan_once(
-                lo, hi, max(limit - len(rows), stride), reverse, most_bytes - size
-            )
+            wanted = max(limit - len(rows), stride)
+            step_rows, low, high = self._scan_once(lo, hi, wanted, reverse, most_bytes - size)
             if reverse:
                 hi = low
             else:
@@ -399,6 +400,8 @@ class WriteBuffer:
                 size += len(row[1])
                 if size > most_bytes or len(rows) == limit:
                     return rows
+            if lo < hi:
+                self._active.skipped_keys += wanted - len(step_rows)
         return rows
 
     def _scan_once(
@@ -602,9 +605,10 @@ class WriteBuffer:
         return self.log.durable_position if self.log is not None else 0
 
     @property
-    def has_deletes(self) -> bool:
-        """Whether the active memtable contains any delete or drop."""
-        return self._active.has_deletes
+    def is_slow_to_scan(self) -> bool:
+        """Whether scans have spent more time on skipping removed keys than a flush would take."""
+        active = self._active
+        return active.skipped_keys > SKIPS_PER_FLUSH + SKIPS_PER_FLUSHED_KEY * len(active.entries)
 
     @property
     def refusal(self) -> StorageError | None:

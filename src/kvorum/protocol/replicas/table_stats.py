@@ -221,6 +221,13 @@ class TableStatsIndex:
         """The number of records in all tables, as far as they have been counted."""
         return sum([stats.records for stats in self._tables.values()])
 
+    @property
+    def size_bytes(self) -> int | None:
+        """The size of the records of all tables, or None until they have been counted."""
+        if self.is_partial:
+            return None
+        return max(0, sum([stats.bytes for stats in self._tables.values()]))
+
     # Support for table scans.
 
     def finds(self, key: bytes) -> bool:

@@ -7,9 +7,6 @@ between two memtables. Both threads work on jobs that the event loop has prepare
 results back to it. Only the event loop touches the write buffer and the log, so a slow sync or
 flush does not block it.
 
-A memtable that contains removals is flushed soon even if it is small, because its size in memory
-says nothing about the disk space that it will free.
-
 After a transient error (see ``storage/engines/error_classification.py``), the slice is retried with
 exponential backoff. Meanwhile the memtable fills up, and the buffer eventually rejects puts. Any
 other error is permanent: the buffer is marked as failed and stops acknowledging writes.
@@ -22,6 +19,8 @@ from threading import Event, Thread
 from time import monotonic, sleep
 from typing import Final
 
+import structlog
+
 from kvorum.storage.engine import EngineFailed, EngineFull
 from kvorum.storage.flush import MemtableFlush
 from kvorum.storage.wal import WalSyncTicket
@@ -30,9 +29,8 @@ from kvorum.storage.write_buffer import Memtable, WriteBuffer
 FIRST_PAUSE_SECONDS: Final = 0.1
 LAST_PAUSE_SECONDS: Final = 5.0
 TRIM_PAUSE_SECONDS: Final = 1.0
-# A memtable that contains deletes is flushed after at most this long, so that the disk space of the
-# deleted records is freed.
-REMOVAL_SECONDS: Final = 2.0
+# After each step of a compaction, the thread pauses as long as the step took, up to this limit.
+COMPACTION_PAUSE_SECONDS_MAX: Final = 0.1
 DISPOSE_KEYS: Final = 256
 # Compiled code does not release the GIL by itself. The flush thread therefore sleeps for this long,
 # to let the event loop run.
@@ -64,8 +62,9 @@ class FlushThreads:
         # Callbacks that the threads pass to the event loop.
         self._results: SimpleQueue[Job] = SimpleQueue()
         self._flushing = False
-        # When a delete was first noticed in the active memtable, or 0 if it has none.
-        self._removes_since = 0.0
+        self._compaction_requested = Event()
+        # Whether maintenance has failed for good. A flush that is already queued must not run then.
+        self._has_failed = False
         self._stopping = Event()
         self._threads = [
             Thread(target=_work, args=(self._syncs,), name="kvorum-syncer", daemon=True),
@@ -85,20 +84,18 @@ class FlushThreads:
         if self._stopping.is_set():
             return
         buffer = self._buffer
-        if buffer.wants_freeze or (buffer.has_deletes and self._removal_is_due()):
+        if buffer.wants_freeze:
             buffer.freeze()
-        if not buffer.has_deletes:
-            self._removes_since = 0.0
         ticket = buffer.begin_sync()
         if ticket is not None:
             self._syncs.put(partial(self._sync, ticket))
         if buffer.frozen is not None and not self._flushing and not buffer.failed:
             self._begin_flush()
 
-    def _removal_is_due(self) -> bool:
-        now = monotonic()
-        self._removes_since = self._removes_since or now
-        return now - self._removes_since >= REMOVAL_SECONDS
+    def request_compaction(self) -> None:
+        """Tell the engine that a large share of its data has been removed."""
+        self._compaction_requested.set()
+        self._flushes.put(self._trim)
 
     def _begin_flush(self) -> None:
         frozen = self._buffer.flushable
@@ -167,6 +164,8 @@ class FlushThreads:
         self._report(partial(self._on_synced, ticket, error))
 
     def _flush(self, frozen: Memtable) -> None:
+        if self._has_failed:
+            return
         error = None
         pause = FIRST_PAUSE_SECONDS
         try:
@@ -197,13 +196,32 @@ class FlushThreads:
     def _trim(self) -> None:
         """Let the engine release unused disk space. If the engine is full, try again later."""
         try:
-            self._buffer.engine.trim()
+            if not self._has_failed:
+                self._buffer.engine.trim()
+                self._compact()
         except EngineFull:
             if self._flushes.empty():
                 self._stopping.wait(TRIM_PAUSE_SECONDS)
                 self._flushes.put(self._trim)
         except Exception as failure:
+            self._has_failed = True
             self._report(partial(self._fail, failure))
+
+    def _compact(self) -> None:
+        """Run steps of a compaction until another job is waiting. It continues after each flush."""
+        while not self._stopping.is_set():
+            is_requested = self._compaction_requested.is_set()
+            if is_requested:
+                self._compaction_requested.clear()
+            began = monotonic()
+            try:
+                has_more = self._buffer.engine.compact(is_requested)
+            except EngineFull as error:
+                structlog.get_logger("kvorum").warning("compaction_failed", reason=str(error))
+                raise
+            if not has_more or not self._flushes.empty():
+                return
+            self._stopping.wait(min(monotonic() - began, COMPACTION_PAUSE_SECONDS_MAX))
 
     def _report(self, result: Job) -> None:
         self._results.put(result)

@@ -54,6 +54,9 @@ _SAMPLE_ROWIDS: Final = (
     "SELECT count(*), max(rowid) FROM "
     "(SELECT rowid FROM records WHERE rowid > ? ORDER BY rowid LIMIT ?)"
 )
+_FREE_BYTES: Final = (
+    "SELECT freelist_count * page_size FROM pragma_freelist_count, pragma_page_size"
+)
 _PUT: Final = (
     "INSERT INTO records (key, value) VALUES (?, ?) "
     "ON CONFLICT (key) DO UPDATE SET value = excluded.value"
@@ -169,7 +172,12 @@ class SqliteEngine(Engine):
             )
         except OSError as error:
             raise EngineFailed(f"cannot determine the size of SQLite's file: {error}") from error
-        return EngineStats(self._count(), used, 0)
+        try:
+            with self._read_lock:
+                ((reusable,),) = self._reader.execute(_FREE_BYTES).fetchall()
+        except sqlite3.Error as error:
+            raise failure("SQLite", READ, error) from error
+        return EngineStats(self._count(), used, 0, reusable)
 
     def _count(self) -> int:
         """Estimate the number of records without reading any values.

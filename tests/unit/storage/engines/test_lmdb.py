@@ -11,7 +11,7 @@ import pytest
 
 from kvorum.server.disk.filesystem import DiskFolder
 from kvorum.storage.engine import EngineFailed, EngineFull
-from kvorum.storage.engines.lmdb import COMPACT_FOLDER, SPARE_BYTES, LmdbEngine, can_map
+from kvorum.storage.engines.lmdb import SPARE_BYTES, LmdbEngine, can_map
 from kvorum.storage.flush import drain
 from kvorum.storage.store import Store
 from tests.support.fakes.stores import store_on
@@ -63,45 +63,6 @@ def test_truncated_data_file_raises_a_clear_error(tmp_path: Path) -> None:
     engine = LmdbEngine(str(folder))
     assert engine.stats().records == 500
     engine.close()
-
-
-@pytest.mark.long
-def test_file_with_mostly_free_pages_is_compacted_on_open(tmp_path: Path) -> None:
-    """Compaction tolerates a partial copy left by a killed process, and is skipped
-    on a full disk.
-    """
-    retained = [(b"\x01%03d" % number, Random(number).randbytes(900)) for number in range(500)]
-    dropped = [(b"\x02%03d" % number, bytes(1_000_000)) for number in range(80)]
-    long = [(b"\x01" + bytes(600), b"x")]
-    file = tmp_path / "data.mdb"
-    (tmp_path / COMPACT_FOLDER).mkdir()
-    (tmp_path / COMPACT_FOLDER / "data.mdb").write_bytes(b"half")
-    engine = LmdbEngine(str(tmp_path))
-    engine.commit([], [], sorted(retained + long))
-    engine.commit([], [], dropped)
-    engine.close()
-    engine = LmdbEngine(str(tmp_path))
-    assert file.stat().st_size > 80_000_000
-    engine.commit([(b"\x02", b"\x03")], [], [])
-    engine.close()
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("kvorum.storage.engines.lmdb.sync_path", no_space)
-        engine = LmdbEngine(str(tmp_path))
-    assert engine.scan(b"", b"\xff", 1000) == sorted(retained + long)
-    engine.close()
-    assert file.stat().st_size > 80_000_000
-    engine = LmdbEngine(str(tmp_path))
-    assert engine.stats().used_bytes < 2_000_000
-    assert file.stat().st_mode & 0o777 == 0o600
-    assert engine.scan(b"", b"\xff", 1000) == sorted(retained + long)
-    engine.commit([], [], dropped[:1])
-    assert engine.get(dropped[0][0]) == dropped[0][1]
-    engine.close()
-    assert sorted(path.name for path in tmp_path.iterdir()) == ["data.mdb", "lock.mdb"]
-
-
-def no_space(path: str) -> None:
-    raise OSError("no space")
 
 
 def test_non_lmdb_file_is_rejected(tmp_path: Path) -> None:

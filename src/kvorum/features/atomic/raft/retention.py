@@ -50,6 +50,11 @@ class Retention:
         # The sums of ``accounted_table_bytes`` over all logs, by table id.
         self._table_bytes: dict[bytes, int] = {}
 
+    @property
+    def size_bytes(self) -> int:
+        """The size of the old entries in all logs that have been checked since the start."""
+        return self._bytes
+
     def enforce(self, log: RaftLog, wall: int, log_count: int) -> bool:
         """Discard a batch of a log's expired or excess entries. Return whether work remains."""
         before = wall - wall % EXPIRY_STEP_US - RETENTION_US

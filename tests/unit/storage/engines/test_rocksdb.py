@@ -1,0 +1,97 @@
+"""RocksDB after removals, during a write stall, and with the files of earlier releases."""
+
+from contextlib import closing
+from random import Random
+
+import pytest
+import rocksdict
+
+from kvorum.storage.engines import rocksdb
+from kvorum.storage.engines.rocksdb import RocksdbEngine
+
+ROWS = [(b"\x01%04d" % number, Random(number).randbytes(1000)) for number in range(3000)]
+
+
+@pytest.fixture
+def engine(tmp_path):
+    with closing(RocksdbEngine(str(tmp_path))) as engine:
+        engine.commit([], [], ROWS)
+        yield engine
+
+
+def compact(engine):
+    has_more = engine.compact(True)
+    while has_more:
+        has_more = engine.compact(False)
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_scan_does_not_step_over_removed_keys_outside_its_range(engine, monkeypatch, reverse):
+    engine.commit([], [key for key, _ in ROWS[:1500] + ROWS[1502:]], [])
+    impatient = rocksdict.ReadOptions()
+    impatient.set_max_skippable_internal_keys(100)  # RocksDB fails a scan that skips more.
+    monkeypatch.setattr(rocksdict, "ReadOptions", lambda: impatient)
+    for first, expected in ((1495, ROWS[1500:1502]), (700, [])):
+        found = engine.scan_in_thread([(ROWS[first][0], ROWS[first + 10][0])], 9, reverse, 1 << 20)
+        assert found == sorted(expected, reverse=reverse)
+
+
+def test_requested_compaction_returns_the_space_of_shrunken_records(engine, tmp_path):
+    compact(engine)
+    tombstones = [(key, b"deleted") for key, _ in ROWS[300:]]
+    engine.commit([], [], tombstones)
+    compact(engine)
+    assert sum(file.stat().st_size for file in tmp_path.glob("*.sst")) < 400_000
+    assert engine.scan(b"", b"\xff", 5000) == ROWS[:300] + tombstones
+
+
+def test_engine_can_be_closed_during_a_compaction(engine, tmp_path, monkeypatch):
+    monkeypatch.setattr(rocksdb, "STALL_PAUSE_SECONDS", 0)
+    engine.compact(True)
+    engine.close()
+    with closing(RocksdbEngine(str(tmp_path))) as reopened:
+        assert reopened.scan(b"", b"\xff", 5000) == ROWS
+
+
+def test_stalled_write_waits_in_python_so_that_reads_continue(tmp_path, monkeypatch):
+    """If the write waited inside RocksDB, it would hold the GIL, and this test would hang."""
+    options = rocksdb._options()
+    options.set_level_zero_file_num_compaction_trigger(2)
+    options.set_level_zero_slowdown_writes_trigger(2)
+    options.set_level_zero_stop_writes_trigger(2)
+    threads = rocksdict.Env()
+    options.set_env(threads)
+    monkeypatch.setattr(rocksdb, "_options", lambda: options)
+    read_meanwhile = []
+
+    def pause(seconds):
+        read_meanwhile.append(engine.get(ROWS[0][0]))
+        engine._db.set_options({"disable_auto_compactions": "true"})  # This ends the stall.
+
+    monkeypatch.setattr(rocksdb, "sleep", pause)
+    with closing(RocksdbEngine(str(tmp_path))) as engine:
+        threads.set_background_threads(0)
+        try:
+            engine._db.set_options({"disable_auto_compactions": "true"})
+            for row in ROWS[:3]:
+                engine.commit([], [], [row])
+                engine._db.flush(True)
+            engine._db.set_options({"disable_auto_compactions": "false"})
+            engine.commit([], [], ROWS[3:4])
+        finally:
+            threads.set_background_threads(3)
+        assert read_meanwhile == [ROWS[0][1]]
+        assert engine.scan(b"", b"\xff", 9) == ROWS[:4]
+
+
+def test_files_can_move_between_leveled_and_universal_compaction(tmp_path, monkeypatch):
+    """Earlier releases use leveled compaction, before an upgrade and after a rollback."""
+    leveled = rocksdict.Options(raw_mode=True)
+    for number, options in enumerate((leveled, rocksdb._options(), leveled)):
+        monkeypatch.setattr(rocksdb, "_options", lambda options=options: options)
+        with closing(RocksdbEngine(str(tmp_path))) as engine:
+            engine.commit([], [], ROWS[number:1500:3])
+            compact(engine)
+            engine.commit([], [], ROWS[1500 + number :: 3])
+            found = engine.scan(b"", b"\xff", 5000)
+    assert found == ROWS
