@@ -14,6 +14,7 @@ from kvorum.dynamodb.api_state import ApiState
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.store.lineage import Lineage
 from kvorum.dynamodb.tables import backfill
+from kvorum.dynamodb.tables.stream_specification import readable_streams
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.model.users import AccessLevel
 from kvorum.protocol.internal_errors import contain
@@ -102,15 +103,21 @@ class Maintenance:
             self._failures.pop(name, None)
 
     def _poll(self, call: ApiCall) -> Steps[None]:
-        """Schedule the tables with pending work that no other node is making progress on."""
+        """Schedule the tables with pending work that no other node is making progress on.
+
+        Also report the tables without a stream, whose changes the node need not keep.
+        """
         catalog = self._api.catalog
         self._poll_at = self._node.env.now + POLL_INTERVAL_US
         lineage = catalog.lineage
         progress: dict[str, object] = {}
+        streamless, read_at = [], self._node.clocks.wall
         after = ""
         while True:
             page = yield from catalog.records(call, after, PAGE_TABLES)
             for record in page:
+                if not readable_streams(record.streams, read_at):
+                    streamless.append(record.stored_in)
                 if record.has_pending_work or catalog.in_current_lineage(record) is not record:
                     reached = progress[record.name] = backfill.progress_of(record)
                     if self._progress.get(record.name, reached) == reached:
@@ -120,6 +127,8 @@ class Maintenance:
             after = page[-1].name
             yield from call.pause(0)
         self._progress, self._lineage = progress, lineage
+        retention = self._node.feature(AtomicTables).groups.retention
+        retention.unread.set_streamless(frozenset(streamless), read_at)
 
     def _work_on(self, call: ApiCall, name: str) -> Steps[None]:
         """Run the next step of a table, and keep the table scheduled if another step follows."""

@@ -10,6 +10,8 @@ from kvorum.features.atomic.raft.apply import StateMachine
 from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.log import RaftLog
 from kvorum.features.atomic.raft.primary_region import PrimaryRegion
+from kvorum.features.atomic.raft.retention import Retention
+from kvorum.features.atomic.raft.unread_changes import UnreadChanges
 from kvorum.protocol.core import Core
 from kvorum.protocol.requests.cross_region_write import replicate_to_regions
 
@@ -50,6 +52,7 @@ def create_raft_groups(
         replica_sets=core.requests.replica_sets,
         primary_region=primary_region,
         state_machine=state_machine,
+        retention=Retention(core.store, UnreadChanges(core.registry, core.ring)),
         catch_up=core.catch_up,
         handshakes=core.handshakes,
         awaited_witnesses=core.rollbacks.awaited,

@@ -156,6 +156,7 @@ class RaftGroups:
         replica_sets: ReplicaSets,
         primary_region: PrimaryRegion,
         state_machine: StateMachine,
+        retention: Retention,
         catch_up: CatchUp,
         handshakes: Handshakes,
         awaited_witnesses: dict[int, None],
@@ -214,12 +215,13 @@ class RaftGroups:
         self._next_election_at: dict[int, int] = {}
         # The number of elections that this node has started without a result, by partition.
         self._failed_elections: dict[int, int] = {}
-        self.retention = Retention(store)
+        self.retention = retention
         end = SPACE_RAFT_STATE + b"\xff" * 3
         for key, state in self._store.scan(SPACE_RAFT_STATE, end, self.ring.partitions + 1):
             partition = int.from_bytes(key[len(SPACE_RAFT_STATE) :], "big")
             self._known_terms[partition] = stored_term(state)
             self._stored_states[partition] = state
+            retention.add_unopened(partition, state)
 
     @property
     def partitions(self) -> list[int]:

@@ -128,6 +128,13 @@ def stored_term(state: bytes) -> int:
     return int.from_bytes(state[:8], "little")
 
 
+def stored_change_bytes(state: bytes) -> int:
+    """Return the size of a log's compacted and spared entries from its encoded persistent state."""
+    tables = decode_history(state[_state.size + 8 :]).tables.values()
+    retained = int.from_bytes(state[_state.size - 8 : _state.size], "little")
+    return retained + sum([table.spared_bytes for table in tables])
+
+
 class RaftLog:
     """This node's Raft log and Raft state for one partition."""
 

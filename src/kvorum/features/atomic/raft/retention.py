@@ -2,14 +2,17 @@
 
 Entries are discarded after a day. If a node's entries exceed its size limit before that, the tables
 that use the most space lose their oldest changes, and the others lose nothing. ``history.py``
-describes how that is possible in a log that all tables share.
+describes how that is possible in a log that all tables share. Changes that nobody can read
+(``unread_changes.py``) are discarded in the same way, as soon as that frees enough space.
 """
 
 from typing import Final
 
 from kvorum.features.atomic.raft.entry import changed_table_of, log_key, term_and_time
 from kvorum.features.atomic.raft.history import Horizon, read_spared, spared_key
-from kvorum.features.atomic.raft.log import SCAN_ENTRIES, RaftLog
+from kvorum.features.atomic.raft.log import SCAN_ENTRIES, RaftLog, stored_change_bytes
+from kvorum.features.atomic.raft.unread_changes import UnreadChanges
+from kvorum.model.records.liveness import NEVER
 from kvorum.storage.engine import EngineFailed
 from kvorum.storage.store import Store
 
@@ -24,6 +27,12 @@ RETAINED_BYTES_MAX: Final = 1 << 30
 # The limit with the memory engine. It is small because the entries outlive their tables, so that a
 # test suite which creates and deletes tables would fill any limit.
 VOLATILE_RETAINED_BYTES_MAX: Final = 32 << 20
+# Changes that nobody can read are discarded once a node's entries take this fraction of its limit.
+UNREAD_NODE_DIVISOR: Final = 256
+UNREAD_LOG_DIVISOR: Final = 1 << 18  # The same for the unreadable changes in one log.
+# Discarding them means copying the other entries, which may be at most this many times as large.
+UNREAD_COPY_FACTOR: Final = 2
+UNREAD_HORIZONS_MAX: Final = 16
 
 
 def fair_share(sizes: list[int], bytes_max: int) -> int:
@@ -41,10 +50,13 @@ def fair_share(sizes: list[int], bytes_max: int) -> int:
 class Retention:
     """Limits the disk space of the old log entries that one node keeps for change feeds."""
 
-    __slots__ = ("_bytes", "_store", "_table_bytes", "bytes_max")
+    __slots__ = ("_bytes", "_store", "_table_bytes", "_unopened", "bytes_max", "unread")
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: Store, unread: UnreadChanges) -> None:
         self._store = store
+        self.unread = unread
+        # The sizes of the logs that have not been checked since the start, by partition.
+        self._unopened: dict[int, int] = {}
         self.bytes_max: int = VOLATILE_RETAINED_BYTES_MAX if store.volatile else RETAINED_BYTES_MAX
         self._bytes = 0  # The sum of ``accounted_bytes`` over all logs.
         # The sums of ``accounted_table_bytes`` over all logs, by table id.
@@ -52,8 +64,11 @@ class Retention:
 
     @property
     def size_bytes(self) -> int:
-        """The size of the old entries in all logs that have been checked since the start."""
-        return self._bytes
+        """The size of the old entries in all logs."""
+        return self._bytes + sum(self._unopened.values())
+
+    def add_unopened(self, partition: int, state: bytes) -> None:
+        self._unopened[partition] = stored_change_bytes(state)
 
     def enforce(self, log: RaftLog, wall: int, log_count: int) -> bool:
         """Discard a batch of a log's expired or excess entries. Return whether work remains."""
@@ -61,25 +76,35 @@ class Retention:
         self._account(log)
         has_more = False
         excess: dict[bytes, int] = {}
+        until = NEVER  # Only older entries are discarded as excess.
+        seeks_unread = (
+            UNREAD_NODE_DIVISOR * self._bytes > self.bytes_max and self.unread.may_discard
+        )
         try:
             # Counting reads every entry, so a node with plenty of space does without it.
-            if 4 * self._bytes > self.bytes_max:
+            if seeks_unread or 4 * self._bytes > self.bytes_max:
                 has_more = self._count(log)
                 self._account(log)
                 excess = self._excess(log, log_count)
+            if seeks_unread and not excess:
+                until = self._add_unread(log, excess)
             for table_id, table in log.history.tables.items():
-                if table.spared_bytes and (table.spared_since < before or table_id in excess):
-                    self._discard_spared(log, table_id, wall, before, excess)
+                due_before = max(before, until) if table_id in excess else before
+                if table.spared_bytes and table.spared_since < due_before:
+                    self._discard_spared(log, table_id, wall, before, until, excess)
                     has_more = True
+                if table.spared_bytes:
+                    excess.pop(table_id, 0)  # Its entries in the log are newer, and must go later.
         except EngineFailed:
             return True  # The store reports the failure, and the next check tries again.
         if excess or log.first_stored_time < before:
-            has_more = self._trim(log, wall, before, excess) or has_more
+            has_more = self._trim(log, wall, before, until, excess) or has_more
         self._account(log)
         return has_more
 
     def forget(self, log: RaftLog) -> None:
         """Subtract the size of a log from the node's totals."""
+        self._unopened.pop(log.partition, 0)
         self._bytes -= log.accounted_bytes
         for table_id, size in log.accounted_table_bytes.items():
             self._table_bytes[table_id] -= size
@@ -129,8 +154,44 @@ class Retention:
                     excess[table_id] = surplus
         return excess
 
+    def _add_unread(self, log: RaftLog, excess: dict[bytes, int]) -> int:
+        """Add the changes that nobody can read to ``excess``, if discarding them is worthwhile.
+
+        Return the time before which all of them are known to be unreadable.
+        """
+        until, other_bytes = NEVER, 0
+        for table_id, table in log.history.tables.items():
+            unread_before = self.unread.before(table_id) if table.size_bytes else 0
+            if unread_before > 0:
+                excess[table_id] = table.size_bytes
+                until = min(until, unread_before)
+            elif table_id:
+                other_bytes += table.log_bytes
+        least = max(self.bytes_max // UNREAD_LOG_DIVISOR, other_bytes // UNREAD_COPY_FACTOR)
+        if sum(excess.values()) < least:
+            excess.clear()
+        return until
+
+    def _forget_unread_horizons(self, log: RaftLog) -> None:
+        """Keep these recent horizons from being merged into the one that applies to all tables."""
+        tables = log.history.tables
+        if len(tables) > UNREAD_HORIZONS_MAX:
+            unread = [
+                (table.horizon, table_id)
+                for table_id, table in tables.items()
+                if not table.size_bytes and table.horizon.time < self.unread.before(table_id)
+            ]
+            for _, table_id in sorted(unread)[:-UNREAD_HORIZONS_MAX]:
+                del tables[table_id]
+
     def _discard_spared(
-        self, log: RaftLog, table_id: bytes, wall: int, before: int, excess: dict[bytes, int]
+        self,
+        log: RaftLog,
+        table_id: bytes,
+        wall: int,
+        before: int,
+        until: int,
+        excess: dict[bytes, int],
     ) -> None:
         """Discard up to a batch of a table's spared entries. Raises ``EngineFailed``."""
         table, end = log.history.table(table_id), log.first_stored_index
@@ -144,15 +205,13 @@ class Retention:
                 table.spared_bytes = 0
             for index, entry in entries:
                 table.spared_since = term_and_time(entry)[1]
-                is_due = table.spared_since < before or table_id in excess
+                is_due = table.spared_since < (max(before, until) if table_id in excess else before)
                 if not is_due:
                     break
                 table.horizon = Horizon(index, table.spared_since)
                 table.spared_bytes = max(0, table.spared_bytes - len(entry))
                 _reduce(excess, table_id, len(entry))
                 count += 1
-        if table.spared_bytes:
-            excess.pop(table_id, 0)  # Its entries in the log are newer, and must go later.
         # Save the horizon first, so that a crash cannot leave an unrecorded gap.
         log.save()
         self._store.drop_range(
@@ -160,7 +219,9 @@ class Retention:
             spared_key(log.partition, table_id, table.horizon.log_index + 1),
         )
 
-    def _trim(self, log: RaftLog, wall: int, before: int, excess: dict[bytes, int]) -> bool:
+    def _trim(
+        self, log: RaftLog, wall: int, before: int, until: int, excess: dict[bytes, int]
+    ) -> bool:
         """Remove a batch of entries from the start of a log. Return whether more may be due."""
         history, first = log.history, log.first_stored_index
         log.first_stored_time = 0
@@ -169,7 +230,7 @@ class Retention:
             if not entry and self._store.buffer.unavailable_reason:
                 break
             time = term_and_time(entry)[1] if entry else wall
-            if entry and time >= before and not excess:
+            if entry and time >= before and (not excess or time >= until):
                 log.first_stored_time = time
                 break
             if not history.first_index:
@@ -185,6 +246,7 @@ class Retention:
             log.retained_bytes = max(0, log.retained_bytes - len(entry))
             history.first_index = log.first_stored_index = index + 1
         if log.first_stored_index > first:
+            self._forget_unread_horizons(log)
             history.limit_size()
             log.save()
             self._store.drop_range(

@@ -1,0 +1,52 @@
+"""Identifies the tables whose changes no consumer can ask for, so that they need not be kept.
+
+These are dropped tables, and the storage of the DynamoDB API apart from tables with a stream.
+"""
+
+from typing import Final
+
+from kvorum.model.cluster.ring import Ring
+from kvorum.model.dynamodb_names import CATALOG_TABLE, parse_storage_name
+from kvorum.model.records.liveness import NEVER
+from kvorum.model.tables import TableRegistry
+
+# A stream begins shortly before its description is stored, and the leaders' clocks may differ. A
+# description without a stream therefore says nothing about changes that are younger than this.
+STREAM_START_MARGIN_US: Final = 120_000_000
+
+
+class UnreadChanges:
+    """What one node knows about the tables without possible consumers."""
+
+    def __init__(self, registry: TableRegistry, ring: Ring) -> None:
+        self._registry = registry
+        self._ring = ring
+        self._streamless: frozenset[str] = frozenset()
+        self._streamless_before = 0
+
+    def set_streamless(self, names: frozenset[str], read_at: int) -> None:
+        """Record the storage tables that had no readable stream at the wall time ``read_at``."""
+        self._streamless = names
+        self._streamless_before = read_at - STREAM_START_MARGIN_US
+
+    @property
+    def may_discard(self) -> bool:
+        """Whether any such table may exist, and its changes may be discarded early.
+
+        A planned move of the primary region copies a log only back to its last discarded entry.
+        With several regions, discarding early could therefore cut off the other tables' consumers.
+        """
+        registry = self._registry
+        may_exist = bool(registry.dropped_ids) or registry.by_name(CATALOG_TABLE) is not None
+        return may_exist and not self._ring.remote_entries
+
+    def before(self, table_id: bytes) -> int:
+        """Return the wall time before which nobody can read a table's changes, or 0."""
+        table = self._registry.by_id(table_id)
+        if table is None:
+            return 0
+        if table.name in self._streamless and not table.dropped:
+            return self._streamless_before
+        parts = parse_storage_name(table.name)
+        is_internal = table.name == CATALOG_TABLE or (parts is not None and parts.is_index)
+        return NEVER if table.dropped or is_internal else 0
