@@ -15,7 +15,7 @@ from rich.console import Console
 from benchmarks.harness.other_stores import NotInstalled
 from benchmarks.harness.results import append, show
 from benchmarks.large import kvorum_steps, redis_steps
-from benchmarks.large.kvorum_steps import DISK, LOAD_CPU, MEMORY
+from benchmarks.large.kvorum_steps import DISK, LOAD_CPU, MEMORY, SLOWEST_WRITE
 from benchmarks.large.plan import Plan, Step
 from scripts import compiled
 
@@ -25,6 +25,8 @@ MEMORY_MB_MAX: Final = 200
 # The label and the unit of each figure, in the order of the printed table.
 FIGURES: Final = {
     Step.RECOVERY: ("after kill -9, until the node counts for reads", "s"),
+    Step.REBOOT: ("reboot under writes, until the node has caught up", "s"),
+    SLOWEST_WRITE: ("slowest call of put_many during the reboot", "s"),
     Step.REFILL: ("refill of an empty node", "s"),
     Step.EXPORT: ("export", "s"),
     Step.BACKUP: ("backup", "s"),
@@ -50,6 +52,7 @@ class Target(NamedTuple):
 
 TARGETS: Final = (
     Target(Step.RECOVERY, "recovery, relative to {smallest:,} records", KVORUM, 1.5),
+    Target(Step.REBOOT, "reboot, relative to {smallest:,} records", KVORUM, 1.5),
     Target(Step.REFILL, "refill, relative to Redis' full sync", REDIS, 2),
     Target(Step.EXPORT, "export, relative to redis-py's SCAN and MGET", REDIS, 1),
     Target(Step.BACKUP, "backup, relative to Redis' dump", REDIS, 4),

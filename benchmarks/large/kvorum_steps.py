@@ -6,6 +6,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
@@ -20,6 +21,7 @@ from benchmarks.harness.progress import Progress, reporting
 from benchmarks.harness.results import ROOT
 from benchmarks.large import client_programs
 from benchmarks.large.plan import Plan, Step, check_count, check_export
+from benchmarks.large.steady_writer import SteadyWriter
 from benchmarks.requests.macro import cpu_seconds, settle
 from kvorum.cli.node.child_processes import LocalCluster, NodeProcess
 from kvorum.model.quorum import Durability
@@ -33,6 +35,7 @@ STALL_SECONDS: Final = 600.0  # A step fails if a node's status does not change 
 DISK: Final = "disk"
 LOAD_CPU: Final = "load CPU"
 MEMORY: Final = "memory"
+SLOWEST_WRITE: Final = "slowest write"
 
 Report = Callable[[str, float], None]  # receives the name and the value of a figure
 
@@ -52,6 +55,8 @@ def measure(plan: Plan, records: int, folder: Path, console: Console, report: Re
             steps.back_up(backup)
         if Step.REFILL in plan.steps:
             steps.restart(Step.REFILL)
+        if Step.REBOOT in plan.steps:  # This step is last, because it adds records.
+            steps.reboot()
     peak_bytes = memory.bytes
     if Step.RESTORE in plan.steps:
         with _started(plan, folder / "restored") as cluster, _peak_memory(cluster) as memory:
@@ -123,6 +128,35 @@ class _Steps:
         self._check_directory(node, step)
         self._report(step, seconds)
 
+    def reboot(self) -> None:
+        """Kill a node under writes, start it later, and time it until it has the missed writes."""
+        node = self._cluster.processes[VICTIM]
+        writer = SteadyWriter(self._addresses, self._plan.value_bytes)
+        with self._running(Step.REBOOT) as progress, ThreadPoolExecutor(1) as thread:
+            writing = thread.submit(writer.run)
+
+            def wait_for_writes(count: int) -> None:
+                wanted = writer.written + count
+                while writer.written < wanted and not writing.done():
+                    time.sleep(POLL_SECONDS)
+
+            try:
+                wait_for_writes(1)
+                node.kill()
+                wait_for_writes(self._plan.missed_writes)
+                began = time.monotonic()
+                node.start()
+                _wait_for(node, progress, _has_caught_up)
+                seconds = time.monotonic() - began
+            finally:
+                writer.stopped.set()
+            writing.result()
+            self._records += writer.written
+            self._wait_for_all_replicas(progress)
+        self._check_directory(node, Step.REBOOT)
+        self._report(Step.REBOOT, seconds)
+        self._report(SLOWEST_WRITE, writer.slowest_seconds)
+
     def export(self, file: Path) -> None:
         """Run ``kvorum export``."""
         with self._running(Step.EXPORT) as progress:
@@ -175,6 +209,11 @@ class _Steps:
 
 def _counts_for_reads(status: StatusAnswer) -> bool:
     return not status.partitions_not_ready and not status.partitions_behind
+
+
+def _has_caught_up(status: StatusAnswer) -> bool:
+    is_compared = all(peer.connected and not peer.partitions_uncompared for peer in status.peers)
+    return _counts_for_reads(status) and is_compared
 
 
 def _wait_for(

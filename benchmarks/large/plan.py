@@ -15,6 +15,7 @@ class Step(StrEnum):
     EXPORT = "export"
     BACKUP = "backup"
     REFILL = "refill"
+    REBOOT = "reboot"
     RESTORE = "restore"
 
 
@@ -27,6 +28,7 @@ class Plan(NamedTuple):
     engine: str = "lmdb"
     partitions: int = DEFAULT_PARTITIONS
     is_compiled: bool = False
+    missed_writes: int = 30_000  # during the reboot
 
 
 class WrongCount(RuntimeError):

@@ -8,16 +8,17 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from benchmarks.large import comparison, stores
+from benchmarks.large import comparison, scrape, space, stores
 from benchmarks.large.comparison import FIGURES, KVORUM, REDIS, target_rows
 from benchmarks.large.kvorum_steps import LOAD_CPU, MEMORY
 from benchmarks.large.plan import Plan, Step, WrongCount, check_export
 from benchmarks.requests import macro
+from tests.support.requirements import requires
 
 
 def test_large_benchmark_measures_every_step(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(macro, "SETTLE_SECONDS", 0.0)
-    plan = Plan(sizes=(500,), steps=frozenset(Step), partitions=8)
+    plan = Plan(sizes=(500,), steps=frozenset(Step), partitions=8, missed_writes=200)
 
     comparison.run(plan, Console(quiet=True), tmp_path)
 
@@ -75,3 +76,16 @@ def test_stores_benchmark_measures_both_engines(tmp_path: Path):
         assert row["disk_bytes"] > plan.record_bytes
         assert row["written_bytes"] > 2 * plan.record_bytes
         assert min(row["write_cpu_us"], row["get_cached_us"], row["memory_mb"]) > 0
+
+
+@requires("linux")
+def test_space_benchmark_counts_at_least_the_log(tmp_path: Path):
+    plan = space.Plan(1000, ("lmdb",), quiet_seconds=0.05)
+    (row,) = space.run(plan, Console(quiet=True), tmp_path)
+    assert row["written"] > 1
+    assert row["disk"] > 1
+
+
+def test_scrape_benchmark_times_gets_during_the_scrape(tmp_path: Path):
+    row = scrape.run(3, False, Console(quiet=True), tmp_path)
+    assert 0 < row["slowest_get_ms"] <= row["scrape_ms"]
