@@ -120,12 +120,13 @@ groups:
 
       - alert: KvorumDiskFillsUp
         expr: >-
-          predict_linear(kvorum_disk_free_bytes[6h], 24 * 3600) < 0
-          or kvorum_disk_free_bytes < 2 * 1024 * 1024 * 1024
+          predict_linear(kvorum_disk_available_bytes[6h], 24 * 3600) < 0
+          or kvorum_disk_available_bytes < 2 * 1024 * 1024 * 1024
+          or kvorum_disk_free_bytes < 1024 * 1024 * 1024
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "The disk of {{ $labels.instance }} will be full within a day or has less than 2 GiB free"
+          summary: "The disk of {{ $labels.instance }} will be full within a day or is nearly full"
           action: "Add disk space or nodes, or drop unused tables. A node with a full disk refuses writes."
           runbook: docs/operate/alerts.md#kvorumdiskfillsup
 

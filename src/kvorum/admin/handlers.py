@@ -1,6 +1,9 @@
 """The request handlers of the admin port: health checks, metrics and the JSON API."""
 
+import asyncio
 from functools import partial
+from io import BytesIO
+from time import perf_counter
 from typing import Final, NamedTuple
 
 import msgspec
@@ -21,7 +24,8 @@ from kvorum.admin.json_views import (
     stored_document,
     table_document,
 )
-from kvorum.admin.metrics import make_registry
+from kvorum.admin.metrics import begin_scrape
+from kvorum.admin.metrics_encoder import MetricsEncoder
 from kvorum.admin.overview import About, event_document, overview_document, topology_document
 from kvorum.admin.repair_status import repairs_document
 from kvorum.admin.request_history import INTERVAL, history_document
@@ -44,11 +48,13 @@ from kvorum.http.query_string import int_parameter
 from kvorum.model.dynamodb_names import PREFIX
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import DEFAULT_TABLE, LEASES
+from kvorum.protocol.inspection.status import summary_of
 from kvorum.protocol.internal_errors import report_error
 from kvorum.server.process import RunningNode
 
 # The largest value that is returned. The admin port is not meant for downloads.
 SHOWN_BYTES_MAX: Final = 256 << 10
+SCRAPE_STEP_SECONDS: Final = 0.001  # A scrape lets other work run after this time.
 
 
 class Api:
@@ -61,7 +67,8 @@ class Api:
         self.triggers = TriggerBacklogs(
             cluster, partial(report_error, node.driver.node, "the metrics of triggers")
         )
-        self._registry = make_registry(node, self._scrape_triggers)
+        self._encoder = MetricsEncoder()
+        self._scrape_lock = asyncio.Lock()  # The steps of concurrent scrapes must not add up.
 
     # Health checks and metrics.
 
@@ -83,7 +90,7 @@ class Api:
         self._node.readiness_checked_at = self._node.driver.env.now
         if self._node.stopping:
             return "the node is stopping"
-        status = self._node.status()
+        status = summary_of(self._node.driver.node)
         if not status.writable:
             return f"the node refuses writes: {status.unwritable_reason}"
         if status.peers and not any(peer.connected for peer in status.peers):
@@ -93,7 +100,17 @@ class Api:
     async def metrics(self, request: Request) -> HttpResponse:
         accepted = request.headers.get(b"accept", b"").decode("latin-1")
         encode, content_type = choose_encoder(accepted)
-        return answer_of(content_type, encode(self._registry))
+        body = BytesIO()
+        async with self._scrape_lock:
+            step_began = perf_counter()
+            scrape = begin_scrape(self._node, self._scrape_triggers())
+            for part in self._encoder.parts(scrape, encode):
+                body.write(part)
+                if perf_counter() - step_began >= SCRAPE_STEP_SECONDS:
+                    await asyncio.sleep(0)
+                    step_began = perf_counter()
+            await asyncio.sleep(0)  # Sending a large response is a step of its own.
+        return answer_of(content_type, body.getvalue())
 
     def _scrape_triggers(self) -> list[Consumer]:
         """Return the last count of the triggers that read logs, and start the next one.

@@ -7,38 +7,28 @@ generated from the descriptions in this module, and a test compares it with a re
 
 import os
 import platform
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
-
-from prometheus_client import CollectorRegistry, GCCollector, ProcessCollector
-from prometheus_client.core import (
-    CounterMetricFamily,
-    GaugeMetricFamily,
-    HistogramMetricFamily,
-    Metric,
-)
-from prometheus_client.registry import Collector
 
 from kvorum.admin import dynamodb_metrics
 from kvorum.admin.consumer_status import Consumer, consumer_document
 from kvorum.build_info import BUILD
 from kvorum.client.follow.results import describe_consumers
-from kvorum.counters import DURATION_BOUNDS, MEANINGS
+from kvorum.counters import DURATION_BOUNDS, MEANINGS, OperationCounts
 from kvorum.features.follow.feature import Consumers
-from kvorum.overrides import override
+from kvorum.model.tables import is_internal
 from kvorum.protocol.background_scheduler import FULL_SHARE
+from kvorum.protocol.inspection.status import summary_of
 from kvorum.server.process import RunningNode
 from kvorum.storage.engine import EngineFailed, EngineStats
 from kvorum.wire.messages import StatusAnswer
 
 PREFIX: Final = "kvorum_"
 MICROSECONDS: Final = 1_000_000
-FAMILIES: Final[dict[str, Any]] = {
-    "gauge": GaugeMetricFamily,
-    "counter": CounterMetricFamily,
-    "histogram": HistogramMetricFamily,
-}
+# Alerts watch the rates of these outcomes. Prometheus would miss the first failures if a series
+# appeared only with them. The other outcomes are exported once they have occurred.
+ALWAYS_EXPORTED_OUTCOMES: Final = ("ok", "refused", "unknown")
 
 
 class Gauge(NamedTuple):
@@ -98,6 +88,17 @@ GAUGES: Final = (
         "hint_bytes",
         "size of the writes that this node holds for later delivery to other nodes "
         "(hinted handoff)",
+    ),
+    Gauge(
+        "change_bytes",
+        "change_bytes",
+        "size of the changes that are kept for change feeds and streams",
+    ),
+    Gauge("log_bytes", "log_bytes", "disk space that the write-ahead log uses"),
+    Gauge(
+        "reusable_bytes",
+        "engine_reusable_bytes",
+        "space in the storage engine's files that is free for new records",
     ),
     Gauge(
         "deletes_noted",
@@ -275,7 +276,7 @@ EXPORTED_BOUNDS: Final = tuple(
 
 
 class Scrape(NamedTuple):
-    """A snapshot of the node, from which all metrics of one scrape are read."""
+    """The state of the node when a scrape began. Request counts are read later, table by table."""
 
     node: RunningNode
     status: StatusAnswer
@@ -318,24 +319,33 @@ def _info(scrape: Scrape) -> Samples:
     yield (str(status.member), status.name, *ids, status.engine, version, BUILD, python), 1
 
 
+def _used_operations(scrape: Scrape) -> Iterator[tuple[str, str, OperationCounts]]:
+    """Yield the operation, table name and counts of everything that has had a request."""
+    node = scrape.node.driver.node
+    tables = node.env.counters.tables
+    # Tables can be renamed or dropped between the steps of a scrape, and no series may repeat.
+    names: set[str] = set()
+    for table_id, table_counts in tables.copy().items():
+        table = node.registry.live(table_id)
+        if table is None or is_internal(table) or table.name in names:
+            continue
+        names.add(table.name)
+        for operation, counts in table_counts.by_operation().items():
+            if any(counts.by_outcome().values()):
+                yield operation, table.name, counts
+
+
 def _durations(scrape: Scrape) -> Samples:
-    return (
-        ((operation.operation, operation.table), histogram_of(operation.durations))
-        for operation in scrape.status.operations
-    )
+    for operation, table, counts in _used_operations(scrape):
+        if any(counts.durations):
+            yield (operation, table), histogram_of(counts.durations)
 
 
 def _requests(scrape: Scrape) -> Samples:
-    node = scrape.node.driver.node
-    tables = node.env.counters.tables
-    for table in node.registry.tables():
-        if table.id not in tables:
-            continue
-        for operation, counts in tables[table.id].by_operation().items():
-            outcomes = counts.by_outcome()
-            if any(outcomes.values()):
-                for outcome, count in outcomes.items():
-                    yield (operation, table.name, outcome), count
+    for operation, table, counts in _used_operations(scrape):
+        for outcome, count in counts.by_outcome().items():
+            if count or outcome in ALWAYS_EXPORTED_OUTCOMES:
+                yield (operation, table, outcome), count
 
 
 def _background_latency(scrape: Scrape) -> float | None:
@@ -392,6 +402,11 @@ def _disk_free(scrape: Scrape) -> float | None:
     return stats.f_bavail * stats.f_frsize
 
 
+def _disk_available(scrape: Scrape) -> float | None:
+    free = _disk_free(scrape)
+    return None if free is None else free + scrape.status.reusable_bytes
+
+
 COMPUTED: Final = (
     MetricDefinition(
         "node_info",
@@ -416,7 +431,7 @@ COMPUTED: Final = (
         "requests that clients sent to this node, including those that it forwarded. The label "
         "`operation` is get, put, delete or range. The label `outcome` is ok, refused, unknown, "
         "conflict (the condition of a write was not met) or denied (the user lacked permission, "
-        "or a rate limit was exceeded)",
+        "or a rate limit was exceeded). The last two appear once they have occurred",
         _requests,
     ),
     MetricDefinition(
@@ -582,6 +597,20 @@ COMPUTED: Final = (
         "free space on the file system of the data directory",
         _unlabeled(_disk_free),
     ),
+    MetricDefinition(
+        "disk_available_bytes",
+        "gauge",
+        (),
+        "free space on the file system, plus the reusable space in the storage engine's files",
+        _unlabeled(_disk_available),
+    ),
+    MetricDefinition(
+        "data_bytes",
+        "gauge",
+        (),
+        "uncompressed size of this node's records; absent until the node has counted them",
+        _unlabeled(lambda seen: seen.status.data_bytes if seen.status.data_bytes >= 0 else None),
+    ),
 )
 
 
@@ -695,38 +724,11 @@ def describe() -> list[MetricDefinition]:
     return [metric._replace(name=PREFIX + metric.name) for metric in metrics]
 
 
-def make_registry(
-    node: RunningNode, triggers: Callable[[], list[Consumer]] = list
-) -> CollectorRegistry:
-    """Return the metrics of the node, of its process and of Python's garbage collector."""
-    registry = CollectorRegistry(auto_describe=False)
-    registry.register(NodeCollector(node, triggers))
-    ProcessCollector(registry=registry)
-    GCCollector(registry=registry)
-    return registry
-
-
-class NodeCollector(Collector):
-    """Converts the node's state to metrics at each scrape."""
-
-    def __init__(self, node: RunningNode, triggers: Callable[[], list[Consumer]]) -> None:
-        self._node = node
-        self._triggers = triggers
-        self._metrics = describe()
-
-    @override
-    def collect(self) -> Iterable[Metric]:
-        engine: EngineStats | None = None
-        with suppress(EngineFailed):
-            engine = self._node.opened.engine.stats()
-        consumers = _local_consumers(self._node)
-        scrape = Scrape(self._node, self._node.status(), engine, consumers, self._triggers())
-        for metric in self._metrics:
-            family = FAMILIES[metric.kind](metric.name, metric.meaning, labels=metric.labels)
-            for labels, value in metric.read(scrape):
-                family.add_metric(labels, *(value if isinstance(value, tuple) else [value]))
-            if family.samples:
-                yield family
+def begin_scrape(node: RunningNode, triggers: list[Consumer]) -> Scrape:
+    engine: EngineStats | None = None
+    with suppress(EngineFailed):
+        engine = node.opened.engine.stats()
+    return Scrape(node, summary_of(node.driver.node), engine, _local_consumers(node), triggers)
 
 
 def histogram_of(durations: list[int]) -> tuple[list[tuple[str, float]], float]:

@@ -194,7 +194,14 @@ def tombstone_growth_text(statuses: Statuses) -> str:
     Return "" while the replication lag is less than an hour.
     """
     estimates = [
-        (answer.disk_free_bytes / report.kept_bytes * report.behind / DAY_US, answer.name, report)
+        (
+            (answer.disk_free_bytes + answer.reusable_bytes)
+            / report.kept_bytes
+            * report.behind
+            / DAY_US,
+            answer.name,
+            report,
+        )
         for answer in answers_in(statuses).values()
         for report in answer.regions
         if report.behind >= HOUR_US and report.kept_bytes and answer.disk_free_bytes

@@ -418,6 +418,11 @@ class TableRegistry:
         visible = [table for table in self._live.values() if table.id not in self._internal]
         return sorted(visible, key=lambda table: (table.name, table.id))
 
+    @property
+    def table_count(self) -> int:
+        """The number of tables that ``tables`` returns."""
+        return len(self._live) - len(self._internal)
+
     def internal_tables(self) -> list[TableSettings]:
         """Return the live internal tables of consumers."""
         return list(self._internal.values())

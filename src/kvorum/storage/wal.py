@@ -21,6 +21,7 @@ never advance again.
 """
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 from zlib import crc32
 
@@ -311,6 +312,14 @@ class WriteAheadLog:
         last = segment_name(number)
         while self._names and self._names[0] < last:
             self._obsolete.append(self._names.pop(0))
+
+    def size_on_disk(self) -> int:
+        """Return the size of all segments, including those that are retained for backups."""
+        size = self.retention.size
+        for name in self._names + self._obsolete:
+            with suppress(OSError):  # A sync may have just removed the segment.
+                size += self._system.size(name)
+        return size
 
     def trim_retained(self) -> None:
         """Schedule the removal of the retained segments that are not needed or do not fit."""

@@ -8,6 +8,10 @@ import asyncio
 from types import SimpleNamespace
 from typing import Any, Final, cast
 
+from prometheus_client import generate_latest
+
+from kvorum.admin.metrics import begin_scrape
+from kvorum.admin.metrics_encoder import MetricsEncoder
 from kvorum.admin.server import AdminPort
 from kvorum.client.net.addresses import Address
 from kvorum.counters import OperationCounts
@@ -39,6 +43,10 @@ def idle_node(
     opened = SimpleNamespace(store=one.store, engine=one.engine, path=path)
     files = OpenFiles(1024, members=0)
     return RunningNode(member, one.config, driver, cast(Any, opened), files)
+
+
+def scraped_text(node: RunningNode) -> str:
+    return b"".join(MetricsEncoder().parts(begin_scrape(node, []), generate_latest)).decode()
 
 
 def ask(

@@ -5,7 +5,6 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from prometheus_client import generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 
 from kvorum.admin.metrics import (
@@ -14,7 +13,6 @@ from kvorum.admin.metrics import (
     MetricDefinition,
     describe,
     histogram_of,
-    make_registry,
 )
 from kvorum.counters import DURATION_BOUNDS, MEANINGS, DynamoCounts, bucket_of
 from kvorum.features.follow.feature import Consumers
@@ -26,7 +24,7 @@ from kvorum.wire.batch_client import OK
 from kvorum.wire.messages import PeerStatus, RestorablePeriod, StatusAnswer
 from kvorum.wire.messages.backup import HashesQuery
 from kvorum.wire.messages.consumers import ConsumerEntry
-from tests.support.fakes.admin import idle_node
+from tests.support.fakes.admin import idle_node, scraped_text
 from tests.support.fakes.recording import OneNode
 from tests.support.members import some_topology
 
@@ -39,7 +37,7 @@ NON_GAUGE_FIELDS = (
     "reaping_blocked", "background_share", "commands",
     # The four storage sizes above are measured again for each scrape.
     "records", "used_bytes", "memory_bytes", "disk_free_bytes",
-    "samples", "whole", "regions",
+    "samples", "whole", "regions", "data_bytes", "engine_bytes",
 )  # fmt: skip
 NON_GAUGE_PEER_FIELDS = ("member", "name", "belief", "equal_for")
 
@@ -48,7 +46,7 @@ def samples(
     harness: OneNode, path: str = ""
 ) -> dict[str, dict[tuple[tuple[str, str], ...], float]]:
     """Scrape the node, and return the values by metric name and then by labels."""
-    text = generate_latest(make_registry(idle_node(harness, path=path))).decode()
+    text = scraped_text(idle_node(harness, path=path))
     scraped: dict[str, dict[tuple[tuple[str, str], ...], float]] = {}
     for family in text_string_to_metric_families(text):
         for sample in family.samples:

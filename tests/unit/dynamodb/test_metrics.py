@@ -3,11 +3,9 @@
 import json
 
 import pytest
-from prometheus_client import generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 
-from kvorum.admin.metrics import make_registry
-from tests.support.fakes.admin import idle_node
+from tests.support.fakes.admin import idle_node, scraped_text
 from tests.support.fakes.dynamodb import DynamoNode, index, refused, suspended, table
 from tests.support.fakes.http_node import request
 
@@ -22,7 +20,7 @@ def node() -> DynamoNode:
 
 
 def scraped(node: DynamoNode, name: str, *labels: str) -> dict[tuple[str, ...], float]:
-    text = generate_latest(make_registry(idle_node(node.one))).decode()
+    text = scraped_text(idle_node(node.one))
     return {
         tuple(sample.labels.get(label, "") for label in labels): sample.value
         for family in text_string_to_metric_families(text)

@@ -38,6 +38,7 @@ from kvorum.admin.status import (
     status_document,
 )
 from kvorum.build_info import COMPILE_ADVICE, is_pure
+from kvorum.cli.cluster.disk_space import show_disk_space
 from kvorum.cli.data.tables import size_cells
 from kvorum.cli.framework.common_options import DEFAULT_NODES, Nodes, connect_to
 from kvorum.cli.framework.error_handling import OK, REFUSED
@@ -178,6 +179,7 @@ def _show_status(nodes: str, counters: bool, members: bool) -> None:
         out.line(moves)
     out.line(_tables_text(tables))
     _show_consumers(consumers)
+    show_disk_space(statuses)
     _show_software(statuses)
     if backup := _backup_text(statuses, time()):
         out.line(backup)

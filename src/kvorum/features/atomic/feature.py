@@ -163,6 +163,7 @@ class AtomicTables(Feature):
     @override
     def describe(self, status: StatusAnswer) -> None:
         status.partitions_led = len(self.groups.leaders)
+        status.change_bytes = self.groups.retention.size_bytes
         status.logs_behind = self.groups.logs_behind
 
     def _on_consumer_query(self, client: ClientChannel, query: ChangesQuery) -> None:
