@@ -6,8 +6,10 @@ from contextlib import contextmanager
 from datetime import datetime
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 from kvorum.backup.continuous.service import ContinuousBackup, Intervals
+from kvorum.cli.undo import command
 from kvorum.client.sync_client import Client
 from tests.support.command_line import CommandResult, kvorum
 
@@ -53,7 +55,17 @@ class Incident:
         return ["undo", str(self.folder), *times, *options]
 
     def run(self, *options: str) -> CommandResult:
-        return kvorum(*self.words(*options))
+        """Run an undo. While it waits for the newest writes, the service runs."""
+        wait = command.wait_for_log
+        with patch.object(
+            command, "wait_for_log", lambda folder, now, _: wait(folder, now, self.service.step)
+        ):
+            return kvorum(*self.words(*options))
+
+    def history(self, *options: str) -> list[dict[str, Any]]:
+        result = kvorum("backup", "history", str(self.folder), "--json", *options)
+        assert result.code == 0, result.err
+        return [json.loads(line) for line in result.out.splitlines()]
 
     def lines(self, *options: str) -> list[dict[str, Any]]:
         """Run an undo that must succeed, and return its JSON lines."""

@@ -12,6 +12,7 @@ from kvorum.backup.continuous.replay import Replay, replay, replay_both
 from kvorum.backup.continuous.timeline import RestorePoint
 from kvorum.backup.continuous.transactions import TransactionTables, lock_in, without_lock
 from kvorum.backup.data_file import BackupRow
+from kvorum.backup.expired_values import expires, merge_keeping_expired
 from kvorum.backup.location import BackupPath
 from kvorum.backup.repository import Backup
 from kvorum.model.dynamodb_locks import commit_record_key
@@ -34,6 +35,8 @@ class Scope(NamedTuple):
     hash_key: bytes  # From the topology of the cluster that was backed up.
     table_ids: Set[bytes]
     keys: Set[bytes] | None = None  # Engine keys without a sort key, or None for all keys.
+    # Whether to keep expired values, and to yield all records that expire, even unchanged ones.
+    with_expired: bool = False
 
     def includes(self, key: bytes) -> bool:
         return table_id_of(key) in self.table_ids and (
@@ -45,7 +48,8 @@ class _Records:
     """The records of a scope at one point."""
 
     def __init__(self, base: Backup, point: RestorePoint, scope: Scope) -> None:
-        self.overlay = Overlay(base.contents, base.rows)
+        merge = merge_keeping_expired if scope.with_expired else None
+        self.overlay = Overlay(base.contents, base.rows, merge)
         self._scope = scope
         self._dynamodb = TransactionTables.among(point.manifest.tables)
         self._items = self._dynamodb.items & scope.table_ids
@@ -94,8 +98,9 @@ def changes_between(
         )
         for leaf in leaves:
             # The value of a locked item changes with its commit record, which is in another leaf.
-            if not earlier.overlay.shares_leaf(later.overlay, leaf) or later.has_locks(leaf):
-                yield from _differences(earlier.rows(leaf), later.rows(leaf))
+            is_shared = earlier.overlay.shares_leaf(later.overlay, leaf)
+            if scope.with_expired or not is_shared or later.has_locks(leaf):
+                yield from _differences(earlier.rows(leaf), later.rows(leaf), scope)
 
 
 def _replay(
@@ -119,9 +124,13 @@ def _replay(
         replay_both(first, second, shared, log.batches(start.file + 1, end.file))
 
 
-def _differences(earlier: Iterator[BackupRow], later: Iterator[BackupRow]) -> Iterator[Change]:
+def _differences(
+    earlier: Iterator[BackupRow], later: Iterator[BackupRow], scope: Scope
+) -> Iterator[Change]:
     entries = merge_sorted(((row, False) for row in earlier), ((row, True) for row in later))
     for (key, partition_key), rows in groupby(entries, lambda entry: entry[0][:2]):
         records = {is_later: row.record for row, is_later in rows}
-        if records.get(False) != records.get(True):
+        if records.get(False) != records.get(True) or (
+            scope.with_expired and expires(records[False])
+        ):
             yield Change(key, partition_key, records.get(False), records.get(True))

@@ -13,11 +13,14 @@ again because their temporary names are derived from the backup.
 
 from collections.abc import Callable, Iterator
 from hashlib import blake2b
+from time import time_ns
 from typing import Any, Final, NamedTuple, cast
 
 from kvorum.backup.consumers import restore_consumers
 from kvorum.backup.data_file import BackupRow
+from kvorum.backup.expired_values import expires
 from kvorum.backup.manifest import BackupTable
+from kvorum.backup.quorums import Quorums
 from kvorum.backup.record_writer import PAUSE_US, PROGRESS_TIMEOUT_SECONDS, RecordWriter
 from kvorum.backup.repository import Backup
 from kvorum.backup.state import BackupState
@@ -31,6 +34,7 @@ from kvorum.model.cluster.regions import views_of
 from kvorum.model.cluster.topology import Member, Topology
 from kvorum.model.dynamodb_names import is_storage_name
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET
+from kvorum.model.records.liveness import is_live
 from kvorum.model.tables import DEFAULT_TABLE, FIXED_FOR_ATOMIC, TABLE_NAME, TableOptions
 from kvorum.retry import ProgressTimeout
 from kvorum.wire.messages import TableAnswer, TableSet
@@ -46,6 +50,7 @@ class Restored(NamedTuple):
     tables: list[str]
     records: int
     damaged: list[str]  # Error messages for the parts of the backup that could not be read.
+    expired: int = 0  # The records that have expired, which ``records`` does not count.
 
 
 class Restore:
@@ -62,6 +67,12 @@ class Restore:
         self._client = client
         self._backup = BackupState(backup) if isinstance(backup, Backup) else backup
         self._writer = RecordWriter(client, progress, on_read)
+        self._expired = 0
+        node_wall = client.runtime.run(ControlRequest(HashesQuery(0, []), HashesAnswer)).wall
+        # Compatibility with b936c2a: its nodes do not report their time.
+        self._wall = node_wall or time_ns() // 1000
+        # The earlier and the new quorums of the tables that needed others, by name in the backup.
+        self.changed_quorums: dict[str, tuple[Quorums, Quorums]] = {}
         # Users are restored only with the whole backup, not with a single table.
         self.users = RestoredUsers([], [])
         # Find out whether any node stores its data on disk. If none does, the restore must relax
@@ -163,7 +174,8 @@ class Restore:
         return self._restored([new_name])
 
     def _restored(self, tables: list[str]) -> Restored:
-        return Restored(tables, self._writer.written, self._backup.damaged)
+        records = self._writer.written - self._expired
+        return Restored(tables, records, self._backup.damaged, self._expired)
 
     # Methods that restore tables and their settings.
 
@@ -241,9 +253,12 @@ class Restore:
 
     def _options(self, table: BackupTable) -> TableOptions:
         """Return the settings of a table, adjusted to what this cluster supports."""
-        n = self._client.topology.n
+        old = Quorums(table["r"], table["w"], self._backup.manifest.n)
+        new = old.for_replicas(self._client.topology.n)
+        if (old.r, old.w) != (new.r, new.w) and table["resolution"] != "atomic":
+            self.changed_quorums[table["name"]] = old, new
         options = {name: table[name] for name in table if name not in ("name", "id")}
-        options |= {"r": min(table["r"], n), "w": min(table["w"], n)}
+        options |= {"r": new.r, "w": new.w}
         if self._is_volatile:
             options["durability"] = "none"
         if options["resolution"] == "atomic":
@@ -286,6 +301,8 @@ class Restore:
     def _rows(self, targets: dict[str, str]) -> Iterator[tuple[str, BackupRow]]:
         by_id = {bytes.fromhex(table_id): name for table_id, name in targets.items()}
         for row in self._backup.rows(by_id.keys()):
+            if expires(row.record) and not is_live(row.record, 0, self._wall):
+                self._expired += 1
             yield by_id[row.engine_key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET]], row
 
 

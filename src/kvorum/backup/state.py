@@ -3,12 +3,15 @@
 from collections.abc import Iterator, Set
 from typing import Final, Self
 
+from msgspec.structs import replace
+
 from kvorum.backup.continuous.log_reader import LogFiles
 from kvorum.backup.continuous.overlay import Overlay
 from kvorum.backup.continuous.replay import replay
 from kvorum.backup.continuous.timeline import RestorePoint
 from kvorum.backup.continuous.transactions import TransactionTables, lock_in, without_lock
 from kvorum.backup.data_file import BackupDamaged, BackupRow
+from kvorum.backup.expired_values import merge_keeping_expired, without_expiry
 from kvorum.backup.location import BackupPath
 from kvorum.backup.repository import Backup
 from kvorum.backup.scratch import Scratch
@@ -24,13 +27,22 @@ SCHEMA: Final = """
 class BackupState:
     """The contents of a backup or of a restore point. Closing the state closes the backup."""
 
-    def __init__(self, backup: Backup, point: RestorePoint | None = None) -> None:
+    def __init__(
+        self, backup: Backup, point: RestorePoint | None = None, ignores_expiry: bool = False
+    ) -> None:
         """Open a backup by itself. Use ``at_point`` for a restore point."""
         self._backup = backup
         self.path = backup.path
         self.point = point
         self.manifest = backup.manifest if point is None else point.manifest
-        self._overlay = Overlay(backup.contents, backup.rows)
+        self.ignores_expiry = ignores_expiry
+        if ignores_expiry:
+            tables = [table | {"ttl_seconds": 0} for table in self.manifest.tables]
+            # With its own checksum, this restore does not continue one that kept the expiry times.
+            checksum = self.manifest.checksum + "/no-expiry"
+            self.manifest = replace(self.manifest, tables=tables, checksum=checksum)
+        merge = merge_keeping_expired if ignores_expiry else None
+        self._overlay = Overlay(backup.contents, backup.rows, merge)
         self._dynamodb = TransactionTables.among(self.manifest.tables)
         self._cache: Scratch | None = None
         self._cached: set[bytes] = set()
@@ -38,14 +50,18 @@ class BackupState:
 
     @classmethod
     def at_point(
-        cls, location: BackupPath, point: RestorePoint, table_ids: Set[bytes] | None = None
+        cls,
+        location: BackupPath,
+        point: RestorePoint,
+        table_ids: Set[bytes] | None = None,
+        ignores_expiry: bool = False,
     ) -> Self:
         """Read and check the log up to a point. Raises ``BackupDamaged``.
 
         With ``table_ids``, less temporary space is needed, and only those tables may be read.
         """
         base = point.base
-        state = cls(Backup(location / base.name), point)
+        state = cls(Backup(location / base.name), point, ignores_expiry)
         try:
             batches = LogFiles(location).batches(base.first_file, point.file)
             tables = state.manifest.tables
@@ -65,9 +81,12 @@ class BackupState:
 
         Tombstones and expired values are included. No DynamoDB item has a transaction's lock.
         """
-        if not self._load_commit_records(table_ids):
-            return self._stored_rows(table_ids)
-        return map(self._unlocked, self._stored_rows(table_ids))
+        rows = self._stored_rows(table_ids)
+        if self._load_commit_records(table_ids):
+            rows = map(self._unlocked, rows)
+        if self.ignores_expiry:
+            return (row._replace(record=without_expiry(row.record)) for row in rows)
+        return rows
 
     def cache(self, table_ids: Set[bytes]) -> None:
         """Copy tables to a temporary file, so that reading each needs no pass over the backup."""

@@ -29,7 +29,8 @@ from kvorum.dynamodb.store.catalog import (
 )
 from kvorum.dynamodb.store.log_reader import log_ends
 from kvorum.dynamodb.store.writes import ItemWrite, write_all
-from kvorum.dynamodb.tables.operations import checked_name
+from kvorum.dynamodb.tables.backfill import fill_if_small
+from kvorum.dynamodb.tables.operations import change, checked_name
 from kvorum.dynamodb.tables.stream_specification import with_stream
 from kvorum.model.dynamodb_names import PREFIX, parse_storage_name
 from kvorum.model.users import AccessLevel
@@ -114,6 +115,19 @@ def configure_storage(call: ApiCall) -> Steps[bytes]:
             (yield from call.send_control(TableSet.of(record.stored_in, {}, request.limits)))
         )
     return encode((yield from call.send_control(TableQuery(0, record.stored_in))))
+
+
+def disable_time_to_live(call: ApiCall) -> Steps[bytes]:
+    """DisableTimeToLive: like UpdateTimeToLive, but also within an hour of the last change."""
+
+    def changed(record: TableRecord) -> TableRecord:
+        if not record.expiry:
+            return record
+        return replace(record, expiry="", expiry_set=call.env.wall / 1_000_000, expiry_filled_to="")
+
+    record = yield from change(call, _request_of(call).table_name, changed)
+    yield from fill_if_small(call, record)
+    return b"{}"
 
 
 def load_items(call: ApiCall) -> Steps[bytes]:
@@ -305,6 +319,7 @@ OPERATIONS: Final[dict[bytes, Operation]] = {
     b"BeginRestore": begin_restore,
     b"ConfigureStorage": configure_storage,
     b"DescribeKeys": describe_keys,
+    b"DisableTimeToLive": disable_time_to_live,
     b"FinishRestore": finish_restore,
     b"LoadItems": load_items,
     b"SwapItem": swap_item,

@@ -6,9 +6,11 @@ from contextlib import closing
 import boto3
 import pytest
 
+from kvorum.backup.continuous.base_schedule import BaseSchedule
 from kvorum.backup.repository import now_in_utc
 from kvorum.cli.undo.dynamodb_items import ItemUndo
 from tests.support import leaks
+from tests.support.command_line import kvorum
 from tests.support.fakes.dynamodb import index, table
 from tests.support.processes.cluster import running_cluster
 from tests.support.undo import Incident
@@ -175,3 +177,56 @@ def test_recreated_table_internal_table_and_invalid_key_are_refused(api, inciden
         result = incident.run("--yes", "--table", *options.split())
         assert (result.code, named in result.err) == (2, True), result
     assert items(api, "again") == [item(1, "new")]
+
+
+@pytest.mark.long
+def test_item_that_has_its_damaged_contents_again_is_a_conflict(api, incident):
+    create(api, "accounts")
+    for at in (1, 2, 3):
+        api.put_item(TableName="accounts", Item=item(at, "good"))
+    with incident.period():
+        api.delete_item(TableName="accounts", Key=key(1))
+        for at in (2, 3):
+            api.put_item(TableName="accounts", Item=item(at, "bad"))
+    assert 'state="good"\tstate="bad"' in incident.run("-t", "dynamodb.accounts", "--dry-run").out
+    for at, state in [(1, "new"), (2, "new"), (2, "bad")]:
+        api.put_item(TableName="accounts", Item=item(at, state))
+    api.delete_item(TableName="accounts", Key=key(1))
+    check = {
+        "TableName": "accounts",
+        "Key": key(3),
+        "ConditionExpression": "attribute_not_exists(x)",
+    }
+    put = {"TableName": "accounts", "Item": item(4, "new")}
+    api.transact_write_items(TransactItems=[{"ConditionCheck": check}, {"Put": put}])
+    outcomes = incident.undo("dynamodb.accounts")
+    assert outcomes == {"ann/1": "conflict", "ann/2": "conflict", "ann/3": "restored"}
+    lines = incident.history("-t", "dynamodb.accounts", "--key", "ann", "--sort-key", "1.0")
+    states = [[each["item"]["state"]["S"] for each in line["contents"]] for line in lines]
+    assert states == [["good"], [], ["new"], []]
+    assert {line["sort_key"] for line in lines} == {"1"}
+
+
+@pytest.mark.long
+def test_wrong_time_to_live_fails_the_undo_until_it_is_disabled(api, incident, monkeypatch):
+    create(api, "events")
+    old, new, deleted = (item(at, "a", made={"N": str(int(time.time()) - 99)}) for at in (1, 2, 3))
+    api.put_item(TableName="events", Item=old)
+    with incident.period():
+        # A later base would not have the expired items.
+        monkeypatch.setattr(BaseSchedule, "is_due", lambda *_: False)
+        ttl = {"Enabled": True, "AttributeName": "made"}
+        api.update_time_to_live(TableName="events", TimeToLiveSpecification=ttl)
+        api.put_item(TableName="events", Item=new)
+        api.put_item(TableName="events", Item=deleted | {"made": {"N": "4000000000"}})
+        api.delete_item(TableName="events", Key=key(3))
+        wait_until(lambda: not api.scan(TableName="events")["Items"], "the items do not expire")
+    restore = "restore", str(incident.folder), "-t", "dynamodb.events", "--ignore-expiry"
+    assert kvorum(*restore, "--as", "recovered").code == 0
+    assert items(api, "recovered") == [old, new]
+    assert "made" not in str(api.describe_time_to_live(TableName="recovered"))
+    refused = incident.run("-t", "dynamodb.events", "--yes")
+    assert (refused.code, "--ttl 0" in refused.err) == (1, True)
+    assert kvorum("table", "set", "dynamodb.events", "--ttl", "0").code == 0
+    assert incident.undo("dynamodb.events") == {"ann/1": "restored"}
+    assert items(api, "events") == [old]

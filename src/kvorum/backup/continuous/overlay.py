@@ -39,7 +39,13 @@ def merge_logged(old: bytes, new: bytes) -> bytes:
 class Overlay:
     """A base and the logged records that have been added to it, by Merkle tree leaf."""
 
-    def __init__(self, contents: LeafIndex, read: ReadLeaf) -> None:
+    def __init__(
+        self,
+        contents: LeafIndex,
+        read: ReadLeaf,
+        merge: Callable[[bytes, bytes], bytes] | None = None,
+    ) -> None:
+        self._merge = merge or merge_logged
         self._base = contents
         self._read = read
         self._scratch: Scratch | None = None
@@ -47,7 +53,7 @@ class Overlay:
 
     def add(self, rows: Collection[Row]) -> None:
         if rows:
-            self._scratch = self._scratch or Scratch(SCHEMA, merge=merge_logged)
+            self._scratch = self._scratch or Scratch(SCHEMA, merge=self._merge)
             self._scratch.write(MERGE, rows)
             for row in rows:
                 self._is_changed[leaf_of(row[0])] = True
@@ -56,7 +62,7 @@ class Overlay:
         """Copy the records that were added to another overlay into this empty one."""
         assert self._scratch is None
         if other._scratch is not None:
-            self._scratch = Scratch(SCHEMA, merge=merge_logged)
+            self._scratch = Scratch(SCHEMA, merge=self._merge)
             other._scratch.copy_to(self._scratch)
             self._is_changed[:] = other._is_changed
 
@@ -123,7 +129,7 @@ class Overlay:
                 new = next(logged, None)
             if new is not None and new.engine_key == old.engine_key:
                 yield BackupRow(
-                    old.engine_key, old.partition_key, merge_logged(old.record, new.record)
+                    old.engine_key, old.partition_key, self._merge(old.record, new.record)
                 )
                 new = next(logged, None)
             else:

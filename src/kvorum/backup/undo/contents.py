@@ -7,6 +7,7 @@ from kvorum.model.quorum import Resolution
 from kvorum.model.records.crdt_counter import as_one_value
 from kvorum.model.records.crdt_set_map import unpack_field
 from kvorum.model.records.liveness import is_live
+from kvorum.model.records.merge import visible_values
 from kvorum.model.records.record import Value, split_values
 
 
@@ -18,8 +19,8 @@ class Entry(NamedTuple):
     expiry: int = 0  # In microseconds since 1970, or 0 if the entry does not expire.
 
 
-Contents = frozenset[Entry]
-NO_CONTENTS: Final[Contents] = frozenset()
+Contents = tuple[Entry, ...]  # Sorted. Only siblings can occur more than once.
+NO_CONTENTS: Final[Contents] = ()
 
 
 def entry_of(value: Value) -> Entry:
@@ -27,7 +28,7 @@ def entry_of(value: Value) -> Entry:
 
 
 def contents_of(values: Iterable[Value]) -> Contents:
-    return frozenset(map(entry_of, values))
+    return tuple(sorted(map(entry_of, values)))
 
 
 def visible(versions: Iterable[Value], resolution: Resolution, wall: int) -> list[Value]:
@@ -49,4 +50,6 @@ def visible_in(record: bytes | None, resolution: Resolution, wall: int) -> list[
         return []
     if resolution is Resolution.COUNTER:
         record = as_one_value(record)
+    if resolution is Resolution.SIBLINGS:  # Readers see a retried put only once.
+        return visible(visible_values(record, wall), resolution, wall)
     return visible(map(Value, split_values(record)), resolution, wall)

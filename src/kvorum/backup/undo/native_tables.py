@@ -9,9 +9,18 @@ like one from another replica. Writes that the undo has not read survive the mer
 
 import os
 from hashlib import blake2b
+from itertools import count
 from typing import Any, Final
 
-from kvorum.backup.undo.contents import Contents, contents_of, entry_of, visible, visible_in
+from kvorum.backup.undo.contents import (
+    NO_CONTENTS,
+    Contents,
+    contents_of,
+    entry_of,
+    visible,
+    visible_in,
+)
+from kvorum.backup.undo.later_writes import has_unseen_write
 from kvorum.backup.undo.reverter import KeyChange, TableUndo
 from kvorum.client.arguments import PutOptions
 from kvorum.client.inspection_results import TableDescription
@@ -21,6 +30,7 @@ from kvorum.errors import QuorumNotMet, TooLarge
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.causal_context import context_clock, context_dots, has_seen
 from kvorum.model.records.crdt_counter import clear_counter, increment_counter
+from kvorum.model.records.liveness import is_live
 from kvorum.model.records.merge import dot_set_of, encode, values_by_dot
 from kvorum.model.records.record import NO_PUT_ID, Value, highest_clock, lww_record, pack_value
 from kvorum.model.records.version_vector import ACTOR_BYTES, make_dot, next_dot
@@ -54,6 +64,21 @@ class NativeUndo(TableUndo):
         if read.may_miss_acknowledged:
             raise QuorumNotMet(f"replicas of table {self.name!r} are still catching up")
         return self._compared(visible(live_versions(read), self.resolution, wall), wall)
+
+    @override
+    def was_written_again(self, change: KeyChange, read: Found[bytes], wall: int) -> bool:
+        if read.known and change.after is not None and not has_seen(change.after, read.context):
+            return True
+        return change.has_later_write
+
+    @override
+    def needs_log(self, after: Contents) -> bool:
+        # A deleted key loses its history when its tombstone is reaped.
+        return self.are_equal(after, NO_CONTENTS)
+
+    @override
+    def is_later_write(self, logged: bytes, after: bytes | None) -> bool:
+        return is_live(logged, 0, 0) and has_unseen_write(logged, after)
 
     def _compared(self, values: list[Value], wall: int) -> Contents:
         """Hook: return values in the form in which they are compared."""
@@ -92,7 +117,7 @@ class AtomicUndo(NativeUndo):
     @override
     def _compared(self, values: list[Value], wall: int) -> Contents:
         """Treat the longest time to live, which ``write_request`` may give, as none."""
-        return frozenset(
+        return tuple(
             entry._replace(expiry=0) if entry.expiry > wall + LONGEST_TTL_US // 2 else entry
             for entry in contents_of(values)
         )
@@ -117,14 +142,14 @@ class SiblingsUndo(NativeUndo):
 
     @override
     def write_request(self, change: KeyChange, read: Found[bytes], wall: int) -> Request[Any]:
-        live = {entry_of(value): value for value in live_versions(read)}
+        live = {self._identity(value): value for value in live_versions(read)}
         dot = first = _first_dot()
         clock = _timestamp(change, read, wall)
         seen = context_dots(read.context)
         seen.add(dot)
         values: dict[bytes, bytes] = {}
         for value in self._earlier(change, wall):
-            if (kept := live.get(entry_of(value))) is not None:
+            if (kept := live.get(self._identity(value))) is not None:
                 values[kept.dot] = _encoded(kept, kept.dot, kept.clock)
                 continue
             values[dot] = _encoded(value, dot, clock)
@@ -137,26 +162,37 @@ class SiblingsUndo(NativeUndo):
             values[dot] = _tombstone(dot, clock)
         return self._merge_request(change, encode(seen, values))
 
+    def _identity(self, value: Value) -> object:
+        """Equal siblings are different values if they come from different writes."""
+        return entry_of(value), value.write if self.resolution is Resolution.SIBLINGS else None
+
+    @override
+    def _compared(self, values: list[Value], wall: int) -> Contents:
+        return contents_of({self._identity(value): value for value in values}.values())
+
 
 class CounterUndo(NativeUndo):
     """Adds the difference to a counter exactly once.
 
     A counter has one partial sum for each actor. The undo's actor is derived from the change that
-    it reverts, so all attempts write the same partial sum, even if they cannot see each other. The
-    actor also shows that the undo has happened when later additions have changed the total.
+    it reverts, so all attempts write the same partial sum, even if they cannot see each other.
     """
 
     @override
-    def was_reverted(self, change: KeyChange, read: Found[bytes]) -> bool:
-        return _actor_for(change) in context_dots(read.context).runs
+    def are_equal(self, contents: Contents, other: Contents) -> bool:
+        """A deleted counter reads as zero, and looks deleted again when it returns to zero."""
+        return sum(int(each.data) for each in contents) == sum(int(each.data) for each in other)
 
     @override
     def write_request(self, change: KeyChange, read: Found[bytes], wall: int) -> Request[Any]:
         earlier = self._earlier(change, wall)
         amount = sum(int(value.data) for value in earlier) - sum(map(int, read.data))
+        # If the counter has changed since an earlier undo, that undo's actor is used up.
+        used = context_dots(read.context).runs
+        actor = next(each for turn in count() if (each := _actor_for(change, turn)) not in used)
         # Attempts can differ in their amounts and timestamps, so they must not share a dot. The
         # attempt with the highest number replaces the others.
-        actor, number = _actor_for(change), 1 + int.from_bytes(os.urandom(4)) // 2
+        number = 1 + int.from_bytes(os.urandom(4)) // 2
         dot, clock = make_dot(actor, number), _timestamp(change, read, wall)
         try:
             if earlier:
@@ -192,9 +228,9 @@ def _first_dot() -> bytes:
     return make_dot(os.urandom(ACTOR_BYTES), 1)
 
 
-def _actor_for(change: KeyChange) -> bytes:
+def _actor_for(change: KeyChange, turn: int) -> bytes:
     """Return an actor that depends only on the counter's additions at both ends of the period."""
-    hashing = blake2b(digest_size=ACTOR_BYTES)
+    hashing = blake2b(b"+" * turn, digest_size=ACTOR_BYTES)
     for record in (change.before, change.after):
         # Skip a deleted counter, because a backup may or may not still have its record.
         if record is not None and visible_in(record, Resolution.COUNTER, 0):
@@ -220,4 +256,5 @@ def _encoded(value: Value, dot: bytes, clock: int) -> bytes:
 
 
 def _tombstone(dot: bytes, clock: int) -> bytes:
-    return pack_value(dot, clock, 0, NO_PUT_ID, True, b"", b"")
+    # Without a put id, the tombstone would look like that of an expired value.
+    return pack_value(dot, clock, 0, dot, True, b"", b"")

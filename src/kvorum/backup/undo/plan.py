@@ -9,6 +9,8 @@ from typing import IO, Final, NamedTuple
 import msgspec
 
 from kvorum.backup.changes import Change
+from kvorum.backup.expired_values import without_expiry
+from kvorum.backup.undo.later_writes import LaterWrites
 from kvorum.backup.undo.reverter import KeyChange, TableUndo
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, SORT_KEY_OFFSET, TABLE_ID_OFFSET
 
@@ -40,21 +42,35 @@ class Selection(NamedTuple):
 class Plan:
     """The selected keys whose contents have changed in the period. It can be read repeatedly."""
 
-    def __init__(self, file: IO[bytes], tables: list[TableUndo], selection: Selection) -> None:
+    def __init__(
+        self, file: IO[bytes], tables: list[TableUndo], selection: Selection, later: LaterWrites
+    ) -> None:
+        self._later = later
         self._file = file
         self._tables = {table.table_id: (table, selection.in_table(table)) for table in tables}
         self.count = 0
 
-    def fill(self, changes: Iterable[Change], wall: int) -> None:
+    def fill(self, changes: Iterable[Change], wall: int, ignores_expiry: bool = False) -> None:
         for stored in changes:
             table_id = stored.engine_key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET]
             sort_key = stored.engine_key[SORT_KEY_OFFSET:]
             table, selection = self._tables[table_id]
             change = KeyChange(
-                table_id, stored.partition_key, sort_key, stored.before, stored.after
+                table_id,
+                stored.partition_key,
+                sort_key,
+                stored.before,
+                stored.after,
+                stored.engine_key,
             )
             before, after = table.contents(change, wall)
-            if before != after and selection.includes(change := table.with_typed_keys(change)):
+            has_changed = not table.are_equal(before, after)
+            if ignores_expiry and change.before is not None:
+                change = change._replace(before=without_expiry(change.before))
+                has_changed |= len(table.contents(change, wall)[0]) > len(before)
+            if has_changed and selection.includes(change := table.with_typed_keys(change)):
+                if table.needs_log(after):
+                    self._later.watch(table, change)
                 encoded = msgspec.msgpack.encode(change)
                 self._file.write(len(encoded).to_bytes(LENGTH_BYTES) + encoded)
                 self.count += 1
@@ -63,4 +79,5 @@ class Plan:
     def __iter__(self) -> Iterator[KeyChange]:
         self._file.seek(0)
         for _ in range(self.count):
-            yield _decode(self._file.read(int.from_bytes(self._file.read(LENGTH_BYTES))))
+            change = _decode(self._file.read(int.from_bytes(self._file.read(LENGTH_BYTES))))
+            yield change._replace(has_later_write=self._later.has_write(change.engine_key))

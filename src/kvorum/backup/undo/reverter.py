@@ -40,6 +40,8 @@ class KeyChange(NamedTuple):
     sort_key: bytes
     before: bytes | None
     after: bytes | None
+    engine_key: bytes = b""
+    has_later_write: bool = False  # Whether the log has a write to the key after the period.
 
 
 class Outcome(Enum):
@@ -103,9 +105,25 @@ class TableUndo(ABC):
     def current(self, read: Any, wall: int) -> Contents:
         """Return the live contents. Raises ``KvorumError`` if the response is not usable."""
 
-    def was_reverted(self, change: KeyChange, read: Any) -> bool:
-        """Hook: return whether the key's history shows the undo, whatever its contents are."""
-        return False
+    def are_equal(self, contents: Contents, other: Contents) -> bool:
+        """Hook: return whether applications take two contents for the same."""
+        return contents == other
+
+    @abstractmethod
+    def was_written_again(self, change: KeyChange, read: Any, wall: int) -> bool:
+        """Return whether a key that still has its damaged contents was written after the period."""
+
+    @abstractmethod
+    def needs_log(self, after: Contents) -> bool:
+        """Return whether a read of a key with these contents can hide that it was written again."""
+
+    @abstractmethod
+    def is_later_write(self, logged: bytes, after: bytes | None) -> bool:
+        """Return whether a logged record comes from a client's write that ``after`` lacks."""
+
+    def obstacle(self, change: KeyChange, wall: int) -> KvorumError | None:
+        """Hook: return why the earlier contents would not stay if they were written."""
+        return None
 
     @abstractmethod
     def write_request(self, change: KeyChange, read: Any, wall: int) -> Request[Any]:
@@ -193,12 +211,14 @@ class Reverter:
         table = self._tables[change.table_id]
         before, after = table.contents(change, wall)
         current = table.current(read, wall)
-        if current == before or table.was_reverted(change, read):
+        if table.are_equal(current, before):
             outcome = Outcome.ALREADY_REVERTED
-        elif current != after:
+        elif not table.are_equal(current, after) or table.was_written_again(change, read, wall):
             outcome = Outcome.OVERWRITTEN if self._overwrite else Outcome.CONFLICT
         else:
             outcome = Outcome.RESTORED if before else Outcome.DELETED
+        if outcome is not Outcome.CONFLICT and (error := table.obstacle(change, wall)):
+            return KeyResult(change, Outcome.FAILED, before, after, current, error)
         return KeyResult(change, outcome, before, after, current)
 
     def _write_request(self, change: KeyChange, read: Any, wall: int) -> Request[Any] | KvorumError:

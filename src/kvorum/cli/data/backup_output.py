@@ -147,3 +147,10 @@ def warn_if_incomplete(path: BackupPath, manifest: Manifest) -> None:
                 text += f". The last complete backup is {other.name}, which ended at {ended}"
                 break
     out.note(text)
+
+
+def note_oldest_expiry(manifest: Manifest) -> None:
+    out.note(
+        f"values that had expired when the cluster was copied at {local_text(manifest.began)} may "
+        "be missing; choose an earlier time to recover those"
+    )

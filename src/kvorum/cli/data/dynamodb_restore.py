@@ -9,10 +9,12 @@ from time import time_ns
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from kvorum.backup.continuous.transactions import TransactionTables
 from kvorum.backup.restore import Restored
 from kvorum.backup.state import BackupState
+from kvorum.cli.data.dynamodb_expiry import is_past_ttl
 from kvorum.cli.data.dynamodb_tables import run_operation
 from kvorum.cli.framework.output import out
 from kvorum.cli.importer.dynamodb_items import ItemWriter
@@ -62,11 +64,12 @@ def _values(backup: BackupState, table: str) -> Iterator[tuple[Key, Value]]:
 
 def _descriptions(backup: BackupState) -> list[TableRecord]:
     backup.cache(TransactionTables.among(backup.manifest.tables).catalogs)
-    return [
+    records = [
         msgspec.json.decode(value.data, type=TableRecord)
         for (partition_key, _), value in _values(backup, CATALOG_TABLE)
         if partition_key == DESCRIPTIONS_KEY
     ]
+    return [replace(each, expiry="") for each in records] if backup.ignores_expiry else records
 
 
 def find_description(backup: BackupState, name: str) -> TableRecord:
@@ -99,6 +102,7 @@ class TableRestore:
         self._client = client
         self._backup = backup
         self._progress = progress
+        self.expired = 0  # The number of items that were left out, because they have expired.
 
     def run(self, name: str, new_name: str) -> Restored:
         """Restore one table."""
@@ -113,7 +117,7 @@ class TableRestore:
             ) from None
         written = self._load(record, request)
         self._finish(record, request)
-        return Restored([PREFIX + target], written, self._backup.damaged)
+        return Restored([PREFIX + target], written, self._backup.damaged, self.expired)
 
     def run_all(self) -> int:
         """Restore all tables into a new cluster, and return the number of items written."""
@@ -173,5 +177,9 @@ class TableRestore:
     def _rows(self, record: TableRecord) -> Iterator[Row]:
         """Yield the items of a table that have not expired."""
         for number, (key, value) in enumerate(_values(self._backup, record.stored_in), 1):
-            if not 0 < value.expiry <= time_ns() // 1000:
-                yield Row(number, *key, [RowValue(json_of(value.data), "", 0)])
+            item, wall = json_of(value.data), time_ns() // 1000
+            # An item's stored expiry time lags behind a change of the table's time to live.
+            if is_past_ttl(item, record.expiry, wall) or 0 < value.expiry <= wall:
+                self.expired += 1
+            else:
+                yield Row(number, *key, [RowValue(item, "", 0)])

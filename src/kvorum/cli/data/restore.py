@@ -27,6 +27,7 @@ from kvorum.cli.data.backup_output import (
     Source,
     completeness,
     file_errors_as,
+    note_oldest_expiry,
     verdict_of,
     warn_if_incomplete,
     warn_if_no_snapshot,
@@ -63,6 +64,12 @@ def restore(
         "Restore a time in a gap of a continuous backup, for example while a region was "
         "unreachable. Writes may be missing, and transactions may be split.",
     ] = False,
+    ignore_expiry: Annotated[
+        bool,
+        "--ignore-expiry",
+        "Also restore the expired values that the backup still has. No restored value expires, "
+        "and the restored tables have no time to live.",
+    ] = False,
 ) -> None:
     """Restore a backup into an empty cluster, or one of its tables into any cluster.
 
@@ -84,6 +91,7 @@ def restore(
     source = open_location(location, key_file)
     options = {"--table": table, "--as": new_name, "--key-file": key_file}
     command = ["kvorum", "restore", location, *["--only-users"] * only_users]
+    command += ["--ignore-expiry"] * ignore_expiry
     command += [str(word) for option in options.items() if option[1] for word in option]
     if nodes != DEFAULT_NODES and "@" not in nodes:  # A URL can contain an access key.
         command += ["--nodes", nodes]
@@ -95,7 +103,7 @@ def restore(
         return
     with (
         _offering_choices(command),
-        closing(_open_state(source, at, table, incomplete)) as opened,
+        closing(_open_state(source, at, table, incomplete, ignore_expiry)) as opened,
         connect_to(nodes) as client,
         file_errors_as(source, CommandFailed),
     ):
@@ -109,6 +117,8 @@ def restore(
             out.note(f"using the backup {opened.path}, which ended at {ended}")
         warn_if_incomplete(opened.path, opened.manifest)
         warn_if_no_snapshot(opened.manifest)
+        if ignore_expiry:
+            note_oldest_expiry(opened.manifest)
         restorer = Restore(client, opened, out.count, on_read=_show_sorting)
         try:
             restored = (
@@ -127,10 +137,27 @@ def restore(
         | restored._asdict()
         | completeness(opened.manifest)
         | _users_document(restorer.users)
+        | {
+            "changed_quorums": {
+                name: {"before": old._asdict(), "after": new._asdict()}
+                for name, (old, new) in restorer.changed_quorums.items()
+            }
+        }
     )
     verdict = verdict_of(opened.manifest)
     out.line(f"{verdict}: {records_text(restored.records)} in {', '.join(restored.tables)}")
     _show_users(restorer.users)
+    for name, (old, new) in restorer.changed_quorums.items():
+        reason = ", so that read and write quorums still overlap" if new.n > old.n else ""
+        out.note(
+            f"table {new_name or name} now has r={new.r}, w={new.w} of n={new.n} in place of "
+            f"r={old.r}, w={old.w} of n={old.n}{reason}"
+        )
+    if restored.expired:
+        out.note(
+            f"the count leaves out {records_text(restored.expired)} whose values have expired. To "
+            "recover expired values, restore with --ignore-expiry"
+        )
     if restored.damaged:
         raise CommandFailed(
             f"some records could not be restored, because {len(restored.damaged):,} parts of the "
@@ -165,7 +192,9 @@ def _restore_all(restorer: Restore, client: Client, opened: BackupState) -> Rest
     # Imported here, so that other restores don't load the DynamoDB API and the server.
     from kvorum.cli.data.dynamodb_restore import TableRestore
 
-    return restorer.run(TableRestore(client, opened, out.count).run_all)
+    items = TableRestore(client, opened, out.count)
+    restored = restorer.run(items.run_all)
+    return restored._replace(expired=restored.expired + items.expired)
 
 
 def _restore_table(
@@ -213,7 +242,11 @@ def _show_users(users: RestoredUsers) -> None:
 
 
 def _open_state(
-    source: BackupPath, at: BackupChoice | None, table: str | None, incomplete: bool
+    source: BackupPath,
+    at: BackupChoice | None,
+    table: str | None,
+    incomplete: bool,
+    ignores_expiry: bool = False,
 ) -> BackupState:
     """Open the state to restore. ``table`` is empty for all tables, and None for no table."""
     with file_errors_as(source):
@@ -225,11 +258,13 @@ def _open_state(
             if note:
                 out.note(note)
         if not isinstance(chosen, RestorePoint):
-            return BackupState(Backup(chosen))
+            return BackupState(Backup(chosen), ignores_expiry=ignores_expiry)
         table_ids = table_ids_named(chosen.manifest.tables, table) if table else set()
         out.progress("reading the log")
         try:
-            return BackupState.at_point(source, chosen, None if table == "" else table_ids)
+            return BackupState.at_point(
+                source, chosen, None if table == "" else table_ids, ignores_expiry
+            )
         except BackupDamaged as error:
             raise CommandFailed(
                 f"{error}, so nothing was restored. Replace the file from a copy, or choose "

@@ -100,17 +100,23 @@ def set_table(
     """Change the settings of a table. Settings that you omit are kept.
 
     The conflict resolution mode of a table is fixed when the table is created. For a DynamoDB table
-    (dynamodb.NAME), only --limit can be changed.
+    (dynamodb.NAME), you can only change --limit, and disable the time to live with --ttl 0.
     """
+    given = {option: value for option, value in options.items() if value is not None}
     with connect_to(nodes) as client:
         if (items := dynamodb_table(client, name)) is None:
             changed = client.set_table(name, limits=dict(limit or ()), **options)
-        elif any(value is not None for value in options.values()):
+        elif given and given != {"ttl_seconds": 0}:
             raise SettingsInvalid(
-                f"{name} is a DynamoDB table, so only --limit can be set here. Change its other "
-                "settings with UpdateTable or UpdateTimeToLive in the DynamoDB API"
+                f"{name} is a DynamoDB table, so only --limit and --ttl 0 can be set here. "
+                "Change its other settings with UpdateTable or UpdateTimeToLive in the DynamoDB API"
             )
         else:
+            if given:
+                # Imported here, so that other commands don't load the DynamoDB API.
+                from kvorum.cli.data.dynamodb_expiry import disable_ttl
+
+                disable_ttl(client, items)
             changed = dynamodb_tables.configure(client, items, dict(limit or ()))
         _show(client, changed)
 

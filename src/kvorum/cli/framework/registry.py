@@ -225,6 +225,10 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
             "kvorum.cli.data.backup_inspection:list_backups",
             "List the backups in a folder, oldest first, with the time at which each one ended.",
         ),
+        "backup history": Command(
+            "kvorum.cli.data.backup_history:history",
+            "Show when records were written or deleted, and when tables were dropped.",
+        ),
         "backup accept-loss": Command(
             "kvorum.cli.data.backup_losses:accept_loss",
             "Let --keep remove the last backup from before the cluster lost data.",

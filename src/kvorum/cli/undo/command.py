@@ -2,6 +2,7 @@
 
 from binascii import unhexlify
 from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from datetime import date, datetime, timedelta
 from functools import partial
 from tempfile import TemporaryFile, gettempdir
@@ -10,15 +11,17 @@ from typing import Annotated, Final, NamedTuple
 from kvorum.backup.changes import Change, Scope, changes_between
 from kvorum.backup.continuous.node_requests import members_without_log
 from kvorum.backup.continuous.periods import GapCause
-from kvorum.backup.continuous.timeline import RestorePoint
+from kvorum.backup.continuous.timeline import RestorePoint, Timeline
 from kvorum.backup.data_file import BackupDamaged
 from kvorum.backup.files import describe_error
 from kvorum.backup.location import BackupPath
 from kvorum.backup.repository import now_in_utc
+from kvorum.backup.undo.later_writes import LaterWrites, wait_for_log
 from kvorum.backup.undo.period import surrounding_points
 from kvorum.backup.undo.plan import Plan, Selection
 from kvorum.backup.undo.reverter import Outcome, Reverter, TableUndo
 from kvorum.cli.data.backup_location import KeyFile, open_location
+from kvorum.cli.data.backup_output import note_oldest_expiry
 from kvorum.cli.framework.common_options import (
     DEFAULT_NODES,
     Nodes,
@@ -128,11 +131,17 @@ def undo(
     yes: Yes = False,
     key_file: KeyFile = None,
     nodes: Nodes = DEFAULT_NODES,
+    ignore_expiry: Annotated[
+        bool,
+        "--ignore-expiry",
+        "Also bring back values from before --since that have expired, even in keys that the "
+        "period has not changed. The values that the undo writes never expire.",
+    ] = False,
 ) -> None:
     """Revert the writes of a period in live tables, using a continuous backup.
 
     All writes to the selected keys in the period are lost, including correct ones. Each key gets
-    back its earlier contents, or is deleted if it had none. A key that was changed again after the
+    back its earlier contents, or is deleted if it had none. A key that was written again after the
     period is a conflict: it is skipped and reported. Indexes, streams and triggers follow.
 
     The period is widened to the surrounding restore points, normally by up to a second at each end.
@@ -145,13 +154,13 @@ def undo(
     location = open_location(source, key_file)
     with using(gettempdir(), CommandFailed):
         scratch = TemporaryFile(prefix="kvorum-undo-")  # noqa: SIM115 (closed by the next block)
-    with scratch, connect_to(nodes) as client:
+    with scratch, closing(LaterWrites()) as later, connect_to(nodes) as client:
         _check_releases(client)
         by_stored_name = live_tables(client, names)
         tables = list(by_stored_name.values())
-        plan = Plan(scratch, tables, selection)
+        plan = Plan(scratch, tables, selection, later)
         reverter = Reverter(client, tables, overwrite)
-        try:
+        with _reading(source):
             start, end = surrounding_points(
                 location,
                 list(by_stored_name),
@@ -162,24 +171,56 @@ def undo(
             )
             _check_origin(client, tables, start, source)
             out.note(f"comparing the restore points of {_text(start.began)} and {_text(end.ended)}")
-            plan.fill(
-                _changes(location, _scope(client, tables, selection), start, end), reverter.wall
-            )
-        except BackupDamaged as error:
-            raise CommandFailed(f"nothing was reverted: {error}") from None
-        except OSError as error:
-            raise CommandFailed(f"nothing was reverted: {describe_error(error, source)}") from None
+            if ignore_expiry:
+                note_oldest_expiry(start.manifest)
+            scope = _scope(client, tables, selection)._replace(with_expired=ignore_expiry)
+            plan.fill(_changes(location, scope, start, end), reverter.wall, ignore_expiry)
+            if not overwrite:
+                _search_log(later, location, end, client if yes and not dry_run else None)
         if until is None:
             out.note(f'to repeat this undo, add --until "{local_text(end_time)}"')
         report = Report(tables, dry_run=dry_run or not yes)
         _run(reverter, plan, report, lists_keys=dry_run or yes)
         if not dry_run and not yes and report.writes:
             _confirm(report, tables)
+            if not overwrite:
+                with _reading(source):
+                    _search_log(later, location, end, client)
             report = Report(tables, dry_run=False)
             _run(reverter, plan, report, lists_keys=True)
     period = {"since": since.time.isoformat(), "until": end_time.isoformat()}
     points = {"start_point": start.began.isoformat(), "end_point": end.ended.isoformat()}
     _finish(report, dry_run, period | points)
+
+
+@contextmanager
+def _reading(source: str) -> Iterator[None]:
+    try:
+        yield
+    except BackupDamaged as error:
+        raise CommandFailed(f"nothing was reverted: {error}") from None
+    except OSError as error:
+        raise CommandFailed(f"nothing was reverted: {describe_error(error, source)}") from None
+
+
+def _search_log(
+    later: LaterWrites, location: BackupPath, end: RestorePoint, waiting: Client | None
+) -> None:
+    """Look for writes after the period. With a client, first wait for the newest ones."""
+    if not later.is_needed:
+        return
+    risk = "A key that was written and deleted after that may not be recognized as a conflict"
+    try:
+        if waiting is None:
+            timeline = Timeline(location)
+        else:
+            timeline, reached = wait_for_log(location, now_in_utc, partial(_pause, waiting))
+            if reached is not None:
+                out.note(f"the backup ends at {local_text(reached)}. {risk}")
+        out.progress("reading the log after the period")
+        later.search(timeline, end)
+    except BackupDamaged as error:
+        out.note(f"{error}. {risk}")
 
 
 def _end_of_period(since: Moment, until: Moment | None, is_unattended: bool) -> datetime:
@@ -217,7 +258,7 @@ def _check_releases(client: Client) -> None:
 
 
 def _pause(client: Client) -> None:
-    out.progress("waiting until the backup service has saved the end of the period")
+    out.progress("waiting until the backup service has saved the latest writes")
     client.runtime.sleep(SAVE_POLL_US)
 
 
@@ -292,13 +333,15 @@ def _finish(report: Report, dry_run: bool, times: dict[str, str]) -> None:
     failed = report.counts[Outcome.FAILED]
     verdict = "dry run" if dry_run else "incomplete" if failed else "ok"
     out.line(f"{verdict}: {report.summary}")
+    if dry_run and report.writes:
+        out.note("--json shows every key with its whole contents")
     if report.counts[Outcome.CONFLICT]:
         out.note(
-            "keys in conflict were changed again after the period, and are left as they are. "
+            "keys in conflict were written again after the period, and are left as they are. "
             "--dry-run --json lists them, and --overwrite reverts them too"
         )
     if failed:
         raise CommandFailed(
-            f"the cluster has refused the earlier contents of {records_text(failed)}, for example "
+            f"the earlier contents of {records_text(failed)} cannot be restored, for example "
             f"{report.first_failure}. Remove the cause, and run the command again"
         )

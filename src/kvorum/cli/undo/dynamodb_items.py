@@ -4,8 +4,12 @@ from typing import Any, Final
 
 import msgspec
 
+from kvorum.backup.continuous.transactions import lock_in
+from kvorum.backup.expired_values import is_expiry_tombstone
 from kvorum.backup.undo.contents import NO_CONTENTS, Contents, Entry, visible_in
+from kvorum.backup.undo.later_writes import has_unseen_write
 from kvorum.backup.undo.reverter import KeyChange, TableUndo
+from kvorum.cli.data.dynamodb_expiry import is_past_ttl
 from kvorum.cli.data.dynamodb_tables import new_call_id, run_operation
 from kvorum.cli.framework.output import shown
 from kvorum.client.dynamodb import DynamoRequest, ItemTable, body_of
@@ -15,7 +19,7 @@ from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.leader_functions import decode_item, encode_in_order, item_digest, json_of
 from kvorum.dynamodb.schema.attribute_values import checked_item
 from kvorum.dynamodb.schema.key_encoding import key_bytes
-from kvorum.errors import Overloaded, SettingsInvalid
+from kvorum.errors import BadRequest, KvorumError, Overloaded, SettingsInvalid
 from kvorum.model.dynamodb_names import PREFIX
 from kvorum.model.quorum import Resolution
 from kvorum.overrides import override
@@ -32,7 +36,8 @@ class ItemUndo(TableUndo):
         super().__init__(PREFIX + table.name, table_id, Resolution.ATOMIC)
         self._table = table
         response = run_operation(client, "DescribeTimeToLive", {"TableName": table.name})
-        self._has_ttl = "AttributeName" in msgspec.json.decode(response)["TimeToLiveDescription"]
+        description = msgspec.json.decode(response)["TimeToLiveDescription"]
+        self._ttl_attribute: str = description.get("AttributeName", "")
 
     @override
     def with_typed_keys(self, change: KeyChange) -> KeyChange:
@@ -72,6 +77,31 @@ class ItemUndo(TableUndo):
         return _contents(self._item_read(read))
 
     @override
+    def was_written_again(self, change: KeyChange, read: DynamoAnswer, wall: int) -> bool:
+        return change.has_later_write
+
+    @override
+    def needs_log(self, after: Contents) -> bool:
+        return True  # The API does not show an item's version.
+
+    @override
+    def is_later_write(self, logged: bytes, after: bytes | None) -> bool:
+        if lock_in(logged) or is_expiry_tombstone(logged) or not has_unseen_write(logged, after):
+            return False
+        # Backfills and aborted transactions write an item without changing it.
+        old, new = (_contents(_item_in(record, BEFORE_ANY_EXPIRY)) for record in (after, logged))
+        return old != new
+
+    @override
+    def obstacle(self, change: KeyChange, wall: int) -> KvorumError | None:
+        if not is_past_ttl(self._earlier(change, wall), self._ttl_attribute, wall):
+            return None
+        return BadRequest(
+            f"the item would expire at once, because the time to live is on {self._ttl_attribute!r}"
+            f". To disable it, run `kvorum table set {self.name} --ttl 0`"
+        )
+
+    @override
     def write_request(self, change: KeyChange, read: DynamoAnswer, wall: int) -> Request[Any]:
         request = self._request(change)
         request |= {"StorageId": self.table_id, "Digest": item_digest(self._item_read(read))}
@@ -86,7 +116,7 @@ class ItemUndo(TableUndo):
 
     def _earlier(self, change: KeyChange, wall: int) -> bytes:
         # If the time to live has been disabled, the item's former expiry time no longer applies.
-        return _item_in(change.before, wall if self._has_ttl else BEFORE_ANY_EXPIRY)
+        return _item_in(change.before, wall if self._ttl_attribute else BEFORE_ANY_EXPIRY)
 
     def _request(self, change: KeyChange) -> dict[str, Any]:
         return {"TableName": self._table.name, "Key": self._table.key(change.key, change.sort_key)}
@@ -102,4 +132,4 @@ def _item_in(record: bytes | None, wall: int) -> bytes:
 
 
 def _contents(item: bytes) -> Contents:
-    return frozenset([Entry(encode_in_order(decode_item(item)))]) if item else NO_CONTENTS
+    return (Entry(encode_in_order(decode_item(item))),) if item else NO_CONTENTS

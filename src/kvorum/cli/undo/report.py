@@ -6,19 +6,18 @@ from typing import Final
 
 import msgspec
 
-from kvorum.backup.undo.contents import Contents, Entry
+from kvorum.backup.undo.contents import Contents
 from kvorum.backup.undo.reverter import WRITING_OUTCOMES, KeyResult, Outcome, TableUndo
-from kvorum.cli.data.export import expiry_time, json_text
+from kvorum.cli.data.contents_output import contents_text, entry_document
+from kvorum.cli.data.export import json_text
 from kvorum.cli.framework.output import out, shown
-from kvorum.cli.framework.time_arguments import local_text
 from kvorum.cli.undo.dynamodb_items import ItemUndo
-from kvorum.model.quorum import Resolution
-from kvorum.model.records.crdt_set_map import unpack_field
 from kvorum.text_encoding import cut_text
 
 EXAMPLES_PER_OUTCOME: Final = 3
 # An example of long values begins this many bytes before their first difference.
 LEADING_BYTES: Final = 24
+ITEM_BYTES: Final = 200  # How much of a DynamoDB item an example shows.
 # The words for each outcome in a dry run, and after the writes.
 LABELS: Final = {
     Outcome.RESTORED: ("to restore", "restored"),
@@ -73,8 +72,9 @@ class Report:
             "outcome": result.outcome.value,
         }
         states = {"before": result.before, "after": result.after, "current": result.current}
+        is_item = isinstance(table, ItemUndo)
         for name, contents in states.items():
-            document[name] = [_entry_document(table, entry) for entry in sorted(contents)]
+            document[name] = [entry_document(table.resolution, is_item, each) for each in contents]
         return document if result.error is None else document | {"error": str(result.error)}
 
     def _label(self, outcome: Outcome) -> str:
@@ -84,33 +84,29 @@ class Report:
     def _row(self, result: KeyResult) -> list[str]:
         change, table = result.change, self._tables[result.change.table_id]
         key = shown(change.key) + (f" / {shown(change.sort_key)}" if change.sort_key else "")
-        texts = [_text(table, state) for state in (result.before, result.after, result.current)]
+        states = [result.before, result.after, result.current]
+        if isinstance(table, ItemUndo):
+            return [self._label(result.outcome), table.name, key, *_differing_attributes(states)]
+        texts = [contents_text(table.resolution, state) for state in states]
         shared = commonprefix(texts)  # noqa: RUF071 (these are not paths)
         if (hidden := len(shared) - LEADING_BYTES) > len("..."):
             texts = [b"..." + text[len(cut_text(text, hidden)) :] for text in texts]
         return [self._label(result.outcome), table.name, key, *map(shown, texts)]
 
 
-def _text(table: TableUndo, contents: Contents) -> bytes:
-    parts = []
-    for data, _, expiry in sorted(contents):
-        part = b"=".join(unpack_field(data)) if table.resolution is Resolution.MAP else data
-        suffix = f" (expires {local_text(expiry_time(expiry))})" if expiry else ""
-        parts.append(part + suffix.encode())
-    return b", ".join(parts) if parts else b"(none)"
+def _differing_attributes(states: list[Contents]) -> list[str]:
+    """Describe the versions of a DynamoDB item by the attributes in which they differ."""
+    items = [msgspec.json.decode(state[0].data) if state else {} for state in states]
+    names = sorted({name for item in items for name in item})
+    differing = [
+        name for name in names if any(each.get(name) != items[0].get(name) for each in items)
+    ]
 
+    def text(name: str, item: dict[str, dict[str, object]]) -> bytes:
+        value = msgspec.json.encode(*item[name].values()) if name in item else b"(absent)"
+        return name.encode() + b"=" + value
 
-def _entry_document(table: TableUndo, entry: Entry) -> dict[str, object]:
-    if isinstance(table, ItemUndo):
-        return {"item": msgspec.json.decode(entry.data)}
-    document: dict[str, object] = {}
-    data = entry.data
-    if table.resolution is Resolution.MAP:
-        name, data = unpack_field(data)
-        document["field"] = json_text(name)
-    document["value"] = json_text(data)
-    if entry.content_type:
-        document["content_type"] = json_text(entry.content_type)
-    if entry.expiry:
-        document["expires_at"] = expiry_time(entry.expiry).isoformat()
-    return document
+    return [
+        shown(b", ".join(text(name, item) for name in differing), ITEM_BYTES) if item else "(none)"
+        for item in items
+    ]

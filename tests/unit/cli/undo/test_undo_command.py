@@ -119,6 +119,13 @@ def test_end_that_a_stopped_service_has_not_saved_is_refused(orders, cluster, in
     assert orders.get("k").value == b"bad"
 
 
+def test_undo_says_if_a_stopped_service_hides_later_writes(orders, incident):
+    with incident.period():
+        orders.delete("k")
+    result = kvorum(*incident.words("-t", "orders", "--yes"))
+    assert (result.code, "backup ends" in result.err, orders["k"]) == (0, True, b"bad")
+
+
 def test_period_may_contain_a_gap_but_not_start_or_end_in_it(orders, cluster, incident):
     with incident.period():
         incident.save()

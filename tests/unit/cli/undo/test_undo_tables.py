@@ -1,5 +1,6 @@
 """What ``kvorum undo`` does to each kind of native table, also under races and faults."""
 
+import json
 from random import Random
 
 import pytest
@@ -92,11 +93,7 @@ def test_undo_of_a_reaped_delete_can_itself_be_undone(kind, client, incident):
     numbers.write("k", 1)
     with incident.period():
         numbers.table.delete("k")
-        for _ in range(100):
-            if not numbers.table.get("k").known:
-                break
-            incident.save()
-    assert not numbers.table.get("k").known
+        wait_until_reaped(incident, numbers.table, "k")
     words = incident.words("-t", "t", "--yes")
     with incident.period():
         assert run(*words).code == 0
@@ -266,8 +263,97 @@ def test_counter_that_returns_to_its_damaged_total_is_not_reverted_again(client,
         numbers.write("k", 11)
     incident.undo("t")
     numbers.write("k", 11)
-    assert incident.undo("t") == incident.undo("t", "--overwrite") == {"k": "already_reverted"}
+    assert incident.undo("t") == {"k": "conflict"}
     assert numbers.read("k") == [11]
+    for outcome in ("overwritten", "already_reverted"):
+        assert incident.undo("t", "--overwrite") == {"k": outcome}
+        assert numbers.read("k") == [10]
+
+
+def test_counter_at_zero_equals_a_deleted_one(client, incident):
+    numbers = Numbers(client, "counter")
+    numbers.write("k", 5)
+    numbers.write("k", 0)
+    with incident.period():
+        numbers.table.delete("k")
+        numbers.write("k", 3)
+    assert [incident.undo("t")["k"] for _ in range(2)] == ["restored", "already_reverted"]
+
+
+def test_equal_siblings_are_counted(client, incident):
+    table = client.table("default")
+    for key, value in [("loaded", b"text"), ("cart", b"book"), ("cart", b"book"), ("cart", b"pen")]:
+        table.put(key, value)
+    with incident.period():
+        table.put("loaded", b"text")
+        table.set("cart", b"book")
+    for outcome in ("restored", "already_reverted"):
+        assert incident.undo("default") == {"loaded": outcome, "cart": outcome}
+        assert table.get("loaded").value == b"text"
+        assert sorted(table.get("cart").values) == [b"book", b"book", b"pen"]
+
+
+def wait_until_reaped(incident, table, key):
+    for _ in range(100):
+        if not table.get(key).known:
+            return
+        incident.save()
+    pytest.fail("the record is not reaped")
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_key_that_has_its_damaged_contents_again_is_a_conflict(kind, client, incident):
+    numbers = Numbers(client, kind)
+    for key in ("ann", "ben", "changed"):
+        numbers.write(key, 1)
+    with incident.period():
+        numbers.table.delete_many(["ann", "ben"])
+        numbers.write("changed", 2)
+    for key in ("ann", "changed"):
+        numbers.write(key, 3)
+    numbers.write("changed", 2)
+    numbers.table.delete("ann")
+    wait_until_reaped(incident, numbers.table, "ann")
+    assert incident.undo("t") == {"ann": "conflict", "ben": "restored", "changed": "conflict"}
+    numbers.table.delete("ben")
+    assert set(incident.undo("t").values()) == {"conflict"}
+    assert numbers.all() == {"changed": [2]}
+
+
+@pytest.mark.parametrize("kind", KINDS[:-1])
+def test_ignore_expiry_recovers_expired_values_but_not_deleted_ones(
+    kind, cluster, client, incident
+):
+    def restore(name, *options):
+        result = run("restore", str(incident.folder), "-t", "t", "--as", name, "--json", *options)
+        document = json.loads(result.out)
+        return {key for key, found in client.table(name).items() if found}, document
+
+    numbers = Numbers(client, kind, ttl_seconds=100)
+    numbers.write("in the base", 1)
+    incident.save()
+    for key in ("expired", "deleted"):
+        numbers.write(key, 1)
+    numbers.write("healthy", 1, ttl_seconds=9_000_000)
+    incident.save()
+    written = incident.service.reported.isoformat()
+    numbers.table.delete("deleted")
+    cluster.later(30 * 86_400)
+    for key in ("expired", "in the base"):
+        wait_until_reaped(incident, numbers.table, key)
+    with incident.period():
+        cluster.sleep(0.1)
+    assert incident.undo("t") == {}
+    keys, document = restore("plain", "--at", written)
+    assert (keys, document["records"], document["expired"]) == ({b"healthy"}, 1, 3)
+    assert restore("all", "--ignore-expiry")[0] == {b"healthy", b"expired", b"in the base"}
+    assert client.tables()[0].ttl_seconds == 0
+    assert incident.undo("t", "--ignore-expiry") == {
+        "expired": "restored",
+        "in the base": "restored",
+    }
+    cluster.later(9_000_000)
+    assert numbers.all() == {"expired": [1], "in the base": [1]}
 
 
 @pytest.mark.parametrize("kind", KINDS)
