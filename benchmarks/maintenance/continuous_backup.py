@@ -3,6 +3,7 @@
 For the cost of a put, two clusters receive the same load in turns, and one of them has a backup
 service. For the restores, a cluster is loaded, the service makes a base, and every record is then
 overwritten once. The base alone and the base with its log are each restored into a new cluster.
+For the gaps, a fourth node joins while an atomic table is written.
 """
 
 import os
@@ -12,25 +13,29 @@ import tempfile
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from datetime import UTC, datetime
+from itertools import count
 from pathlib import Path
 from random import Random
 from statistics import mean
+from threading import Event
 from typing import Any, Final, NamedTuple
 
 import psutil
 from rich.console import Console
 
 import kvorum
-from benchmarks.harness.clusters import Cluster, ClusterFailed, kvorum_cluster
+from benchmarks.harness.clusters import Cluster, ClusterFailed, free_ports, kvorum_cluster
 from benchmarks.harness.load import TABLE_DURABILITY, Load, Step
 from benchmarks.harness.other_stores import wait_until
 from benchmarks.harness.private_memory import PeakMemory
 from benchmarks.harness.results import append, show
 from benchmarks.requests.macro import cpu_seconds, settle
 from kvorum.backup.continuous.service import Intervals
+from kvorum.backup.continuous.timeline import Timeline
 from kvorum.backup.repository import backups_in
+from kvorum.errors import TRANSIENT_ERRORS
 from scripts import compiled
 
 FIGURE: Final = "continuous backup and point-in-time restore"
@@ -38,6 +43,7 @@ VALUE_BYTES: Final = 200
 CONNECTIONS: Final = 64
 KEYS_MIN: Final = 2_000  # The load generator needs a key for each request in flight.
 GROWTH: Final = 10  # The larger data set has this many times the records of the smaller one.
+WRITE_PAUSE_SECONDS: Final = 0.01
 SAMPLE_SECONDS: Final = 0.25
 SAVE_SECONDS: Final = Intervals().save_us / 1e6
 SAVE_TIMEOUT_SECONDS: Final = 300
@@ -107,6 +113,25 @@ class Programs(NamedTuple):
                     yield Service(process, location, client)
                 finally:
                     process.terminate()
+
+    @contextmanager
+    def new_node(self, cluster: Cluster) -> Iterator[None]:
+        data = Path(tempfile.mkdtemp(dir=self.folder))
+        words = ["--name", "new", "--data", str(data), "--join", f"127.0.0.1:{cluster.ports[0]}"]
+        words += ["--listen", f"127.0.0.1:{free_ports(1)[0]}"]
+        with (
+            data.with_suffix(".log").open("w") as log,
+            subprocess.Popen(
+                [sys.executable, "-m", "kvorum", "serve", *words],
+                stdout=log,
+                stderr=log,
+                env=os.environ | {"PYTHONPATH": str(self.source)},
+            ) as process,
+        ):
+            try:
+                yield
+            finally:
+                process.terminate()
 
     def run(self, cluster: Cluster, *words: str) -> tuple[float, int]:
         """Run a command, and return its duration and its peak private memory."""
@@ -226,12 +251,60 @@ def measure_restores(programs: Programs, plan: Plan) -> list[dict[str, Any]]:
     ]
 
 
+@contextmanager
+def _writing_atomically(client: kvorum.Client) -> Iterator[None]:
+    client.create_table("seats", resolution="atomic")
+    done = Event()
+
+    def write() -> None:
+        for number in count():
+            with suppress(*TRANSIENT_ERRORS):  # Only the backup is being measured.
+                client.table("seats").set(str(number), b"sold")
+            if done.wait(WRITE_PAUSE_SECONDS):
+                return
+
+    with ThreadPoolExecutor(1) as thread:
+        writing = thread.submit(write)
+        try:
+            yield
+        finally:
+            done.set()
+        writing.result()
+
+
+def measure_join(programs: Programs, plan: Plan) -> list[dict[str, Any]]:
+    """Return the row for the gaps during a join, whatever their causes are."""
+    with programs.cluster() as cluster:
+        programs.write_records(cluster, plan.records, seed=1)
+        with programs.service(cluster) as service, _writing_atomically(service.client):
+
+            def has_joined() -> bool:
+                entries = service.client.learn_topology().partitions
+                owners = {owner for entry in entries for owner in entry.owners}
+                is_moving = any(entry.others or entry.keepers for entry in entries)
+                return len(owners) > len(cluster.ports) and not is_moving
+
+            service.wait_beyond(0)
+            began = time.time()
+            with programs.new_node(cluster):
+                wait_until(has_joined, "the join", SAVE_TIMEOUT_SECONDS)
+                programs.run(cluster, "status", "--check", "--wait", f"{SAVE_TIMEOUT_SECONDS}s")
+                ended = time.time()
+                service.wait_beyond(ended)
+    seconds = sum(
+        max(min(gap.end.timestamp(), ended) - max(gap.start.timestamp(), began), 0)
+        for gap in Timeline(service.location).gaps()
+    )
+    return [_row("gaps during a join, s; the join", float(seconds), ended - began, 0.0)]
+
+
 def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
     """Run the benchmark, print and save the results, and return them."""
     source = compiled.folder() if plan.is_compiled else compiled.SOURCE
     with tempfile.TemporaryDirectory(prefix="kvorum-bench-") as folder:
         programs = Programs(Path(folder), source, plan.partitions)
         rows = measure_puts(programs, plan) + measure_restores(programs, plan)
+        rows += measure_join(programs, plan)
     show(FIGURE, rows, console)
     append("continuous", [row | plan._asdict() for row in rows], results)
     return rows

@@ -164,8 +164,9 @@ def test_backups_benchmark_removes_expired_backups(tmp_path: Path):
 @pytest.mark.timeout(600)
 def test_continuous_backup_benchmark_reports_each_ratio(tmp_path: Path):
     plan = continuous_backup.Plan(records=1000, rate=200, seconds=1.0, partitions=16)
-    rows = continuous_backup.run(plan, Console(quiet=True), tmp_path)
+    *rows, join = continuous_backup.run(plan, Console(quiet=True), tmp_path)
 
+    assert join["value"] <= join["relative_to"] > 0
     assert len(rows) == 6
     # The service's CPU time in one second can be below the resolution of the clock.
     assert all(row["ratio"] > 0 for row in rows if row is not rows[1])

@@ -215,6 +215,7 @@ def test_runbook_restores_one_table_and_the_whole_cluster(site: Site) -> None:
     site.follow(RECOVERY, "Restore one table", good_time)
     site.follow(RECOVERY, "Copy records back")
     assert orders(EU) == {b"order-7": b"book", b"order-8": b"two pens"}
+    site.follow(RECOVERY, "Recover from a wrong time to live")
 
     site.kill("a")
     site.create_cluster(three_nodes("xyz", 2))
