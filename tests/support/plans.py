@@ -168,3 +168,36 @@ def draw_users(seed: int) -> Plan:
         work for number, work in enumerate(plan.work) if work.kind == "drop" or number % 4 == 0
     )
     return plan
+
+
+def draw_frozen_node(seed: int, lww: bool = False) -> Plan:
+    """Return a plan in which each client writes its own key twice while one node is frozen."""
+    random = Random(seed)
+    members, clients = random.choice((3, 5)), 24
+    work = [
+        PlannedWork(at, client + 1, kind, "t", client, random.getrandbits(32))
+        for at, kinds in (
+            (0, ["get"]),
+            (SECOND // 10, ["replace"]),
+            (3 * SECOND // 10, ["replace", "remove"]),
+            (SECOND, ["replace"]),
+            (3 * SECOND, ["get"]),
+        )
+        for client in range(clients)
+        for kind in [random.choice(kinds)]
+    ]
+    default = TablePlan("default", 2, 2, Durability.ONE)
+    freeze = random.choice(("pause", "isolate"))
+    return Plan(
+        seed,
+        members,
+        3,
+        8,
+        (default, TablePlan("t", 2, 2, Durability.ONE, lww)),
+        clients=clients,
+        keys=clients,
+        duration=4 * SECOND,
+        only_given=random.random() < 0.3,
+        faults=(PlannedFault(SECOND // 4, freeze, random.randint(1, members), duration=SECOND),),
+        work=tuple(work),
+    )

@@ -31,6 +31,11 @@ class ExpiryChecker:
         self._max_ahead_us = max(self._max_ahead_us, skew)
         self._max_behind_us = max(self._max_behind_us, -skew)
 
+    @property
+    def clock_spread_us(self) -> int:
+        """The largest difference that the injected faults can have caused between two clocks."""
+        return self._max_ahead_us + self._max_behind_us
+
     def _latest_clock(self) -> int:
         """Return the highest time that any node's wall clock could currently show."""
         return EPOCH + self._world.schedule.now + self._max_ahead_us

@@ -28,6 +28,7 @@ from kvorum.simulator.checks.key_history import (
 from kvorum.simulator.checks.merge_laws import MergeLaws
 from kvorum.simulator.checks.node_invariants import check_memory_bounds, check_not_stuck
 from kvorum.simulator.checks.outcomes import OutcomeObserver
+from kvorum.simulator.checks.write_order import WriteOrderChecker
 from kvorum.wire.client_frames import PutRequest
 
 if TYPE_CHECKING:
@@ -52,6 +53,7 @@ class History(OutcomeObserver):
         # generation (the round's number).
         self._generation_entered_at: dict[bytes, int] = {}
         self._laws = MergeLaws(world)
+        self.order = WriteOrderChecker(world)
         # The hints that were delivered, by fallback node and key. Each item has the receiving owner
         # (None if no owner is known to have the record durably), the record, and the time of
         # delivery.
@@ -59,6 +61,7 @@ class History(OutcomeObserver):
 
     def sent(self, write: Write) -> None:
         self.writes[write.put_id] = write
+        self.order.on_call(write)
 
     @override
     def on_turn(self, process: "Process", overlay_before: int) -> None:
@@ -530,6 +533,11 @@ class History(OutcomeObserver):
             )
         if write.outcome == REFUSED:
             world.fail(f"refused appears: {write.text} was refused, but has now been stored")
+        if write.acked_at >= 0:
+            world.fail(
+                f"executed late: {process.machine.name} created a version for {write.text} after "
+                "the put was acknowledged"
+            )
         history = self.keys.get(key)
         if history is None:
             history = self.keys[key] = KeyHistory(key, bool(record_flags(record, 0) & LWW))
@@ -562,7 +570,7 @@ class History(OutcomeObserver):
         if write.read_first:
             # The coordinator read the key before writing, so the client's context does not show
             # which versions the put replaced. Take the replaced versions from the new record
-            # instead.
+            # instead. ``write_order.py`` checks that the put was allowed to replace them.
             past = history.mask_of(dot_set_of(record)) & ~version.bit
             for dot in values_by_dot(record):
                 known = self.dots.get(dot)
@@ -632,6 +640,8 @@ class History(OutcomeObserver):
     @override
     def on_start(self, machine: "Machine") -> None:
         """Mark all copies on a machine as durable, because startup replays and syncs the log."""
+        if machine.stopped_at >= 0:
+            self.order.on_restart()
         for copy in machine.copies:
             copy.durable = True
             copy.position = -1

@@ -51,6 +51,7 @@ Each failure message begins with the name of its checker:
 - ``unseen destroyed``: a put removed a value that its writer had not seen.
 - ``backwards``: a record was replaced with one that has seen fewer writes.
 - ``refused appears``: a refused put was stored.
+- ``executed late``: a node executed an attempt of a put that had already been acknowledged.
 - ``strange value``, ``strange dot``: a value that no client wrote, or a dot that its node never
   created.
 - ``reaped alive``, ``reaped unproven``: a record was reaped although it had a live value, or
@@ -59,6 +60,8 @@ Each failure message begins with the name of its checker:
 - ``set aside``: a node treated its replica as stale without a reason.
 - ``expiry``: a value's expiry time does not match its table's time to live.
 - ``merge``: merging violates an algebraic law (``merge_laws.py``).
+
+``write_order.py`` reports ``reordered`` and ``not replaced`` if writes take effect out of order.
 
 Other modules check features that only some plans use:
 
@@ -310,6 +313,7 @@ class InvariantChecker:
             self._world.fail(f"hollow ack: {write.text} succeeded but was never stored")
             return
         history.acked.append(write)
+        self._history.order.on_acknowledged(write, stored)
         if history.lww:
             return
         claimed = history.mask_of(context_dots(stored.context))
@@ -340,6 +344,7 @@ class InvariantChecker:
                 self._world.fail(f"strange value: a get of {name} shows {siblings}")
             return
         shown = self._shown(history, name, started_at, siblings)
+        self._history.order.check_get(name, found)
         if history.lww:
             self._check_lww_get(history, name, started_at, found, siblings)
             return

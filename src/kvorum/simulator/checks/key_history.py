@@ -91,6 +91,11 @@ class Write:
     versions: list[WrittenVersion] = field(default_factory=list)
     copies: list[AcknowledgedCopy] = field(default_factory=list)
     text: str = ""
+    retry: bool | None = None  # The caller's option of that name.
+
+    def precedes(self, other: "Write") -> bool:
+        """Return whether this write was acknowledged before ``other`` began."""
+        return 0 <= self.acked_at <= other.sent_at
 
     def disks_of(self, w: int) -> int:
         """Return how many of ``w`` acks must confirm that the write is on disk."""

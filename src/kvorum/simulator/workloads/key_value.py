@@ -262,6 +262,7 @@ class SimulatedClient(SimulatedIoAdapter):
             int(level),
             table.sloppy,
             self.world.schedule.now,
+            retry=retry,
         )
         self._submit(operation, put)
 

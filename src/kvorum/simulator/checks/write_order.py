@@ -1,0 +1,102 @@
+"""Checks the order of writes, using only calls, their results and their times.
+
+A write *precedes* another write of the same key if it was acknowledged before the other began.
+
+- ``reordered``: a write has replaced or hidden a write that it precedes.
+- ``not replaced``: a client's ``set`` or delete has left a preceding write of that client in place.
+
+The first rule has one exception. A last-write-wins table orders writes by the nodes' clocks, so two
+writes must be further apart than those clocks. That includes the clock of a node that has crashed,
+which restarts up to ``LEASE_SPAN_US`` ahead.
+
+The second rule holds if the read quorum intersects the earlier write's quorum, and no fault has
+destroyed or moved data. A write with ``retry=True`` is exempt, because its duplicate can remain as
+a sibling.
+"""
+
+from collections import defaultdict
+from typing import TYPE_CHECKING, Any, Final
+
+from kvorum.client.results import Found, Stored
+from kvorum.model.records.causal_context import context_clock, context_dots
+from kvorum.model.records.hybrid_clock import LEASE_SPAN_US
+from kvorum.simulator.checks.key_history import REFUSED, Write
+
+if TYPE_CHECKING:
+    from kvorum.simulator.simulation import World
+
+# The faults after which every acknowledged write is still on the nodes that acknowledged it.
+DELAYING_FAULTS: Final = frozenset(("pause", "isolate", "slow_disk", "clock_skew", "clock_step"))
+# Each restart can move a node's clock a little beyond its lease, so allow for more than one span.
+RESTART_LEAD_US: Final = 2 * LEASE_SPAN_US
+
+
+class WriteOrderChecker:
+    """Compares the result of each get with the writes that clients have made to its key."""
+
+    def __init__(self, world: "World") -> None:
+        self._world = world
+        self._writes: defaultdict[str, list[Write]] = defaultdict(list)  # By the key's name.
+        self._results: dict[Write, Stored[Any]] = {}
+        self._restarts: list[int] = []
+
+    def on_call(self, write: Write) -> None:
+        self._writes[write.name].append(write)
+
+    def on_acknowledged(self, write: Write, stored: Stored[Any]) -> None:
+        self._results[write] = stored
+
+    def on_restart(self) -> None:
+        self._restarts.append(self._world.schedule.now)
+
+    def check_get(self, name: str, found: Found[Any]) -> None:
+        writes = self._writes[name]
+        clocks = {sibling.put_id: sibling.clock for sibling in found.siblings}
+        for earlier in writes:
+            if earlier.put_id not in clocks:
+                continue
+            for later in writes:
+                if later not in self._results or not earlier.precedes(later):
+                    continue
+                if later.table.lww:
+                    self._check_timestamps(earlier, clocks[earlier.put_id], later)
+                elif later.put_id not in clocks:
+                    self._check_replacement(earlier, later, found)
+                elif self._must_replace(later, earlier):
+                    self._world.fail(f"not replaced: {later.text} has left {earlier.text}")
+
+    def _check_timestamps(self, earlier: Write, clock: int, later: Write) -> None:
+        """Check a get that returned ``earlier``. It may be stale, but ``later`` must win."""
+        if clock <= context_clock(self._results[later].context):
+            return
+        spread = self._world.expiry.clock_spread_us
+        since = later.sent_at - spread - RESTART_LEAD_US
+        if later.sent_at - earlier.acked_at >= spread and not any(
+            since <= at <= earlier.acked_at for at in self._restarts
+        ):
+            self._world.fail(f"reordered: {earlier.text} hides the later {later.text}")
+
+    def _check_replacement(self, earlier: Write, later: Write, found: Found[Any]) -> None:
+        """Check a get that lacks ``later``. Unless it is stale, a third write must explain it."""
+        seen = context_dots(found.context)
+        before = seen.encode()
+        seen.merge(context_dots(self._results[later].context))
+        is_stale = seen.encode() != before
+        if not is_stale and not any(
+            other is not later and other.outcome != REFUSED and not other.precedes(later)
+            for other in self._writes[later.name]
+        ):
+            self._world.fail(f"reordered: {earlier.text} has replaced the later {later.text}")
+
+    def _must_replace(self, later: Write, earlier: Write) -> bool:
+        world, table = self._world, later.table
+        plan = world.plan
+        has_fallbacks = table.sloppy and plan.members > plan.n
+        return (
+            later.read_first
+            and later.client == earlier.client
+            and not earlier.retry
+            and table.r + earlier.w > plan.n
+            and not (has_fallbacks or plan.regions or world.points)
+            and DELAYING_FAULTS.issuperset(world.faults)
+        )
