@@ -114,6 +114,16 @@ async def bulk(addresses: str, records: str) -> object:
         return next(numbers)
 
 
+async def burst(addresses: str, puts: str) -> object:
+    """Start all puts at once, and count those that fail."""
+    async with kvorum.aconnect(addresses.split(",")) as client:
+        table = client.table("bulk")
+        await _announce_ready()
+        calls = [table.put(f"key {number}", VALUE) for number in range(int(puts))]
+        results = await asyncio.gather(*calls, return_exceptions=True)
+        return sum(isinstance(result, BaseException) for result in results)
+
+
 async def scan(address: str) -> object:
     """Scan the DynamoDB table again and again, and count the items."""
     connections, over, items, start = DynamoConnections(address), _announce_ready(), 0, {}
@@ -126,5 +136,5 @@ async def scan(address: str) -> object:
 
 
 if __name__ == "__main__":
-    program: Any = {"steady": steady, "bulk": bulk, "scan": scan}[sys.argv[1]]
+    program: Any = {"steady": steady, "bulk": bulk, "burst": burst, "scan": scan}[sys.argv[1]]
     print(json.dumps(asyncio.run(program(*sys.argv[2:]))))

@@ -30,10 +30,11 @@ from scripts import compiled
 KINDS: Final = ("ordinary", "atomic", "dynamodb")
 # Faults come last, because clients and Raft avoid the node for some time afterwards.
 PHASES: Final = (
-    "rest", "backup", "export", "bulk", "scan", "overload", "freeze", "pauses", "kill", "refill",
-    "join",
+    "rest", "backup", "export", "bulk", "burst", "scan", "overload", "freeze", "pauses", "kill",
+    "refill", "join",
 )  # fmt: skip
 PHASE_SECONDS_MAX: Final = 600
+BURST_PUTS: Final = 50_000
 
 
 class Plan(NamedTuple):
@@ -85,6 +86,12 @@ class Phases:
             self.began = monotonic()
             self.rest()
         return f"{written[0] / (monotonic() - self.began):.0f} puts/s"
+
+    def burst(self) -> str:
+        puts = min(self._plan.records, BURST_PUTS)
+        with _client("burst", self._nodes, puts) as failed:
+            self.began = monotonic()
+        return f"{failed[0]} of {puts} failed"
 
     def scan(self) -> str:
         with _client("scan", self._cluster.processes["a"].dynamodb) as scanned:
@@ -172,6 +179,7 @@ def measure(
         row["failed"] = len(all_latencies) - len(served)
         for column, share in (("p50", 0.5), ("p99", 0.99), ("p99.9", 0.999)):
             row[f"{column}_ms"] = served[int(len(served) * share)]
+        row["max_ms"] = served[-1]
         for column in ("p99", "p99.9"):
             row[f"{column}_ratio"] = row[f"{column}_ms"] / (rows or [row])[0][f"{column}_ms"]
         rows.append(row | {"remark": remark})

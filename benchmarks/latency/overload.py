@@ -1,7 +1,8 @@
 """Offers a cluster more requests than it can serve, and counts those that it serves in time.
 
 Half of them are puts. They are encoded in batches, because a real client could not outrun the nodes
-on one machine.
+on one machine. Like a real client with a timeout of 300 ms, the generator tells the nodes that
+timeout. Unlike one, it has no window and resends nothing, so the nodes must shed all excess.
 """
 
 import asyncio
@@ -11,7 +12,6 @@ from random import randrange
 from time import monotonic, time
 from typing import Final
 
-from benchmarks.harness.clusters import HELLO
 from benchmarks.latency.clients import KEYS, VALUE
 from kvorum.wire.client_frames import (
     DEFAULT,
@@ -20,9 +20,12 @@ from kvorum.wire.client_frames import (
     put_frame,
     unpack_request_number,
 )
-from kvorum.wire.framing import GET_OK, PUT_OK, FrameReader
+from kvorum.wire.codec import encode
+from kvorum.wire.framing import GET_OK, PUT_OK, REFUSED, UNKNOWN, FrameReader
+from kvorum.wire.messages import ROLE_CLIENT, Hello
 
 IN_TIME_SECONDS: Final = 0.3
+HELLO: Final = encode(Hello(1, 1, ROLE_CLIENT, timeout_us=int(IN_TIME_SECONDS * 1_000_000)))
 BATCH: Final = 128  # The requests of a batch have the same request number and scheduled time.
 MARK: Final = b"MARK"  # Stands for the number of the batch, in request numbers and put ids.
 
@@ -47,7 +50,7 @@ class _Sender(asyncio.Protocol):
         self._rate = rate
         self._reader = FrameReader(1 << 20)
         self._due: list[float] = []
-        self._responses = -1  # The first frame is the handshake.
+        self._responses = 0
         self.served = 0
 
     async def run(self, address: str, seconds: float) -> None:
@@ -72,8 +75,8 @@ class _Sender(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         payloads, now = self._reader.feed(data), monotonic()
-        self._responses += len(payloads)
         for payload in payloads:
+            self._responses += payload[0] in (GET_OK, PUT_OK, REFUSED, UNKNOWN)
             if payload[0] in (GET_OK, PUT_OK):
                 due = self._due[unpack_request_number(payload, REQUEST_NUMBER_OFFSET)[0]]
                 self.served += now - due <= IN_TIME_SECONDS

@@ -19,9 +19,10 @@ MYPY_VERSION: Final = "2.4.1"
 #   event loop.
 COMPILED: Final = {
     "": "counters fault_points",
-    "client/core": "connection_pool node_connection pending_requests routing session slow_nodes",
+    "client/core": "connection_pool key_order node_connection own_writes pending_requests"
+    " retry_policy routing send_window session slow_nodes",
     "client/net": "sockets",
-    "client/ops": "multi_request requests",
+    "client/ops": "bulk_window multi_request request_state requests",
     "dynamodb": "api_call runtime stalls",
     "dynamodb/items": "operations",
     "dynamodb/schema": "numbers",
@@ -49,7 +50,7 @@ COMPILED: Final = {
     "server/net": "connection outbound",
     "storage": "engine sorted_keys store wal write_buffer",
     "storage/engines": "lmdb memory",
-    "wire": "batch_client batch_server client_frames framing record_runs",
+    "wire": "batch_client batch_server client_frames framing put_deadlines record_runs",
 }
 
 # No compiled module imports these packages, so they can change without requiring a recompilation.

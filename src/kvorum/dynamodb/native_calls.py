@@ -13,12 +13,11 @@ from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.routes import OPERATIONS
 from kvorum.dynamodb.runtime import ApiClient, ApiRuntime
 from kvorum.dynamodb.streams import operations as streams
-from kvorum.errors import BadRequest, Overloaded, QuorumNotMet, Refused
+from kvorum.errors import TOO_MANY_IN_FLIGHT, BadRequest, Overloaded, QuorumNotMet, Refused
 from kvorum.overrides import override
 from kvorum.protocol.connections.authorization import Caller
 from kvorum.protocol.connections.inbound import InboundSession
 from kvorum.protocol.environment import ClientChannel, begin_request, end_request
-from kvorum.protocol.requests.validation import TOO_MANY_IN_FLIGHT
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import TableDrop
 from kvorum.wire.messages.dynamodb import DynamoAnswer, DynamoQuery

@@ -21,7 +21,7 @@ read.
 from collections.abc import Mapping
 from typing import Final
 
-from kvorum.errors import BadContext, Overloaded, QuorumNotMet, error_of
+from kvorum.errors import TOO_MANY_IN_FLIGHT, BadContext, Overloaded, QuorumNotMet, error_of
 from kvorum.model.binary import count_bits
 from kvorum.model.quorum import RequestSettings
 from kvorum.model.records.causal_context import ContextInvalid, check_context, has_seen
@@ -34,7 +34,7 @@ from kvorum.protocol.request_handlers import RequestHandler, readers
 from kvorum.protocol.requests.get import GetCoordinator
 from kvorum.protocol.requests.quorum_read import LocalState
 from kvorum.protocol.requests.replica_set import ReplicaSet
-from kvorum.protocol.requests.validation import TOO_MANY_IN_FLIGHT, bad_get
+from kvorum.protocol.requests.validation import bad_get
 from kvorum.wire.batch_client import STALE_GENERATION, USE_LARGE_CONNECTION, Link, ReplyHandler
 from kvorum.wire.client_frames import get_frame
 from kvorum.wire.framing import LENGTH_BYTES

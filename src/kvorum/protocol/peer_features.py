@@ -55,6 +55,12 @@ class PeerFeatures:
         welcome = self._welcomes.get(member)
         return welcome is not None and has_tag(welcome.handles, kind)
 
+    # Compatibility with 4d77673: its nodes ignore the deadlines of puts.
+    def enforces_deadlines(self, member: int) -> bool:
+        """Return whether a member is known to refuse a put after the put's deadline."""
+        welcome = self._welcomes.get(member)
+        return welcome is not None and welcome.put_deadlines
+
     def resolutions_of(self, member: int) -> int:
         """Return the conflict resolution modes that a member supports, or 0 if they are unknown.
 

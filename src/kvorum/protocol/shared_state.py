@@ -52,6 +52,8 @@ class SharedState:
         given: Topology | None = None,
     ) -> None:
         self.env = env
+        # When an HTTP API last made a request. Bulk clients give way to such requests.
+        self.http_request_at = -(1 << 60)
         # The topology file that this process was started with.
         self.initial_topology = given or ring.topology
         self.store = store

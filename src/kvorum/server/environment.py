@@ -93,8 +93,9 @@ class ServerEnvironment(Environment):
 
     def read_clocks(self) -> None:
         """Read the system clocks. Called once per event loop iteration."""
-        self.now = time.monotonic_ns() // 1000
+        # In this order, a freeze between the two cannot give a put a timestamp after its deadline.
         self.wall = time.time_ns() // 1000
+        self.now = time.monotonic_ns() // 1000
 
     @override
     def entropy(self, size: int) -> bytes:

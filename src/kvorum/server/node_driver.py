@@ -27,6 +27,7 @@ from kvorum.server.disk.read_threads import ReadThreads
 from kvorum.server.environment import ServerEnvironment
 from kvorum.server.net.connection import Listener
 from kvorum.server.stalls import STALL_US, StallReporter
+from kvorum.wire.put_deadlines import CLOCK_AGE_MAX_US
 
 if TYPE_CHECKING:
     from kvorum.server.net.connection import Connection
@@ -73,6 +74,11 @@ class NodeDriver:
         node = self.node
         if env.now >= self._stalls.cpu_read_due:
             self._stalls.read_cpu()
+        began_at = env.now
+        if monotonic_ns() // 1000 - began_at > CLOCK_AGE_MAX_US:
+            # The process may have been frozen between reading its clocks and reading its input. A
+            # put that has expired meanwhile must not replace the newer writes in that input.
+            env.read_clocks()
         arrived = self.arrived
         self.arrived = []
         for connection, data in arrived:
@@ -96,8 +102,8 @@ class NodeDriver:
         while env.dirty or self.dirty:
             self._flush()
         ended_at = monotonic_ns() // 1000
-        if ended_at - env.now > STALL_US:
-            input_us = handled_at - env.now - timers_us
+        if ended_at - began_at > STALL_US:
+            input_us = handled_at - began_at - timers_us
             phases = {"input": input_us, "timers": timers_us, "output": ended_at - handled_at}
             self._stalls.report(phases, _largest_sender(arrived))
         self.under_way = False

@@ -406,7 +406,7 @@ class TraceFormatter:
             return f"PutOk ({acks})"
         if kind == GET_OK:
             return f"Found {self._found(decode_found(payload))}"
-        text = payload[FAILURE_HEAD_BYTES:].decode("utf-8", "replace")
+        text = payload[FAILURE_HEAD_BYTES:].partition(b"\0")[0].decode("utf-8", "replace")
         return f"{'Refused' if kind == REFUSED else 'Unknown'}: {text}"
 
 

@@ -89,6 +89,7 @@ _pack_put = Struct("<IBBHIBBBBHHI8s8sQQQQ").pack  # Includes the frame's length 
 unpack_put: Final = _put.unpack_from
 PUT_HEAD_BYTES: Final = _put.size
 RETRY_FLAGS_OFFSET: Final = 14  # The offset of the flags ``RESENT`` and ``RELAYED`` in a put.
+LIFETIME_OFFSET: Final = 15  # The offset of the attempt's deadline (``put_deadlines.py``).
 TABLE_IN_PUT: Final = 20  # The offset of the table id in a put.
 FIRST_SENT_OFFSET: Final = 44  # The offset of the time at which the put was first sent.
 
@@ -154,6 +155,7 @@ def put_frame(
     sloppy: int,
     ttl: int,
     retry_flags: int = 0,
+    lifetime: int = 0,
 ) -> bytes:
     """Return the frame of a put or delete. ``first_sent`` and ``ttl`` are in microseconds."""
     length = (
@@ -175,7 +177,7 @@ def put_frame(
         sloppy,
         len(content_type),
         len(sort_key),
-        retry_flags,
+        retry_flags | lifetime << 8,
         len(context),
         table,
         client,
@@ -207,6 +209,7 @@ class PutRequest:
         "is_touch",
         "key_end",
         "key_length",
+        "lifetime",
         "lowest_open",
         "number",
         "partition_key",
@@ -226,6 +229,7 @@ class PutRequest:
 
     flags: int
     retry_flags: int  # The flags ``RESENT`` and ``RELAYED``.
+    lifetime: int  # The encoded deadline of this attempt, or 0 if it has none.
     number: int  # The request number, which the response repeats.
     # The table's setting applies if ``w`` or ``ttl`` is 0, or if ``durability`` or ``sloppy`` is
     # ``DEFAULT``.
@@ -260,6 +264,7 @@ class PutRequest:
         type_length = payload[11]
         self.sort_length: int = payload[12] | payload[13] << 8
         self.retry_flags = payload[RETRY_FLAGS_OFFSET]
+        self.lifetime = payload[LIFETIME_OFFSET]
         self.context_length: int = u32(payload, 16)
         self.client_id = payload[28:36]
         self.counter = u64(payload, 36)
@@ -279,7 +284,7 @@ class PutRequest:
         self.put_id = payload[28:44]  # The client id and the counter, encoded as in a record.
         # The put only gives the existing value a new time to live.
         self.is_touch = self.flags & TOUCH != 0
-        # If the put rewrites an existing value, this is that value's timestamp. Otherwise it is 0.
+        # If not 0, the put's timestamp directly follows this one instead of being the current time.
         self.after = 0
         self.is_delete = self.flags & TOMBSTONE != 0 and not self.is_touch
         # Whether the value is a complete record to merge, or a CRDT update. Both are set later,
@@ -412,9 +417,9 @@ def refused_frame(request: int, code: int, text: str, wait_ms: int = 0) -> bytes
     return pack_length(FAILURE_HEAD_BYTES + len(body)) + head + body
 
 
-def refused_frame_with_value(request: int, code: int, text: str, get_response: bytes) -> bytes:
-    """Return a refusal whose text is followed by a zero byte and the response to a get."""
-    body = text.encode() + b"\0" + get_response
+def refused_frame_with_value(request: int, code: int, text: str, value: bytes) -> bytes:
+    """Return a refusal whose text is followed by a zero byte and a binary value."""
+    body = text.encode() + b"\0" + value
     head = _pack_failure(REFUSED, code, 0, request)
     return pack_length(FAILURE_HEAD_BYTES + len(body)) + head + body
 
@@ -439,6 +444,11 @@ def failure_code(payload: bytes) -> int:
 def coordinator_of(payload: bytes) -> int:
     """Return the coordinator's member id in a ``PUT_OK`` or ``GET_OK`` response."""
     return payload[8] | payload[9] << 8
+
+
+def replica_count(payload: bytes) -> int:
+    """Return ``w`` of a ``PUT_OK`` response, or the number of replicas in a ``GET_OK`` response."""
+    return payload[10] | payload[11] << 8
 
 
 def get_head(payload: bytes) -> tuple[int, int, int, int, int, int]:

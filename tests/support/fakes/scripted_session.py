@@ -40,6 +40,7 @@ from kvorum.wire.messages import (
     Welcome,
 )
 from kvorum.wire.messages.union import Control
+from kvorum.wire.put_deadlines import lifetime_of
 from tests.support.members import some_topology
 
 CLUSTER_ID = b"cluster1"
@@ -73,6 +74,8 @@ class DecodedRequest:
                 self.lowest_open,
                 self.ttl,
             ) = unpack_put(payload, 0)
+            code, self.again = divmod(self.again, 256)
+            self.expiry = code and self.first_sent + lifetime_of(code)
             at = PUT_HEAD_BYTES
         else:
             _, _, key_length, self.number, self.r, self.sloppy, sort_length, self.table = (
@@ -157,13 +160,13 @@ class ScriptedIoAdapter(IoAdapter):
         }
         self.session.on_received(channel, encode(Welcome(**(fields | changes))))
 
-    def connect_all(self) -> None:
+    def connect_all(self, **changes: Any) -> None:
         """Start the session, connect it to all nodes, and send it the topology."""
         self.session.start()
-        self.welcome(1)
+        self.welcome(1, **changes)
         self.tell_topology(1)
-        self.welcome(2)
-        self.welcome(3)
+        self.welcome(2, **changes)
+        self.welcome(3, **changes)
 
     def connect_alone(self) -> None:
         """Connect the session to a cluster that consists only of the first node."""

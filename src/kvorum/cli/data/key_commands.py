@@ -67,7 +67,10 @@ ContentType = Annotated[
     {"check": utf8},
 ]
 Retry = Annotated[
-    bool, "--retry", "If the outcome of the write is unknown, retry it on other nodes."
+    bool | None,
+    "--retry/--no-retry",
+    "If the node does not respond, retry the write on another node. Default: only in lww and "
+    "atomic tables.",
 ]
 
 
@@ -77,7 +80,7 @@ class WriteOptions(NamedTuple):
     w: W = None
     durability: Durability = None
     sloppy: Sloppy = None
-    retry: Retry = False
+    retry: Retry = None
 
 
 DEFAULT_WRITE_OPTIONS: Final = WriteOptions()

@@ -48,7 +48,8 @@ STEP_BYTES: Final = 32 << 20
 # The maximum number of puts in flight. Concurrent puts share disk syncs on the nodes.
 WINDOW: Final = 2048
 # How long to wait for a put's response before sending the put to another node. The wait is long
-# because each put queues behind many others, and a duplicate would only add load.
+# because each put queues behind many others, and because a duplicate could remain as a sibling of
+# the key's last row.
 RESEND_AFTER_US: Final = 8_000_000
 PROBLEMS_SHOWN: Final = 10
 # How many keys are remembered in order to count distinct records. They take about 150 MB.

@@ -111,7 +111,7 @@ class AsyncTableCalls(AnyTable[V]):
         durability: DurabilityName | None = None,
         sloppy: bool | None = None,
         content_type: str = "",
-        retry: bool = False,
+        retry: bool | None = None,
         **unknown: NoSuchArgument,
     ) -> Stored[V]:
         """Write a value that replaces the key's current values, and return a ``Stored``.
@@ -144,7 +144,7 @@ class AsyncTableCalls(AnyTable[V]):
         durability: DurabilityName | None = None,
         sloppy: bool | None = None,
         content_type: str = "",
-        retry: bool = False,
+        retry: bool | None = None,
         if_absent: bool = False,
         **unknown: NoSuchArgument,
     ) -> Stored[V]:
@@ -163,9 +163,9 @@ class AsyncTableCalls(AnyTable[V]):
           ``"quorum"`` or ``"all"``.
         - ``sloppy``: whether fallback nodes count toward ``w``.
         - ``content_type``: stored with the value for HTTP clients. The default is the codec's.
-        - ``retry``: if the outcome is unknown, also send the put to other nodes. The value may then
-          be stored twice. Reads show it once, but it can reappear after another client has replaced
-          it.
+        - ``retry``: if the node does not respond, send the put to another node. This is the default
+          in last-write-wins tables. In a table with siblings, a duplicate of the value can appear
+          as a sibling of a later write.
 
         ``ttl_seconds``, ``w``, ``durability`` and ``sloppy`` default to the table's settings.
 
@@ -222,7 +222,7 @@ class AsyncTableCalls(AnyTable[V]):
         w: int | None = None,
         durability: DurabilityName | None = None,
         sloppy: bool | None = None,
-        retry: bool = False,
+        retry: bool | None = None,
         **unknown: NoSuchArgument,
     ) -> Stored[V]:
         """Delete a record, and return a ``Stored``.
@@ -250,7 +250,7 @@ class AsyncTableCalls(AnyTable[V]):
         w: int | None = None,
         durability: DurabilityName | None = None,
         sloppy: bool | None = None,
-        retry: bool = False,
+        retry: bool | None = None,
         **unknown: NoSuchArgument,
     ) -> Stored[V] | None:
         """Restart the time to live of a key's value, without changing the value.
@@ -392,7 +392,7 @@ class AsyncTableCalls(AnyTable[V]):
         durability: DurabilityName | None = None,
         sloppy: bool | None = None,
         content_type: str = "",
-        retry: bool = False,
+        retry: bool | None = None,
         return_exceptions: Literal[False] = False,
     ) -> list[Stored[V]]: ...
     @overload
@@ -405,7 +405,7 @@ class AsyncTableCalls(AnyTable[V]):
         durability: DurabilityName | None = None,
         sloppy: bool | None = None,
         content_type: str = "",
-        retry: bool = False,
+        retry: bool | None = None,
         return_exceptions: bool = False,
     ) -> list[Stored[V] | KvorumError]: ...
     async def set_many(
@@ -417,7 +417,7 @@ class AsyncTableCalls(AnyTable[V]):
         durability: DurabilityName | None = None,
         sloppy: bool | None = None,
         content_type: str = "",
-        retry: bool = False,
+        retry: bool | None = None,
         return_exceptions: bool = False,
         **unknown: NoSuchArgument,
     ) -> list[Stored[V]] | list[Stored[V] | KvorumError]:
@@ -448,7 +448,7 @@ class AsyncTableCalls(AnyTable[V]):
         durability: DurabilityName | None = None,
         sloppy: bool | None = None,
         content_type: str = "",
-        retry: bool = False,
+        retry: bool | None = None,
         return_exceptions: Literal[False] = False,
     ) -> list[Stored[V]]: ...
     @overload
@@ -461,7 +461,7 @@ class AsyncTableCalls(AnyTable[V]):
         durability: DurabilityName | None = None,
         sloppy: bool | None = None,
         content_type: str = "",
-        retry: bool = False,
+        retry: bool | None = None,
         return_exceptions: bool = False,
     ) -> list[Stored[V] | KvorumError]: ...
     async def put_many(
@@ -473,7 +473,7 @@ class AsyncTableCalls(AnyTable[V]):
         durability: DurabilityName | None = None,
         sloppy: bool | None = None,
         content_type: str = "",
-        retry: bool = False,
+        retry: bool | None = None,
         return_exceptions: bool = False,
         **unknown: NoSuchArgument,
     ) -> list[Stored[V]] | list[Stored[V] | KvorumError]:
@@ -502,7 +502,7 @@ class AsyncTableCalls(AnyTable[V]):
         w: int | None = None,
         durability: DurabilityName | None = None,
         sloppy: bool | None = None,
-        retry: bool = False,
+        retry: bool | None = None,
         return_exceptions: Literal[False] = False,
     ) -> list[Stored[V]]: ...
     @overload
@@ -513,7 +513,7 @@ class AsyncTableCalls(AnyTable[V]):
         w: int | None = None,
         durability: DurabilityName | None = None,
         sloppy: bool | None = None,
-        retry: bool = False,
+        retry: bool | None = None,
         return_exceptions: bool = False,
     ) -> list[Stored[V] | KvorumError]: ...
     async def delete_many(
@@ -523,7 +523,7 @@ class AsyncTableCalls(AnyTable[V]):
         w: int | None = None,
         durability: DurabilityName | None = None,
         sloppy: bool | None = None,
-        retry: bool = False,
+        retry: bool | None = None,
         return_exceptions: bool = False,
         **unknown: NoSuchArgument,
     ) -> list[Stored[V]] | list[Stored[V] | KvorumError]:

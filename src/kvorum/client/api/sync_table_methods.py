@@ -106,7 +106,7 @@ class TableCalls(AnyTable[V]):
         durability: DurabilityName | None = None,
         sloppy: bool | None = None,
         content_type: str = "",
-        retry: bool = False,
+        retry: bool | None = None,
         **unknown: NoSuchArgument,
     ) -> Stored[V]:
         """Write a value that replaces the key's current values, and return a ``Stored``.
@@ -139,7 +139,7 @@ class TableCalls(AnyTable[V]):
         durability: DurabilityName | None = None,
         sloppy: bool | None = None,
         content_type: str = "",
-        retry: bool = False,
+        retry: bool | None = None,
         if_absent: bool = False,
         **unknown: NoSuchArgument,
     ) -> Stored[V]:
@@ -158,9 +158,9 @@ class TableCalls(AnyTable[V]):
           ``"quorum"`` or ``"all"``.
         - ``sloppy``: whether fallback nodes count toward ``w``.
         - ``content_type``: stored with the value for HTTP clients. The default is the codec's.
-        - ``retry``: if the outcome is unknown, also send the put to other nodes. The value may then
-          be stored twice. Reads show it once, but it can reappear after another client has replaced
-          it.
+        - ``retry``: if the node does not respond, send the put to another node. This is the default
+          in last-write-wins tables. In a table with siblings, a duplicate of the value can appear
+          as a sibling of a later write.
 
         ``ttl_seconds``, ``w``, ``durability`` and ``sloppy`` default to the table's settings.
 
@@ -217,7 +217,7 @@ class TableCalls(AnyTable[V]):
         w: int | None = None,
         durability: DurabilityName | None = None,
         sloppy: bool | None = None,
-        retry: bool = False,
+        retry: bool | None = None,
         **unknown: NoSuchArgument,
     ) -> Stored[V]:
         """Delete a record, and return a ``Stored``.
@@ -245,7 +245,7 @@ class TableCalls(AnyTable[V]):
         w: int | None = None,
         durability: DurabilityName | None = None,
         sloppy: bool | None = None,
-        retry: bool = False,
+        retry: bool | None = None,
         **unknown: NoSuchArgument,
     ) -> Stored[V] | None:
         """Restart the time to live of a key's value, without changing the value.
@@ -387,7 +387,7 @@ class TableCalls(AnyTable[V]):
         durability: DurabilityName | None = None,
         sloppy: bool | None = None,
         content_type: str = "",
-        retry: bool = False,
+        retry: bool | None = None,
         return_exceptions: Literal[False] = False,
     ) -> list[Stored[V]]: ...
     @overload
@@ -400,7 +400,7 @@ class TableCalls(AnyTable[V]):
         durability: DurabilityName | None = None,
         sloppy: bool | None = None,
         content_type: str = "",
-        retry: bool = False,
+        retry: bool | None = None,
         return_exceptions: bool = False,
     ) -> list[Stored[V] | KvorumError]: ...
     def set_many(
@@ -412,7 +412,7 @@ class TableCalls(AnyTable[V]):
         durability: DurabilityName | None = None,
         sloppy: bool | None = None,
         content_type: str = "",
-        retry: bool = False,
+        retry: bool | None = None,
         return_exceptions: bool = False,
         **unknown: NoSuchArgument,
     ) -> list[Stored[V]] | list[Stored[V] | KvorumError]:
@@ -443,7 +443,7 @@ class TableCalls(AnyTable[V]):
         durability: DurabilityName | None = None,
         sloppy: bool | None = None,
         content_type: str = "",
-        retry: bool = False,
+        retry: bool | None = None,
         return_exceptions: Literal[False] = False,
     ) -> list[Stored[V]]: ...
     @overload
@@ -456,7 +456,7 @@ class TableCalls(AnyTable[V]):
         durability: DurabilityName | None = None,
         sloppy: bool | None = None,
         content_type: str = "",
-        retry: bool = False,
+        retry: bool | None = None,
         return_exceptions: bool = False,
     ) -> list[Stored[V] | KvorumError]: ...
     def put_many(
@@ -468,7 +468,7 @@ class TableCalls(AnyTable[V]):
         durability: DurabilityName | None = None,
         sloppy: bool | None = None,
         content_type: str = "",
-        retry: bool = False,
+        retry: bool | None = None,
         return_exceptions: bool = False,
         **unknown: NoSuchArgument,
     ) -> list[Stored[V]] | list[Stored[V] | KvorumError]:
@@ -497,7 +497,7 @@ class TableCalls(AnyTable[V]):
         w: int | None = None,
         durability: DurabilityName | None = None,
         sloppy: bool | None = None,
-        retry: bool = False,
+        retry: bool | None = None,
         return_exceptions: Literal[False] = False,
     ) -> list[Stored[V]]: ...
     @overload
@@ -508,7 +508,7 @@ class TableCalls(AnyTable[V]):
         w: int | None = None,
         durability: DurabilityName | None = None,
         sloppy: bool | None = None,
-        retry: bool = False,
+        retry: bool | None = None,
         return_exceptions: bool = False,
     ) -> list[Stored[V] | KvorumError]: ...
     def delete_many(
@@ -518,7 +518,7 @@ class TableCalls(AnyTable[V]):
         w: int | None = None,
         durability: DurabilityName | None = None,
         sloppy: bool | None = None,
-        retry: bool = False,
+        retry: bool | None = None,
         return_exceptions: bool = False,
         **unknown: NoSuchArgument,
     ) -> list[Stored[V]] | list[Stored[V] | KvorumError]:

@@ -17,6 +17,7 @@ from kvorum.client.core.node_connection import NodeConnection
 from kvorum.client.core.observer import SessionObserver
 from kvorum.client.core.routing import Routes
 from kvorum.client.net.addresses import Address
+from kvorum.client.ops.request_state import SENT
 from kvorum.client.ops.requests import Request
 from kvorum.model.cluster.lost_regions import is_active
 from kvorum.model.cluster.topology import CLUSTER_ID_BYTES, REGIONS_FORMAT
@@ -90,8 +91,11 @@ class ConnectionPool(ABC):
     deadline must call ``wake_by`` to keep this true, and ``advance`` recomputes ``_wake_at``.
     """
 
-    def __init__(self, io: IoAdapter, addresses: list[Address], software: str) -> None:
+    def __init__(
+        self, io: IoAdapter, addresses: list[Address], software: str, request_timeout: int
+    ) -> None:
         self.io = io
+        self._request_timeout = request_timeout
         self.closed = False
         self.observer = SessionObserver()
         self.routes = Routes(addresses)
@@ -172,10 +176,13 @@ class ConnectionPool(ABC):
             connection.extend_deadlines(late, now)
         for request in requests:
             more = min(late, now - request.submitted_at)
-            if request.attempt_deadline < request.sent_at + STALL_EXTENSION_MAX_US:
+            if (
+                request.state is SENT
+                and request.state_until < request.sent_at + STALL_EXTENSION_MAX_US
+            ):
                 # Add a margin, so that the attempt does not time out immediately, while the overdue
                 # timers are still being processed.
-                request.attempt_deadline += more + STALL_THRESHOLD_US
+                request.state_until += more + STALL_THRESHOLD_US
             request.deadline += more - more // 4
 
     # Opening and closing connections.
@@ -238,6 +245,7 @@ class ConnectionPool(ABC):
                 user=self.user,
                 key=self.key,
                 resolutions=KNOWN_RESOLUTIONS,
+                timeout_us=min(self._request_timeout, NEVER),
             ),
         )
 

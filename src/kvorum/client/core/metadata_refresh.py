@@ -46,6 +46,7 @@ class TableNames:
         self._session = session
         self.ids: dict[str, bytes] = {DEFAULT_TABLE: DEFAULT_TABLE_ID, "": b""}
         self._atomic = session.routes.atomic  # The ids of the known atomic tables.
+        self._lww: dict[bytes, None] = {}  # The ids of the known last-write-wins tables.
         self._waiting: dict[str, list[Request[Any]]] = {}
 
     def resolve(self, request: Request[Any]) -> bool:
@@ -55,12 +56,15 @@ class TableNames:
             self._look_up_table(request)
             return False
         request.table_id = table_id
-        if table_id in self._atomic and isinstance(request, Put):
+        if not isinstance(request, Put):
+            return True
+        request.retries_by_default = table_id in self._lww and request.options.retry is None
+        if table_id in self._atomic:
             # A put to an atomic table can be retried on any node, because the Raft leader
             # deduplicates puts. Wait longer than usual before retrying, so that the first node has
             # time to find a new leader. An early retry has a cost: once two nodes have the put, a
             # refusal by one node no longer proves that the put was not applied.
-            request.repeatable = True
+            request.repeatable = request.is_idempotent = True
             request.hedge_delay_us = LEADER_HEDGE_DELAY_US
         return True
 
@@ -76,6 +80,10 @@ class TableNames:
                 self.ids[entry.name] = entry.id
                 if entry.resolution == Resolution.ATOMIC:
                     self._atomic[entry.id] = None
+                    continue
+                self._session.routes.own_writes.note_read_quorum(entry.id, entry.r)
+                if entry.resolution == Resolution.LWW:
+                    self._lww[entry.id] = None
 
     def on_forwarded(self, request: Request[Any], member: int) -> None:
         """Remember the Raft leader if a request for an atomic table was forwarded to ``member``."""
@@ -89,7 +97,7 @@ class TableNames:
             return
         self._waiting[request.table] = [request]
         lookup = make_table_request(request.table)
-        lookup.tried = list(request.tried)
+        lookup.own_failures().tried = list(request.failures.tried)
         lookup.on_done = partial(self._on_lookup_done, request.table, lookup)
         self._session.submit(lookup)
 

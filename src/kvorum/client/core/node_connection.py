@@ -64,6 +64,7 @@ class NodeConnection:
         "clock_offset",
         "delay_us",
         "delayed_at",
+        "enforces_deadlines",
         "failed_at",
         "failures",
         "frame_bytes_max",
@@ -119,6 +120,7 @@ class NodeConnection:
         # The offset from the client's clock (``now``) to the clock by which the node measures the
         # age of retried puts.
         self.clock_offset = 0
+        self.enforces_deadlines = False  # Whether the node refuses puts that have expired.
         self.frame_bytes_max = 0
         self.retry_window = 0
         self.welcome: Welcome | None = None  # The node's response in the latest handshake.
@@ -131,7 +133,7 @@ class NodeConnection:
         self.delay_us = 0
         self.repeated_delay_us = 0  # The longest that has occurred more than once.
         self.delayed_at = 0
-        self.hedged_since = 0  # When the oldest unanswered get that was hedged early was sent.
+        self.hedged_since = 0  # When the oldest request that is unusually late was sent.
         self.slow_until = 0  # Requests prefer other owners until this time.
         # When the client sent the first request since it last received anything from the node, or 0
         # if it has sent no request since then.
@@ -167,6 +169,9 @@ class NodeConnection:
     def lacks_quorum(self, now: int) -> bool:
         """Return whether the node has recently refused a request for lack of a quorum."""
         return now - self.quorum_failed_at < QUORUM_FAILURE_PENALTY_US
+
+    def is_healthy(self, now: int) -> bool:
+        return self.ready and not self.is_overdue(now) and not self.lacks_quorum(now)
 
     @property
     def is_fenced(self) -> bool:
@@ -216,6 +221,7 @@ class NodeConnection:
         self.start_id = welcome.start.store_id + welcome.start.nonce
         self.lineage = welcome.cluster_id
         self.clock_offset = welcome.steady - now
+        self.enforces_deadlines = welcome.put_deadlines
         self.frame_bytes_max = welcome.frame_bytes_max
         self.retry_window = welcome.retry_window
         self.welcome = welcome
@@ -258,21 +264,18 @@ class NodeConnection:
         self.silent_since = 0
         self.probed_at = 0
 
-    def detach_unstarted_writes(self) -> list[Request[Any]]:
-        """Detach and return the pending writes, which the node reports that it never started.
+    def unstarted_writes(self) -> list[Request[Any]]:
+        """Return the pending writes, which the node reports that it never started.
 
         These writes can safely be sent to another node. Reads are not included, because they can
         always be retried.
         """
-        writes = [
+        return [
             request
             for request in self.in_flight.values()
             if request is not None and not request.done and request.connection is self
             if request.is_write and not request.in_doubt
         ]
-        for write in writes:
-            write.connection = None
-        return writes
 
     def unreceived_writes(self, size: int) -> list[Request[Any]]:
         """Return the writes that were wholly or partly in the last ``size`` bytes sent.

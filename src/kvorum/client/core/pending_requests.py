@@ -7,8 +7,11 @@ from heapq import heappush
 from typing import Any, Final
 
 from kvorum.client.core.connection_pool import NEVER, ConnectionPool, IoAdapter
+from kvorum.client.core.key_order import KeyOrder
 from kvorum.client.core.node_connection import NodeConnection
+from kvorum.client.core.send_window import SendWindow
 from kvorum.client.net.addresses import Address
+from kvorum.client.ops.request_state import State
 from kvorum.client.ops.requests import RETRY_ATTEMPT_TIMEOUT_US, Put, Request
 from kvorum.errors import KvorumError, OutcomeUnknown, Refused
 from kvorum.overrides import override
@@ -26,10 +29,14 @@ class PendingRequests(ConnectionPool):
     removed lazily, when they reach the top of the heap.
     """
 
-    def __init__(self, io: IoAdapter, addresses: list[Address], software: str) -> None:
-        ConnectionPool.__init__(self, io, addresses, software)
+    def __init__(
+        self, io: IoAdapter, addresses: list[Address], software: str, request_timeout: int
+    ) -> None:
+        ConnectionPool.__init__(self, io, addresses, software, request_timeout)
         self._open: dict[int, Request[Any]] = {}  # All unfinished requests, by sequence number.
-        # The requests that are waiting to be sent.
+        self._window = SendWindow(self._open)
+        self._order = KeyOrder()
+        # The requests that are waiting to be sent, and are examined when a connection changes.
         self._waiting: dict[int, Request[Any]] = {}
         self._timers: list[tuple[int, int]] = []  # Pairs of time and sequence number.
         # The puts that can still be resent, keyed by the counter in their put ids. The client often
@@ -75,6 +82,13 @@ class PendingRequests(ConnectionPool):
             request.check_at = time
             heappush(self._timers, (time, request.sequence))
 
+    def _park(self, request: Request[Any], state: State, until: int) -> None:
+        """Let a request wait in one of the states in which it has no current attempt."""
+        self._waiting[request.sequence] = request
+        request.state, request.state_until = state, until
+        request.connection = None
+        self._schedule_check(request, min(until, request.deadline))
+
     def _unregister_answered(self, request: Request[Any], connection: NodeConnection) -> None:
         """Unregister a request whose current attempt has succeeded, and record its latency."""
         del connection.in_flight[request.number]
@@ -84,6 +98,9 @@ class PendingRequests(ConnectionPool):
             connection.latency.observe(elapsed)
         if request.__class__ is Put:
             self._open_puts.pop(request.counter, None)
+            if request.order_key:
+                self._order.remove(request)
+        self._window.remove(request)
         del self._open[request.sequence]
         if not self._open:
             self._timers.clear()
@@ -98,8 +115,8 @@ class PendingRequests(ConnectionPool):
             request.in_doubt = True
         if request.is_write and request.in_doubt:
             self.fail_request(request, OutcomeUnknown(text, request.put_id))
-        elif request.refusal is not None and error_type is not Refused:
-            self.fail_request(request, request.refusal)
+        elif request.failures.refusal is not None and error_type is not Refused:
+            self.fail_request(request, request.failures.refusal)
         else:
             self.fail_request(request, error_type(text))
 
@@ -119,6 +136,10 @@ class PendingRequests(ConnectionPool):
         if connection is not None and connection.in_flight.get(request.number) is request:
             connection.in_flight[request.number] = None
         self._waiting.pop(request.sequence, None)
-        if isinstance(request, Put) and not request.held:
-            self._open_puts.pop(request.counter, None)
+        self._window.remove(request)
+        if isinstance(request, Put):
+            if request.order_key:
+                self._order.remove(request)
+            if not request.held:
+                self._open_puts.pop(request.counter, None)
         self._open.pop(request.sequence, None)

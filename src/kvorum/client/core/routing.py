@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections import deque
 from typing import Any, Final
 
 from kvorum.client.core.node_connection import QUORUM_FAILURE_PENALTY_US, NodeConnection
+from kvorum.client.core.own_writes import OwnWrites
 from kvorum.client.core.slow_nodes import SlowNodes
 from kvorum.client.net.addresses import Address
-from kvorum.client.ops.requests import RETRY_ATTEMPT_TIMEOUT_US, Request
+from kvorum.client.ops.requests import Request
 from kvorum.errors import BadRequest, NoNodeReachable, NotAllowed, Refused
 from kvorum.model.cluster.lost_regions import is_newer, lineage_id, lineage_text
 from kvorum.model.cluster.regions import entries_of, region_from_text, region_name
@@ -24,15 +24,6 @@ REMOTE_CONNECTS_MAX: Final = 2
 # How long requests wait for the first connections to the preferred region. Without this wait, they
 # would go to a node of another region that happened to connect sooner.
 REGION_GRACE_US: Final = 500_000
-# The maximum number of unanswered hedged requests: overdue requests that were also sent to another
-# node.
-HEDGED_REQUESTS_MAX: Final = 64
-# Only a limited number of overdue requests can be sent to a second node at once (hedged). When that
-# limit is reached, an overdue request waits this long before trying again.
-HEDGE_RECHECK_US: Final = 10_000
-# The wait before an overdue request tries again to use a second node (``HEDGE_RECHECK_US``) grows
-# by this much for each unfinished request.
-HEDGE_RECHECK_PER_REQUEST_US: Final = 20
 
 
 class Routes:
@@ -50,6 +41,8 @@ class Routes:
         self.connections = [NodeConnection(address) for address in addresses]
         self.given = self.connections[:]
         self.slow = SlowNodes(self.connections)
+        self.own_writes = OwnWrites()
+        self.n = 0  # The replication factor, or 0 until the topology is known.
         self._by_address = {connection.address: [connection] for connection in self.connections}
         # If true, requests go only to the addresses that the application gave, even if those nodes
         # do not own the key. This is useful for testing a single node.
@@ -84,8 +77,6 @@ class Routes:
         # with a copy of this hasher.
         self._hashes: dict[bytes, blake2b] = {}
         self._round_robin = 0
-        # Overdue requests that were also sent to another node.
-        self._hedged: deque[Request[Any]] = deque()
 
     @property
     def epoch(self) -> int:
@@ -100,6 +91,7 @@ class Routes:
         if self.topology is not None and not is_newer(topology, self.topology):
             return
         self.topology = topology
+        self.n = topology.n
         self._use_region(topology, self._preferred_region(topology))
         self._partition_shift = partition_shift(topology.ring_size)
         self._hashes = {}
@@ -211,7 +203,7 @@ class Routes:
         race at startup could send the client's first writes to another region, and the client's
         next reads would miss those writes.
         """
-        if request.tried or request.target or not request.partition_key:
+        if request.failures.tried or request.target or not request.partition_key:
             return 0
         awaited = self.undecided
         if chosen.member in self.remote_members:
@@ -331,17 +323,26 @@ class Routes:
         request.to_owner = False
         if request.target:
             connection = self._by_member.get(request.target)
-            if connection is None or connection in request.tried:
+            if connection is None or connection in request.failures.tried:
                 return None
             if not connection.ready:
                 self._want(connection, now)
                 return None
             return connection
         owners = self._owners(request)
-        if request.tried:
+        if request.failures.tried:
             chosen = self._choose_for_retry(request, owners, now)
             request.to_owner = chosen is not None and chosen.member in owners
             return chosen
+        recent = self.own_writes.connection_for(request, now)
+        if (
+            recent is not None
+            and recent.is_healthy(now)
+            and recent.member not in self.remote_members
+            and (self.only_given or recent.member in owners)
+        ):
+            request.to_owner = recent.member in owners
+            return recent
         without_quorum: NodeConnection | None = None
         overdue: NodeConnection | None = None
         if not self.only_given:
@@ -465,20 +466,20 @@ class Routes:
         """Return the best connection for retrying a request. See ``choose`` for the order."""
         best: NodeConnection | None = None
         best_rank = (False, False, False, False, -1)
-        may_return = now - request.refused_at >= RETRY_AFTER_REFUSAL_US
+        may_return = now - request.failures.refused_at >= RETRY_AFTER_REFUSAL_US
         others = self.remote_members if self._local_region_responds(now) else {}
         for connection in self.candidates(request):
             if not connection.ready or connection.member in others:
                 continue
             overdue = connection.is_overdue(now)
-            if connection in request.timed_out:
-                fits = connection is not request.tried[-1]
+            if connection in request.failures.timed_out:
+                fits = connection is not request.failures.tried[-1]
             else:
                 # A node that refused the request earlier can be tried again, because it might have
                 # regained a quorum.
-                fits = connection not in request.tried or (may_return and not overdue)
+                fits = connection not in request.failures.tried or (may_return and not overdue)
             if fits:
-                is_new = connection not in request.tried
+                is_new = connection not in request.failures.tried
                 is_responsive = connection.last_received_at > request.submitted_at
                 reaches_others = is_responsive and not connection.lacks_quorum(now)
                 is_responsive_owner = is_responsive and connection.member in owners
@@ -507,22 +508,6 @@ class Routes:
             for connection in self.connections
         )
 
-    def hedge_delay(self, request: Request[Any], now: int, open_requests: int) -> int:
-        """Return how long an overdue request must wait before it also goes to a second node.
-
-        The result is 0 if the request can be sent now. Sending to a second node (hedging) keeps a
-        request from waiting for a node behind a network partition. But all nodes are slow under
-        overload, and sending every request to every node would multiply the load and prolong the
-        overload. So only a limited number of requests are hedged at a time.
-        """
-        repeats = self._hedged
-        while repeats and (repeats[0].done or repeats[0].sent_at + RETRY_ATTEMPT_TIMEOUT_US <= now):
-            repeats.popleft()
-        if len(repeats) >= HEDGED_REQUESTS_MAX:
-            return HEDGE_RECHECK_US + open_requests * HEDGE_RECHECK_PER_REQUEST_US
-        repeats.append(request)
-        return 0
-
     def _want(self, connection: NodeConnection, now: int) -> None:
         connection.wanted = True
         if not connection.channel and connection.retry_at <= now:
@@ -543,7 +528,7 @@ class Routes:
         return any(
             connection.channel and not connection.ready and not connection.failures
             for connection in self.candidates(request)
-            if connection not in request.tried
+            if connection not in request.failures.tried
         )
 
     def all_unreachable(self, request: Request[Any]) -> bool:
@@ -568,12 +553,14 @@ class Routes:
 
         If a node has reported that the outcome is unknown, its message is returned instead.
         """
-        if request.doubt_reason:
-            return request.doubt_reason
+        if request.failures.doubt_reason:
+            return request.failures.doubt_reason
         silent = [
             connection
             for connection in self.candidates(request)
-            if not connection.ready or connection.silent_since or connection in request.tried
+            if not connection.ready
+            or connection.silent_since
+            or connection in request.failures.tried
         ]
         if any(connection.rejected for connection in silent):
             # The nodes' rejection messages are long and usually identical, so list each message

@@ -2,15 +2,10 @@
 
 A session starts with a few addresses, and learns the topology from one of those nodes. It sends
 each request to the first responsive owner of the key, so that one node creates most of a key's dots
-and its contexts stay small. Slow owners come last (``slow_nodes.py``). What happens after a failure
-depends on the request:
+and its contexts stay small. Slow owners come last (``slow_nodes.py``).
 
-- A request that was never sent, or was definitely refused, may go to any node.
-- A get, or a put with ``retry``, goes to another node if its connection is lost or its response is
-  overdue.
-- Any other put is in doubt. It is resent only to the same process of the same node, which
-  recognizes the put id and applies the put once. If that is not possible before the deadline, the
-  caller gets ``OutcomeUnknown`` with the put id.
+The session moves each request through the states in ``client/ops/request_state.py``. Whenever an
+attempt fails, ``_retry`` asks ``retry_policy.py`` what to do.
 
 The session never adds a context to a put. A client (``client/async_client.py`` or
 ``client/sync_client.py``) supplies received bytes and the time, and performs the session's I/O
@@ -23,6 +18,7 @@ from heapq import heappop
 from typing import Any, Final
 
 from kvorum.client.core.connection_pool import NEVER, STALL_THRESHOLD_US, IoAdapter
+from kvorum.client.core.key_order import KeyOrder, connection_to_follow, must_wait
 from kvorum.client.core.metadata_refresh import TableNames, TopologyUpdates
 from kvorum.client.core.node_connection import (
     FENCED,
@@ -32,9 +28,17 @@ from kvorum.client.core.node_connection import (
     NodeConnection,
 )
 from kvorum.client.core.pending_requests import LATENCY_FLOOR_US, PendingRequests
-from kvorum.client.core.request_budget import RequestBudget
+from kvorum.client.core.retry_policy import (
+    Action,
+    RetryPolicy,
+    Setback,
+    attempt_lifetime,
+    setback_of,
+)
+from kvorum.client.core.send_window import SendWindow
 from kvorum.client.core.slow_nodes import BACKLOG_MIN, DELAY_MIN_US, HEDGE_AFTER_US
 from kvorum.client.net.addresses import Address
+from kvorum.client.ops.request_state import SENT, UNROUTED, State
 from kvorum.client.ops.requests import (
     FIRST_ATTEMPT_TIMEOUT_US,
     RETRY_ATTEMPT_TIMEOUT_US,
@@ -46,25 +50,28 @@ from kvorum.client.ops.requests import (
 )
 from kvorum.errors import (
     CONFLICT,
+    EXPIRED,
     INTERNAL_ERROR,
-    NOT_OWNER,
     OUT_OF_TIME,
-    OVERLOADED,
     QUORUM_NOT_MET,
     TOO_LARGE,
     UNKNOWN_TABLE,
+    KvorumError,
     OutcomeUnknown,
+    Overloaded,
     Refused,
     error_of,
 )
 from kvorum.model.cluster.lost_regions import is_fencing_refusal
 from kvorum.model.cluster.topology import TopologyInvalid
+from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.overrides import override
 from kvorum.wire.client_frames import (
     FAILURE_HEAD_BYTES,
     REQUEST_NUMBER_OFFSET,
     coordinator_of,
     failure_code,
+    replica_count,
     unpack_failure,
     unpack_request_number,
 )
@@ -79,17 +86,18 @@ from kvorum.wire.framing import (
     FrameInvalid,
 )
 from kvorum.wire.messages import STOPPING, ControlRefused, Reject, TopologyNews, Welcome
+from kvorum.wire.messages.retries import Contention
+from kvorum.wire.put_deadlines import corrected_offset
 
 REQUEST_TIMEOUT_US: Final = 10_000_000
-RESEND_DELAY_US: Final = 50_000  # Pause before resending a put whose outcome is unknown.
-# Refusals after which the request is sent to another node, which may be able to serve it.
-RETRYABLE: Final = (OVERLOADED, QUORUM_NOT_MET, NOT_OWNER)
 # How long a refused request waits for connections to other nodes to open.
 FAILOVER_WAIT_US: Final = 500_000
-# Requests that an overloaded node has shed go to another node only within a budget, because the
-# other nodes are probably overloaded too.
-REQUESTS_PER_RETRY: Final = 10
-RETRY_BURST: Final = 100
+# Queued and blocked requests are examined at least this often.
+RECHECK_US: Final = 100_000
+NOT_SENT_IN_TIME: Final = (
+    "this client makes requests faster than the cluster serves them, so the request could not be "
+    "sent within its timeout; nothing was written. Make fewer requests, or raise timeout_seconds"
+)
 
 
 class ClientSession(PendingRequests):
@@ -105,12 +113,11 @@ class ClientSession(PendingRequests):
     ) -> None:
         """``client_id`` is eight random bytes, which make this client's put ids unique."""
         assert len(client_id) == 8
-        PendingRequests.__init__(self, io, addresses, software)
+        PendingRequests.__init__(self, io, addresses, software, request_timeout)
         self.client_id = client_id
-        self._request_timeout = request_timeout
         self._last_sequence = 0
         self._last_counter = 0
-        self._retries = RequestBudget(REQUESTS_PER_RETRY, RETRY_BURST)
+        self._policy = RetryPolicy(self.routes, self._open, int.from_bytes(client_id[:3], "big"))
         self.tables = TableNames(self)
         self.updates = TopologyUpdates(self)
 
@@ -123,7 +130,7 @@ class ClientSession(PendingRequests):
         id, so that it still counts as one write.
         """
         if request.done:
-            request.done = False
+            request.state = UNROUTED
             request.error = None
             request.connection = None
         if self.closed:
@@ -141,7 +148,17 @@ class ClientSession(PendingRequests):
             request.client_id = self.client_id
             request.counter = self._last_counter
             self._open_puts[request.counter] = request
-        self.dispatch(request)
+        self._start(request)
+
+    def _start(self, request: Request[Any]) -> None:
+        if request.in_doubt or not (request.__class__ is Get or request.__class__ is Put):
+            self._window.exempt(request)
+            self.dispatch(request)
+        elif self._window.admit(request):
+            self.dispatch(request)
+        else:
+            request.state = State.QUEUED
+            self.wake_by(self.io.now + RECHECK_US)
         if request.connection is None and not request.done:
             self._schedule_check(request, request.deadline)
 
@@ -172,8 +189,11 @@ class ClientSession(PendingRequests):
         self._wake_at = now
         self.tables.forget_waiting()
         self._close_all()
+        self._window, self._order = SendWindow(self._open), KeyOrder()
         for request in list(self._open.values()):
             connection = request.connection
+            if isinstance(request, Put):
+                request.unlink()
             if request.done:
                 self._forget(request)
                 continue
@@ -184,16 +204,16 @@ class ClientSession(PendingRequests):
             if is_lost and request.is_pinned:
                 self.fail_request(request, OutcomeUnknown("a call was interrupted", request.put_id))
                 continue
-            self._waiting[request.sequence] = request
             if connection is not None:
                 request.in_doubt = True
-                request.tried.append(connection)
-                request.connection = None
+                request.own_failures().tried.append(connection)
                 connection.wanted = True
             # Schedule the request's timer again, because the interrupted code may have removed the
             # timer from the heap.
             request.check_at = NEVER
-            self._schedule_check(request, now)
+            self._park(
+                request, State.PAUSED, max(now, request.harmless_at) if request.repeatable else now
+            )
 
     def advance(self) -> None:
         """Handle all timers that are due."""
@@ -214,6 +234,7 @@ class ClientSession(PendingRequests):
             if request is not None and request.check_at <= now:
                 request.check_at = NEVER
                 self._check_request(request, now)
+        self._send_ready()
         while self._timers and self._timers[0][1] not in self._open:
             heappop(self._timers)  # Do not wake up for requests that have finished.
         self.updates.advance()
@@ -222,13 +243,16 @@ class ClientSession(PendingRequests):
 
     def dispatch(self, request: Request[Any]) -> None:
         """Send a request to the best available node, or queue it if there is none."""
+        request.state = UNROUTED
         if not request.table_id and request.table and not self.tables.resolve(request):
             return
+        if isinstance(request, Put) and self._keep_order(request):
+            return
         connection = self.routes.choose(request, self.io.now)
-        if connection is None and request.tried:
+        if connection is None and request.failures.tried:
             # Every node has been tried, so clear the list and try the nodes again.
-            request.tried = []
-            request.timed_out = []
+            request.failures.tried = []
+            request.failures.timed_out = []
             connection = self.routes.choose(request, self.io.now)
         if self.routes.to_open:
             self._open_wanted()
@@ -239,14 +263,50 @@ class ClientSession(PendingRequests):
         else:
             self._send(request, connection)
 
+    def _keep_order(self, put: Put[Any]) -> bool:
+        """Send or block a write behind an earlier one. Return False if it can be routed freely."""
+        if not put.order_key and not put.target and not put.is_pinned:
+            self._order.append(put)
+        earlier, now = put.earlier, self.io.now
+        if earlier is None:
+            return False
+        connection = connection_to_follow(put, earlier, now)
+        if connection is not None:
+            put.to_owner = earlier.to_owner
+            self._send(put, connection)
+        elif must_wait(put, earlier, now):
+            self._park(put, State.BLOCKED, now + RECHECK_US)
+        else:
+            return False
+        return True
+
+    def _send_ready(self) -> None:
+        """Send the writes that are no longer blocked, and the queued requests that have room."""
+        now = self.io.now
+        while self._order.has_unblocked:
+            put = self._order.take_unblocked()
+            if put.state is State.BLOCKED:
+                self._resume(put, now)
+        if not self._window.has_queue:
+            return
+        self._window.exempt_stalled(self.routes.connections, now)
+        latencies = [one.latency.mean for one in self.routes.connections if one.in_flight]
+        needed_us = max(latencies, default=0) * 3 // 2
+        while (request := self._window.take_next()) is not None:
+            if request.deadline - now > needed_us:
+                self.dispatch(request)
+            else:
+                # Sending it would only take capacity from requests that can still succeed.
+                self.fail_request(request, Overloaded(NOT_SENT_IN_TIME))
+        self.wake_by(now + RECHECK_US)
+
     def _send_or_hold(self, request: Request[Any], connection: NodeConnection) -> None:
         """Send a request. Delay it if it would go to another region while a local node connects."""
         until = self.routes.hold_until(request, connection)
         if until <= self.io.now:
             self._send(request, connection)
         else:
-            self._waiting[request.sequence] = request
-            self._schedule_check(request, until)
+            self._park(request, UNROUTED, until)
 
     def _send(self, request: Request[Any], connection: NodeConnection) -> None:
         now = self.io.now
@@ -259,6 +319,8 @@ class ClientSession(PendingRequests):
                 self._wait_for_probe(request, connection, now)
                 return
         request.sent_at = now
+        if isinstance(request, Put):
+            self._prepare_attempt(request, connection)
         number = connection.next_number()
         lowest_open = next(iter(self._open_puts), self._last_counter + 1)
         frame = request.frame(number, connection, lowest_open)
@@ -281,16 +343,19 @@ class ClientSession(PendingRequests):
         connection.in_flight[number] = request
         request.connection = connection
         request.number = number
+        request.state = SENT
         request.frame_bytes = len(frame)
         connection.awaiting_since = connection.awaiting_since or now
-        wait = RETRY_ATTEMPT_TIMEOUT_US if request.tried else FIRST_ATTEMPT_TIMEOUT_US
+        wait = RETRY_ATTEMPT_TIMEOUT_US if request.failures.tried else FIRST_ATTEMPT_TIMEOUT_US
         if connection.latency.mean > LATENCY_FLOOR_US:
             wait = max(wait, connection.adaptive_timeout_us)
         deadline = now + wait
         if deadline > request.deadline:
             deadline = request.deadline
-        request.attempt_deadline = deadline
-        if request.__class__ is Get and len(connection.in_flight) < BACKLOG_MIN:
+        request.state_until = deadline
+        if len(connection.in_flight) < BACKLOG_MIN and (
+            request.__class__ is Get or request.__class__ is Put
+        ):
             hedge_after = DELAY_MIN_US if now < connection.slow_until else HEDGE_AFTER_US
             deadline = min(deadline, now + hedge_after)
         self._schedule_check(request, deadline)
@@ -298,21 +363,35 @@ class ClientSession(PendingRequests):
             frame = connection.tls.encrypt(frame)
         self.io.send(connection.channel, frame)
 
+    def _prepare_attempt(self, put: Put[Any], connection: NodeConnection) -> None:
+        """Decide whether a put may move after this attempt, and give the attempt its deadline."""
+        # Compatibility with 4d77673: its nodes ignore deadlines, so moving past them is unsafe.
+        if put.retries_by_default and not put.is_pinned:
+            welcome = connection.welcome
+            put.repeatable = connection.enforces_deadlines and (
+                put.to_owner or (welcome is not None and welcome.put_deadlines_everywhere)
+            )
+        if connection.enforces_deadlines:
+            put.expire_after(attempt_lifetime(put, connection, self.io.now), connection)
+        else:
+            put.expiry = put.harmless_at = 0
+        if put.later is not None:
+            self._order.unblock(put.later)
+
     def _wait_for_probe(self, write: Request[Any], connection: NodeConnection, now: int) -> None:
         """Delay a write until the node answers the liveness probe.
 
         If the node is dead, a write that was never sent can go to another node, whereas the outcome
         of a sent write would be unknown.
         """
-        self._waiting[write.sequence] = write
         # Choose a node again when the probe becomes overdue. If it already is, do so after a short
         # pause, because another node might have recovered by then.
         overdue_at = connection.probed_at + OVERDUE_AFTER_US + 1
-        self._schedule_check(write, overdue_at if overdue_at > now else now + OVERDUE_AFTER_US)
+        self._park(write, UNROUTED, overdue_at if overdue_at > now else now + OVERDUE_AFTER_US)
 
     def _wait(self, request: Request[Any]) -> None:
         """Queue a request that no node can take now, or fail it if no node can be reached."""
-        self._waiting[request.sequence] = request
+        self._park(request, UNROUTED, request.deadline)
         for connection in self.routes.candidates(request):
             if not connection.channel and connection.failed_at < request.submitted_at:
                 self._open_channel(connection)
@@ -354,6 +433,7 @@ class ClientSession(PendingRequests):
                 self._resume_all()
         except (FrameInvalid, MessageInvalid, TopologyInvalid) as error:
             self._drop(connection, f"the node sent an invalid response: {error}")
+        self._send_ready()
 
     def on_unread(self, channel: int, size: int) -> None:
         """Called before ``on_closed`` if the node never received the last ``size`` bytes.
@@ -365,8 +445,7 @@ class ClientSession(PendingRequests):
         if connection is not None:
             for request in connection.unreceived_writes(size):
                 request.mark_unsent()
-                request.connection = None
-                self._waiting[request.sequence] = request
+                self._park(request, UNROUTED, request.deadline)
 
     def _on_response(self, connection: NodeConnection, payload: bytes) -> None:
         kind = payload[0]
@@ -386,6 +465,9 @@ class ClientSession(PendingRequests):
             ):
                 result = request.read(payload, None)
                 coordinator = coordinator_of(payload)
+                self._note_quorum(request, connection, payload)
+                if connection.hedged_since:
+                    self.routes.slow.on_hedged_response(connection, self.io.now)
                 if coordinator != connection.member:
                     self.tables.on_forwarded(request, coordinator)
                 elif self.io.now - request.sent_at > DELAY_MIN_US:
@@ -397,6 +479,19 @@ class ClientSession(PendingRequests):
                 return
         self._on_other_response(connection, payload)
 
+    def _note_quorum(
+        self, request: Request[Any], connection: NodeConnection, payload: bytes
+    ) -> None:
+        """Tell ``own_writes.py`` about a successful get or put that reached few replicas."""
+        routes = self.routes
+        replicas = replica_count(payload)
+        if request.is_write:
+            lacking = routes.n - replicas
+            if lacking >= routes.own_writes.lowest_r:
+                routes.own_writes.on_written(request, connection, lacking, self.io.now)
+        elif 0 < 2 * replicas <= routes.n and request.table_id not in routes.atomic:
+            routes.own_writes.note_read_quorum(request.table_id, replicas)
+
     def _on_other_response(self, connection: NodeConnection, payload: bytes) -> None:
         """Handle a response that is late, reports a failure, or is a control message."""
         kind = payload[0]
@@ -406,15 +501,20 @@ class ClientSession(PendingRequests):
             if not isinstance(reply, Reject):
                 raise MessageInvalid("the message both rejects and accepts the connection")
             if reply.code == STOPPING:
-                self._waiting.update(
-                    (write.sequence, write) for write in connection.detach_unstarted_writes()
-                )
+                for write in connection.unstarted_writes():
+                    write.mark_unsent()
+                    self._park(write, UNROUTED, write.deadline)
             self._drop(connection, f"rejected: {reply.text}")
             return
         if kind == CONTROL:
             message = decode_answer(payload)
             if isinstance(message, TopologyNews):
                 self.updates.note_epoch(message.epoch)
+                return
+            if isinstance(message, Contention):
+                for sent in connection.in_flight.values():
+                    if sent is not None:
+                        sent.met_congestion = True
                 return
             number = getattr(message, "request", 0)
         elif len(payload) < FAILURE_HEAD_BYTES:
@@ -428,6 +528,11 @@ class ClientSession(PendingRequests):
             self.routes.slow.on_hedged_response(connection, self.io.now)
         if kind == REFUSED and failure_code(payload) == QUORUM_NOT_MET:
             connection.quorum_failed_at = self.io.now
+        is_expired = kind == REFUSED and failure_code(payload) == EXPIRED
+        if is_expired:
+            connection.clock_offset = corrected_offset(
+                connection.clock_offset, payload, self.io.now
+            )
         if request is None or request.done:
             del connection.in_flight[number]
             return
@@ -435,7 +540,12 @@ class ClientSession(PendingRequests):
         if kind in (REFUSED, UNKNOWN) or isinstance(message, ControlRefused):
             del connection.in_flight[number]
             code = message.code if isinstance(message, ControlRefused) else failure_code(payload)
-            if code == INTERNAL_ERROR:
+            if is_expired:
+                connection.latency.observe(self.io.now - request.sent_at)
+            if request.state is State.SETTLING:
+                if kind == REFUSED and not is_late:
+                    self._settle(request, 0)
+            elif code == INTERNAL_ERROR:
                 request.in_doubt |= is_late  # Another node may still apply the request.
                 self._on_internal_error(request, payload, message)
             elif not is_late or request.is_only_with(connection):
@@ -443,9 +553,20 @@ class ClientSession(PendingRequests):
             elif isinstance(message, ControlRefused):
                 self._on_late_refusal(request, message)
             elif kind == REFUSED:
-                request.late_refusal = decode_failure(payload)[1]
+                request.own_failures().late_refusal = decode_failure(payload)[1]
+                request.own_failures().shed += is_expired
             return
         result = request.read(payload, message)
+        if is_late and isinstance(request, Put):
+            del connection.in_flight[number]
+            self._note_quorum(request, connection, payload)
+            # If every node is this slow, the next put should wait longer before it moves.
+            connection.latency.observe(
+                min(self.io.now - request.first_sent_at, FIRST_ATTEMPT_TIMEOUT_US * 2)
+            )
+            request.result = result
+            self._settle(request, request.harmless_at)
+            return
         if is_late:
             del connection.in_flight[number]
             self._forget(request)
@@ -456,6 +577,16 @@ class ClientSession(PendingRequests):
             # A topology update may cause this connection to be closed.
             self.updates.learn_from(message)
         request.finish(result)
+
+    def _settle(self, put: Request[Any], at: int) -> None:
+        """Report the success of an earlier attempt, but not before the time ``at``."""
+        if at <= self.io.now:
+            put.finish(put.result)
+            self._forget(put)
+        else:
+            put.state = State.SETTLING
+            self._waiting.pop(put.sequence, None)
+            self._schedule_check(put, min(at, put.deadline))
 
     def _on_internal_error(
         self, request: Request[Any], payload: bytes, message: ClientAnswer | None
@@ -473,7 +604,7 @@ class ClientSession(PendingRequests):
         The refusal is reported if no better response arrives. A second "unknown table" refusal
         fails the request immediately, because for a distant client every response can be this late.
         """
-        request.refusal = error = error_of(refused.code, refused.text)
+        request.own_failures().refusal = error = error_of(refused.code, refused.text)
         if refused.code == UNKNOWN_TABLE and not request.is_write:
             if request.table_retried:
                 self.fail_request(request, error)
@@ -501,7 +632,8 @@ class ClientSession(PendingRequests):
         if code == OUT_OF_TIME and self._handle_clock_jump(request, connection):
             return
         if is_unknown:
-            self._on_unknown(request, connection, text)
+            request.in_doubt, request.own_failures().doubt_reason = True, text
+            self._retry(request, connection, Setback.UNKNOWN, OutcomeUnknown(text, request.put_id))
         elif code == CONFLICT and isinstance(request, Put):
             # A conflict is final for all attempts of the put, including those still in flight.
             request.fail(decode_conflict(payload, request.codec, request.partition_key))
@@ -517,25 +649,62 @@ class ClientSession(PendingRequests):
         text: str,
         wait_ms: int = 0,
     ) -> None:
-        request.refusal = error = error_of(code, text, wait_ms)
+        failures = request.own_failures()
+        failures.refusal = error = error_of(code, text, wait_ms)
+        failures.refused_at = self.io.now
         if code == QUORUM_NOT_MET and is_fencing_refusal(text):
             connection.quorum_failed_at = FENCED
         request.mark_unsent()
-        request.refused_at = self.io.now
-        request.tried.append(connection)
-        if connection in request.timed_out:
-            request.timed_out.remove(connection)
+        if connection in failures.timed_out:
+            failures.timed_out.remove(connection)
         if code == UNKNOWN_TABLE:
+            failures.tried.append(connection)
             if self.tables.may_retry_unknown_table(request):
                 self.dispatch(request)
                 return
-        elif code in RETRYABLE and not request.is_pinned:
-            is_shed = code == OVERLOADED and wait_ms > 0
-            if not is_shed or self._retries.spend(self._last_sequence):
-                request.elsewhere_until = self.io.now + FAILOVER_WAIT_US
-                self._try_elsewhere(request)
-                return
-        self.fail_request(request, error)
+        self._retry(request, connection, setback_of(code, text, wait_ms), error)
+
+    # Retries.
+
+    def _retry(
+        self,
+        request: Request[Any],
+        connection: NodeConnection,
+        setback: Setback,
+        error: KvorumError | None = None,
+    ) -> None:
+        """Carry out the retry policy's decision. ``error`` is reported if the request must fail."""
+        now = self.io.now
+        action, at = self._policy.decide(request, connection, setback, now)
+        if action is Action.WAIT:
+            request.state_until = max(request.state_until, at)
+            self._schedule_check(request, min(at, request.deadline))
+            return
+        if action is Action.FAIL:
+            assert error is not None
+            self.fail_request(request, error)
+            return
+        failures, is_refusal = request.own_failures(), isinstance(error, Refused)
+        if action is Action.MOVE or request.is_pinned:
+            failures.tried.append(connection)
+        if action is Action.MOVE and is_refusal:
+            self._park(request, State.FAILING_OVER, now + FAILOVER_WAIT_US)
+            self._resume(request, now)
+            return
+        self.observer.on_retry(request, connection, setback.value)
+        if is_refusal:
+            failures.shed += 1
+            request.met_congestion = True
+        elif setback is Setback.LATE:
+            # The late response is still accepted if no other node responds first.
+            request.in_doubt = True
+            failures.timed_out.append(connection)
+        self._park(request, State.PAUSED, at)
+        if request.is_pinned:
+            connection.wanted = True
+            self._open_channel(connection)
+        elif action is Action.MOVE:
+            self._resume(request, now)
 
     def _try_elsewhere(self, request: Request[Any]) -> None:
         """Send a refused request to another node, waiting briefly if a node is still connecting.
@@ -546,29 +715,19 @@ class ClientSession(PendingRequests):
         now = self.io.now
         other = self.routes.choose(request, now)
         self._open_wanted()
-        if other is not None and (other in request.timed_out or other not in request.tried):
-            request.elsewhere_until = 0
-            if request.tried:
-                self.observer.on_retry(request, request.tried[-1], type(request.refusal).__name__)
+        if other is not None and (
+            other in request.failures.timed_out or other not in request.failures.tried
+        ):
+            if request.failures.tried:
+                self.observer.on_retry(
+                    request, request.failures.tried[-1], type(request.failures.refusal).__name__
+                )
             self._send(request, other)
-        elif now < request.elsewhere_until and self.routes.may_be_reached(request):
-            self._waiting[request.sequence] = request
-            self._schedule_check(request, request.elsewhere_until)
+        elif now < request.state_until and self.routes.may_be_reached(request):
+            self._park(request, State.FAILING_OVER, request.state_until)
         else:
-            assert request.refusal is not None
-            self.fail_request(request, request.refusal)
-
-    def _on_unknown(self, request: Request[Any], connection: NodeConnection, text: str) -> None:
-        request.in_doubt, request.doubt_reason = True, text
-        request.tried.append(connection)
-        now = self.io.now
-        if not request.repeatable and not request.may_resend(now, connection.retry_window):
-            self.fail_request(request, OutcomeUnknown(text, request.put_id))
-            return
-        self.observer.on_retry(request, connection, "the outcome is unknown")
-        request.resume_at = now + RESEND_DELAY_US
-        self._waiting[request.sequence] = request
-        self._schedule_check(request, request.resume_at)
+            assert request.failures.refusal is not None
+            self.fail_request(request, request.failures.refusal)
 
     def _handle_clock_jump(self, request: Request[Any], connection: NodeConnection) -> bool:
         """Handle a node that rejects a recent put as too old, which means that a clock has jumped.
@@ -584,7 +743,7 @@ class ClientSession(PendingRequests):
         can_retry = not request.in_doubt
         if can_retry:
             request.mark_unsent()
-            self._waiting[request.sequence] = request
+            self._park(request, UNROUTED, request.deadline)
         self._drop(connection, "the node's clock has jumped relative to the client's")
         return can_retry
 
@@ -592,85 +751,68 @@ class ClientSession(PendingRequests):
 
     @override
     def _on_ready(self, connection: NodeConnection, welcome: Welcome) -> None:
+        if welcome.default_r:
+            self.routes.own_writes.note_read_quorum(DEFAULT_TABLE_ID, welcome.default_r)
         self.updates.on_welcome(welcome.topology_epoch)
         self._resume_all()
 
     @override
     def _on_replaced(self, connection: NodeConnection, orphaned: list[Request[Any]]) -> None:
-        for request in orphaned:
-            request.connection = None
-            request.in_doubt = True
-            if request.repeatable:
-                self.observer.on_retry(request, connection, "the connection stopped responding")
-                self._waiting[request.sequence] = request
-            else:
-                self._wait_for_reconnect(request, connection, "stopped responding")
+        self._retry_orphans(connection, orphaned, Setback.RECONNECTED, "stopped responding")
 
     @override
     def _on_lost(
         self, connection: NodeConnection, orphaned: list[Request[Any]], refused: bool
     ) -> None:
+        self._retry_orphans(connection, orphaned, Setback.DISCONNECTED, "was lost")
+        # If nothing listens at the address, the node process that received a put has exited.
+        for request in list(self._waiting.values()) if refused else []:
+            if request.is_pinned and request.failures.tried[-1:] == [connection]:
+                text = f"the node at {connection.address} has stopped: {connection.cause}"
+                self.fail_request(request, OutcomeUnknown(text, request.put_id))
+        self._resume_all()
+        self._send_ready()
+
+    def _retry_orphans(
+        self, connection: NodeConnection, orphaned: list[Request[Any]], setback: Setback, what: str
+    ) -> None:
+        text = f"the connection to {connection.address} {what}"
         for request in orphaned:
             request.connection = None
             request.in_doubt = True
-            if request.repeatable:
-                self.observer.on_retry(request, connection, "the connection was lost")
-                request.tried.append(connection)
-                self.dispatch(request)
-            else:
-                self._wait_for_reconnect(request, connection, "was lost")
-        for request in list(self._waiting.values()):
-            if request.done or request.connection is not None:
-                continue
-            if request.is_pinned:
-                # If nothing listens at the address, the node process that received the put has
-                # exited.
-                if refused and connection is request.tried[-1]:
-                    text = f"the node at {connection.address} has stopped: {connection.cause}"
-                    self.fail_request(request, OutcomeUnknown(text, request.put_id))
-            elif request.resume_at <= self.io.now:
-                self._resume(request, self.io.now)
-
-    def _wait_for_reconnect(
-        self, request: Request[Any], connection: NodeConnection, what: str
-    ) -> None:
-        """Queue a put with an unknown outcome until the client has reconnected to the put's node.
-
-        If resending the put would be unsafe, the put fails.
-        """
-        request.tried.append(connection)
-        if request.may_resend(self.io.now, connection.retry_window):
-            self.observer.on_retry(request, connection, f"the connection {what}")
-            self._waiting[request.sequence] = request
-            connection.wanted = True
-            self._open_channel(connection)
-        else:
-            text = f"the connection to {connection.address} {what}"
-            self.fail_request(request, OutcomeUnknown(text, request.put_id))
+            if request.state is SENT:
+                self._retry(request, connection, setback, OutcomeUnknown(text, request.put_id))
 
     def _resume_all(self) -> None:
         for request in list(self._waiting.values()):
-            if not request.done:
+            if not request.done and request.sequence in self._waiting:
                 self._resume(request, self.io.now)
 
     def _resume(self, request: Request[Any], now: int) -> None:
-        """Send a queued request if that is possible now."""
-        if request.resume_at > now:
-            self._schedule_check(request, request.resume_at)
+        """Send a waiting request if that is possible now."""
+        if request.state is State.PAUSED:
+            if now < request.state_until:
+                self._schedule_check(request, request.state_until)
+                return
+            if request.is_pinned and request.failures.tried:
+                request.state = State.RECONNECTING
+        if request.state is State.RECONNECTING:
+            self._resend_to_same_node(request, now)
             return
-        if not request.is_pinned:
-            del self._waiting[request.sequence]
-            if request.elsewhere_until:
-                self._try_elsewhere(request)
-            else:
-                self.dispatch(request)
-            return
-        assert isinstance(request, Put)
-        connection = request.tried[-1]
+        del self._waiting[request.sequence]
+        if request.state is State.FAILING_OVER:
+            self._try_elsewhere(request)
+        else:
+            self.dispatch(request)
+
+    def _resend_to_same_node(self, request: Request[Any], now: int) -> None:
+        connection = request.failures.tried[-1]
         if not connection.ready:
             return
         del self._waiting[request.sequence]
-        if connection.start_id != request.first_sent_to:
+        if not isinstance(request, Put):
+            self.fail_request(request, OutcomeUnknown("a call was interrupted", None))
+        elif connection.start_id != request.first_sent_to:
             text = (
                 f"the node at {connection.address} has restarted since the put was sent, so "
                 "the put cannot be resent safely"
@@ -680,7 +822,7 @@ class ClientSession(PendingRequests):
             text = f"the put is too old to be resent safely to {connection.address}"
             self.fail_request(request, OutcomeUnknown(text, request.put_id))
         else:
-            request.tried.pop()
+            request.failures.tried.pop()
             self._send(request, connection)
 
     # Timers.
@@ -688,64 +830,38 @@ class ClientSession(PendingRequests):
     def _check_request(self, request: Request[Any], now: int) -> None:
         if request.done:
             self._forget(request)
+        elif request.state is State.SETTLING and (
+            request.harmless_at <= now or now < request.deadline
+        ):
+            self._settle(request, request.harmless_at)
         elif request.deadline <= now:
             self._on_deadline(request)
         elif request.connection is None:
             self._schedule_check(request, request.deadline)
             if request.sequence in self._waiting:
                 self._resume(request, now)
-        elif request.attempt_deadline <= now:
-            self._on_attempt_timeout(request, request.connection, now)
-        elif request.__class__ is Get and not request.tried and self.routes.can_hedge(request):
-            if self.routes.slow.try_hedge(request, request.connection, now):
-                self._hedge(request, request.connection)
-            else:
-                self._schedule_check(request, min(now + HEDGE_AFTER_US, request.attempt_deadline))
         else:
-            self._schedule_check(request, request.attempt_deadline)
-
-    def _on_attempt_timeout(
-        self, request: Request[Any], connection: NodeConnection, now: int
-    ) -> None:
-        self._note_silence(request, connection, now)
-        # A request that cannot be repeated keeps waiting for the same node.
-        hedge_at = request.deadline
-        if request.repeatable:
-            is_responsive = connection.last_received_at > request.sent_at
-            hedge_at = request.sent_at + (request.hedge_delay_us >> (0 if is_responsive else 3))
-            if hedge_at <= now:
-                hedge_at = now + self.routes.hedge_delay(request, now, len(self._open))
-        if now < hedge_at:
-            request.attempt_deadline = min(hedge_at, request.deadline)
-            self._schedule_check(request, request.attempt_deadline)
-            return
-        if request.__class__ is Get and self.routes.can_hedge(request):
-            # A late response is not measured, so the node would otherwise seem fast.
-            self.routes.slow.on_delay(connection, request.sent_at, now)
-        self._hedge(request, connection)
-
-    def _hedge(self, request: Request[Any], connection: NodeConnection) -> None:
-        self.observer.on_retry(request, connection, "the response is overdue")
-        # Stop waiting for this node. Its late response is still accepted if no other node responds
-        # first.
-        request.connection = None
-        request.in_doubt = True
-        self._schedule_check(request, request.deadline)
-        request.tried.append(connection)
-        request.timed_out.append(connection)
-        self.dispatch(request)
+            connection = request.connection
+            if request.state_until <= now:
+                self._note_silence(request, connection, now)
+            self._retry(request, connection, Setback.LATE)
 
     def _on_deadline(self, request: Request[Any]) -> None:
+        if request.state is State.QUEUED:
+            self.fail_request(request, Overloaded(NOT_SENT_IN_TIME))
+            return
         connection = request.connection
         seconds = (request.deadline - request.submitted_at) // 1000 / 1000
         if connection is not None:
             self._note_silence(request, connection, self.io.now)
             text = f"no answer from {connection.address} within {seconds:g} s"
-            if request.late_refusal and not request.is_write:
+            if request.failures.late_refusal and not request.is_write:
                 # Report the last refusal that arrived late, and do not blame the last node that was
                 # tried. If nodes take longer to refuse than the client waits for each node, every
                 # refusal arrives after the client has moved on.
-                text = f"not served within {seconds:g} s: {request.late_refusal}"
+                text = f"not served within {seconds:g} s: {request.failures.late_refusal}"
+        elif request.state is State.BLOCKED:
+            text = f"an earlier write of the same key was not answered within {seconds:g} s"
         else:
             text = f"not answered within {seconds:g} s; {self.routes.causes(request)}"
         self._give_up(request, text, self.routes.error_for(request))

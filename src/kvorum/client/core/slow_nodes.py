@@ -5,19 +5,18 @@ are multiples of the delay of a typical *other* node. If a node's own latency co
 would grow until it had no effect. If all nodes are equally slow, nothing changes.
 
 - **Hedging.** A get that exceeds the threshold is also sent to another node, within a budget.
+  After such a get or put, new requests avoid the node until it responds again.
 - **Avoiding.** A node that has exceeded it on two recent occasions is *slow*, and requests prefer
   the key's other owners. Only owners are chosen, so version vectors gain no further actors.
 - **Recovering.** In the second half of that period, an occasional get goes to the slow node as a
   *trial*, and a delay renews the period. Writes are no trials, because most cannot be hedged.
-
-A write follows an unfinished write of the same key to its node, so that it cannot overtake it.
 """
 
 from __future__ import annotations
 
 from typing import Any, Final
 
-from kvorum.client.core.node_connection import OVERDUE_AFTER_US, NodeConnection
+from kvorum.client.core.node_connection import NodeConnection
 from kvorum.client.core.request_budget import RequestBudget
 from kvorum.client.ops.requests import Get, Request
 
@@ -33,7 +32,6 @@ TRIAL_INTERVAL_US: Final = 50_000
 BACKLOG_MIN: Final = 32
 REQUESTS_PER_HEDGE: Final = 33  # Hedges add at most 3% to the cluster's load.
 HEDGE_BURST: Final = 10
-WRITES_PRUNED_MIN: Final = 64
 
 
 class SlowNodes:
@@ -44,8 +42,6 @@ class SlowNodes:
         self.active_until = 0  # After this time, ``order`` need not be called.
         self._hedges = RequestBudget(REQUESTS_PER_HEDGE, HEDGE_BURST)
         self._trial_at = 0
-        self._writes: dict[bytes, Request[Any]] = {}  # The latest write of each partition key.
-        self._prune_at = WRITES_PRUNED_MIN
 
     # Measuring.
 
@@ -65,7 +61,7 @@ class SlowNodes:
             return
         if self._is_outlier(connection, repeated, SLOW_FACTOR, now):
             connection.slow_until = now + AVOID_US
-            self._activate(connection.slow_until, now)
+            self.active_until = max(self.active_until, connection.slow_until)
         elif now < self.active_until and not is_slow:
             # Avoiding a node does not help if the nodes that take its requests are as slow.
             for other in self._connections:
@@ -73,7 +69,7 @@ class SlowNodes:
                     other.slow_until = 0
 
     def on_hedged_response(self, connection: NodeConnection, now: int) -> None:
-        """Record that a node responds again after a get had to be hedged."""
+        """Record that a node responds again after a request was unusually late."""
         self.on_delay(connection, connection.hedged_since, now)
         connection.hedged_since = 0
 
@@ -97,30 +93,20 @@ class SlowNodes:
 
     # Hedging.
 
-    def try_hedge(self, get: Request[Any], connection: NodeConnection, now: int) -> bool:
-        """Return whether to send an unanswered get to another node now."""
+    def on_late(self, request: Request[Any], connection: NodeConnection, now: int) -> bool:
+        """Return whether an unanswered request shows that its node is slow. If so, hedge a get."""
         factor = 1 if now < connection.slow_until else SLOW_FACTOR
         if (
-            connection.last_received_at > get.sent_at  # The get is slow, and not the node.
-            or not self._is_outlier(connection, now - get.sent_at, factor, now)
-            or not self._hedges.spend(get.sequence)
+            connection.last_received_at > request.sent_at  # The request is slow, and not the node.
+            or not self._is_outlier(connection, now - request.sent_at, factor, now)
+            or not (request.is_write or self._hedges.spend(request.sequence))
         ):
             return False
-        connection.hedged_since = connection.hedged_since or get.sent_at
-        self._activate(now + OVERDUE_AFTER_US, now)
+        connection.hedged_since = connection.hedged_since or request.sent_at
+        self.active_until = max(self.active_until, now + DELAY_MAX_US)
         return True
 
     # Routing.
-
-    def _activate(self, until: int, now: int) -> None:
-        if self.active_until <= now:
-            self._writes = {}
-            for connection in self._connections:
-                for request in connection.in_flight.values():
-                    if request is not None and request.is_write:
-                        self._writes[request.partition_key] = request
-        # The last writes that went to another owner are still in flight when the period ends.
-        self.active_until = max(self.active_until, until + DELAY_MAX_US)
 
     def order(
         self,
@@ -132,25 +118,10 @@ class SlowNodes:
     ) -> tuple[int, ...]:
         """Return the owners of a request's key in the order in which to try them."""
         first = by_member[owners[0]]
-        if request.is_write:
-            member = self._member_of_earlier_write(request)
-            if member in owners:
-                return member, *[owner for owner in owners if owner != member]
         if not _is_avoided(first, now) or (can_hedge and self._begin_trial(request, first, now)):
             return owners
         healthy = [owner for owner in owners if not _is_avoided(by_member[owner], now)]
         return *healthy, *[owner for owner in owners if owner not in healthy]
-
-    def _member_of_earlier_write(self, write: Request[Any]) -> int:
-        """Remember a write, and return the member that has the key's previous one, or else 0."""
-        if len(self._writes) >= self._prune_at:
-            self._writes = {key: other for key, other in self._writes.items() if not other.done}
-            self._prune_at = max(2 * len(self._writes), WRITES_PRUNED_MIN)
-        earlier = self._writes.get(write.partition_key)
-        self._writes[write.partition_key] = write
-        if earlier is None or earlier.done or earlier.connection is None:
-            return 0
-        return earlier.connection.member
 
     def _begin_trial(self, request: Request[Any], connection: NodeConnection, now: int) -> bool:
         if (
@@ -165,7 +136,7 @@ class SlowNodes:
 
 
 def _is_avoided(connection: NodeConnection, now: int) -> bool:
-    """Return whether a node is slow, or has sent nothing since a get that had to be hedged."""
+    """Return whether a node is slow, or has sent nothing since an unusually late request."""
     return now < connection.slow_until or connection.hedged_since >= connection.last_received_at > 0
 
 

@@ -24,6 +24,7 @@ from kvorum.client.arguments import (
     number,
     split_key,
 )
+from kvorum.client.ops.bulk_window import BulkWindow
 from kvorum.client.ops.control_requests import make_get_after
 from kvorum.client.ops.requests import Get, Given, Put, Request, make_delete, make_get, make_put
 from kvorum.client.results import Stored
@@ -180,8 +181,14 @@ class Pipeline(Generic[T]):
     quarter with each response.
     """
 
-    def __init__(self, requests: Iterable[Request[T] | KvorumError], window: int = WINDOW) -> None:
+    def __init__(
+        self,
+        requests: Iterable[Request[T] | KvorumError],
+        window: int = WINDOW,
+        congestion: BulkWindow | None = None,
+    ) -> None:
         self._window = window  # The maximum number of requests in flight.
+        self._congestion = congestion or BulkWindow()
         self._batch_min = max(1, window // BATCHES_PER_WINDOW)
         self._source: Iterator[Request[T] | KvorumError] = iter(requests)
         self._results: list[T | KvorumError | None] = []
@@ -195,17 +202,18 @@ class Pipeline(Generic[T]):
         self._replaced: set[tuple[bytes, bytes]] = set()
         self._answer_bytes = ASSUMED_RESPONSE_BYTES
 
-    def refill(self) -> Iterator[list[Request[T]]]:
+    def refill(self, now: int = 0) -> Iterator[list[Request[T]]]:
         """Yield batches of requests to submit, until the window is full.
 
         Batches let the nodes start working while the next requests are being built. Each batch
         costs system calls, so batches grow with the number of requests that the nodes already have.
         """
-        size = self._take_results()
+        size = self._take_results(now)
+        window = self._congestion.size(self._window, now)
         batch: list[Request[T]] = []
         while (
             not self._exhausted
-            and len(self._open) < self._window
+            and len(self._open) < window
             and size + self._gets * self._answer_bytes < WINDOW_BYTES
         ):
             candidate = self._next or next(self._source, None)
@@ -236,14 +244,16 @@ class Pipeline(Generic[T]):
         if batch:
             yield batch
 
-    def _take_results(self) -> int:
+    def _take_results(self, now: int) -> int:
         """Collect the results of finished requests, to free their memory.
 
         Returns the total size in bytes of the unfinished requests.
         """
-        size = 0
+        size, last_sent_at, is_congested = 0, -1, False
         for index, request in list(self._open.items()):
             if request.done:
+                last_sent_at = max(last_sent_at, request.sent_at)
+                is_congested = is_congested or request.met_congestion
                 error = request.error
                 self._results[index] = error if error is not None else request.outcome()
                 del self._open[index]
@@ -256,6 +266,8 @@ class Pipeline(Generic[T]):
                         self._answer_bytes = max(self._answer_bytes, request.answer_bytes)
             else:
                 size += request.size
+        if is_congested:
+            self._congestion.on_congestion(self._window, last_sent_at, now)
         return size
 
     @property

@@ -33,6 +33,7 @@ from kvorum.client.arguments import (
     sloppy_code,
     sort_key_bytes,
 )
+from kvorum.client.ops.request_state import DONE, NO_FAILURES, UNROUTED, FailedAttempts, State
 from kvorum.client.results import LEVEL_NAMES, Ack, Found, Stored
 from kvorum.errors import Conflict, KvorumError, OutcomeUnknown, Refused, TooLarge
 from kvorum.model.quorum import Resolution
@@ -52,6 +53,7 @@ from kvorum.wire.client_frames import (
     RESOLUTION_SHIFT,
     TOMBSTONE,
     TOUCH,
+    WHOLE_RECORD,
     get_frame,
     iter_acks,
     put_frame,
@@ -61,6 +63,7 @@ from kvorum.wire.client_frames import (
 )
 from kvorum.wire.codec import ClientAnswer, MessageInvalid
 from kvorum.wire.framing import GET_OK, PUT_OK
+from kvorum.wire.put_deadlines import CODE_MAX, DEADLINE_MARGIN_US, code_at_most, lifetime_of
 
 if TYPE_CHECKING:
     from kvorum.client.core.node_connection import NodeConnection
@@ -106,45 +109,16 @@ class Call:
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Request(Generic[T]):
-    """The base class of all requests: their key, their deadlines, and the nodes tried so far.
+    """The base class of all requests: what the caller wants, the state, and the current attempt.
 
-    A request is open from ``ClientSession.submit`` until ``done`` is set. It then has a result or
-    an error.
+    A request is open from ``ClientSession.submit`` until its state is ``DONE``.
     """
 
     __slots__ = (
-        "attempt_deadline",
-        "check_at",
-        "connection",
-        "deadline",
-        "done",
-        "doubt_reason",
-        "elsewhere_until",
-        "error",
-        "frame_bytes",
-        "hedge_delay_us",
-        "in_doubt",
-        "is_write",
-        "late_refusal",
-        "number",
-        "on_done",
-        "partition_key",
-        "refusal",
-        "refused_at",
-        "repeatable",
-        "result",
-        "resume_at",
-        "sent_at",
-        "sequence",
-        "submitted_at",
-        "table",
-        "table_id",
-        "table_retried",
-        "target",
-        "timed_out",
-        "timeout",
-        "to_owner",
-        "tried",
+        "check_at", "connection", "deadline", "error", "failures", "frame_bytes", "harmless_at",
+        "hedge_delay_us", "in_doubt", "is_write", "met_congestion", "number", "on_done",
+        "partition_key", "repeatable", "result", "sent_at", "sequence", "state", "state_until",
+        "submitted_at", "table", "table_id", "table_retried", "target", "timeout", "to_owner",
     )  # fmt: skip
 
     def __init__(self, table: str, partition_key: bytes, repeatable: bool = True) -> None:
@@ -165,30 +139,21 @@ class Request(Generic[T]):
         self.sequence = 0
         self.submitted_at = 0
         self.deadline = 0
-        self.attempt_deadline = 0
+        self.state: State = UNROUTED
+        self.state_until = 0  # When the current attempt times out, or a wait ends.
         self.check_at = 0  # The time by which the session must next check this request's timeouts.
-        self.resume_at = 0  # The earliest time at which the request may be resent.
-        # The time until which a refused request waits for connections to other nodes, or 0 if the
-        # request is not waiting.
-        self.elsewhere_until = 0
         self.sent_at = -1
         self.connection: NodeConnection | None = None  # The connection of the current attempt.
         self.number = 0  # The request's number on the connection of the current attempt.
         self.frame_bytes = 0  # The size of the frame that was last sent.
         self.to_owner = False
-        self.tried: list[NodeConnection] = []
-        # The tried connections that did not respond in time.
-        self.timed_out: list[NodeConnection] = []
-        # The last refusal, which is reported if no other node serves the request.
-        self.refusal: KvorumError | None = None
-        self.refused_at = 0  # When the last refusal arrived.
+        # From this time, the current attempt cannot replace a later write. 0 if that needs no wait.
+        self.harmless_at = 0
+        self.failures = NO_FAILURES  # To change it, use ``own_failures``.
+        self.met_congestion = False  # Whether a bulk call should slow down because of this request.
         # Whether a node may have executed the request without the client having learned the
         # outcome.
         self.in_doubt = False
-        self.doubt_reason = ""  # The message of the last response that reported an unknown outcome.
-        # The reason in the last refusal that arrived after the request had moved to another node.
-        self.late_refusal = ""
-        self.done = False
         self.result: Any = None
         self.error: KvorumError | None = None
         # Called from inside the session when the request is done.
@@ -202,12 +167,20 @@ class Request(Generic[T]):
     def read(self, payload: bytes, message: ClientAnswer | None) -> T:
         """Return the result in a response. ``message`` is the decoded control message, if any."""
 
+    @property
+    def done(self) -> bool:
+        return self.state is DONE
+
+    def own_failures(self) -> FailedAttempts:
+        """Return ``failures`` for recording a failed attempt."""
+        if self.failures is NO_FAILURES:
+            self.failures = FailedAttempts()
+        return self.failures
+
     def finish(self, result: T | None) -> None:
         self.result = result
-        self.done = True
-        if self.tried:
-            self.tried = []
-            self.timed_out = []
+        self.state = DONE
+        self.failures = NO_FAILURES
         if self.on_done is not None:
             self.on_done()
 
@@ -235,7 +208,7 @@ class Request(Generic[T]):
 
         If so, a refusal that arrives late on ``connection`` still applies to the read.
         """
-        others = [self.connection, *[other for other in self.timed_out if other.ready]]
+        others = [self.connection, *[other for other in self.failures.timed_out if other.ready]]
         return not self.is_write and all(other in (None, connection) for other in others)
 
     def outcome(self) -> T:
@@ -257,7 +230,7 @@ class Request(Generic[T]):
     def mark_unsent(self) -> None:
         """Treat the request as never sent, because the node has not executed it and never will.
 
-        This has no effect if the outcome of an earlier attempt is unknown.
+        An earlier attempt whose outcome is unknown still counts as sent.
         """
         return  # Only puts have state to reset.
 
@@ -312,8 +285,9 @@ class Put(Request[Stored[V]]):
     """A put or a delete. It keeps the same put id in all attempts."""
 
     __slots__ = (
-        "brief", "client_id", "codec", "context", "counter", "first_sent", "first_sent_at",
-        "first_sent_to", "flags", "given", "held", "options", "sort_key", "value",
+        "brief", "client_id", "codec", "context", "counter", "earlier", "expiry", "first_sent",
+        "first_sent_at", "first_sent_to", "flags", "given", "held", "is_idempotent", "later",
+        "options", "order_key", "retries_by_default", "sort_key", "value",
     )  # fmt: skip
 
     def __init__(
@@ -326,7 +300,7 @@ class Put(Request[Stored[V]]):
         flags: int,
         options: PutOptions,
     ) -> None:
-        Request.__init__(self, table, partition_key, options.retry)
+        Request.__init__(self, table, partition_key, bool(options.retry))
         self.is_write = True
         self.sort_key = sort_key
         self.value = value
@@ -351,6 +325,35 @@ class Put(Request[Stored[V]]):
         self.first_sent = 0
         # Identifies the node process to which the put was last sent (``NodeConnection.start_id``).
         self.first_sent_to = b""
+        # The deadline of the current attempt on its node's clock, or 0 if it has none.
+        self.expiry = 0
+        # Whether a late duplicate changes nothing, as for a whole record or in an atomic table.
+        self.is_idempotent = flags & WHOLE_RECORD != 0
+        # Whether the put is repeatable wherever nodes enforce its deadline.
+        self.retries_by_default = False
+        # The unfinished writes of the same key (``client/core/key_order.py``).
+        self.order_key = b""
+        self.earlier: Put[Any] | None = None
+        self.later: Put[Any] | None = None
+
+    def unlink(self) -> None:
+        self.order_key = b""
+        self.earlier = None
+        self.later = None
+
+    def expire_after(self, lifetime_us: int, connection: NodeConnection) -> None:
+        """Set the deadline of the attempt that is being sent."""
+        expiry = self.sent_at + connection.clock_offset + lifetime_of(code_at_most(lifetime_us))
+        earlier = self.earlier
+        if (
+            earlier is not None
+            and earlier.connection is connection
+            and earlier.expiry > self.sent_at + connection.clock_offset
+        ):
+            expiry = min(expiry, earlier.expiry)
+        self.expiry = expiry
+        if not self.is_idempotent:
+            self.harmless_at = expiry - connection.clock_offset + DEADLINE_MARGIN_US
 
     @property
     @override
@@ -377,6 +380,7 @@ class Put(Request[Stored[V]]):
 
     @override
     def mark_unsent(self) -> None:
+        self.harmless_at = 0
         if not self.in_doubt:
             self.first_sent_at = -1
             self.first_sent_to = b""
@@ -390,6 +394,14 @@ class Put(Request[Stored[V]]):
             self.first_sent = max(0, self.first_sent_at + connection.clock_offset)
             self.first_sent_to = connection.start_id
         flags = self.flags | REPEATABLE if self.repeatable else self.flags
+        first_sent, lifetime = self.first_sent, 0
+        if self.expiry:
+            lifetime = code_at_most(self.expiry - first_sent)
+            if first_sent + lifetime_of(lifetime) != self.expiry:
+                # The lifetime is imprecise. To keep the deadline exact, round the lifetime up and
+                # make the put a little older, which is always safe.
+                lifetime = min(lifetime + 1, CODE_MAX)
+                first_sent = max(0, min(first_sent, self.expiry - lifetime_of(lifetime)))
         options = self.options
         return put_frame(
             number,
@@ -402,13 +414,14 @@ class Put(Request[Stored[V]]):
             options.content_type,
             self.client_id,
             self.counter,
-            self.first_sent,
+            first_sent,
             lowest_open,
             options.w,
             options.durability,
             options.sloppy,
             options.ttl,
             is_resend,
+            lifetime,
         )
 
     @override

@@ -11,6 +11,7 @@ from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from kvorum.client.locks.observed_versions import ObservedVersions
+from kvorum.client.ops.bulk_window import BulkWindow
 from kvorum.client.results import NOT_PICKLABLE
 from kvorum.model.cluster.regions import view_of
 from kvorum.operating_system import elapsed_us
@@ -31,6 +32,7 @@ class BaseRuntime(ABC):
     def __init__(self, timeout_us: int) -> None:
         # The client stays alive while a table uses its runtime. A type would be an import cycle.
         self.client: Any = None
+        self.bulk_window = BulkWindow()
         self.timeout_us = timeout_us  # The timeout of one request.
         # Readers of named change feeds, whose positions are saved when the client is closed.
         self.readers: dict[Any, None] = {}

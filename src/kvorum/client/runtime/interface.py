@@ -69,10 +69,10 @@ class Runtime(Pauses):
         """
         if self.starting_feeds:
             self._wait_for_feeds()
-        pipeline = multi_request.Pipeline(batch, window)
+        pipeline = multi_request.Pipeline(batch, window, self.bulk_window)
         call = self.new_call()
         while not pipeline.finished:
-            for part in pipeline.refill():
+            for part in pipeline.refill(self.now()):
                 self.submit(part, call)
             call.enough = call.open // 2
             self.wait(call, pipeline.open_requests())

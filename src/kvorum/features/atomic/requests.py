@@ -25,6 +25,7 @@ from kvorum.errors import (
     OUT_OF_TIME,
     OVERLOADED,
     QUORUM_NOT_MET,
+    TOO_MANY_IN_FLIGHT,
     Conflict,
 )
 from kvorum.features.atomic import prefetch
@@ -87,7 +88,6 @@ from kvorum.protocol.requests.validation import (
     FROM_THE_FUTURE,
     PUT_ID_REUSED,
     TOO_LATE,
-    TOO_MANY_IN_FLIGHT,
     bad_get,
     bad_put,
 )

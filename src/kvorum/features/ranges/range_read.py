@@ -28,7 +28,14 @@ from collections import deque
 from collections.abc import Mapping
 from typing import Final
 
-from kvorum.errors import BadRequest, Overloaded, QuorumNotMet, Refused, error_of
+from kvorum.errors import (
+    TOO_MANY_IN_FLIGHT,
+    BadRequest,
+    Overloaded,
+    QuorumNotMet,
+    Refused,
+    error_of,
+)
 from kvorum.model.key_hashing import SORT_KEY_OFFSET
 from kvorum.model.quorum import RequestSettings, Resolution
 from kvorum.model.records.liveness import is_live
@@ -53,7 +60,7 @@ from kvorum.protocol.requests.get import ABSENT, response_frame
 from kvorum.protocol.requests.quorum_read import RESPONSE_FLAGS, LocalState, RestartableRead
 from kvorum.protocol.requests.range_chunks import RangeChunk, end_of_key
 from kvorum.protocol.requests.replica_set import ReplicaSet
-from kvorum.protocol.requests.validation import TOO_MANY_IN_FLIGHT, bad_get
+from kvorum.protocol.requests.validation import bad_get
 from kvorum.storage.engine import EngineFailed
 from kvorum.storage.prefetch import Wait
 from kvorum.wire.batch_client import MALFORMED, PEER_WAIT_US, Link, ReplyHandler, pack_range

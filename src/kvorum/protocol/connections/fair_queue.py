@@ -4,10 +4,13 @@
 connection while several are in use. The rest wait here, and the connections take turns. Batches and
 control messages of other members never wait, so overload does not make a node look dead.
 
-**Load shedding.** A long queue alone is no overload: a burst drains, and a client with a fixed
-window of requests waits for its responses. The node is overloaded only if requests wait too long
-*and* the queue keeps growing. It then refuses the gets and puts that have waited too long, which
-have not written anything. A connection that stays within its share never waits that long.
+**Contention.** A client that sends batches while others send single requests gets a ``Contention``
+message, and its bulk calls shrink their windows. Otherwise the batches would delay the single
+requests on the other replicas too.
+
+**Load shedding.** A burst only waits, however long the queue is. The node refuses a get or put only
+if it has waited so long that its response would miss the timeout that the client has stated in its
+``Hello``. Such a request has written nothing. Clients that state no timeout are never refused.
 
 Waiting requests are read from their sockets, because their age is unknown until then.
 """
@@ -25,16 +28,20 @@ from kvorum.wire.client_frames import (
     refused_frame,
     unpack_request_number,
 )
+from kvorum.wire.codec import encode
 from kvorum.wire.framing import GET, PUT
+from kvorum.wire.messages.retries import Contention
 
 ITERATION_REQUESTS_MAX: Final = 256
 # The requests of one connection in one iteration, while others are in use. A smaller share makes
 # the batches between nodes too small: with 16, the capacity for pipelining clients is halved.
 SHARE: Final = 64
 IN_USE_US: Final = 200_000  # How long a connection counts as in use after a request.
-WAIT_MAX_US: Final = 100_000
-# While requests wait too long, the length of the queue is compared at this interval.
-GROWTH_INTERVAL_US: Final = 500_000
+BATCH_MIN: Final = 8  # This many requests in one read are a batch.
+BATCHING_US: Final = 1_000_000  # How long a connection counts as a bulk client after a batch.
+CONTENTION_US: Final = 50_000  # How long a single request makes bulk clients give way.
+NOTICE_INTERVAL_US: Final = 20_000
+RETRY_AFTER_MS: Final = 100
 OVERLOAD_ENDS_US: Final = 1_000_000  # An overload has ended if nothing was refused for this long.
 SHED_PER_TURN_MAX: Final = 512  # Refusing a whole backlog at once would stall the node.
 SHED_TEXT: Final = "this node is overloaded and did not start the request; retry later"
@@ -43,7 +50,16 @@ SHED_TEXT: Final = "this node is overloaded and did not start the request; retry
 class Backlog:
     """The requests of one connection that wait for their turn."""
 
-    __slots__ = ("arrivals", "connection", "granted", "payloads", "size")
+    __slots__ = (
+        "arrivals",
+        "batching_until",
+        "connection",
+        "granted",
+        "notify_after",
+        "payloads",
+        "size",
+        "wait_max_us",
+    )
 
     def __init__(self, connection: SessionConnection) -> None:
         self.connection = connection
@@ -51,6 +67,9 @@ class Backlog:
         self.arrivals: deque[int] = deque()  # The time at which each request was received.
         self.size = 0  # In bytes.
         self.granted = 0  # How many requests may start now.
+        self.wait_max_us = 0  # After this long, a request is shed. 0 stands for no limit.
+        self.batching_until = 0
+        self.notify_after = 0  # The earliest time for another ``Contention`` message.
 
     @property
     def is_full(self) -> bool:
@@ -77,8 +96,8 @@ class FairQueue:
         self._last_sender: Backlog | None = None
         self._last_sent_at = 0
         self._contended_until = 0
-        self._measured_at = -1  # When the queue had ``_measured_length``, or -1 if waits are short.
-        self._measured_length = 0
+        self._single_sender: Backlog | None = None  # The last sender of a single get or put.
+        self._single_sent_at = -CONTENTION_US
         self._overloaded_until = 0
 
     def admit(self, backlog: Backlog, payloads: list[bytes]) -> list[bytes]:
@@ -91,8 +110,17 @@ class FairQueue:
             self._last_sender = backlog
             self._contended_until = self._last_sent_at + IN_USE_US
         self._last_sent_at = now
+        count = len(payloads)
+        if count >= BATCH_MIN:
+            self._on_batch(backlog, now)
+        elif (
+            count
+            and now >= backlog.batching_until
+            and not backlog.connection.forwards
+            and payloads[0][0] in (GET, PUT)
+        ):
+            self._single_sender, self._single_sent_at = backlog, now
         if not backlog.size:
-            count = len(payloads)
             share = min(self._left, self._share())
             self._left -= min(count, share)
             if count <= share:
@@ -115,6 +143,15 @@ class FairQueue:
         if backlog.is_full:
             backlog.connection.pause_reading()
 
+    def _on_batch(self, backlog: Backlog, now: int) -> None:
+        backlog.batching_until = now + BATCHING_US
+        other_at = self._shared.http_request_at
+        if backlog is not self._single_sender:
+            other_at = max(other_at, self._single_sent_at)
+        if backlog.wait_max_us and backlog.notify_after <= now < other_at + CONTENTION_US:
+            backlog.notify_after = now + NOTICE_INTERVAL_US
+            backlog.connection.send(encode(Contention(0)))
+
     def _share(self) -> int:
         return SHARE if self._env.now < self._contended_until else ITERATION_REQUESTS_MAX
 
@@ -127,13 +164,12 @@ class FairQueue:
         """Let the next waiting connections start their shares. They queue again in ``admit``."""
         self._is_armed = False
         waiting = [one for one in self._waiting if one.size and not one.connection.closed]
-        self._detect_overload(waiting)
         share, left, turns = self._share(), ITERATION_REQUESTS_MAX, 0
         while left > 0 and turns < len(waiting):
             backlog = waiting[turns]
             turns += 1
             left -= min(share, len(backlog.payloads))
-            if self._env.now < self._overloaded_until:
+            if backlog.wait_max_us:
                 self._shed(backlog)
             backlog.granted = share
             backlog.connection.schedule_held_frames()
@@ -141,30 +177,21 @@ class FairQueue:
         if self._waiting:
             self._arm()
 
-    def _detect_overload(self, waiting: list[Backlog]) -> None:
-        now = self._env.now
-        if not any(backlog.arrivals[0] < now - WAIT_MAX_US for backlog in waiting):
-            self._measured_at = -1
-        elif self._measured_at < 0 or now - self._measured_at >= GROWTH_INTERVAL_US:
-            length = sum([len(backlog.payloads) for backlog in waiting])
-            limit = self._measured_length + self._measured_length // 4 + ITERATION_REQUESTS_MAX
-            if self._measured_at >= 0 and length > limit and self._overloaded_until <= now:
-                self._overloaded_until = now + OVERLOAD_ENDS_US
-                self._env.report("overloaded", waiting=length)
-            self._measured_at, self._measured_length = now, length
-
     def _shed(self, backlog: Backlog) -> None:
         """Refuse a connection's oldest gets and puts, as far as they have waited too long."""
         now, connection = self._env.now, backlog.connection
         for _ in range(SHED_PER_TURN_MAX):
-            if not backlog.size or backlog.arrivals[0] >= now - WAIT_MAX_US:
+            if not backlog.size or backlog.arrivals[0] >= now - backlog.wait_max_us:
                 return
             payload = backlog.payloads[0]
             if payload[0] not in (GET, PUT) or len(payload) < GET_HEAD_BYTES:
                 return
+            if self._overloaded_until <= now:
+                waiting = sum([len(one.payloads) for one in self._waiting])
+                self._env.report("overloaded", waiting=waiting)
             backlog.pop()
             self._overloaded_until = now + OVERLOAD_ENDS_US
             self._env.counters.overloads += 1
             count_refusal(self._shared, connection, payload, OVERLOADED)
             number = unpack_request_number(payload, REQUEST_NUMBER_OFFSET)[0]
-            connection.send(refused_frame(number, OVERLOADED, SHED_TEXT, WAIT_MAX_US // 1000))
+            connection.send(refused_frame(number, OVERLOADED, SHED_TEXT, RETRY_AFTER_MS))

@@ -53,6 +53,7 @@ from kvorum.wire.messages import (
     Reject,
     TopologyNews,
 )
+from kvorum.wire.put_deadlines import time_to_start
 
 if TYPE_CHECKING:
     from kvorum.config import NodeConfig
@@ -434,6 +435,7 @@ class InboundSession(ConnectionSession):
             self._role = _CLIENT
             connection.forwards = self.is_member
             connection.resolutions = hello.resolutions
+            self._backlog.wait_max_us = time_to_start(max(hello.timeout_us, 0))
             # Compatibility with 4a426a3: its nodes do not announce ``array_scans``.
             if self.is_member and not sends_array_scans(hello):
                 connection.older_software = hello.software

@@ -433,13 +433,11 @@ class VersionWriter:
         dot = self._next_dot(own, record, context)
         lww = table.resolution == Resolution.LWW
         if lww:
-            self._tick_lww(
-                highest_clock(record) if record else 0, context_clock(context) if context else 0
-            )
-            # If this put copies the value of an earlier write, ``put.after`` is that write's
-            # timestamp. Add just 1 to that timestamp, so that any write that followed the original
-            # still wins.
-            clock = put.after + 1 if put.after else self.clock.last
+            seen_clock = context_clock(context) if context else 0
+            self._tick_lww(highest_clock(record) if record else 0, seen_clock)
+            # A touch or a possible duplicate gets the lowest timestamp that wins over the writes
+            # before it, so that any write that has followed those still wins.
+            clock = max(put.after, seen_clock) + 1 if put.after else self.clock.last
         else:
             clock = self.plain_clock.tick(wall)
         expiry = wall + ttl if ttl and not put.is_delete else 0

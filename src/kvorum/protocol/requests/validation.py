@@ -26,7 +26,6 @@ from kvorum.wire.client_frames import (
 
 DURABILITY_MAX: Final = 3
 TTL_MAX_US: Final = LONGEST_TTL_SECONDS * 1_000_000
-TOO_MANY_IN_FLIGHT: Final = "this node is overloaded: too many requests are in flight"
 PUT_ID_REUSED: Final = (
     "the put id has already been used for a different key or value; nothing was written"
 )
@@ -76,9 +75,9 @@ def is_late(put: PutRequest) -> bool:
 
     A node receives such puts after it has been paused. No client is waiting for them anymore, and
     applying them could overwrite newer writes. A retry never counts as late, however long ago the
-    put was first sent.
+    put was first sent, and neither does a put that states its own deadline.
     """
-    return not put.retry_flags and not put.flags & REPEATABLE
+    return not (put.lifetime or put.retry_flags or put.flags & REPEATABLE)
 
 
 def check_unusual(config: NodeConfig, n: int, put: PutRequest, table: TableSettings) -> None:

@@ -221,7 +221,9 @@ class SimulatedClient(SimulatedIoAdapter):
             operation.kind = "replace"
         if not value:
             value = self._value(random)
-        self.write(operation, context, value, w, durability, random.random() < 0.2)
+        dice = random.random()
+        retry = True if dice < 0.2 else False if dice < 0.4 else None
+        self.write(operation, context, value, w, durability, retry)
 
     def write(
         self,
@@ -230,7 +232,7 @@ class SimulatedClient(SimulatedIoAdapter):
         value: bytes,
         w: int | None,
         durability: str | None,
-        retry: bool,
+        retry: bool | None,
         target: int = 0,
     ) -> None:
         """Send a put or delete: with a context, without one, or replacing the current value."""

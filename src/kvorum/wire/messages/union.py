@@ -65,6 +65,7 @@ from kvorum.wire.messages.replica_reads import (
     ReplicaReadQuery,
     ReplicaReadResponse,
 )
+from kvorum.wire.messages.retries import RetryMessage
 from kvorum.wire.messages.rollbacks import RollbackMessage
 from kvorum.wire.messages.slow_peers import SlownessNotice
 from kvorum.wire.messages.stale_copies import StaleCopyMessage
@@ -92,6 +93,7 @@ Control = (
     | LocalQuery
     | LocalAnswer
     | TopologyNews
+    | RetryMessage
     | ReapMessage
     | MembershipMessage
     | PaxosMessage

@@ -12,7 +12,6 @@ from kvorum.errors import (
     OutcomeUnknown,
     Overloaded,
 )
-from kvorum.wire.client_frames import refused_frame
 from kvorum.wire.messages import STOPPING, Reject, TableCreate
 from tests.support.fakes.scripted_session import SECOND, ScriptedIoAdapter, error_of, only
 
@@ -179,17 +178,3 @@ def test_abandoning_a_later_request_does_not_make_an_unconfirmed_put_look_unsent
     world.lose(member)
     world.refuse(member)
     assert isinstance(error_of(put), OutcomeUnknown)
-
-
-def test_only_a_tenth_of_the_shed_requests_go_to_another_node(world: ScriptedIoAdapter) -> None:
-    first, second, _ = world.owners_of(b"alice")
-    retried = 0
-    for _ in range(100):
-        get = world.get()
-        world.deliver(first, refused_frame(world.one_asked(first).number, OVERLOADED, "shed", 100))
-        if get.done:
-            assert isinstance(get.error, Overloaded)
-        else:
-            retried += 1
-            world.show(second, world.one_asked(second), [b"book"])
-    assert retried == 10

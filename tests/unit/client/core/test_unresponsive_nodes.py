@@ -224,6 +224,7 @@ def test_puts_waiting_for_an_unresponsive_node_are_checked_only_when_due(
         assert get.done
         world.pass_time(SECOND // 50)
     assert len(world.asked(unresponsive)) == len(puts)
-    assert max(check_counts[put.sequence] for put in puts) == 1
+    # One check marks the node as slow, and one finds the attempt overdue.
+    assert max(check_counts[put.sequence] for put in puts) == 2
     world.pass_time(10 * SECOND)
     assert all(isinstance(error_of(put), OutcomeUnknown) for put in puts)

@@ -158,7 +158,7 @@ def test_update_is_not_applied_twice_when_an_earlier_attempt_lands_late(
 def finish(requests: list[Any], answer_bytes: int = 100) -> None:
     for request in requests:
         request.answer_bytes = answer_bytes
-        request.done = True
+        request.finish(request.result)
 
 
 def fill(pipeline: Pipeline[T]) -> list[Request[T]]:
@@ -223,7 +223,7 @@ def test_pipeline_runs_read_before_write_puts_to_the_same_key_in_order() -> None
         requests = cast(list[Put], fill(pipeline))
         issued.append([(put.partition_key, put.value) for put in requests])
         for request in requests:
-            request.done = True
+            request.finish(request.result)
     assert issued == [[(b"a", b"1"), (b"b", b"1")], [(b"a", b"2"), (b"c", b"1")], []]
 
 

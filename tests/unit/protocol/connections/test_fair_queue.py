@@ -1,11 +1,10 @@
-"""Tests that client connections take turns, and that only a real overload sheds requests."""
+"""Tests that client connections take turns, and that only hopeless requests are shed."""
 
 from kvorum.errors import OVERLOADED
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.connections.fair_queue import (
     ITERATION_REQUESTS_MAX,
     SHARE,
-    WAIT_MAX_US,
     Backlog,
     FairQueue,
 )
@@ -16,10 +15,11 @@ from kvorum.wire.client_frames import (
     get_frame,
     unpack_request_number,
 )
-from kvorum.wire.framing import LENGTH_BYTES
+from kvorum.wire.framing import CONTROL, LENGTH_BYTES
 from tests.support.fakes.recording import core_on
 
 ITERATION_US = 20_000
+WAIT_MAX_US = 100_000
 
 
 def number_of(payload):
@@ -31,9 +31,11 @@ class Client:
 
     closed = forwards = is_scheduled = is_paused = False
     output_bytes_max = 64 << 20
+    notices = 0
 
     def __init__(self, core, queue):
         self.env, self.queue, self.backlog = core.env, queue, Backlog(self)
+        self.backlog.wait_max_us = 10_000_000
         self.sent_at, self.started, self.waits, self.shed = [], [], [], []
 
     def request(self, count):
@@ -51,6 +53,9 @@ class Client:
         self.is_paused = True
 
     def send(self, frame):
+        if frame[LENGTH_BYTES] == CONTROL:
+            self.notices += 1
+            return
         assert failure_code(frame[LENGTH_BYTES:]) == OVERLOADED
         self.shed.append(number_of(frame[LENGTH_BYTES:]))
 
@@ -99,16 +104,34 @@ def test_client_with_a_large_fixed_window_is_not_shed():
 
 def test_overload_is_shed_from_the_client_that_causes_it_and_keeps_the_throughput():
     scenario = Scenario(2)
+    scenario.clients[1].backlog.wait_max_us = WAIT_MAX_US
     bystander, flood = scenario.run(200, 1, 2 * SHARE)
     assert len(flood.started) == 200 * SHARE
-    assert max(flood.waits[50 * SHARE :]) <= WAIT_MAX_US
+    assert max(flood.waits) <= WAIT_MAX_US
     assert bystander.waits == [0] * 200
     scenario.run(100)
     assert sorted(flood.started + flood.shed) == list(range(400 * SHARE))
-    shed = len(flood.shed)
-    scenario.run(1, 1, 1000)
-    scenario.run(100, 1)
-    assert len(flood.shed) == shed, "the overload has ended"
+
+
+def test_growing_queue_is_not_shed_within_the_timeout_of_its_client():
+    _, bulk = Scenario(2).run(200, 1, 2 * SHARE)
+    assert max(bulk.waits) > 10 * WAIT_MAX_US
+    assert bulk.shed == []
+
+
+def test_client_of_an_earlier_release_is_neither_shed_nor_notified():
+    scenario = Scenario(2)
+    scenario.clients[1].backlog.wait_max_us = 0
+    _, flood = scenario.run(200, 1, 2 * SHARE)
+    assert (flood.shed, flood.notices) == ([], 0)
+
+
+def test_bulk_clients_are_notified_only_while_another_client_sends_single_requests():
+    scenario = Scenario(3)
+    assert [one.notices for one in scenario.run(20, SHARE, SHARE)] == [0, 0, 0]
+    assert [one.notices > 0 for one in scenario.run(5, SHARE, SHARE, 1)] == [True, True, False]
+    before = scenario.run(5, SHARE)[0].notices
+    assert scenario.run(20, SHARE)[0].notices == before
 
 
 def test_many_connections_take_turns_in_bounded_iterations():

@@ -1,0 +1,85 @@
+"""Keeps a client's unfinished writes of one key in the order in which they were submitted.
+
+A write *follows* the previous write of its key: it goes to the same node, and its deadline is no
+later. If the node sheds the earlier write, it therefore sheds the later one too. A write that
+cannot follow waits until the earlier write has been resent or has finished.
+
+The exception is an earlier write that is stuck on an unresponsive node and may not move. Waiting
+for it would make the key unwritable, so the two writes count as concurrent.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Any, Final
+
+from kvorum.client.core.node_connection import NodeConnection
+from kvorum.client.ops.request_state import SENT, State
+from kvorum.client.ops.requests import Put
+
+# A write does not follow if it would inherit a deadline that is closer than this.
+TIME_LEFT_MIN_US: Final = 40_000
+
+
+class KeyOrder:
+    """Links the unfinished writes of each key through ``Put.earlier`` and ``Put.later``."""
+
+    def __init__(self) -> None:
+        self._latest: dict[bytes, Put[Any]] = {}
+        self.has_unblocked = False
+        self._unblocked: deque[Put[Any]] = deque()  # Blocked writes that should be routed again.
+
+    def append(self, put: Put[Any]) -> None:
+        """Add a write whose table id is known."""
+        key = put.table_id + put.partition_key
+        if put.sort_key:
+            key += b"\0" + put.sort_key
+        put.order_key = key
+        earlier = self._latest.get(key)
+        self._latest[key] = put
+        if earlier is not None:
+            put.earlier, earlier.later = earlier, put
+
+    def remove(self, put: Put[Any]) -> None:
+        earlier, later = put.earlier, put.later
+        if earlier is not None:
+            earlier.later = later
+        if later is not None:
+            later.earlier = earlier
+            self.unblock(later)
+        elif earlier is not None:
+            self._latest[put.order_key] = earlier
+        else:
+            self._latest.pop(put.order_key, None)
+        put.unlink()
+
+    def unblock(self, put: Put[Any]) -> None:
+        if put.state is State.BLOCKED:
+            self._unblocked.append(put)
+            self.has_unblocked = True
+
+    def take_unblocked(self) -> Put[Any]:
+        self.has_unblocked = len(self._unblocked) > 1
+        return self._unblocked.popleft()
+
+
+def connection_to_follow(put: Put[Any], earlier: Put[Any], now: int) -> NodeConnection | None:
+    """Return the connection on which a write can be sent right behind the earlier write."""
+    connection = earlier.connection
+    if earlier.state is not SENT or connection is None or not _is_usable(connection, put, now):
+        return None
+    if earlier.expiry and earlier.expiry - connection.clock_offset < now + TIME_LEFT_MIN_US:
+        return None
+    return connection
+
+
+def must_wait(put: Put[Any], earlier: Put[Any], now: int) -> bool:
+    """Return whether a write that cannot follow the earlier write has to wait for it."""
+    if earlier.repeatable:
+        return True
+    connection = earlier.connection
+    return not earlier.in_doubt and (connection is None or _is_usable(connection, put, now))
+
+
+def _is_usable(connection: NodeConnection, put: Put[Any], now: int) -> bool:
+    return connection.is_healthy(now) and connection not in put.failures.tried

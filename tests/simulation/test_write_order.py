@@ -1,0 +1,144 @@
+"""Sequential writes take effect in order, although nodes are frozen or slow."""
+
+import asyncio
+
+import pytest
+
+import kvorum
+from kvorum.client.core.node_connection import NodeConnection
+from kvorum.simulator.plans.plan import FIRST_CLIENT
+from kvorum.simulator.run import run_plan
+from kvorum.simulator.runtime import network
+from kvorum.testing import Cluster
+from tests.support.plans import draw_frozen_node
+
+WRITES = {
+    "set": lambda table: table.set("k", b"first", retry=True),
+    "put": lambda table: table.put("k", b"first", retry=True),
+    "delete": lambda table: table.delete("k", retry=True),
+    "touch": lambda table: table.touch("k", 3, retry=True),
+    "bulk": lambda table: table.set_many({"k": b"first"}, retry=True),
+}
+
+
+def freeze_coordinator(cluster, resolution):
+    """Return a table with the key "k", and the name of the key's frozen coordinator."""
+    client = kvorum.connect(cluster.addresses)
+    client.create_table("t", resolution=resolution)
+    cluster.sleep(2)
+    table = client.table("t")
+    node = "abc"[table.set("k", b"zero").coordinator - 1]
+    cluster.pause(node, at_once=True)
+    return table, node
+
+
+@pytest.fixture(params=["with deadlines", "earlier release"])
+def any_client(request, monkeypatch):
+    welcomed = NodeConnection.welcomed
+
+    def without_deadlines(self, welcome, now):
+        welcomed(self, welcome, now)
+        self.enforces_deadlines = False
+
+    if request.param == "earlier release":
+        monkeypatch.setattr(NodeConnection, "welcomed", without_deadlines)
+
+
+@pytest.mark.usefixtures("any_client")
+@pytest.mark.parametrize("resolution", ["siblings", "lww"])
+@pytest.mark.parametrize(("write", "seconds"), [*((write, 1) for write in WRITES), ("put", 20)])
+def test_abandoned_attempt_does_not_change_a_later_write(resolution, write, seconds):
+    with Cluster() as cluster:
+        table, node = freeze_coordinator(cluster, resolution)
+        WRITES[write](table)
+        table.set("k", b"second")
+        cluster.sleep(seconds)
+        cluster.start(node)
+        cluster.sleep(4)
+        assert table.get("k", r=3).values == (b"second",)
+
+
+def test_lww_put_moves_past_a_frozen_node_by_default():
+    with Cluster() as cluster:
+        table, _ = freeze_coordinator(cluster, "lww")
+        began = cluster._world.schedule.now
+        table.put("k", b"first")
+        assert cluster._world.schedule.now - began < 250_000
+
+
+@pytest.mark.parametrize(("resolution", "retry"), [("lww", False), ("siblings", None)])
+def test_put_that_waits_for_a_frozen_node_is_not_applied_after_its_timeout(resolution, retry):
+    with Cluster() as cluster:
+        table, node = freeze_coordinator(cluster, resolution)
+        with pytest.raises(kvorum.OutcomeUnknown):
+            table.set("k", b"first", retry=retry)
+        cluster.start(node)
+        assert table.get("k", r=3).values == (b"zero",)
+
+
+@pytest.mark.parametrize("jump_us", [-30_000_000, -200_000, 200_000, 30_000_000])
+@pytest.mark.parametrize("resolution", ["lww", "siblings", "atomic"])
+def test_puts_succeed_after_the_steady_clocks_have_drifted_apart(resolution, jump_us):
+    with Cluster(nodes=5) as cluster:
+        client = cluster.client()
+        client.create_table("t", resolution=resolution)
+        cluster.sleep(2)
+        table, keys = client.table("t"), [str(number) for number in range(10)]
+        table.set_many(dict.fromkeys(keys, b"before"))
+        for connection in client.runtime.session().routes.connections:
+            connection.clock_offset += jump_us
+        offsets = cluster._world.process(1).node.forwarder._clock_offsets
+        assert offsets
+        for member in offsets:
+            offsets[member] += jump_us
+        for key in keys:
+            table.set(key, b"after")
+        assert {found.values for found in table.get_many(keys)} == {(b"after",)}
+
+
+@pytest.mark.parametrize("resolution", ["lww", "atomic"])
+def test_pipelined_puts_of_a_key_keep_their_order_while_all_nodes_are_frozen(resolution):
+    async def write(cluster):
+        async with kvorum.aconnect(cluster.addresses) as client:
+            await client.create_table("t", resolution=resolution)
+            cluster.sleep(2)
+            table = client.table("t")
+            await table.put("k", b"")
+            schedule = cluster._world.schedule
+            for machine in cluster._world.machines.values():
+                machine.pause()
+                schedule.after(300_000 + 50_000 * machine.member, machine.resume)
+            await asyncio.gather(*[table.put("k", b"%d" % number) for number in range(200)])
+            cluster.sleep(2)
+            return (await table.get("k")).values
+
+    with Cluster() as cluster:
+        assert asyncio.run(write(cluster)) == (b"199",)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("w", [1, 2])
+def test_client_with_weak_quorums_does_not_conflict_with_itself_beside_a_slow_node(w, monkeypatch):
+    monkeypatch.setattr(network, "TAIL_PERMILLE", 0)
+    clients = 40
+    with Cluster() as cluster:
+        admin, path = cluster.client(), cluster._world.network.path
+        admin.create_table("carts", resolution="set", r=1, w=w)
+        for host in (2, 3, *range(FIRST_CLIENT, FIRST_CLIENT + clients + 1)):
+            path(1, host).jitter = path(host, 1).jitter = 25_000
+        for number in range(clients):
+            with kvorum.connect(cluster.addresses) as client:
+                cluster.sleep(0.3)
+                carts = client.sets("carts")
+                for key in [f"{number}/{cart}" for cart in range(6)]:
+                    carts[key].add("book")
+                    assert set(carts[key]) == {"book"}
+                    carts[key].discard("book")
+        cluster.sleep(2)
+        assert list(admin.table("carts").keys()) == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(8))
+def test_plans_with_a_frozen_node_pass(seed):
+    assert run_plan(draw_frozen_node(seed, lww=seed % 2 == 0)).failures == []
