@@ -497,14 +497,7 @@ class ClientSession(PendingRequests):
         kind = payload[0]
         message: ClientAnswer | None = None
         if kind == REJECT:
-            reply = decode_reply(payload)
-            if not isinstance(reply, Reject):
-                raise MessageInvalid("the message both rejects and accepts the connection")
-            if reply.code == STOPPING:
-                for write in connection.unstarted_writes():
-                    write.mark_unsent()
-                    self._park(write, UNROUTED, write.deadline)
-            self._drop(connection, f"rejected: {reply.text}")
+            self._on_reject(connection, payload)
             return
         if kind == CONTROL:
             message = decode_answer(payload)
@@ -528,8 +521,7 @@ class ClientSession(PendingRequests):
             self.routes.slow.on_hedged_response(connection, self.io.now)
         if kind == REFUSED and failure_code(payload) == QUORUM_NOT_MET:
             connection.quorum_failed_at = self.io.now
-        is_expired = kind == REFUSED and failure_code(payload) == EXPIRED
-        if is_expired:
+        elif kind == REFUSED and failure_code(payload) == EXPIRED:
             connection.clock_offset = corrected_offset(
                 connection.clock_offset, payload, self.io.now
             )
@@ -539,33 +531,13 @@ class ClientSession(PendingRequests):
         is_late = request.connection is not connection or request.number != number
         if kind in (REFUSED, UNKNOWN) or isinstance(message, ControlRefused):
             del connection.in_flight[number]
-            code = message.code if isinstance(message, ControlRefused) else failure_code(payload)
-            if is_expired:
-                connection.latency.observe(self.io.now - request.sent_at)
-            if request.state is State.SETTLING:
-                if kind == REFUSED and not is_late:
-                    self._settle(request, 0)
-            elif code == INTERNAL_ERROR:
-                request.in_doubt |= is_late  # Another node may still apply the request.
-                self._on_internal_error(request, payload, message)
-            elif not is_late or request.is_only_with(connection):
-                self._on_failure(request, connection, payload, message)
-            elif isinstance(message, ControlRefused):
-                self._on_late_refusal(request, message)
-            elif kind == REFUSED:
-                request.own_failures().late_refusal = decode_failure(payload)[1]
-                request.own_failures().shed += is_expired
+            self._on_failed_attempt(request, connection, payload, message, is_late)
             return
         result = request.read(payload, message)
         if is_late and isinstance(request, Put):
             del connection.in_flight[number]
-            self._note_quorum(request, connection, payload)
-            # If every node is this slow, the next put should wait longer before it moves.
-            connection.latency.observe(
-                min(self.io.now - request.first_sent_at, FIRST_ATTEMPT_TIMEOUT_US * 2)
-            )
             request.result = result
-            self._settle(request, request.harmless_at)
+            self._on_late_success(request, connection, payload)
             return
         if is_late:
             del connection.in_flight[number]
@@ -577,6 +549,50 @@ class ClientSession(PendingRequests):
             # A topology update may cause this connection to be closed.
             self.updates.learn_from(message)
         request.finish(result)
+
+    def _on_reject(self, connection: NodeConnection, payload: bytes) -> None:
+        reply = decode_reply(payload)
+        if not isinstance(reply, Reject):
+            raise MessageInvalid("the message both rejects and accepts the connection")
+        if reply.code == STOPPING:
+            for write in connection.unstarted_writes():
+                write.mark_unsent()
+                self._park(write, UNROUTED, write.deadline)
+        self._drop(connection, f"rejected: {reply.text}")
+
+    def _on_failed_attempt(
+        self,
+        request: Request[Any],
+        connection: NodeConnection,
+        payload: bytes,
+        message: ClientAnswer | None,
+        is_late: bool,
+    ) -> None:
+        """Handle the failure of the current attempt or, if ``is_late``, of an earlier one."""
+        code = message.code if isinstance(message, ControlRefused) else failure_code(payload)
+        if code == EXPIRED:
+            connection.latency.observe(self.io.now - request.sent_at)
+        if request.state is State.SETTLING:
+            if payload[0] == REFUSED and not is_late:
+                self._settle(request, 0)
+        elif code == INTERNAL_ERROR:
+            request.in_doubt |= is_late  # Another node may still apply the request.
+            self._on_internal_error(request, payload, message)
+        elif not is_late or request.is_only_with(connection):
+            self._on_failure(request, connection, payload, message)
+        elif isinstance(message, ControlRefused):
+            self._on_late_refusal(request, message)
+        elif payload[0] == REFUSED:
+            request.own_failures().late_refusal = decode_failure(payload)[1]
+            request.own_failures().shed += code == EXPIRED
+
+    def _on_late_success(self, put: Put[Any], connection: NodeConnection, payload: bytes) -> None:
+        self._note_quorum(put, connection, payload)
+        # If every node is this slow, the next put should wait longer before it moves.
+        connection.latency.observe(
+            min(self.io.now - put.first_sent_at, 2 * FIRST_ATTEMPT_TIMEOUT_US)
+        )
+        self._settle(put, put.harmless_at)
 
     def _settle(self, put: Request[Any], at: int) -> None:
         """Report the success of an earlier attempt, but not before the time ``at``."""

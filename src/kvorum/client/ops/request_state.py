@@ -1,14 +1,7 @@
-"""The states of a client's request, and the record of its failed attempts."""
-
-from __future__ import annotations
+"""The states of a client's request."""
 
 from enum import Enum
-from typing import TYPE_CHECKING, Final
-
-from kvorum.errors import KvorumError
-
-if TYPE_CHECKING:
-    from kvorum.client.core.node_connection import NodeConnection
+from typing import Final
 
 
 class State(Enum):
@@ -43,26 +36,3 @@ class State(Enum):
 UNROUTED: Final = State.UNROUTED
 SENT: Final = State.SENT
 DONE: Final = State.DONE
-
-
-class FailedAttempts:
-    """What has gone wrong with a request so far."""
-
-    __slots__ = (
-        "doubt_reason", "late_refusal", "refusal", "refused_at", "shed", "timed_out", "tried",
-    )  # fmt: skip
-
-    def __init__(self) -> None:
-        self.tried: list[NodeConnection] = []  # The connections that the request has left.
-        self.timed_out: list[NodeConnection] = []  # Those of them that may still respond.
-        # The last refusal, which is reported if no other node serves the request.
-        self.refusal: KvorumError | None = None
-        self.refused_at = 0
-        self.shed = 0  # How often a node had no time to start the request.
-        self.doubt_reason = ""  # The message of the last response that reported an unknown outcome.
-        # The reason in the last refusal that arrived after the request had moved to another node.
-        self.late_refusal = ""
-
-
-# Shared by all requests without a failed attempt, and never changed.
-NO_FAILURES: Final = FailedAttempts()

@@ -33,7 +33,7 @@ from kvorum.client.arguments import (
     sloppy_code,
     sort_key_bytes,
 )
-from kvorum.client.ops.request_state import DONE, NO_FAILURES, UNROUTED, FailedAttempts, State
+from kvorum.client.ops.request_state import DONE, UNROUTED, State
 from kvorum.client.results import LEVEL_NAMES, Ack, Found, Stored
 from kvorum.errors import Conflict, KvorumError, OutcomeUnknown, Refused, TooLarge
 from kvorum.model.quorum import Resolution
@@ -105,6 +105,29 @@ class Call:
 
     def wake(self) -> None:
         """Wake the caller, because few enough of its requests are still unfinished."""
+
+
+class FailedAttempts:
+    """What has gone wrong with a request so far."""
+
+    __slots__ = (
+        "doubt_reason", "late_refusal", "refusal", "refused_at", "shed", "timed_out", "tried",
+    )  # fmt: skip
+
+    def __init__(self) -> None:
+        self.tried: list[NodeConnection] = []  # The connections that the request has left.
+        self.timed_out: list[NodeConnection] = []  # Those of them that may still respond.
+        # The last refusal, which is reported if no other node serves the request.
+        self.refusal: KvorumError | None = None
+        self.refused_at = 0
+        self.shed = 0  # How often a node had no time to start the request.
+        self.doubt_reason = ""  # The message of the last response that reported an unknown outcome.
+        # The reason in the last refusal that arrived after the request had moved to another node.
+        self.late_refusal = ""
+
+
+# Shared by all requests without a failed attempt, and never changed.
+NO_FAILURES: Final = FailedAttempts()
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)

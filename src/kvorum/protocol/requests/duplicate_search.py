@@ -72,9 +72,7 @@ class DuplicateSearch:
         query = PutIdQuery(0, put.client_id, put.counter)
         # Compatibility with 4d77673: its nodes do not support ``PutIdQuery``.
         asked = [member for member in members if shared.peer_features.handles(member, PutIdQuery)]
-        shared.queries.ask_all(
-            dict.fromkeys(asked, query), PutIdResponse, timeout_us, conclude
-        )
+        shared.queries.ask_all(dict.fromkeys(asked, query), PutIdResponse, timeout_us, conclude)
 
     def on_query(self, member: int, query: PutIdQuery) -> PutIdResponse:
         known = (
