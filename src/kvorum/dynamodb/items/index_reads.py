@@ -3,10 +3,10 @@
 from functools import partial
 
 from kvorum.dynamodb.api_call import ApiCall, NodeRequest
-from kvorum.dynamodb.items.page_builder import PageBuilder, in_groups
+from kvorum.dynamodb.items.page_builder import PageBuilder
 from kvorum.dynamodb.leader_functions import RELEASE_ENTRY, decode_entry, encode, json_of
 from kvorum.dynamodb.runtime import Steps
-from kvorum.dynamodb.schema.attribute_values import Item
+from kvorum.dynamodb.schema.attribute_values import QUOTES_MAX
 from kvorum.dynamodb.schema.item_json import attributes_in
 from kvorum.dynamodb.store.bulk_reads import bulk_get
 from kvorum.dynamodb.store.catalog import SecondaryIndex
@@ -55,17 +55,19 @@ def _add_current_items(
     while not gets.is_done and not page.is_full:
         values = yield from resolve_locks(call, (yield from gets.next()))
         current: list[bytes] = []
-        for group in in_groups([value or b"" for value in values]):
-            keys = yield from call.compute(b"".join(group), partial(_keys_in, group, names))
-            for value, key, (row, item_key) in zip(group, keys, unchecked, strict=False):
-                entry_key = index_entry_key(index.schema, key, digest_of(item_key))
-                if entry_key is not None and engine_key(index.id, *entry_key) == row[0]:
-                    current.append(value)
-                else:
-                    stale.append(row)
+        for value, (row, item_key) in zip(values, unchecked, strict=False):
+            if value is None:
+                stale.append(row)
+                continue
+            json = json_of(value)
+            if len(json) <= QUOTES_MAX:  # Too short to need a thread.
+                key = attributes_in(json, names)
+            else:
+                key = yield from call.compute(json, partial(attributes_in, json, names))
+            entry_key = index_entry_key(index.schema, key, digest_of(item_key))
+            if entry_key is not None and engine_key(index.id, *entry_key) == row[0]:
+                current.append(value)
+            else:
+                stale.append(row)
         yield from page.add(call, current)
     return stale
-
-
-def _keys_in(values: list[bytes], names: set[str]) -> list[Item]:
-    return [attributes_in(json_of(value), names) if value else {} for value in values]

@@ -81,7 +81,7 @@ class PageBuilder:
         """Evaluate stored items until the page is full."""
         if self._decoded or self._is_exact:
             times = 1 if self._filter is None else 1 + len(self._filter.calls) // CALLS_AT_ONCE
-            for group in in_groups(values):
+            for group in _in_groups(values):
                 if not self.is_full:
                     yield from call.compute(b"".join(group), partial(self._evaluate, group), times)
         else:
@@ -159,7 +159,7 @@ class PageBuilder:
         return encode(response)
 
 
-def in_groups(values: Iterable[bytes]) -> Iterator[list[bytes]]:
+def _in_groups(values: Iterable[bytes]) -> Iterator[list[bytes]]:
     """Split stored items into consecutive groups of about ``GROUP_BYTES``."""
     group: list[bytes] = []
     size = 0

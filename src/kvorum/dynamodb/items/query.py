@@ -38,6 +38,7 @@ from kvorum.dynamodb.store.index_maintenance import (
 )
 from kvorum.dynamodb.store.table_scan import ring_segment_start, walk_ring
 from kvorum.dynamodb.tables.backfill import index_of
+from kvorum.features.atomic.leader_scan import WANTED_MAX
 from kvorum.model.users import AccessLevel
 from kvorum.protocol.replicas.scanner import ROWS_MAX
 from kvorum.protocol.requests.range_chunks import end_of_key
@@ -180,7 +181,7 @@ def query(call: ApiCall) -> Steps[bytes]:
     keys = condition if is_truncated else None
     page = PageBuilder(request, table, index, filter_condition, projection, keys)
     while low < high and not page.is_full:
-        chunk_request = call.scan_request(source, low, high, reverse, page.wanted(ROWS_MAX))
+        chunk_request = call.scan_request(source, low, high, reverse, page.wanted(WANTED_MAX))
         (payload,) = yield from call.send_all([chunk_request])
         assert payload is not None
         read = decode_scan_result(payload)

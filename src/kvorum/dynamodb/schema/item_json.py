@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from kvorum.dynamodb.schema.attribute_values import Item, has_many_values
+from kvorum.dynamodb.schema.attribute_values import QUOTES_MAX, Item, has_many_values
 from kvorum.dynamodb.schema.incremental_json import decode_item
 
 _BINARY: Final = re.compile(rb'\{"B(?:":"([^"]*)|S":\[([^\]]*))')
@@ -16,7 +16,7 @@ _decode: Final = msgspec.json.Decoder().decode
 
 def attributes_in(json: bytes, names: Container[str | int]) -> Item:
     """Decode only the named attributes of an item."""
-    if has_many_values(json):
+    if len(json) > QUOTES_MAX and has_many_values(json):
         return {name: value for name, value in decode_item(json).items() if name in names}
     return {name: _decode(raw) for name, raw in _split(json).items() if name in names}
 

@@ -32,10 +32,11 @@ from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.scanner import ROWS_MAX
 from kvorum.protocol.replicas.version_writer import NotWritten
 from kvorum.storage.store import Store
-from kvorum.wire.client_frames import GET_HEAD_BYTES, WHOLE_RECORD, unpack_get
+from kvorum.wire.client_frames import DEFAULT, GET_HEAD_BYTES, WHOLE_RECORD, unpack_get
 from kvorum.wire.scan_result import LeaderScanResult, encode_scan_result
 
 NO_DOT: Final = bytes(16)
+WANTED_MAX: Final = DEFAULT - 1  # The most records that a scan can ask for.
 # Maximum number of Raft log entries that are read for one response. A log is shared by all atomic
 # tables, so most entries may be irrelevant to the scan.
 LOG_SCAN_ENTRIES: Final = 256
@@ -62,7 +63,7 @@ def scan_on_leader(core: Core, leader: RaftLeader, payload: bytes) -> bytes:
         return scan_log(core.store, log, table_id, start, end, log.last_index)
     end = min(end, core.ring.partition_range(log.partition)[1])
     # Read a few more records than wanted, because each unapplied entry may delete one.
-    most = max(1, min(wanted + len(unapplied), ROWS_MAX))
+    most = ROWS_MAX if wanted == DEFAULT else max(1, min(wanted + len(unapplied), WANTED_MAX))
     chunk = core.replica.chunks.read_live(table_id, start, end, reverse != 0, core.env.wall, most)
     if chunk.damaged:
         raise NotWritten(

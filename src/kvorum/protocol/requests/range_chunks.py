@@ -131,13 +131,17 @@ class ChunkReader:
         """
         result = RangeChunk(start, end, {})
         live, size = result.stored_records, 0
+        bytes_max = READ_BYTES * max(1, most // ROWS_MAX)
         is_one_key = reverse or start[:TABLE_ID_OFFSET] == end[:TABLE_ID_OFFSET]
-        for number in range(SEARCH_CHUNKS_MAX):
+        for _ in range(SEARCH_CHUNKS_MAX):
             start, end = self.dead_ranges.skip(table_id, start, end, reverse, wall)
             if start >= end:
                 break
             if is_one_key:
-                chunk = self.read(start, end, reverse, False, ROWS_MAX if number else most)
+                wanted = min(most - len(live), ROWS_MAX)
+                chunk = self.read(
+                    start, end, reverse, False, ROWS_MAX if result.dead_count else wanted
+                )
             else:
                 chunk = self.read_table(table_id, start, end)
             start, end = (start, chunk.start) if reverse else (chunk.end, end)
@@ -148,11 +152,12 @@ class ChunkReader:
                     result.dead_count += 1
                 elif table_id_of(key) == table_id:
                     live[key] = stored
-            if chunk.damaged or not result.dead_count:
+            if chunk.damaged or not (is_one_key or result.dead_count):
                 break
-            self._remember_dead_start(table_id, chunk, reverse, wall)
+            if result.dead_count:
+                self._remember_dead_start(table_id, chunk, reverse, wall)
             # If the store is cold, only the first chunk has been prefetched.
-            if len(live) >= most or size > READ_BYTES or self._store.buffer.is_cold:
+            if len(live) >= most or size > bytes_max or self._store.buffer.is_cold:
                 break
         if reverse:
             result.start = end

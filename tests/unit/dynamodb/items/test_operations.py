@@ -245,7 +245,7 @@ def test_query_paginates_over_sort_key_range(
 
 
 def test_large_query_does_not_block_other_requests(node: DynamoNode, client: Any) -> None:
-    for first in range(0, 200, 25):
+    for first in range(0, 800, 25):
         writes = [{"PutRequest": {"Item": key(n, "many")}} for n in range(first, first + 25)]
         client.batch_write_item(RequestItems={"tab": writes})
     reading = node.client()
@@ -255,7 +255,7 @@ def test_large_query_does_not_block_other_requests(node: DynamoNode, client: Any
     reading.send(request("POST", "/", body.encode(), **target))
     assert node.call("DescribeEndpoints", b"{}").status == 200
     assert not reading.transport.written
-    assert node.answer_to(reading).json()["Count"] == 200
+    assert node.answer_to(reading).json()["Count"] == 800
 
 
 def test_parallel_scan_segments_return_each_item_once(client: Any) -> None:
