@@ -43,7 +43,6 @@ class FakeNodes:
         )
         node = SimpleNamespace(
             ring=ring,
-            limits=SimpleNamespace(applies_to=lambda table: True),  # All reads go to leaders.
             records=SimpleNamespace(
                 table_stats=SimpleNamespace(of=lambda table: (local_size, local_size))
             ),

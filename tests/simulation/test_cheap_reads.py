@@ -5,6 +5,7 @@ from random import Random
 
 import pytest
 
+from kvorum.dynamodb.tables.expired_items import ExpiredItems
 from kvorum.features.atomic import replica_reads
 from kvorum.features.atomic.raft.log import RaftLog
 from kvorum.features.ranges.range_read import RangePage
@@ -13,7 +14,8 @@ from kvorum.protocol.replicas import dead_ranges
 from kvorum.simulator.plans.generate_dynamodb import draw_dynamodb
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork, TablePlan
 from kvorum.simulator.run import run_plan
-from kvorum.simulator.workloads.dynamodb_calls import TABLES
+from kvorum.simulator.workloads.dynamodb import DynamoWorkload
+from kvorum.simulator.workloads.dynamodb_calls import INDEXED, TABLES
 from tests.support.mistake_plans import assert_checker_catches
 from tests.support.plans import draw_ranges
 from tests.support.seeds import assert_seeds_pass
@@ -83,3 +85,24 @@ def test_reads_are_correct_without_a_mistake():
 def test_checker_catches_the_mistake(mistake, checker, monkeypatch):
     mistake(monkeypatch)
     assert_checker_catches(draw_reads, checker)
+
+
+def test_expired_items_leave_no_index_entries(monkeypatch):
+    create_tables = DynamoWorkload.create_tables
+
+    async def create_with_expired_items(workload, sdk):
+        await create_tables(workload, sdk)
+        expiry = {"Enabled": True, "AttributeName": "ends"}
+        await sdk.call("UpdateTimeToLive", TableName=INDEXED, TimeToLiveSpecification=expiry)
+        await sdk.sleep(2 * SECOND)
+        created = (await sdk.call("DescribeTable", TableName=INDEXED))["Table"]["CreationDateTime"]
+        for name in "abcdef":
+            item = {"id": {"S": name}, "tag": {"N": "0"}, "ends": {"N": str(int(created))}}
+            await sdk.call("PutItem", TableName=INDEXED, Item=item)
+        await sdk.sleep(10 * SECOND)
+
+    monkeypatch.setattr(DynamoWorkload, "create_tables", create_with_expired_items)
+    plan = replace(draw_reads(1), faults=(), work=())
+    assert not run_plan(plan).failures
+    monkeypatch.setattr(ExpiredItems, "add", lambda *_: None)
+    assert_checker_catches(lambda _: plan, "left behind")

@@ -334,4 +334,6 @@ def _read_ring(call: ApiCall, page: PageBuilder, low: bytes, high: bytes) -> Ste
         return page.is_full
 
     source = page.table.id if page.index is None else page.index.id
-    yield from walk_ring(call, source, low, high, take, wants_all=not page.limit)
+    yield from walk_ring(
+        call, source, low, high, take, wants_all=not page.limit, from_leaders=False
+    )

@@ -1,6 +1,10 @@
 """Reads many keys or partitions of a storage table, with one request for each node if possible.
 
 The reads that replicas cannot serve (``features/atomic/replica_reads.py``) go to their leaders.
+
+Both kinds of reads are linearizable, but only a leader's read also settles the writes that are
+stuck in some Raft log: they are then either visible or lost for good. Work that relies on an old
+write never taking effect later, such as a backfill, must therefore pass ``from_leaders``.
 """
 
 from collections.abc import Callable, Sequence
@@ -31,6 +35,7 @@ class BulkRead:
         table: bytes,
         reads: list[tuple[bytes, bytes]],
         leader_request: Callable[[int], NodeRequest],
+        from_leaders: bool,
     ) -> None:
         """``leader_request`` builds the ordinary request for a position in ``reads``."""
         self._call = call
@@ -40,7 +45,7 @@ class BulkRead:
         self._next = 0
         # The replicas' results by position, with None for the reads that need a leader.
         self._buffered: dict[int, bytes | None] = {}
-        if len(reads) == 1 or call.node.limits.applies_to(table):
+        if from_leaders or len(reads) == 1 or call.node.limits.applies_to(table):
             self._buffered = dict.fromkeys(range(len(reads)))
 
     @property
@@ -93,14 +98,20 @@ class BulkRead:
         yield from self._call.count_work(size + READ_COST_BYTES * len(results))
 
 
-def bulk_get(call: ApiCall, table: bytes, keys: Sequence[StorageKey]) -> BulkRead:
+def bulk_get(
+    call: ApiCall, table: bytes, keys: Sequence[StorageKey], from_leaders: bool = False
+) -> BulkRead:
     """Prepare to read the values of keys."""
     engine_key = call.node.requests.locator.engine_key
     reads = [(engine_key(table, *key), b"") for key in keys]
-    return BulkRead(call, table, reads, lambda position: call.get_request(table, keys[position]))
+    return BulkRead(call, table, reads, lambda at: call.get_request(table, keys[at]), from_leaders)
 
 
-def scan_all(call: ApiCall, table: bytes, ranges: list[tuple[bytes, bytes]]) -> Steps[list[bytes]]:
+def scan_all(
+    call: ApiCall, table: bytes, ranges: list[tuple[bytes, bytes]], from_leaders: bool = False
+) -> Steps[list[bytes]]:
     """Return an encoded ``LeaderScanResult`` for the start of each range of records or of a log."""
-    scans = BulkRead(call, table, ranges, lambda at: call.scan_request(table, *ranges[at], False))
+    scans = BulkRead(
+        call, table, ranges, lambda at: call.scan_request(table, *ranges[at], False), from_leaders
+    )
     return [result for result in (yield from scans.all()) if result is not None]

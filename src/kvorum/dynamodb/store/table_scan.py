@@ -93,6 +93,7 @@ def walk_ring(
     high: bytes,
     consume: Callable[[LeaderScanResult], Steps[bool]],
     wants_all: bool = False,
+    from_leaders: bool = True,
 ) -> Steps[None]:
     """Pass the slices of a table between two engine keys to ``consume``, until it returns True.
 
@@ -103,6 +104,7 @@ def walk_ring(
     skipped (``features/atomic/occupancy.py``).
 
     ``wants_all`` says that ``consume`` is not expected to stop early if the table is small.
+    ``bulk_reads.py`` explains ``from_leaders``.
     """
     if low.ljust(len(high), b"\0") >= high:
         # The range is empty, which happens if the previous page stopped exactly at the end of the
@@ -120,7 +122,8 @@ def walk_ring(
             return
         size = 0
         while parts:
-            size += yield from _read(call, table, [part for part in parts if part.read is None])
+            unread = [part for part in parts if part.read is None]
+            size += yield from _read(call, table, unread, from_leaders)
             while parts and parts[0].read is not None:
                 read = _take_slice(parts, partitions)
                 if (yield from consume(read)):
@@ -148,9 +151,12 @@ def _take_slice(parts: list[_PendingRange], partitions: _Partitions) -> LeaderSc
     return joined
 
 
-def _read(call: ApiCall, table: bytes, parts: list[_PendingRange]) -> Steps[int]:
+def _read(
+    call: ApiCall, table: bytes, parts: list[_PendingRange], from_leaders: bool
+) -> Steps[int]:
     """Read the next records of each range, and return the total size of the responses."""
-    answers = yield from scan_all(call, table, [(part.start, part.end) for part in parts])
+    ranges = [(part.start, part.end) for part in parts]
+    answers = yield from scan_all(call, table, ranges, from_leaders)
     size = 0
     for part, answer in zip(parts, answers, strict=True):
         size += len(answer)

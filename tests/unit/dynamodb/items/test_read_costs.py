@@ -9,9 +9,11 @@ from kvorum.dynamodb.leader_functions import encode
 from kvorum.dynamodb.native_port import NativePort
 from kvorum.dynamodb.schema.attribute_values import size_of
 from kvorum.dynamodb.schema.item_json import estimated_size
+from kvorum.dynamodb.store.index_maintenance import CLAIM_ABANDONED_AFTER_US
 from kvorum.dynamodb.tables import expired_items
+from kvorum.features.atomic.replica_reads import ReplicaReads
 from kvorum.protocol.requests import range_chunks
-from tests.support.fakes.dynamodb import DynamoNode, index, refused, stored_values, table
+from tests.support.fakes.dynamodb import DynamoNode, defined, index, refused, stored_values, table
 from tests.support.fakes.scanned_rows import scanned_rows
 from tests.support.fakes.streams import StreamedTable
 
@@ -82,6 +84,25 @@ def test_reads_of_many_items_neither_fetch_nor_measure_them_one_by_one(monkeypat
     assert numbers_in(jobs.query()["Items"]) == expected
     assert sorted(numbers_in(jobs.client.scan(TableName="jobs")["Items"])) == expected
     assert counters.gets - before <= 2
+
+
+def test_index_upkeep_does_not_rely_on_replicas_which_cannot_see_uncommitted_writes(monkeypatch):
+    jobs = Jobs()
+    jobs.put(range(20))
+    jobs.node.pass_time(2 * CLAIM_ABANDONED_AFTER_US)
+    jobs.wait(3)
+    monkeypatch.setattr(ReplicaReads, "_get", lambda *_: b"")
+    monkeypatch.delattr(ReplicaReads, "_scan")
+    assert jobs.query()["Items"] == []
+    assert len(stored_values(jobs.node, "jobs", 1)) == 20
+    jobs.client.update_table(
+        TableName="jobs",
+        AttributeDefinitions=defined("phase"),
+        GlobalSecondaryIndexUpdates=[{"Create": index("added", "phase")}],
+    )
+    jobs.wait(10)
+    jobs.client.describe_table(TableName="jobs")
+    assert len(stored_values(jobs.node, "jobs", 2)) == 20
 
 
 def test_stream_poll_reads_only_the_logs_with_changes():
