@@ -26,10 +26,10 @@ COMPILED: Final = {
     "dynamodb": "api_call runtime stalls",
     "dynamodb/items": "operations",
     "dynamodb/schema": "numbers",
-    "dynamodb/store": "writes",
+    "dynamodb/store": "pending_write work_estimate writes",
     "dynamodb_server": "exchange runtime",
     "features": "read_your_writes",
-    "features/atomic": "feature leader_scan log_survey mutations owner_quorum relay_flags"
+    "features/atomic": "feature key_turns leader_scan log_survey mutations owner_quorum relay_flags"
     " replica_reads requests",
     "features/atomic/raft": "append_entries apply entry groups leader log primary_region retention",
     "features/ranges": "range_read",

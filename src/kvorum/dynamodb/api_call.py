@@ -63,6 +63,7 @@ REQUESTS_PER_YIELD: Final = 32
 # A stricter limit on the number of requests between two yields to the event loop. It applies at the
 # start of a call, and for as long as the call's responses are large.
 LARGE_REQUESTS_PER_YIELD: Final = 3
+SMALL_WORK_BYTES: Final = LARGE_WORK_BYTES // LARGE_REQUESTS_PER_YIELD
 # A conservative estimate of a node's throughput, used to convert elapsed time into bytes.
 BYTES_PER_SECOND: Final = 300 << 20
 RESOURCE_NOT_FOUND: Final = "ResourceNotFoundException"
@@ -81,7 +82,7 @@ class ApiCall(ClientChannel):
     __slots__ = (
         "_arrived",
         "_arrived_wall",
-        "_call_id",
+        "_call_id", "_cleanups", "_counted_at",
         "_is_uninterruptible",
         "_number",
         "_operation",
@@ -126,6 +127,7 @@ class ApiCall(ClientChannel):
         self._arrived = env.now - waited
         self._arrived_wall = env.wall - waited
         self._steps: Steps[bytes] | None = None
+        self._cleanups: list[Steps[Any]] = []
         self._number = 0  # The number of the last request to the node.
         # The authenticated user whose rights apply, or None if no authentication is required.
         self.caller: Caller | None = None
@@ -136,6 +138,7 @@ class ApiCall(ClientChannel):
         self._requests_per_yield = LARGE_REQUESTS_PER_YIELD
         # Number of requests sent since the call last yielded to the event loop.
         self._requests_sent = 0
+        self._counted_at = env.now  # The event loop iteration in which the last of them was sent.
         # Bytes processed since the call last yielded to the event loop. Time spent on slow work is
         # converted to bytes and added.
         self._work_bytes = 0
@@ -169,19 +172,32 @@ class ApiCall(ClientChannel):
         try:
             next(self._steps)
         except StopIteration as end:
-            self._end().on_success(end.value)
+            self._end(end.value)
         except Failure as failure:
-            self._end().on_failure(failure)
+            self._end(failure)
         except Exception as error:
             contain(self.node, "a DynamoDB call", error)
-            self._end().on_failure(Failure("InternalServerError", INTERNAL_ERROR_MESSAGE))
+            self._end(Failure("InternalServerError", INTERNAL_ERROR_MESSAGE))
 
-    def _end(self) -> ApiClient:
-        """End the call, and return the client that is waiting for its response."""
+    def _end(self, result: bytes | Failure) -> None:
+        """Respond to the client, and start the next cleanup."""
+        client, self.client = self.client, NO_CLIENT
         self._steps = None
-        if self._is_uninterruptible:
+        self.body = b""
+        if isinstance(result, Failure):
+            client.on_failure(result)
+        else:
+            client.on_success(result)
+        if self._cleanups:
+            self._steps = _without_result(self._cleanups.pop(0))
+            self._run_next_step()
+        elif self._is_uninterruptible:
             self.api.uninterruptible_calls -= 1
-        return self.client
+
+    def after_response(self, cleanup: Steps[Any]) -> None:
+        """Run ``cleanup`` after the response and after the cleanups that were added before."""
+        self.outlive_connection()
+        self._cleanups.append(cleanup)
 
     def outlive_connection(self) -> None:
         """Run the operation to completion even if the client disconnects.
@@ -224,6 +240,9 @@ class ApiCall(ClientChannel):
 
     def _send_and_wait(self, requests: Sequence[NodeRequest]) -> Steps[list[Any]]:
         """Send requests to the node, wait for all responses, and return them in request order."""
+        if self.env.now != self._counted_at and self._work_bytes <= SMALL_WORK_BYTES:
+            # Waiting for the previous responses has let other work run, just as a pause does.
+            self._requests_sent = 0
         if len(requests) == 1:  # Fast path for the common case.
             if self._should_yield:
                 yield from self.pause(0)
@@ -254,12 +273,12 @@ class ApiCall(ClientChannel):
     def _should_yield(self) -> bool:
         """Whether this call has caused so much work that it should yield to the event loop."""
         return (
-            self._work_bytes > LARGE_WORK_BYTES // LARGE_REQUESTS_PER_YIELD
-            or self._requests_sent >= self._requests_per_yield
+            self._work_bytes > SMALL_WORK_BYTES or self._requests_sent >= self._requests_per_yield
         )
 
     def _send(self, frame: bytes) -> None:
         self._requests_sent += 1
+        self._counted_at = self.env.now
         begun = self._runtime.stopwatch()
         self.node.submit(self, frame[LENGTH_BYTES:])
         # A small request can take long if it touches a large item, so the elapsed time also counts
@@ -271,9 +290,7 @@ class ApiCall(ClientChannel):
         self._runtime.call_later(seconds, self._continue)
         yield
         self._requests_per_yield = (
-            LARGE_REQUESTS_PER_YIELD
-            if self._work_bytes > LARGE_WORK_BYTES // LARGE_REQUESTS_PER_YIELD
-            else REQUESTS_PER_YIELD
+            LARGE_REQUESTS_PER_YIELD if self._work_bytes > SMALL_WORK_BYTES else REQUESTS_PER_YIELD
         )
         self._requests_sent = self._work_bytes = 0
 
@@ -483,6 +500,11 @@ class ApiCall(ClientChannel):
             text = response[FAILURE_HEAD_BYTES:].decode("utf-8", "replace")
             raise failure_for_code(failure_code(response), text)
         return response
+
+
+def _without_result(steps: Steps[Any]) -> Steps[bytes]:
+    yield from steps
+    return b""
 
 
 def _result_or_error(work: Callable[[], Any]) -> tuple[Any, Exception | None]:

@@ -4,6 +4,8 @@ from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.runtime import ApiRuntime
 from kvorum.dynamodb.stalls import StallDetector
 from kvorum.dynamodb.store.catalog import Catalog
+from kvorum.dynamodb.store.index_maintenance import StorageKey
+from kvorum.dynamodb.store.item_queue import ItemQueue
 from kvorum.dynamodb.tables.backfill_schedule import BackfillSchedule
 
 
@@ -15,6 +17,8 @@ class ApiState:
         self.catalog = Catalog(runtime.node)
         self.backfills = BackfillSchedule()
         self.stalls = StallDetector(runtime)
+        # The updates of contended items, by the id of the table and the key of the item.
+        self.item_queues: dict[tuple[bytes, StorageKey], ItemQueue] = {}
         # Number of running calls that continue even if their clients disconnect.
         self.uninterruptible_calls = 0
         # The API calls that must run one at a time (see ``ApiCall.run_exclusively``). The first is

@@ -4,6 +4,8 @@ from typing import Any, Final
 
 from kvorum.overrides import override
 
+CONFLICT: Final = "TransactionConflictException"
+THROTTLED: Final = "ThrottlingException"
 _CORAL: Final = "com.amazon.coral."
 _PREFIXES: Final = {
     "ValidationException": _CORAL + "validate#",

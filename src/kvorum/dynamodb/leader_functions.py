@@ -10,7 +10,6 @@ function in a thread, and the leader stores the outcome if the value has not cha
 meantime. Otherwise the leader returns the current value, and the node tries again.
 """
 
-import re
 from base64 import b64decode
 from collections.abc import Callable, Sequence
 from typing import Any, Final, TypeVar
@@ -23,7 +22,7 @@ from kvorum.dynamodb.expressions import legacy_parameters
 from kvorum.dynamodb.expressions.conditions import Condition, parse_condition
 from kvorum.dynamodb.expressions.placeholders import Placeholders
 from kvorum.dynamodb.expressions.updates import ItemUpdate, parse_update
-from kvorum.dynamodb.schema.attribute_values import Item, has_many_values, size_of
+from kvorum.dynamodb.schema.attribute_values import Item, size_of
 from kvorum.dynamodb.schema.incremental_json import decode_item as decode_json
 from kvorum.dynamodb.schema.request_types import DeleteItem, PutItem, UpdateItem, Write
 from kvorum.dynamodb.schema.request_validation import decode
@@ -31,6 +30,7 @@ from kvorum.dynamodb.store.consumed_capacity import consumed_capacity_of, write_
 from kvorum.dynamodb.store.index_maintenance import (
     ENTRIES_MISSING,
     ITEM_END,
+    EntriesMissing,
     IndexedWrite,
     IndexEntry,
     IndexKeys,
@@ -43,7 +43,9 @@ from kvorum.dynamodb.store.index_maintenance import (
     reconcile_claims,
     release,
 )
+from kvorum.dynamodb.store.work_estimate import is_long_work
 from kvorum.errors import BAD_CONTEXT, CONFLICT
+from kvorum.features.atomic.key_turns import Unprepared
 from kvorum.features.atomic.mutations import FUNCTIONS, Changed, Function
 from kvorum.model.dynamodb_locks import (
     LOCKED,
@@ -80,11 +82,9 @@ UNSUPPORTED_KEY: Final = (
 REMOVING_CLAUSES: Final = ("REMOVE", "DELETE")
 ITEM_CHANGED: Final = "ItemChanged"  # An internal failure that is never sent to clients.
 LONG_WORK: Final = "LongWork"
-# Maximum number of bytes that a function may process on the leader's event loop.
-INLINE_BYTES_MAX: Final = 4 << 20
-# The number of comparisons in an expression that take about as long as copying the item once.
-COMPARISONS_PER_COPY: Final = 5
-_EXPRESSION: Final = re.compile(rb'"(Condition|Update)Expression":"([^"]*)')
+NOT_YOUR_TURN: Final = "NotYourTurn"  # See ``features/atomic/key_turns.py``.
+# The size of the largest item for which a node predicts the results of queued updates.
+PREDICTED_BYTES_MAX: Final = 64 << 10
 # An argument for ``store_outcome`` that matches no stored value. The leader responds to it with the
 # item's current value.
 NO_OUTCOME: Final = msgspec.msgpack.encode([b"", None, None])
@@ -97,6 +97,8 @@ _POTENTIALLY_SLOW: Final = (
 encode: Final = msgspec.json.Encoder().encode
 # Encodes equal documents identically regardless of key order, because some SDKs shuffle the keys.
 encode_in_order: Final = msgspec.json.Encoder(order="deterministic").encode
+_WAIT: Final = encode([NOT_YOUR_TURN, "", {}]).decode()
+_decode_indexed: Final = msgspec.msgpack.Decoder(IndexedWrite).decode
 _decode_tokens: Final = msgspec.json.Decoder(Tokens).decode
 decode_entry: Final = msgspec.json.Decoder(IndexEntry).decode
 _functions: Final[dict[bytes, Function]] = {}
@@ -132,24 +134,11 @@ def register_functions() -> None:
 
 def _rejecting_long_work(function: Function) -> Function:
     def called(value: bytes | None, argument: bytes) -> Changed:
-        times = _estimate_passes(argument)
-        for json in (argument, value or b""):
-            if times * len(json) > INLINE_BYTES_MAX or has_many_values(json, times):
-                raise _refusal(Failure(LONG_WORK, ""))
+        if is_long_work(value or b"", argument):
+            raise _refusal(Failure(LONG_WORK, ""))
         return function(value, argument)
 
     return called
-
-
-def _estimate_passes(argument: bytes) -> int:
-    """Estimate how many times the expressions of a write copy or traverse the whole item."""
-    times = 1
-    for kind, text in _EXPRESSION.findall(argument):
-        if kind == b"Update":
-            times += text.count(b"=") + text.count(b"list_append")
-        else:
-            times += max(text.count(b":"), text.count(b"=")) // COMPARISONS_PER_COPY
-    return times
 
 
 def outcome_of(name: bytes, argument: bytes, binary: str | None) -> bytes:
@@ -384,7 +373,7 @@ def write_indexed(value: bytes | None, argument: bytes) -> Changed:
     The response also lists the index entries that the item no longer needs, so that the caller can
     release them.
     """
-    write = msgspec.msgpack.decode(argument, type=IndexedWrite)
+    write = _decode_indexed(argument)
     old, tokens = json_of(value or b""), tokens_of(value or b"")
     new, answer, _ = _ITEM_FUNCTIONS[write.function](old or None, write.argument, write.indexes)
     item = decode_json(new) if new else None
@@ -396,7 +385,16 @@ def write_indexed(value: bytes | None, argument: bytes) -> Changed:
                 raise invalid(UNSUPPORTED_KEY)
             check_keys(index.name, index.schema, item, write.function == UPDATE_ITEM)
         check_total_size(write.indexes, item, len(new or b""), write.function == UPDATE_ITEM)
-    new_tokens, released = reconcile_claims(write, decode_json(old) if old else None, tokens, item)
+    old_item = item if new == old else decode_json(old) if tokens else None
+    try:
+        new_tokens, released = reconcile_claims(write, old_item, tokens, item)
+    except EntriesMissing as missing:
+        if not write.takes_turns:
+            raise
+        if write.wants_item and len(old) <= PREDICTED_BYTES_MAX:
+            missing.fields["Item"] = old.decode()
+        refusal = _refusal(missing)
+        raise Unprepared(refusal.code, refusal.text, _WAIT) from None
     if new is not None and new_tokens:
         new += ITEM_END + encode(new_tokens)
     if released:
@@ -424,7 +422,7 @@ def lock_item(value: bytes | None, argument: bytes) -> Changed:
         raise Failure(LOCKED, "", **conflict_fields(existing))
     old_expiry = 0
     if request.function == WRITE_INDEXED:
-        write = msgspec.msgpack.decode(request.argument, type=IndexedWrite)
+        write = _decode_indexed(request.argument)
         if value is not None:
             old_expiry = expiry_of(decode_item(value), write.expiry, write.at)
         new, answer, new_expiry = write_indexed(value, request.argument)

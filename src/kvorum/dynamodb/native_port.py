@@ -65,7 +65,7 @@ class NativePort(Feature):
     @property
     @override
     def has_pending_requests(self) -> bool:
-        return self._has_calls and self.calls.open_count > 0
+        return self._has_calls and self.calls.open_count + self.calls.api.uninterruptible_calls > 0
 
     @cached_property
     def calls(self) -> "NativeCalls":

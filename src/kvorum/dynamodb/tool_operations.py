@@ -28,7 +28,8 @@ from kvorum.dynamodb.store.catalog import (
     not_found,
 )
 from kvorum.dynamodb.store.log_reader import log_ends
-from kvorum.dynamodb.store.writes import ItemWrite, write_all
+from kvorum.dynamodb.store.pending_write import ItemWrite
+from kvorum.dynamodb.store.writes import write_all
 from kvorum.dynamodb.tables.backfill import fill_if_small
 from kvorum.dynamodb.tables.operations import change, checked_name
 from kvorum.dynamodb.tables.stream_specification import with_stream

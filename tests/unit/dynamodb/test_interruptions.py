@@ -90,8 +90,8 @@ def test_transaction_that_fails_while_locking_unlocks_its_items(
 ) -> None:
     run_writes = transactions.run_writes
 
-    def failing(call: ApiCall, opened: Any) -> Any:
-        yield from run_writes(call, opened[:1])
+    def failing(call: ApiCall, opened: Any, wait: Any) -> Any:
+        yield from run_writes(call, opened[:1], wait)
         raise Failure("InternalServerError", "the partition of an index is unavailable")
 
     monkeypatch.setattr(transactions, "run_writes", failing)
@@ -121,6 +121,7 @@ def test_retried_update_applies_once_although_its_node_was_frozen(
 ) -> None:
     update = PAYMENT["TransactItems"][0]["Update"]  # type: ignore[index]
     _, waiting = suspended(node, steps, "UpdateItem", update, Amz_Sdk_Invocation_Id="one")
+    node.open_port()  # The retry goes to another node, which has its own queues.
     retry = node.call(
         "UpdateItem",
         json.dumps(update).encode(),

@@ -28,7 +28,9 @@ PATH_MAX: Final = 32
 # needs two operators.
 DEPTH_MAX: Final = 150
 CACHED_EXPRESSIONS: Final = 400  # The number of parsed expressions of each kind that are cached.
+# Longer expressions, such as those of object mappers, have a smaller cache of their own.
 CACHED_SIZE_MAX: Final = 500
+CACHED_LONG_EXPRESSIONS: Final = 50
 
 Syntax = TypeVar("Syntax")
 Path: TypeAlias = tuple[str | int, ...]
@@ -383,9 +385,10 @@ class _ProjectionReader(_Reader):
 def _with_cache(read: Callable[[str], Syntax]) -> Callable[[str], Syntax]:
     """Add a size check and a cache to a parser.
 
-    Caching helps because applications send the same few short expressions again and again.
+    Caching helps because applications send the same few expressions again and again.
     """
     cached_read = lru_cache(CACHED_EXPRESSIONS)(read)
+    cached_long_read = lru_cache(CACHED_LONG_EXPRESSIONS)(read)
 
     def remembering(text: str) -> Syntax:
         size = len(text) if text.isascii() else len(text.encode("utf-8", "surrogatepass"))
@@ -393,7 +396,7 @@ def _with_cache(read: Callable[[str], Syntax]) -> Callable[[str], Syntax]:
             raise ExpressionInvalid(
                 f"Expression size has exceeded the maximum allowed size; expression size: {size}"
             )
-        return cached_read(text) if size <= CACHED_SIZE_MAX else read(text)
+        return cached_read(text) if size <= CACHED_SIZE_MAX else cached_long_read(text)
 
     return remembering
 

@@ -39,7 +39,8 @@ from kvorum.dynamodb.store.bulk_reads import BulkRead, ReadResult, bulk_get
 from kvorum.dynamodb.store.catalog import DynamoTable
 from kvorum.dynamodb.store.commit_records import resolve_locks
 from kvorum.dynamodb.store.consumed_capacity import CapacityTotals, consumed_capacity_of, read_units
-from kvorum.dynamodb.store.writes import ItemWrite, write_all
+from kvorum.dynamodb.store.pending_write import ItemWrite
+from kvorum.dynamodb.store.writes import write_all
 from kvorum.model.users import AccessLevel
 
 GETS_MAX: Final = 100

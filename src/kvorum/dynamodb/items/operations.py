@@ -39,7 +39,8 @@ from kvorum.dynamodb.schema.request_validation import decode
 from kvorum.dynamodb.store.catalog import DynamoTable
 from kvorum.dynamodb.store.commit_records import resolve_locks
 from kvorum.dynamodb.store.consumed_capacity import consumed_capacity_of, read_units
-from kvorum.dynamodb.store.writes import ItemWrite, write_one
+from kvorum.dynamodb.store.pending_write import ItemWrite
+from kvorum.dynamodb.store.writes import write_one
 from kvorum.model.dynamodb_locks import lock_of
 from kvorum.model.users import AccessLevel
 

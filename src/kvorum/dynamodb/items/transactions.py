@@ -3,6 +3,9 @@
 ``model/dynamodb_locks.py`` describes the locking protocol of writes. Reads take no locks. They read
 all items repeatedly until two consecutive rounds return the same versions.
 
+A transaction locks its items in parallel, so two transactions can wait for each other. The younger
+one then aborts, waits for the older one, and starts again with a new id but its original time.
+
 Duplicates of a request with the same client token share one commit record and the put ids of their
 locks. A duplicate that finds no decision locks the items, and the leaders recognize the put ids if
 another duplicate locked them first. Leaders forget put ids after twice the retry window. The locks
@@ -15,8 +18,8 @@ from typing import Any, Final
 
 import msgspec
 
-from kvorum.dynamodb.api_call import ApiCall, NodeRequest, Steps
-from kvorum.dynamodb.errors import EmptyKeyValue, Failure, invalid
+from kvorum.dynamodb.api_call import RESOURCE_NOT_FOUND, ApiCall, NodeRequest, Steps
+from kvorum.dynamodb.errors import CONFLICT, EmptyKeyValue, Failure, invalid
 from kvorum.dynamodb.expressions.document_paths import Projection
 from kvorum.dynamodb.items.operations import (
     WriteExpressions,
@@ -31,7 +34,6 @@ from kvorum.dynamodb.leader_functions import (
     CHECK_ITEM,
     DECIDE,
     SET_EXPIRY,
-    UNLOCK_ITEM,
     decode_item,
     encode,
     encode_in_order,
@@ -46,14 +48,16 @@ from kvorum.dynamodb.schema.request_types import (
     TransactWriteItems,
 )
 from kvorum.dynamodb.schema.request_validation import decode
-from kvorum.dynamodb.store.commit_records import resolve_locks
+from kvorum.dynamodb.store.commit_records import read_decisions, resolve_locks, unlock_request
 from kvorum.dynamodb.store.consumed_capacity import CapacityTotals, consumed_capacity_of, read_units
 from kvorum.dynamodb.store.index_maintenance import StorageKey
-from kvorum.dynamodb.store.writes import ItemWrite, PendingWrite, release_claims, run_writes
+from kvorum.dynamodb.store.pending_write import ItemWrite, PendingWrite
+from kvorum.dynamodb.store.writes import ContentionWait, release_after_response, run_writes
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.model.dynamodb_locks import (
     ABORTED,
     COMMITTED,
+    LOCKED,
     TOKEN_LIFETIME_US,
     commit_record_key,
     is_committed,
@@ -89,55 +93,69 @@ def transact_write_items(call: ApiCall) -> Steps[bytes]:
     token = request.client_request_token
     name = digest(token.encode()) if token is not None else call.next_put_id()
     table = yield from call.api.catalog.catalog_table_id(call)
-    decision, state = b"", None
+    wait, requested_at = ContentionWait(call), call.env.wall
     for attempt in range(ATTEMPTS_MAX):
         decision = digest(name, b"%d" % attempt)
         (state,) = yield from call.send_all([call.get_request(table, commit_record_key(decision))])
-        if state != ABORTED:
-            break
-    if state is not None:
-        if state != COMMITTED + contents and state != (
-            yield from _legacy_commit_record(call, request)
-        ):
-            raise Failure(
-                "IdempotentParameterMismatchException",
-                "The request uses the same client token as a previous, but non-identical request",
-            )
-        return (yield from _repeated_answer(call, request, writes))
-    lock = decision, call.env.wall
-    pending = [
-        PendingWrite(write, digest(decision, b"%d" % number), lock)
-        for number, write in enumerate(writes)
-    ]
-    try:
-        yield from run_writes(call, pending)
-    except Failure:
-        yield from _conclude(call, pending, table, decision, ABORTED)
-        raise
-    failures = [entry.answer if isinstance(entry.answer, Failure) else None for entry in pending]
-    proposal = ABORTED if any(failures) else COMMITTED + contents
-    node = call.node
-    raft_groups = node.feature(AtomicTables).groups
-    # Compatibility with 0199deb: its nodes use the old format of the commit record.
-    if not any(failures) and not raft_groups.support_any_start_index(list(node.ring.member_ids)):
-        proposal = yield from _legacy_commit_record(call, request)
-    if (yield from _conclude(call, pending, table, decision, proposal)):
-        for entry in pending:
-            # A write has no response if a retry of the same API call committed the transaction
-            # before this attempt did.
-            if isinstance(entry.answer, bytes):
-                totals.add(entry.write.table.name, entry.answer)
-        return encode(totals.response_members("Write", CAPACITY_FACTOR))
-    for failure in failures:
-        if failure is not None and failure.status >= 500:
-            raise failure
-    raise _cancelled(failures)
+        if state == ABORTED:
+            continue
+        if state is not None:
+            if state != COMMITTED + contents and state != (
+                yield from _legacy_commit_record(call, request)
+            ):
+                break
+            return (yield from _repeated_answer(call, request, writes))
+        pending = [
+            PendingWrite(call, write, digest(decision, b"%d" % number), (decision, requested_at))
+            for number, write in enumerate(writes)
+        ]
+        try:
+            older = yield from run_writes(call, pending, wait)
+        except Failure:
+            yield from _conclude(call, pending, table, decision, False, ABORTED)
+            raise
+        failures = [one.answer if isinstance(one.answer, Failure) else None for one in pending]
+        proposal = ABORTED if any(failures) else COMMITTED + contents
+        members, groups = list(call.node.ring.member_ids), call.node.feature(AtomicTables).groups
+        # Compatibility with 0199deb: its nodes use the old format of the commit record.
+        if not any(failures) and not groups.support_any_start_index(members):
+            proposal = yield from _legacy_commit_record(call, request)
+        if (yield from _conclude(call, pending, table, decision, bool(older), proposal)):
+            for entry in pending:
+                # A write has no response if a retry of the same API call committed the transaction
+                # before this attempt did.
+                if isinstance(entry.answer, bytes):
+                    totals.add(entry.write.table.name, entry.answer)
+            return encode(totals.response_members("Write", CAPACITY_FACTOR))
+        for failure in failures:
+            if failure is not None and failure.status >= 500:
+                raise failure
+        if not older or not (yield from _await_decisions(call, older, wait)):
+            raise _cancelled(failures)
+    raise Failure(
+        "IdempotentParameterMismatchException",
+        "The request uses the same client token as a previous, but non-identical request",
+    )
+
+
+def _await_decisions(call: ApiCall, older: dict[bytes, int], wait: ContentionWait) -> Steps[bool]:
+    """Wait for other transactions to end, and return whether they have done so in time."""
+    while not wait.is_over:
+        if len((yield from read_decisions(call, older))) == len(older):
+            return True
+        yield from wait.pause()
+    return False
 
 
 def _conclude(
-    call: ApiCall, pending: list[PendingWrite], table: bytes, decision: bytes, proposal: bytes
+    call: ApiCall,
+    pending: list[PendingWrite],
+    table: bytes,
+    decision: bytes,
+    gives_way: bool,
+    proposal: bytes,
 ) -> Steps[bool]:
-    """Commit or abort the transaction, unlock its items, and return whether it committed.
+    """Commit or abort the transaction, arrange its cleanup, and return whether it committed.
 
     Raises ``Failure`` with status 500 if the client has to retry.
     """
@@ -157,15 +175,18 @@ def _conclude(
     # A retry on another node may have committed the transaction. If this call is older than the
     # lifetime of a client token, the record of that commit may already have expired.
     may_have_expired = not committed and call.age >= TOKEN_LIFETIME_US
-    if committed or may_have_expired:
-        # Keep the index entries that this attempt has reserved (claimed). All attempts of a call
-        # share their reservations, so a failed attempt must not release those that a successful
-        # attempt relies on.
-        for pending_write in pending:
-            pending_write.claimed = []
-    yield from _unlock(call, pending, table, decision, committed)
+    unlocking = _unlock(call, pending, table, decision, committed)
+    # Readers see a committed item through its lock, but its stream record exists only afterwards.
+    if gives_way or (committed and any(entry.write.table.streams for entry in pending)):
+        yield from unlocking
+    else:
+        call.after_response(unlocking)
     if may_have_expired:
         raise Failure("InternalServerError", DELAYED)
+    if not committed:
+        for entry in pending:
+            entry.answer = Failure("TransactionCanceledException", "")
+    release_after_response(call, pending)
     if commit_failure is not None and not committed:
         raise commit_failure
     return committed
@@ -287,22 +308,17 @@ def _unlock(
 
     If an item is unreachable now, its lock is resolved by the next request that finds the lock.
     """
-    argument = msgspec.msgpack.encode([decision, committed])
-    requests = [
-        call.change_request(entry.write.table.id, entry.write.storage_key, UNLOCK_ITEM, argument)
-        for entry in pending
-    ]
-    answers = yield from call.try_send_all(requests)
-    if not committed:
-        for entry in pending:
-            entry.answer = Failure("TransactionCanceledException", "")
-    yield from release_claims(call, pending)
-    if any(isinstance(entry, Failure) and entry.status >= 500 for entry in answers):
-        return
-    until = encode(call.env.wall + TOKEN_LIFETIME_US)
-    yield from call.try_send_all(
-        [call.change_request(table, commit_record_key(decision), SET_EXPIRY, until)]
+    answers = yield from call.try_send_all(
+        [
+            unlock_request(call, entry.write.table.id, entry.write.storage_key, decision, committed)
+            for entry in pending
+        ]
     )
+    # The commit record must stay if any lock may remain, for example because of a rate limit.
+    if all(one.name in (LOCKED, RESOURCE_NOT_FOUND) for one in answers if isinstance(one, Failure)):
+        until = encode(call.env.wall + TOKEN_LIFETIME_US)
+        request = call.change_request(table, commit_record_key(decision), SET_EXPIRY, until)
+        call.after_response(call.try_send_all([request]))
 
 
 def _reason(failure: Failure) -> Failure:
@@ -424,5 +440,5 @@ def _snapshot(call: ApiCall, requests: list[NodeRequest]) -> Steps[list[bytes | 
         if (versions, values) == before:
             return values
         before = versions, values
-    conflict = Failure("TransactionConflictException", "Transaction is ongoing for the item")
+    conflict = Failure(CONFLICT, "Transaction is ongoing for the item")
     raise _cancelled([conflict for _ in requests])

@@ -21,7 +21,7 @@ ITEM_BYTES_MAX: Final = 400 * 1024
 NAME_BYTES_MAX: Final = 65535
 # JSON with more quote characters than this is too large to process on the event loop. Counting
 # quotes is a cheap way to bound the number of values, because each value has at least two quotes.
-QUOTES_MAX: Final = 10_000
+QUOTES_MAX: Final = 30_000
 TYPES: Final = ("S", "N", "B", "SS", "NS", "BS", "M", "L", "NULL", "BOOL")
 _NOT_BASE64: Final = re.compile(r"[^A-Za-z0-9+/=]|=[^=]")
 _NULL_MEMBERS: Final = {

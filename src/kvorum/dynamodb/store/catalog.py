@@ -236,6 +236,10 @@ class DynamoTable:
         self.name = record.name
         self.schema = record.schema
         self.indexes = indexes
+        self.index_keys = [index.keys for index in indexes]
+        self.index_ids = {index.number: index.id for index in indexes}
+        # How many of the latest puts through this node have created an item with index entries.
+        self.inserts_in_a_row = 0
         self.expiry = record.expiry
         self.streams = record.streams
         # True if the table has neither indexes nor a time to live, so that a write takes a single

@@ -5,7 +5,7 @@ from typing import Final
 
 import msgspec
 
-from kvorum.dynamodb.api_call import ApiCall, Steps
+from kvorum.dynamodb.api_call import ApiCall, NodeRequest, Steps
 from kvorum.dynamodb.leader_functions import DECIDE, UNLOCK_ITEM
 from kvorum.dynamodb.store.index_maintenance import StorageKey
 from kvorum.model.dynamodb_locks import ABORTED, commit_record_key, is_committed, lock_of, unlocked
@@ -70,6 +70,14 @@ def unlock(call: ApiCall, table: bytes, key: StorageKey, decision: bytes, at: in
     states = yield from read_decisions(call, {decision: at})
     if decision not in states:
         return False
-    argument = msgspec.msgpack.encode([decision, is_committed(states[decision])])
-    yield from call.try_send_all([call.change_request(table, key, UNLOCK_ITEM, argument)])
+    request = unlock_request(call, table, key, decision, is_committed(states[decision]))
+    yield from call.try_send_all([request])
     return True
+
+
+def unlock_request(
+    call: ApiCall, table: bytes, key: StorageKey, decision: bytes, committed: bool
+) -> NodeRequest:
+    """Build the request that removes a decided transaction's lock from an item."""
+    argument = msgspec.msgpack.encode([decision, committed])
+    return call.change_request(table, key, UNLOCK_ITEM, argument)

@@ -7,8 +7,8 @@ needs it, and removed only afterwards:
 1. The writer *claims* the entries that the new item needs, by adding a token to each of them.
 2. The item's leader writes the item only if its entries are claimed, and stores their tokens
    with the item.
-3. The writer releases the claims on entries that the item no longer needs. An entry is deleted
-   when its last claim is released.
+3. After responding, the writer releases the claims on entries that the item no longer needs. An
+   entry is deleted when its last claim is released.
 
 A reader follows each entry to its item, and skips the entry if the item does not match it. An index
 therefore never misses an item, never returns an extra one, and is as up to date as the table. A
@@ -90,6 +90,9 @@ class IndexedWrite(msgspec.Struct, array_like=True):
     claimed: list[tuple[int, bytes, bytes]]
     expiry: str = ""  # The name of the time-to-live attribute, or "" if there is none.
     at: int = 0  # When the write was requested, in seconds since 1970.
+    # Compatibility with 4d77673: its nodes neither set nor read the remaining fields.
+    takes_turns: bool = False  # See ``features/atomic/key_turns.py``.
+    wants_item: bool = False  # Whether ``EntriesMissing`` should include the current item.
 
 
 class EntriesMissing(Failure):

@@ -1,122 +1,69 @@
-"""Sends item writes to their leaders, and maintains the index entries that they need."""
+"""Sends item writes to their leaders, until each is applied or refused.
+
+A leader may first ask for index entries (``index_maintenance.py``), or report that the item is
+locked by a transaction or that it is another update's turn. The write then waits and is sent again.
+"""
 
 from functools import partial
-from typing import Final, NamedTuple
-
-import msgspec
+from typing import Final
 
 from kvorum.dynamodb.api_call import RESOURCE_NOT_FOUND, ApiCall, NodeRequest, Steps
-from kvorum.dynamodb.errors import Failure
+from kvorum.dynamodb.errors import CONFLICT, THROTTLED, Failure
 from kvorum.dynamodb.leader_functions import (
-    CLAIM_ENTRY,
-    IF_UNCHANGED,
-    LOCK_ITEM,
     LONG_WORK,
     NO_OUTCOME,
-    RELEASE_ENTRY,
+    NOT_YOUR_TURN,
+    PUT_ITEM,
+    REPLACE_ITEM,
     STORE_OUTCOME,
     TOUCH_ITEM,
-    WRITE_INDEXED,
-    encode,
+    UPDATE_ITEM,
     outcome_of,
+    tokens_of,
 )
-from kvorum.dynamodb.schema.attribute_values import Item
-from kvorum.dynamodb.store.catalog import DynamoTable, SecondaryIndex
-from kvorum.dynamodb.store.commit_records import unlock
-from kvorum.dynamodb.store.index_maintenance import (
-    ENTRIES_MISSING,
-    EXPIRY_GRACE_SECONDS,
-    ITEM_END,
-    IndexedWrite,
-    StorageKey,
-    digest_of,
-    token_covers,
-    token_of,
-)
-from kvorum.model.dynamodb_locks import LOCKED, LockRequest
+from kvorum.dynamodb.store.commit_records import read_decisions, unlock_request
+from kvorum.dynamodb.store.index_maintenance import ENTRIES_MISSING
+from kvorum.dynamodb.store.item_queue import ItemQueue
+from kvorum.dynamodb.store.pending_write import ItemWrite, PendingWrite
+from kvorum.model.dynamodb_locks import LOCKED, is_committed, lock_of
 
-# Maximum number of attempts at a write whose item other requests keep locking or changing.
-ROUNDS_MAX: Final = 12
+# A write without competition may need this many rounds, so it gets them however long they take.
+ROUNDS_MIN: Final = 4
 # Maximum number of attempts at a write that is computed in a thread. The computation must be
 # repeated whenever another node changes the item before the result is stored.
 LONG_ROUNDS_MAX: Final = 40
-# How long a write first waits for a transaction that has locked its item. Each further attempt
-# waits longer.
-PAUSE_SECONDS: Final = 0.005
+# How long a write first waits for a lock or for its turn. Each further pause is this much longer.
+PAUSE_SECONDS: Final = 0.003
+PAUSE_SECONDS_MAX: Final = 0.03
+PAUSES_MAX: Final = 100
+# A transaction suspects a deadlock if the same older one has blocked it in this many rounds.
+DEADLOCK_ROUNDS: Final = 3
+# After this many puts in a row have created new items, puts claim theirs at once.
+INSERTS_IN_A_ROW: Final = 3
+_TEMPORARY: Final = (ENTRIES_MISSING, LOCKED, NOT_YOUR_TURN)
 
 
-class ItemWrite(NamedTuple):
-    """One write of an item, expressed as a leader function and its argument."""
+class ContentionWait:
+    """The time for which the writes of one call may wait for other writes.
 
-    table: DynamoTable
-    storage_key: StorageKey
-    item: Item  # The whole item, or only its key.
-    function: bytes
-    argument: bytes
-    # If set, the write is applied only if the current item has this ``item_digest``.
-    expected_digest: bytes | None = None
+    It is half of the request timeout, because a backfill assumes that a write ends within that
+    timeout after it has looked up the table's indexes.
+    """
 
+    __slots__ = ("_call", "_deadline", "_pauses")
 
-class PendingWrite:
-    """A write in progress. If ``lock`` is set, the write only locks the item for a transaction."""
+    def __init__(self, call: ApiCall) -> None:
+        self._call = call
+        self._deadline = call.env.now + call.node.config.request_timeout_ms * 1000 // 2
+        self._pauses = 0
 
-    __slots__ = ("answer", "claimed", "last_sent", "lock", "put_id", "token", "write")
+    @property
+    def is_over(self) -> bool:
+        return self._call.env.now >= self._deadline or self._pauses >= PAUSES_MAX
 
-    def __init__(
-        self, write: ItemWrite, put_id: bytes, lock: tuple[bytes, int] | None = None
-    ) -> None:
-        self.write = write
-        self.put_id = put_id
-        self.token = "" if write.table.is_plain else put_id.hex()
-        # The transaction's id, and the time at which the transaction was requested.
-        self.lock = lock
-        self.claimed: list[tuple[int, bytes, bytes]] = []
-        self.answer: bytes | Failure | None = None
-        # The function and argument that were last sent to the leader.
-        self.last_sent = write.function, write.argument
-
-    def frame(self, call: ApiCall, number: int) -> bytes:
-        """Build the frame that sends this write to the leader as request ``number``.
-
-        Frames are built on demand, because encoding many large items at once would stall the event
-        loop.
-        """
-        table, storage_key, _, function, argument, expected_digest = self.write
-        if not table.is_plain:
-            indexes = [index.keys for index in table.indexes]
-            at = call.env.wall // 1_000_000
-            if function == TOUCH_ITEM:
-                # An item that is written with a past expiry time normally stays readable for a
-                # short grace period. Cancel that period, because this is a background rewrite and
-                # no client expects to read the item back.
-                at -= EXPIRY_GRACE_SECONDS
-            indexed_write = IndexedWrite(
-                function,
-                argument,
-                digest_of(storage_key),
-                indexes,
-                self.token,
-                self.claimed,
-                table.expiry,
-                at,
-            )
-            function, argument = WRITE_INDEXED, msgspec.msgpack.encode(indexed_write)
-        if expected_digest is not None:
-            guarded = [expected_digest, function, argument]
-            function, argument = IF_UNCHANGED, msgspec.msgpack.encode(guarded)
-        if self.lock is not None:
-            lock_request = LockRequest(*self.lock, function, argument)
-            function, argument = LOCK_ITEM, msgspec.msgpack.encode(lock_request)
-        self.last_sent = function, argument
-        return call.change_request(
-            table.id, storage_key, function, argument, self.put_id, self.age(call)
-        )(number)
-
-    def age(self, call: ApiCall) -> int:
-        """Return the write's age, so that the leader can reject a retry too old to deduplicate."""
-        # Rewriting an item unchanged (a touch) is safe to repeat, so the leader need not reject it
-        # for being too old.
-        return 0 if self.write.function == TOUCH_ITEM else call.age
+    def pause(self) -> Steps[None]:
+        self._pauses += 1
+        yield from self._call.pause(min(PAUSE_SECONDS * self._pauses, PAUSE_SECONDS_MAX))
 
 
 def write_all(call: ApiCall, writes: list[ItemWrite]) -> Steps[list[bytes | Failure]]:
@@ -126,66 +73,137 @@ def write_all(call: ApiCall, writes: list[ItemWrite]) -> Steps[list[bytes | Fail
         # derived from the call would be wrong, because a retry of the call may touch different
         # items.
         PendingWrite(
-            write, call.new_put_id() if write.function == TOUCH_ITEM else call.next_put_id()
+            call, write, call.new_put_id() if write.function == TOUCH_ITEM else call.next_put_id()
         )
         for write in writes
     ]
-    yield from run_writes(call, pending)
-    yield from release_claims(call, pending)
+    yield from run_writes(call, pending, ContentionWait(call))
+    release_after_response(call, pending)
     return [write.answer or b"{}" for write in pending]
 
 
 def write_one(call: ApiCall, write: ItemWrite) -> Steps[bytes]:
     """Run one write and return its response. Raises ``Failure`` if it fails."""
-    pending = PendingWrite(write, call.next_put_id())
-    yield from run_writes(call, [pending])
-    if not write.table.is_plain:
-        yield from release_claims(call, [pending])
-    if isinstance(pending.answer, Failure):
-        raise pending.answer
-    return pending.answer or b"{}"
+    pending = PendingWrite(call, write, call.next_put_id())
+    if write.function == UPDATE_ITEM and write.table.indexes:
+        yield from _run_in_queue(call, pending, ContentionWait(call))
+    else:
+        yield from run_writes(call, [pending], ContentionWait(call))
+    if write.table.indexes:
+        release_after_response(call, [pending])
+    answer = pending.answer
+    if isinstance(answer, Failure):
+        raise answer
+    return answer or b"{}"
 
 
-def run_writes(call: ApiCall, writes: list[PendingWrite]) -> Steps[None]:
-    """Run writes, reserving index entries and resolving locks whenever a leader requires it."""
+def _run_in_queue(call: ApiCall, pending: PendingWrite, wait: ContentionWait) -> Steps[None]:
+    """Run an update. If it cannot be applied at once, later updates of the item queue behind it."""
+    call.outlive_connection()
+    queues = call.api.item_queues
+    key = pending.write.table.id, pending.write.storage_key
+    while True:
+        if key not in queues:
+            yield from _send(call, [pending])
+            if _is_finished(pending):
+                return
+        if key not in queues:
+            queues[key] = ItemQueue()
+            break
+        if pending.error == ENTRIES_MISSING:
+            # This update has the turn, for which the first update of the queue is waiting.
+            yield from run_writes(call, [pending], wait)
+            return
+        is_first = yield from queues[key].wait(pending)
+        if _is_finished(pending):
+            return
+        if wait.is_over:
+            _give_up([pending])
+        else:
+            pending.answer = None
+        if is_first:
+            break
+        if wait.is_over:
+            return
+    queue = queues[key]
+    pending.wants_item = pending.error != ENTRIES_MISSING
+    try:
+        yield from run_writes(call, [pending], wait, queue)
+    finally:
+        if not pending.claimed and pending.error != THROTTLED:
+            queue.remove_all()  # Updates that need no index entries can run in parallel.
+        if not queue.advance():
+            del queues[key]
+
+
+def run_writes(
+    call: ApiCall, writes: list[PendingWrite], wait: ContentionWait, queue: ItemQueue | None = None
+) -> Steps[dict[bytes, int]]:
+    """Run writes until each has its final answer. ``queue`` has the updates behind a single write.
+
+    If the writes are the locks of a transaction that must give way to older ones, return the ids of
+    those transactions and the times of their locks.
+    """
     if any(pending.lock is not None or pending.write.table.indexes for pending in writes):
         call.outlive_connection()
-    waiting = writes
-    for attempt in range(ROUNDS_MAX):
-        answers = yield from call.try_send_all(
-            [partial(pending.frame, call) for pending in waiting]
-        )
-        claims: list[NodeRequest] = []
-        to_retry: list[PendingWrite] = []
-        is_locked = False
-        for pending, answer in zip(waiting, answers, strict=True):
-            if isinstance(answer, Failure) and answer.name == LONG_WORK:
-                answer = yield from call.run_exclusively(_run_long_write(call, pending))
-            pending.answer = answer
-            if not isinstance(answer, Failure):
-                continue
-            if answer.name == ENTRIES_MISSING:
-                to_retry.append(pending)
-                claims += _claim_requests(call, pending, answer)
-            elif answer.name == LOCKED:
-                to_retry.append(pending)
-                decision, at = bytes.fromhex(answer.fields["Decision"]), answer.fields["At"]
-                table, storage_key = pending.write.table.id, pending.write.storage_key
-                is_locked |= not (yield from unlock(call, table, storage_key, decision, at))
-        if not to_retry:
-            return
-        for claimed in (yield from call.try_send_all(claims)):
-            # Ignore a "not found" error. It means that the index was just deleted and needs no
-            # entries.
-            if isinstance(claimed, Failure) and claimed.name != RESOURCE_NOT_FOUND:
-                raise claimed
-        if is_locked:
-            yield from call.pause(PAUSE_SECONDS * (1 + attempt))
-        waiting = to_retry
-    for pending in waiting:
-        pending.answer = Failure(
-            "TransactionConflictException", "Transaction is ongoing for the item"
-        )
+        yield from _claim(call, _expected_claims(writes))
+    yield from _send(call, [pending for pending in writes if pending.answer is None])
+    rounds, is_last_round = 1, False
+    rounds_blocked: dict[bytes, int] = {}
+    while waiting := [pending for pending in writes if not _is_finished(pending)]:
+        running = yield from _remove_decided_locks(call, waiting)
+        older = _possible_deadlocks(writes, running, rounds_blocked)
+        if older or (rounds >= ROUNDS_MIN and wait.is_over):
+            # A write that has the turn uses it, because other writes would wait for it to expire.
+            if is_last_round or all(pending.error != ENTRIES_MISSING for pending in waiting):
+                _give_up(waiting)
+                return older
+            is_last_round = wait.is_over
+        claims: dict[PendingWrite, list[NodeRequest]] = {}
+        followers: dict[PendingWrite, list[NodeRequest]] = {}
+        for pending in waiting:
+            answer = pending.answer
+            if isinstance(answer, Failure) and answer.name == ENTRIES_MISSING:
+                claims[pending] = pending.claim_missing(answer)
+                if queue is not None and "Item" in answer.fields:
+                    item = answer.fields["Item"].encode()
+                    followers = yield from queue.claims_after(pending, item)
+        if claims:
+            yield from _claim(call, claims | followers)
+        elif running or any(pending.error == NOT_YOUR_TURN for pending in waiting):
+            yield from wait.pause()
+        yield from _send(call, [one for one in [*waiting, *followers] if not _is_finished(one)])
+        for pending in followers:
+            if queue is not None and _is_finished(pending):
+                queue.remove(pending)
+        rounds += 1
+    return {}
+
+
+def _is_finished(pending: PendingWrite) -> bool:
+    return pending.answer is not None and pending.error not in _TEMPORARY
+
+
+def _give_up(writes: list[PendingWrite]) -> None:
+    for pending in writes:
+        if pending.error == LOCKED or pending.lock is not None:
+            pending.answer = Failure(CONFLICT, "Transaction is ongoing for the item")
+        else:
+            pending.answer = _too_contended()
+
+
+def _too_contended() -> Failure:
+    return Failure(
+        THROTTLED, "The item is being changed too often by concurrent requests. Try again"
+    )
+
+
+def _send(call: ApiCall, writes: list[PendingWrite]) -> Steps[None]:
+    answers = yield from call.try_send_all([pending.frame for pending in writes])
+    for pending, answer in zip(writes, answers, strict=True):
+        if isinstance(answer, Failure) and answer.name == LONG_WORK:
+            answer = yield from call.run_exclusively(_run_long_write(call, pending))
+        pending.answer = answer or b""
 
 
 def _run_long_write(call: ApiCall, pending: PendingWrite) -> Steps[bytes | Failure | None]:
@@ -194,87 +212,117 @@ def _run_long_write(call: ApiCall, pending: PendingWrite) -> Steps[bytes | Failu
     Return the response or the failure. The caller runs one such write at a time, because concurrent
     writes to one item would keep invalidating each other's results.
     """
-    table, storage_key = pending.write.table.id, pending.write.storage_key
     outcome = NO_OUTCOME
     for _ in range(LONG_ROUNDS_MAX):
-        request = call.change_request(
-            table, storage_key, STORE_OUTCOME, outcome, pending.put_id, pending.age(call)
-        )
-        (answer,) = yield from call.try_send_all([request])
+        (answer,) = yield from call.try_send_all([pending.request(STORE_OUTCOME, outcome)])
         if not isinstance(answer, Failure) or answer.name != LONG_WORK:
             return answer
         work = partial(outcome_of, *pending.last_sent, answer.fields["Value"])
         outcome = yield from call.in_thread(work)
-    return Failure(
-        "ServiceUnavailable",
-        "The item is being changed too often by concurrent requests. Try again",
-    )
+    return _too_contended()
 
 
-def release_claims(call: ApiCall, writes: list[PendingWrite]) -> Steps[None]:
-    """Release the index entries that finished writes have reserved but no longer need."""
+# Locks.
+
+
+def _remove_decided_locks(call: ApiCall, writes: list[PendingWrite]) -> Steps[dict[bytes, int]]:
+    """Remove the locks that block writes. Return the running transactions and their times."""
+    blocked: dict[PendingWrite, bytes] = {}
+    times: dict[bytes, int] = {}
+    for pending in writes:
+        answer = pending.answer
+        if isinstance(answer, Failure) and answer.name == LOCKED:
+            decision = blocked[pending] = bytes.fromhex(answer.fields["Decision"])
+            times[decision] = answer.fields["At"]
+    if not blocked:
+        return {}
+    states = yield from read_decisions(call, times)
     requests = [
-        request
-        for pending in writes
-        if not pending.write.table.is_plain
-        for request in _release_requests(call, pending)
+        unlock_request(
+            call, one.write.table.id, one.write.storage_key, by, is_committed(states[by])
+        )
+        for one, by in blocked.items()
+        if by in states
     ]
+    yield from call.try_send_all(requests)
+    return {decision: at for decision, at in times.items() if decision not in states}
+
+
+def _possible_deadlocks(
+    writes: list[PendingWrite], running: dict[bytes, int], rounds_blocked: dict[bytes, int]
+) -> dict[bytes, int]:
+    """Return the older transactions that keep blocking this one, and may be waiting for it.
+
+    In every cycle of waiting transactions, one waits for an older one. The oldest never gives way.
+    """
+    lock = writes[0].lock
+    older: dict[bytes, int] = {}
+    if lock is not None and any(isinstance(pending.answer, bytes) for pending in writes):
+        for decision, at in running.items():
+            rounds_blocked[decision] = rounds_blocked.get(decision, 0) + 1
+            if rounds_blocked[decision] >= DEADLOCK_ROUNDS and (at, decision) < (lock[1], lock[0]):
+                older[decision] = at
+    return older
+
+
+# Claims.
+
+
+def _expected_claims(writes: list[PendingWrite]) -> dict[PendingWrite, list[NodeRequest]]:
+    claims = {}
+    for pending in writes:
+        write = pending.write
+        indexes = write.new_in
+        if _is_put(write) and write.table.inserts_in_a_row >= INSERTS_IN_A_ROW:
+            indexes = tuple(write.table.indexes)
+        if indexes:
+            claims[pending] = pending.claim_expected(indexes, None, write.item)
+    return claims
+
+
+def _is_put(write: ItemWrite) -> bool:
+    return write.function in (PUT_ITEM, REPLACE_ITEM)
+
+
+def _claim(call: ApiCall, claims: dict[PendingWrite, list[NodeRequest]]) -> Steps[None]:
+    """Send claims, and fail each write that has not got all of its own."""
+    owners = [pending for pending, requests in claims.items() for _ in requests]
+    answers = yield from call.try_send_all([one for each in claims.values() for one in each])
+    for pending, answer in zip(owners, answers, strict=True):
+        # "Not found" means that the index was just deleted and needs no entries.
+        if isinstance(answer, Failure) and answer.name != RESOURCE_NOT_FOUND:
+            pending.answer = answer
+
+
+def release_after_response(call: ApiCall, writes: list[PendingWrite]) -> None:
+    """Release the claims that finished writes have made obsolete, once the client has its response.
+
+    Readers ignore an entry that does not match its item, so the client need not wait for this.
+    """
+    requests: list[NodeRequest] = []
+    for pending in writes:
+        table = pending.write.table
+        if table.indexes:
+            releases = pending.take_releases()
+            requests += releases
+            if _is_put(pending.write):
+                is_insert = bool(pending.claimed) and not releases
+                table.inserts_in_a_row = table.inserts_in_a_row + 1 if is_insert else 0
     if requests:
-        yield from call.try_send_all(requests)
+        call.after_response(call.try_send_all(requests))
+    if call.is_retry and any(pending.claimed for pending in writes):
+        call.after_response(_release_duplicates(call, [one for one in writes if one.claimed]))
 
 
-def _claim_requests(call: ApiCall, pending: PendingWrite, missing: Failure) -> list[NodeRequest]:
-    """Build the requests that reserve (claim) the index entries that a write still needs."""
-    requests = []
-    wall = call.env.wall
-    expiry = missing.fields["Expiry"]
-    if not pending.claimed or not token_covers(pending.token, expiry):
-        requests = [
-            _release_request(call, pending, *entry_key, pending.token)
-            for entry_key in pending.claimed
-        ]
-        pending.token = token_of(pending.put_id, expiry)
-        pending.claimed = []
-    key = pending.write.table.schema.only(pending.write.item)
-    argument = encode([key, pending.token, wall])
-    for number, partition_key, sort_key in missing.fields["Places"]:
-        entry_key = bytes.fromhex(partition_key), bytes.fromhex(sort_key)
-        pending.claimed.append((number, *entry_key))
-        table_id = _index_of(pending.write.table, number).id
-        requests.append(call.change_request(table_id, entry_key, CLAIM_ENTRY, argument))
-    return requests
-
-
-def _release_requests(call: ApiCall, pending: PendingWrite) -> list[NodeRequest]:
-    """Build the requests that release the index entries that a finished write no longer needs."""
-    answer = pending.answer
-    released: list[tuple[int, bytes, bytes, str]] = []
-    if isinstance(answer, Failure):
-        if answer.status >= 500:
-            # The write may have been applied, so the index entries that it reserved must stay.
-            return []
-        released = [(*entry_key, pending.token) for entry_key in pending.claimed]
-    elif answer is not None and ITEM_END in answer:
-        pending.answer, _, encoded = answer.partition(ITEM_END)
-        released = [
-            (number, bytes.fromhex(partition_key), bytes.fromhex(sort_key), token)
-            for number, partition_key, sort_key, token in msgspec.json.decode(encoded)
-        ]
-    return [_release_request(call, pending, *claim) for claim in released]
-
-
-def _release_request(
-    call: ApiCall,
-    pending: PendingWrite,
-    number: int,
-    partition_key: bytes,
-    sort_key: bytes,
-    token: str,
-) -> NodeRequest:
-    entry_key = partition_key, sort_key
-    table_id = _index_of(pending.write.table, number).id
-    return call.change_request(table_id, entry_key, RELEASE_ENTRY, encode([token]))
-
-
-def _index_of(table: DynamoTable, number: int) -> SecondaryIndex:
-    return next(index for index in table.indexes if index.number == number)
+def _release_duplicates(call: ApiCall, writes: list[PendingWrite]) -> Steps[None]:
+    """Release a retry's claims if the leader has applied an earlier attempt, which had its own."""
+    values = yield from call.try_send_all(
+        [call.get_request(one.write.table.id, one.write.storage_key) for one in writes]
+    )
+    requests: list[NodeRequest] = []
+    for pending, value in zip(writes, values, strict=True):
+        if not isinstance(value, Failure) and lock_of(value) is None:
+            tokens = tokens_of(value or b"")
+            unused = [entry for entry in pending.claimed if tokens.get(entry[0]) != pending.token]
+            requests += [pending.release(entry, pending.token) for entry in unused]
+    yield from call.try_send_all(requests)

@@ -39,8 +39,9 @@ from kvorum.dynamodb.store.index_maintenance import (
     digest_of,
     index_entry_key,
 )
+from kvorum.dynamodb.store.pending_write import ItemWrite
 from kvorum.dynamodb.store.table_scan import ring_segment_start, walk_ring
-from kvorum.dynamodb.store.writes import ItemWrite, write_all
+from kvorum.dynamodb.store.writes import write_all
 from kvorum.dynamodb.tables.index_repair import Claim, remove_orphans, restore_claims
 from kvorum.model.dynamodb_locks import Lock, lock_of, unlocked
 from kvorum.model.users import AccessLevel
@@ -54,6 +55,10 @@ INDEX_WAIT_US: Final = 20_000_000  # How long a read waits for an incomplete ind
 SMALL_TABLE_ITEMS: Final = 1_000
 # A read of an incomplete index fails without waiting if the table has at least this many items.
 LARGE_TABLE_ITEMS: Final = 100_000
+# The items of several partitions are gathered until they reach one of these limits, so that they
+# share their round trips and syncs.
+BATCH_ITEMS: Final = 256
+BATCH_BYTES: Final = 1 << 20
 # How often to check whether another API call has finished indexing a batch of the same table's
 # items.
 WAIT_SECONDS: Final = 0.05
@@ -263,10 +268,9 @@ def _visit_items(
     until = env.now + duration
     position = bytes.fromhex(start) or ring_segment_start(0, 1)
     has_time = True
+    values: list[bytes] = []
 
-    def take(read: LeaderScanResult) -> Steps[bool]:
-        nonlocal position, has_time
-        values = [value for _, value in read.rows]
+    def update_batch() -> Steps[None]:
         findings = yield from call.compute(
             b"".join(values), lambda: _examine(table, indexes, sets_expiry, values)
         )
@@ -274,11 +278,19 @@ def _visit_items(
         for key, lock in findings.locks:
             yield from unlock(call, table.id, key, lock.decision, lock.at)
         yield from _rewrite(call, findings.writes)
+        values.clear()
+
+    def take(read: LeaderScanResult) -> Steps[bool]:
+        nonlocal position, has_time
+        values.extend([value for _, value in read.rows])
+        if len(values) >= BATCH_ITEMS or sum(map(len, values)) >= BATCH_BYTES:
+            yield from update_batch()
         position = read.end
         has_time = env.now < until
         return not has_time
 
     yield from walk_ring(call, table.id, position, ring_segment_start(1, 1), take)
+    yield from update_batch()
     return None if has_time else position.hex()
 
 
@@ -302,14 +314,15 @@ def _examine(
             # If time to live was just disabled, rewrite every item. The name of the expiry
             # attribute is no longer known, so any item may have an expiry time.
             is_outdated = sets_expiry and (not table.expiry or table.expiry in item)
+            new_in = []
             for index in indexes:
                 entry = index_entry_key(index.schema, item, digest_of(storage_key))
                 if entry is not None and index.number in tokens:
                     findings.claims.append(Claim(index.id, entry, key, tokens[index.number]))
                 elif entry is not None:
-                    is_outdated = True
-            if is_outdated:
-                write = ItemWrite(table, storage_key, key, TOUCH_ITEM, b"")
+                    new_in.append(index)
+            if is_outdated or new_in:
+                write = ItemWrite(table, storage_key, item, TOUCH_ITEM, b"", new_in=tuple(new_in))
         if write is not None:
             findings.writes.append(write)
         elif lock is not None and storage_key is not None:

@@ -31,6 +31,7 @@ from kvorum.errors import (
 from kvorum.features.atomic import prefetch
 from kvorum.features.atomic.change_feed import ChangeFeeds
 from kvorum.features.atomic.dynamodb_storage import dynamodb_storage_refusal
+from kvorum.features.atomic.key_turns import KeyTurns, Unprepared
 from kvorum.features.atomic.leader_scan import scan_on_leader, scan_routing_key
 from kvorum.features.atomic.mutations import (
     Function,
@@ -190,6 +191,7 @@ class AtomicRequests(TableKind):
         "_requests",
         "_retries",
         "_table",
+        "_turns",
         "_waiting",
         "config",
         "env",
@@ -213,6 +215,7 @@ class AtomicRequests(TableKind):
         self._waiting: dict[int, list[AtomicRequest]] = {}
         # Requests that the leader did not accept, each with the time of its next attempt.
         self._retries: deque[tuple[int, AtomicRequest]] = deque()
+        self._turns = KeyTurns()
         self.in_flight = 0
 
     # Admission.
@@ -459,18 +462,25 @@ class AtomicRequests(TableKind):
             raise NotWritten(INTERNAL_ERROR, contain(self._core, "a scan", error)) from None
 
     def _call(
-        self, function: Function, put: PutRequest, record: bytes, dot: bytes, index: int
+        self, function: Function, key: bytes, put: PutRequest, record: bytes, dot: bytes, index: int
     ) -> tuple[bytes, bytes]:
         """Run a put's function, such as a DynamoDB update expression. Raises ``NotWritten``.
 
         The function only computes a value, so an exception cannot have changed Raft's state.
         """
         try:
-            return call(function, put, record, dot, index)
+            result = call(function, put, record, dot, index)
+        except Unprepared as unprepared:
+            if self._turns.take(key, put.put_id, self.env.now):
+                raise
+            raise NotWritten(unprepared.code, unprepared.wait_text) from None
         except NotWritten:
+            self._turns.end(key, put.put_id)
             raise
         except Exception as error:
             raise NotWritten(INTERNAL_ERROR, contain(self._core, "an update", error)) from None
+        self._turns.end(key, put.put_id)
+        return result
 
     def _newest_record(
         self, key: bytes, leader: RaftLeader, put: PutRequest | None = None
@@ -625,7 +635,7 @@ class AtomicRequests(TableKind):
         )
         function = function_of(put)
         if function is not None:
-            value, request.record = self._call(function, put, record, dot, index)
+            value, request.record = self._call(function, request.key, put, record, dot, index)
             request.may_be_written = True
             written = lww_record(value)
             self._append(leader, request.key, put.partition_key, written, put.put_id, 0, record)

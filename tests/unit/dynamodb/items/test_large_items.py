@@ -27,7 +27,7 @@ def node(monkeypatch: pytest.MonkeyPatch) -> DynamoNode:
     """A node with one table, patched so that every write is evaluated in a worker thread."""
     node = DynamoNode()
     node.boto3().create_table(**TABLE)
-    monkeypatch.setattr(leader_functions, "has_many_values", lambda *_: True)
+    monkeypatch.setattr(leader_functions, "is_long_work", lambda *_: True)
     return node
 
 
@@ -41,13 +41,13 @@ def test_disconnect_of_queued_client_does_not_affect_other_large_writes(
     assert node.call("UpdateItem", ADD).status == 200
 
 
-def test_large_write_fails_with_503_if_item_keeps_changing(
+def test_large_write_is_throttled_if_item_keeps_changing(
     node: DynamoNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as patch:
         patch.setattr(writes, "outcome_of", lambda *_: leader_functions.NO_OUTCOME)
         response = node.call("UpdateItem", ADD)
-    assert response.status == 503
+    assert response.json()["__type"].endswith("ThrottlingException")
     assert b"The item is being changed too often" in response.body
     assert b'"n":{"N":"1"}' in node.call("UpdateItem", ADD).body
 

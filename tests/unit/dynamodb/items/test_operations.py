@@ -42,7 +42,7 @@ def client(node: DynamoNode) -> Any:
 @pytest.fixture(params=[False, True], ids=["short", "long"])
 def write_path(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
     """Run the test twice: with writes evaluated by the leader, and by the receiving node."""
-    monkeypatch.setattr(leader_functions, "has_many_values", lambda *_: request.param)
+    monkeypatch.setattr(leader_functions, "is_long_work", lambda *_: request.param)
     return str(request.param)
 
 

@@ -323,7 +323,7 @@ def test_cleanup_removes_orphaned_index_entries_but_not_those_of_running_writes(
     assert ids(node, IndexName="by-g") == ids(node) == [*range(5), *range(6, ITEMS), 99]
 
 
-@pytest.mark.parametrize(("steps", "group"), [(5, "a"), (6, "b")], ids=["undecided", "committed"])
+@pytest.mark.parametrize(("steps", "group"), [(4, "a"), (5, "b")], ids=["undecided", "committed"])
 def test_index_repair_resolves_locks_restored_from_a_backup(steps: int, group: str) -> None:
     node = node_with_items(indexed=True)
     puts = [{"Put": {"TableName": "items", "Item": item(number, "b")}} for number in (1, 2)]
