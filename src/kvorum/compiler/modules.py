@@ -43,7 +43,8 @@ COMPILED: Final = {
     "protocol/connections": "fair_queue inbound outbound peer_connector session",
     "protocol/replicas": "expiry_queue merge_remote reap_generations record_sender record_store"
     " table_positions table_stats version_writer",
-    "protocol/requests": "admission cross_region_read cross_region_write deduplication forward"
+    "protocol/requests": "admission call_limit cross_region_read cross_region_write"
+    " deduplication forward"
     " get put put_replication quorum_read range_chunks replica_handler replica_set validation",
     "server": "environment node_driver",
     "server/disk": "flush_threads",

@@ -26,6 +26,7 @@ from kvorum.protocol.connections.authorization import Caller
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.internal_errors import contain
 from kvorum.protocol.request_handlers import RequiredRight
+from kvorum.protocol.requests.call_limit import OVERLOADED_TEXT
 from kvorum.wire.client_frames import (
     CHANGE,
     DEFAULT,
@@ -38,6 +39,7 @@ from kvorum.wire.client_frames import (
     failure_code,
     get_frame,
     put_frame,
+    refused_frame,
     unpack_get_ok,
     unpack_request_number,
 )
@@ -67,6 +69,7 @@ SMALL_WORK_BYTES: Final = LARGE_WORK_BYTES // LARGE_REQUESTS_PER_YIELD
 # A conservative estimate of a node's throughput, used to convert elapsed time into bytes.
 BYTES_PER_SECOND: Final = 300 << 20
 RESOURCE_NOT_FOUND: Final = "ResourceNotFoundException"
+TABLE_NOT_KNOWN_YET: Final = "A node has not received the definition of the table yet. Try again"
 INTERNAL_ERROR_MESSAGE: Final = (
     "The request failed because of an internal error. See the node's log for details"
 )
@@ -150,6 +153,19 @@ class ApiCall(ClientChannel):
         self._steps = self._operation(self) if steps is None else steps
         self._run_next_step()
 
+    def begin_when_admitted(self, steps: Steps[bytes] | None = None) -> None:
+        """Like ``begin``, but wait or fail with a throttling error if the node is overloaded."""
+        if self.api.call_limit.try_start(self):
+            self.begin(steps)
+        else:
+            self.begin(self._after_admission(steps))
+
+    def _after_admission(self, steps: Steps[bytes] | None) -> Steps[bytes]:
+        may_start: bool = yield from self.wait_for(partial(self.api.call_limit.wait, self))
+        if not may_start:
+            raise Failure("ThrottlingException", OVERLOADED_TEXT.capitalize())
+        return (yield from (self._operation(self) if steps is None else steps))
+
     def check(self, level: AccessLevel, table: str) -> None:
         """Raise ``Failure`` unless the caller has the access ``level`` on a table.
 
@@ -191,7 +207,9 @@ class ApiCall(ClientChannel):
         if self._cleanups:
             self._steps = _without_result(self._cleanups.pop(0))
             self._run_next_step()
-        elif self._is_uninterruptible:
+            return
+        self.api.call_limit.finish(self)
+        if self._is_uninterruptible:
             self.api.uninterruptible_calls -= 1
 
     def after_response(self, cleanup: Steps[Any]) -> None:
@@ -230,7 +248,21 @@ class ApiCall(ClientChannel):
             self._on_response(getattr(message, "request", 0), message)
         else:
             self._work_bytes += len(frame)
-            self._on_response(unpack_request_number(payload, REQUEST_NUMBER_OFFSET)[0], payload)
+            number = unpack_request_number(payload, REQUEST_NUMBER_OFFSET)[0]
+            if payload[0] == REFUSED and self._denies_existing_table(payload):
+                payload = refused_frame(number, OVERLOADED, TABLE_NOT_KNOWN_YET)[LENGTH_BYTES:]
+            self._on_response(number, payload)
+
+    def _denies_existing_table(self, refusal: bytes) -> bool:
+        """Return whether another node does not know a table that exists according to this node.
+
+        The table may be new, or that node may have lost its disk. "Not found" would tell a write
+        that an index was deleted and needs no entry.
+        """
+        # Text as a code: only the refusal's text names the table.
+        return failure_code(refusal) == UNKNOWN_TABLE and any(
+            table.id.hex().encode() in refusal for table in self.node.registry.tables()
+        )
 
     def _on_response(self, number: int, response: Any) -> None:
         self._responses[number] = response
@@ -347,6 +379,7 @@ class ApiCall(ClientChannel):
     def on_disconnect(self) -> None:
         """Stop the operation, unless it has called ``outlive_connection``."""
         if not self._is_uninterruptible:
+            self.api.call_limit.forget(self)
             self.closed = True
             self._steps = None
             self._leave_queue()

@@ -7,6 +7,7 @@ from kvorum.dynamodb.store.catalog import Catalog
 from kvorum.dynamodb.store.index_maintenance import StorageKey
 from kvorum.dynamodb.store.item_queue import ItemQueue
 from kvorum.dynamodb.tables.backfill_schedule import BackfillSchedule
+from kvorum.protocol.requests.call_limit import CallLimit
 
 
 class ApiState:
@@ -16,6 +17,7 @@ class ApiState:
         self.runtime = runtime
         self.catalog = Catalog(runtime.node)
         self.backfills = BackfillSchedule()
+        self.call_limit = CallLimit(runtime.node)
         self.stalls = StallDetector(runtime)
         # The updates of contended items, by the id of the table and the key of the item.
         self.item_queues: dict[tuple[bytes, StorageKey], ItemQueue] = {}

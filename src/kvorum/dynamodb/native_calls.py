@@ -134,7 +134,7 @@ class NativeCalls:
         call = ApiCall(self.api, operation, _NativeClient(finish, call_id, attempt), body)
         # The connection is already authenticated, so the call needs no signature.
         call.caller = caller
-        call.begin()
+        call.begin_when_admitted()
 
     def _finish(
         self, client: ClientChannel, size: int, on_response: OnResponse, status: int, body: bytes

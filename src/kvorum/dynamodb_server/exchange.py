@@ -61,7 +61,7 @@ class DynamoExchange(HttpExchange, ApiClient):
         call = self._call = ApiCall(self._api.state, self._operation, self, self.body)
         self._began = call.env.now
         is_plain = self._api.access is None and b"content-encoding" not in self._headers
-        call.begin(None if is_plain else self._prepare_and_run(call))
+        call.begin_when_admitted(None if is_plain else self._prepare_and_run(call))
 
     def _prepare_and_run(self, call: ApiCall) -> Steps[bytes]:
         """Authenticate the caller, decompress the body, and run the operation."""

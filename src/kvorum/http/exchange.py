@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from mypy_extensions import mypyc_attr
 
 from kvorum.overrides import override
+from kvorum.protocol.requests.call_limit import CallLimit
 from kvorum.wire.messages.union import Control
 
 if TYPE_CHECKING:
@@ -63,8 +64,8 @@ class HttpExchange(ABC):
     """One request and its response. An API defines a subclass for each of its operations."""
 
     __slots__ = (
-        "_timer", "body", "body_bytes", "body_bytes_max", "close", "connection", "done", "gzip",
-        "head_only", "output", "pay", "version_1_0",
+        "_timer", "body", "body_bytes", "body_bytes_max", "call_limit", "close", "connection",
+        "done", "gzip", "head_only", "output", "pay", "version_1_0",
     )  # fmt: skip
 
     def __init__(self, connection: "HttpConnection") -> None:
@@ -80,6 +81,7 @@ class HttpExchange(ABC):
         self.output = b""
         # Charges transferred bytes to the caller's rate limit, if the caller has one.
         self.pay: Callable[[int], None] | None = None
+        self.call_limit: CallLimit | None = None  # Counts this request until its response.
         self._timer: TimerHandle | None = None
 
     @abstractmethod
@@ -105,9 +107,14 @@ class HttpExchange(ABC):
 
     def cancel(self) -> None:
         """Called when the connection closes before the response is complete."""
+        self.leave_call_limit()
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
+
+    def leave_call_limit(self) -> None:
+        if self.call_limit is not None:
+            self.call_limit.forget(self)
 
     def limit_time(self, timeout_ms: int, on_timeout: Callable[[], None]) -> None:
         """Call ``on_timeout`` after ``timeout_ms`` milliseconds. A value of 0 sets no timer.
@@ -128,6 +135,8 @@ class HttpExchange(ABC):
                 self.connection.on_fault(error)
 
     def finish(self, answer: HttpResponse) -> None:
+        if self.call_limit is not None:
+            self.call_limit.finish(self)
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

@@ -5,6 +5,7 @@ node in the same event loop iteration. The response frame is translated back int
 therefore follow the same rules, and the node implements only the native protocol.
 """
 
+from collections import defaultdict
 from functools import partial
 from typing import Final, Self
 
@@ -24,6 +25,7 @@ from kvorum.model.tables import TableSettings
 from kvorum.model.users import AccessLevel
 from kvorum.overrides import override
 from kvorum.protocol.request_handlers import NO_RIGHT
+from kvorum.protocol.requests.call_limit import CallLimit
 from kvorum.rest.headers import SINGLE_HEADERS
 from kvorum.rest.put_ids import PutIdGenerator
 from kvorum.rest.responses import NodeNames, answer_problem
@@ -53,6 +55,8 @@ class RestApi(HttpServer):
             SINGLE_HEADERS if self.access is None else (*SINGLE_HEADERS, b"authorization")
         )
         self.put_ids = PutIdGenerator(driver.env.entropy)
+        # Each table has its own limit, so that an unavailable table does not slow down the others.
+        self.call_limits = defaultdict[bytes, CallLimit](partial(CallLimit, driver.node))
         self.names = NodeNames(self._name_of)
         index = {"kvorum": driver.node.software, "node": driver.node.name, "api": "/openapi.json"}
         self.fixed = {  # Responses that never change, by route.

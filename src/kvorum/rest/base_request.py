@@ -3,9 +3,11 @@
 from abc import abstractmethod
 from typing import Any
 
+from kvorum.http.errors import HttpProblem
 from kvorum.http.exchange import HttpExchange
 from kvorum.http.headers import accepts_gzip
 from kvorum.overrides import override
+from kvorum.protocol.requests.call_limit import OVERLOADED_TEXT
 from kvorum.rest.responses import answer_failure, answer_problem, problem_code
 from kvorum.rest.url_parsing import RequestHead
 from kvorum.wire.codec import encode
@@ -58,3 +60,42 @@ class NodeRequest(HttpExchange):
             self.finish(answer_problem(problem_code(message.code), message.text))
         else:
             super().on_message(message)
+
+
+class AdmittedRequest(NodeRequest):
+    """A request that waits or is refused under overload, and that can have a timeout."""
+
+    __slots__ = ("_timeout_ms",)
+    _timeout_ms: int  # 0 for no timeout.
+
+    @override
+    def begin(self) -> None:
+        self._table = table = self.api.table_id(self._head.table)
+        if self._timeout_ms:
+            self.limit_time(self._timeout_ms, self._on_deadline)
+        self.call_limit = limit = self.api.call_limits[table]
+        if limit.try_start(self):
+            self._send_next()
+        else:
+            limit.wait(self, self._on_admission)
+
+    def _on_admission(self, may_start: bool) -> None:
+        try:
+            if may_start:
+                self._send_next()
+            else:
+                self.finish(answer_problem("overloaded", OVERLOADED_TEXT))
+        except HttpProblem as problem:
+            self.finish(self.api.answer_problem(problem))
+        except Exception as error:
+            self.connection.on_fault(error)
+
+    def _on_deadline(self) -> None:
+        if self.call_limit is not None and self.call_limit.is_waiting(self):
+            self._on_admission(False)
+        else:
+            self._on_timeout()
+
+    @abstractmethod
+    def _on_timeout(self) -> None:
+        """Respond with an error, because the node did not respond within the timeout."""

@@ -21,7 +21,7 @@ from kvorum.model.quorum import Resolution
 from kvorum.model.users import AccessLevel
 from kvorum.overrides import override
 from kvorum.protocol.request_handlers import RequiredRight
-from kvorum.rest.base_request import NodeRequest
+from kvorum.rest.base_request import AdmittedRequest
 from kvorum.rest.headers import PutId, refuse_replace_with_context
 from kvorum.rest.put_ids import SentPut
 from kvorum.rest.request_schemas import (
@@ -60,7 +60,7 @@ GET_WINDOW: Final = 8
 LARGE_RESPONSE_BYTES: Final = 65_536
 
 
-class BatchRequest(NodeRequest):
+class BatchRequest(AdmittedRequest):
     """A batch request in progress."""
 
     __slots__ = (
@@ -69,7 +69,6 @@ class BatchRequest(NodeRequest):
         "_next",
         "_operations",
         "_results",
-        "_timeout_ms",
         "_window",
     )  # fmt: skip
 
@@ -90,7 +89,6 @@ class BatchRequest(NodeRequest):
     def _send_next(self) -> None:
         self._operations = decode_batch(self.body)
         self._results = [Result(status=0) for _ in self._operations]
-        self.limit_time(self._timeout_ms, self._on_timeout)
         self._start_operations()
 
     def _start_operations(self) -> None:
@@ -182,6 +180,7 @@ class BatchRequest(NodeRequest):
             )
         self._start_operations()
 
+    @override
     def _on_timeout(self) -> None:
         text = f"the batch did not finish within {self._timeout_ms} ms"
         for number, (result, sent) in self._in_flight.items():

@@ -40,6 +40,7 @@ class WaitingGet(KeyGet):
         if self._is_reading:
             super()._send_next()
             return
+        self.leave_call_limit()  # A long poll is slow on purpose.
         head = self._head
         # The first request only fetches the key's current change token (a number that changes with
         # each write), so it must not wait.

@@ -63,6 +63,7 @@ class ContentionWait:
 
     def pause(self) -> Steps[None]:
         self._pauses += 1
+        self._call.api.call_limit.forget(self._call)  # Contention must not throttle other items.
         yield from self._call.pause(min(PAUSE_SECONDS * self._pauses, PAUSE_SECONDS_MAX))
 
 
@@ -114,6 +115,7 @@ def _run_in_queue(call: ApiCall, pending: PendingWrite, wait: ContentionWait) ->
             # This update has the turn, for which the first update of the queue is waiting.
             yield from run_writes(call, [pending], wait)
             return
+        call.api.call_limit.forget(call)
         is_first = yield from queues[key].wait(pending)
         if _is_finished(pending):
             return

@@ -21,6 +21,7 @@ from typing import Final
 from kvorum.errors import OVERLOADED
 from kvorum.protocol.connections.session import SessionConnection
 from kvorum.protocol.outcomes import count_refusal
+from kvorum.protocol.requests.call_limit import OVERLOADED_TEXT
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.client_frames import (
     GET_HEAD_BYTES,
@@ -44,7 +45,6 @@ NOTICE_INTERVAL_US: Final = 20_000
 RETRY_AFTER_MS: Final = 100
 OVERLOAD_ENDS_US: Final = 1_000_000  # An overload has ended if nothing was refused for this long.
 SHED_PER_TURN_MAX: Final = 512  # Refusing a whole backlog at once would stall the node.
-SHED_TEXT: Final = "this node is overloaded and did not start the request; retry later"
 
 
 class Backlog:
@@ -194,4 +194,4 @@ class FairQueue:
             self._env.counters.overloads += 1
             count_refusal(self._shared, connection, payload, OVERLOADED)
             number = unpack_request_number(payload, REQUEST_NUMBER_OFFSET)[0]
-            connection.send(refused_frame(number, OVERLOADED, SHED_TEXT, RETRY_AFTER_MS))
+            connection.send(refused_frame(number, OVERLOADED, OVERLOADED_TEXT, RETRY_AFTER_MS))

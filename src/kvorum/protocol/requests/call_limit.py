@@ -1,0 +1,120 @@
+"""Limits how many calls of an HTTP API run at once, and refuses calls that would wait too long.
+
+A call can consist of many requests to several nodes. If an overloaded cluster started every call,
+each would time out after most of its work. Calls therefore wait here before their first request,
+and are either run whole or refused without any effect.
+
+The limit follows the latency, so it also adapts to slow disks and to overloaded peers. It
+rises by one for each fast call while others are waiting, and falls by one for each slow call. A
+slow call also stops counting, so that calls for an unavailable partition cannot hold all places.
+"Fast" and "slow" allow for the time that calls take without load.
+
+Native clients pipeline their requests, and have ``connections/fair_queue.py`` instead.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+from kvorum.protocol.shared_state import SharedState
+
+INITIAL_LIMIT: Final = 64
+LIMIT_MIN: Final = 16
+FAST_US: Final = 400_000
+SLOW_US: Final = 1_000_000
+WAIT_MAX_US: Final = 1_500_000
+CHECK_INTERVAL_US: Final = 50_000
+OVERLOAD_ENDS_US: Final = 5_000_000  # A refusal after this long without one is logged again.
+OVERLOADED_TEXT: Final = "this node is overloaded and did not start the request; retry later"
+
+
+class CallLimit:
+    """The running and the waiting calls of one API or table. Any object can identify a call."""
+
+    def __init__(self, shared: SharedState) -> None:
+        self._env = shared.env
+        self._timers = shared.timers
+        self.limit = INITIAL_LIMIT
+        # When each call has started, and whether few others were running then. Oldest first.
+        self._running: dict[object, tuple[int, bool]] = {}
+        # The moving average of the duration without load, which is long in a distant region.
+        self._unloaded_us = 0
+        # When each call has arrived, and the callback that receives the decision. Oldest first.
+        self._waiting: dict[object, tuple[int, Callable[[bool], None]]] = {}
+        self._check_at = -1
+        self._overloaded_until = 0
+
+    def try_start(self, call: object) -> bool:
+        """Count a call as running, or return False if it has to ``wait``."""
+        if self._waiting or len(self._running) >= self.limit:
+            return False
+        self._start(call)
+        return True
+
+    def _start(self, call: object) -> None:
+        self._running[call] = self._env.now, len(self._running) < LIMIT_MIN
+
+    def wait(self, call: object, on_decision: Callable[[bool], None]) -> None:
+        """Queue a call. A timer passes True to the callback if it may start, or False if not."""
+        self._waiting[call] = self._env.now, on_decision
+        self._check_within(CHECK_INTERVAL_US)
+
+    def is_waiting(self, call: object) -> bool:
+        return call in self._waiting
+
+    def finish(self, call: object) -> None:
+        """Stop counting a call, and adapt the limit to its duration."""
+        if call in self._running:
+            started, is_unloaded = self._running[call]
+            took = self._env.now - started
+            if is_unloaded:
+                self._unloaded_us += (min(took, SLOW_US) - self._unloaded_us) // 8
+            took -= self._unloaded_us
+            if took >= SLOW_US:
+                self.limit = max(self.limit - 1, LIMIT_MIN)
+            elif took < FAST_US and (self._waiting or self.limit < INITIAL_LIMIT):
+                self.limit += 1
+        self.forget(call)
+
+    def forget(self, call: object) -> None:
+        """Stop counting a call whose duration says nothing about the load."""
+        self._running.pop(call, None)
+        if self._waiting:
+            self._waiting.pop(call, None)
+            self._check_within(1)
+
+    def _check_within(self, delay_us: int) -> None:
+        at = self._env.now + delay_us
+        if self._check_at < 0 or at < self._check_at:
+            self._check_at = at
+            self._timers.at(at, self._check)
+
+    def _check(self) -> None:
+        now, running, waiting = self._env.now, self._running, self._waiting
+        if not 0 <= self._check_at <= now:
+            return
+        while running and now - next(iter(running.values()))[0] >= SLOW_US + self._unloaded_us:
+            self.finish(next(iter(running)))
+        # A call that ends at once makes room only for the next iteration, which keeps this short.
+        room = self.limit - len(running)
+        self._check_at = -1
+        while waiting:
+            call = next(iter(waiting))
+            arrived, on_decision = waiting[call]
+            may_start = room > 0
+            if not may_start and now - arrived < WAIT_MAX_US:
+                self._check_within(CHECK_INTERVAL_US)
+                return
+            if may_start:
+                room -= 1
+                self._start(call)
+            else:
+                self._count_refusal()
+            del waiting[call]
+            on_decision(may_start)
+
+    def _count_refusal(self) -> None:
+        env = self._env
+        env.counters.overloads += 1
+        if env.now >= self._overloaded_until:
+            env.report("overloaded", waiting=len(self._waiting))
+        self._overloaded_until = env.now + OVERLOAD_ENDS_US
