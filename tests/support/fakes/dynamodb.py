@@ -163,7 +163,9 @@ class DynamoNode(HttpNode):
             # The response is complete.
             if client.transport.written and not client.connection.queue:
                 (reply,) = client.take()
-                while any(timer.seconds == 0 for timer in self.driver.loop.timers):
+                while self.api.state.uninterruptible_calls and any(
+                    timer.seconds == 0 for timer in self.driver.loop.timers
+                ):
                     self.run_for(0.001)  # The cleanup after the response has paused.
                 return reply
             self.step()

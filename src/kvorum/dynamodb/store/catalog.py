@@ -29,6 +29,7 @@ from kvorum.dynamodb.store.lineage import (
 )
 from kvorum.dynamodb.store.log_reader import log_ends
 from kvorum.features.atomic.feature import AtomicTables
+from kvorum.model.tables import TableSettings
 from kvorum.model.users import MONITOR, AccessLevel
 from kvorum.protocol.node import Node
 from kvorum.protocol.requests.range_chunks import end_of_key
@@ -378,6 +379,17 @@ class Catalog:
         """Return the id of the catalog table, creating the table if necessary."""
         return (yield from self._ensure_storage_table(call, CATALOG))
 
+    def _catalog_table(self, call: ApiCall) -> Steps[TableSettings | None]:
+        """Return the catalog table, if any. A node with an empty disk first asks its peers."""
+        node = self._node
+
+        def wait(done: Callable[[None], None]) -> None:
+            node.tables.when_known(lambda: done(None))
+
+        if not node.tables.are_known and node.registry.by_name(CATALOG) is None:
+            yield from call.wait_for(wait)
+        return node.registry.by_name(CATALOG)
+
     def read(
         self, call: ApiCall, name: str, level: AccessLevel
     ) -> Steps[tuple[bytes | None, TableRecord | None]]:
@@ -387,7 +399,7 @@ class Catalog:
         """
         name = table_named(name)
         call.check(level, name)
-        settings = self._node.registry.by_name(CATALOG)
+        settings = yield from self._catalog_table(call)
         if settings is None:
             return None, None
         (stored,) = yield from call.send_all(
@@ -562,7 +574,7 @@ class Catalog:
     def records(self, call: ApiCall, after: str, count: int) -> Steps[list[TableRecord]]:
         """Return up to ``count`` table descriptions in name order, starting after ``after``."""
         call.check(AccessLevel.READ, MONITOR)
-        settings = self._node.registry.by_name(CATALOG)
+        settings = yield from self._catalog_table(call)
         if settings is None:
             return []
         prefix = self._node.requests.locator.engine_key(settings.id, DESCRIPTIONS_KEY, b"")

@@ -51,6 +51,9 @@ class Sdk(CoroutineClient):
             world.count(f"dynamodb {error or 'ok'}")
             if not error:
                 return document
+            if error == "ResourceNotFoundException" and world.may_forget_tables:
+                # A node that has lost its disk knows no tables until it reaches another node.
+                error = "ServiceUnavailable"
             is_uncertain |= error in UNCERTAIN
             if error not in RETRIED:
                 break
