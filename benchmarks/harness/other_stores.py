@@ -145,13 +145,13 @@ def redis_servers(
         yield Cluster(ports[:1], pids)
 
 
-def _redis_command(*parts: bytes) -> bytes:
+def redis_command(*parts: bytes) -> bytes:
     return b"*%d\r\n" % len(parts) + b"".join(b"$%d\r\n%s\r\n" % (len(p), p) for p in parts)
 
 
 def _redis_put(value: bytes, waits: bool) -> bytes:
-    wait = _redis_command(b"WAIT", b"1", b"0") if waits else b""
-    return _redis_command(b"SET", KEY, value) + wait
+    wait = redis_command(b"WAIT", b"1", b"0") if waits else b""
+    return redis_command(b"SET", KEY, value) + wait
 
 
 # etcd: prepared gRPC frames, in which only the stream id changes between requests.
@@ -408,19 +408,19 @@ def _execute(text: str, *values: bytes) -> bytes:
 STORES: Final = {
     "Redis, 2 replicas, WAIT 1": Store(
         partial(redis_servers, replicas=NODES - 1), "lines", b"",
-        partial(_redis_put, waits=True), _redis_command(b"GET", KEY),
+        partial(_redis_put, waits=True), redis_command(b"GET", KEY),
     ),
     "Redis, 2 replicas, AOF": Store(
         partial(redis_servers, replicas=NODES - 1, syncs="everysec"), "lines", b"",
-        partial(_redis_put, waits=True), _redis_command(b"GET", KEY),
+        partial(_redis_put, waits=True), redis_command(b"GET", KEY),
     ),
     "Redis, 2 replicas, AOF synced": Store(
         partial(redis_servers, replicas=NODES - 1, syncs="always"), "lines", b"",
-        partial(_redis_put, waits=True), _redis_command(b"GET", KEY),
+        partial(_redis_put, waits=True), redis_command(b"GET", KEY),
     ),
     "Redis alone": Store(
         partial(redis_servers, replicas=0), "line", b"",
-        partial(_redis_put, waits=False), _redis_command(b"GET", KEY),
+        partial(_redis_put, waits=False), redis_command(b"GET", KEY),
     ),
     "etcd": Store(
         _etcd, "http2", ETCD_HELLO,
