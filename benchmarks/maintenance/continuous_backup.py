@@ -107,8 +107,9 @@ class Programs(NamedTuple):
                 "the topology",
                 SAVE_TIMEOUT_SECONDS,
             )
-            self.run(cluster, "status", "--check", "--wait", f"{SAVE_TIMEOUT_SECONDS}s")
-            with self._start(cluster, "backup", str(location), "--continuous") as process:
+            if len(cluster.ports) > 1:
+                self.run(cluster, "status", "--check", "--wait", f"{SAVE_TIMEOUT_SECONDS}s")
+            with self.start(cluster, "backup", str(location), "--continuous") as process:
                 try:
                     yield Service(process, location, client)
                 finally:
@@ -136,7 +137,7 @@ class Programs(NamedTuple):
     def run(self, cluster: Cluster, *words: str) -> tuple[float, int]:
         """Run a command, and return its duration and its peak private memory."""
         began = time.monotonic()
-        with self._start(cluster, *words) as process, PeakMemory(lambda: [process.pid]) as memory:
+        with self.start(cluster, *words) as process, PeakMemory(lambda: [process.pid]) as memory:
             if process.wait():
                 raise ClusterFailed(f"kvorum {words[0]} exited with {process.returncode}")
         return time.monotonic() - began, memory.bytes
@@ -154,7 +155,7 @@ class Programs(NamedTuple):
                 rows.write(f"key{key},{random.randbytes(VALUE_BYTES // 2).hex()}\n")
         self.run(cluster, "import", str(file))
 
-    def _start(self, cluster: Cluster, *words: str) -> subprocess.Popen[bytes]:
+    def start(self, cluster: Cluster, *words: str) -> subprocess.Popen[bytes]:
         return subprocess.Popen(
             [sys.executable, "-m", "kvorum", *words, "--json", "--nodes", _addresses(cluster)],
             stdout=subprocess.DEVNULL,
@@ -174,7 +175,7 @@ def _addresses(cluster: Cluster) -> str:
     return ",".join(f"127.0.0.1:{port}" for port in cluster.ports)
 
 
-def _row(measure: str, value: float, baseline: float, ratio_max: float) -> dict[str, Any]:
+def ratio_row(measure: str, value: float, baseline: float, ratio_max: float) -> dict[str, Any]:
     ratio = value / baseline
     figures = {"value": value, "relative_to": baseline, "ratio": ratio, "at_most": ratio_max}
     return {"figure": FIGURE, "measure": measure, **figures, "met": ratio <= ratio_max}
@@ -212,10 +213,10 @@ def measure_puts(programs: Programs, plan: Plan) -> list[dict[str, Any]]:
                 nodes_us.append(result["server_cpu_us_per_op"])
                 service_us.append(1e6 * (cpu_seconds(process) - before) / result["puts"])
     return [
-        _row("node CPU per put, µs; without a service", mean(nodes_us), mean(plain_us), 1.15),
+        ratio_row("node CPU per put, µs; without a service", mean(nodes_us), mean(plain_us), 1.15),
         # Only the second round counts, because the first one saves fewer puts than it makes.
-        _row("service CPU per put, µs; the nodes'", service_us[-1], nodes_us[-1], 0.2),
-        _row("highest age of the restorable time, s; the target", max(ages), 15.0, 1.0),
+        ratio_row("service CPU per put, µs; the nodes'", service_us[-1], nodes_us[-1], 0.2),
+        ratio_row("highest age of the restorable time, s; the target", max(ages), 15.0, 1.0),
     ]
 
 
@@ -245,9 +246,11 @@ def measure_restores(programs: Programs, plan: Plan) -> list[dict[str, Any]]:
     seconds, large_bytes = programs.restore(*large.with_log)
     service_megabytes = large.service_bytes / 1e6, small.service_bytes / 1e6
     return [
-        _row("restore with a log, s; the base alone", seconds, base_seconds, 3.0),
-        _row("service memory, MB; a tenth of the data", *service_megabytes, 1.5),
-        _row("restore memory, MB; a tenth of the data", large_bytes / 1e6, small_bytes / 1e6, 1.5),
+        ratio_row("restore with a log, s; the base alone", seconds, base_seconds, 3.0),
+        ratio_row("service memory, MB; a tenth of the data", *service_megabytes, 1.5),
+        ratio_row(
+            "restore memory, MB; a tenth of the data", large_bytes / 1e6, small_bytes / 1e6, 1.5
+        ),
     ]
 
 
@@ -295,7 +298,7 @@ def measure_join(programs: Programs, plan: Plan) -> list[dict[str, Any]]:
         max(min(gap.end.timestamp(), ended) - max(gap.start.timestamp(), began), 0)
         for gap in Timeline(service.location).gaps()
     )
-    return [_row("gaps during a join, s; the join", float(seconds), ended - began, 0.0)]
+    return [ratio_row("gaps during a join, s; the join", float(seconds), ended - began, 0.0)]
 
 
 def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:

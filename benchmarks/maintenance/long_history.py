@@ -13,8 +13,7 @@ import socket
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, closing
-from itertools import islice
+from contextlib import AbstractContextManager
 from pathlib import Path
 from random import Random
 from typing import Any, Final, NamedTuple
@@ -27,7 +26,12 @@ from benchmarks.harness.clusters import Cluster, ClusterFailed, kvorum_cluster
 from benchmarks.harness.delayed_bucket import URL, delayed_bucket
 from benchmarks.harness.other_stores import NotInstalled, redis_command, redis_servers
 from benchmarks.harness.results import append, show
-from benchmarks.maintenance.continuous_backup import GROWTH, PROMISED_SECONDS, Programs, Service, ratio_row
+from benchmarks.maintenance.continuous_backup import (
+    GROWTH,
+    Programs,
+    Service,
+    ratio_row,
+)
 from benchmarks.maintenance.synthetic_history import FILES_PER_HOUR, SyntheticHistory
 from benchmarks.requests.macro import cpu_seconds, settle
 from kvorum.backup.continuous.base_schedule import has_outgrown
@@ -38,6 +42,7 @@ from scripts import compiled
 FIGURE: Final = "recovery with a long history"
 DAYS: Final = 35
 DAILY_SHARE: Final = 0.01
+CLOCK_TICK_SECONDS: Final = 0.01
 STEP: Final = 2_000
 KEY: Final = {"id": {"S": "one"}}
 
@@ -65,7 +70,11 @@ def documents(numbers: range) -> Iterator[list[tuple[bytes, bytes]]]:
             "created": 1_760_000_000 + random.getrandbits(25),
             "status": random.choice(("open", "paid", "shipped", "returned")),
             "items": [
-                {"sku": f"A-{random.getrandbits(17)}", "count": random.getrandbits(3), "price": random.getrandbits(14) / 100}
+                {
+                    "sku": f"A-{random.getrandbits(17)}",
+                    "count": random.getrandbits(3),
+                    "price": random.getrandbits(14) / 100,
+                }
                 for _ in range(2)
             ],
         }
@@ -76,8 +85,13 @@ def documents(numbers: range) -> Iterator[list[tuple[bytes, bytes]]]:
 
 
 def _one_node(programs: Programs) -> AbstractContextManager[Cluster]:
-    data, options = Path(tempfile.mkdtemp(dir=programs.folder)), ("--partitions", str(programs.partitions), "--n", "1")
-    return kvorum_cluster("lmdb", None, data, 1, "--dynamodb", programs.source, init_options=options)
+    data, options = (
+        Path(tempfile.mkdtemp(dir=programs.folder)),
+        ("--partitions", str(programs.partitions), "--n", "1"),
+    )
+    return kvorum_cluster(
+        "lmdb", None, data, 1, "--dynamodb", programs.source, init_options=options
+    )
 
 
 class Recovery(NamedTuple):
@@ -109,7 +123,7 @@ class Recovery(NamedTuple):
             self.client.table("default").put_many(group, retry=True)
         self._put_item("good")
         with self.programs.service(self.cluster) as service:
-            service.wait_beyond(time.time() + PROMISED_SECONDS)
+            service.wait_beyond(time.time())
             self._put_item("bad")
         return SyntheticHistory(service.location, self.client.learn_topology())
 
@@ -118,7 +132,16 @@ class Recovery(NamedTuple):
         self._put_item("bad")
         words = "--table", "dynamodb.items", "--key", "one", "--overwrite", "--yes"
         with delayed_bucket(objects, self.plan.delay_seconds) as bucket:
-            seconds, _ = self.programs.run(self.cluster, "undo", URL, "--since", history.since, "--until", history.until, *words)
+            seconds, _ = self.programs.run(
+                self.cluster,
+                "undo",
+                URL,
+                "--since",
+                history.since,
+                "--until",
+                history.until,
+                *words,
+            )
         request = {"TableName": "items", "Key": KEY, "ConsistentRead": True}
         if b"good" not in run_operation(self.client, "GetItem", request):
             raise ClusterFailed("the undo has not reverted the item")
@@ -138,9 +161,18 @@ class Recovery(NamedTuple):
                 finally:
                     process.terminate()
         return [
-            ratio_row("restore of one record after an idle day, s; the target", restore_seconds, 20.0, 1.0),
-            ratio_row("undo of one item after an idle day, s; the target", self.undo(history, objects)[0], 20.0, 1.0),
-            ratio_row("service start to first restore point, s; the target", start_seconds, 5.0, 1.0),
+            ratio_row(
+                "restore of one record after an idle day, s; the target", restore_seconds, 20.0, 1.0
+            ),
+            ratio_row(
+                "undo of one item after an idle day, s; the target",
+                self.undo(history, objects)[0],
+                20.0,
+                1.0,
+            ),
+            ratio_row(
+                "service start to first restore point, s; the target", start_seconds, 5.0, 1.0
+            ),
         ]
 
     def measure_changing(self, history: SyntheticHistory) -> Rows:
@@ -175,7 +207,9 @@ def rdb_megabytes(folder: Path, numbers: range) -> float:
         socket.create_connection(("127.0.0.1", redis.ports[0])) as connection,
         connection.makefile("rb") as responses,
     ):
-        commands = [(b"MSET", *(part for pair in group for part in pair)) for group in documents(numbers)]
+        commands = [
+            (b"MSET", *(part for pair in group for part in pair)) for group in documents(numbers)
+        ]
         for command in [*commands, (b"SAVE",)]:
             connection.sendall(redis_command(*command))
             if (response := responses.readline()) != b"+OK\r\n":
@@ -191,17 +225,22 @@ def restore_cpu_us(programs: Programs, history: SyntheticHistory) -> float:
         before = cpu_seconds(node)
         programs.run(cluster, "restore", str(history.base), "--table", "default", "--as", "new")
         settle(cluster.pids)
-        return 1e6 * (cpu_seconds(node) - before) / history.manifest.records
+        return 1e6 * max(cpu_seconds(node) - before, CLOCK_TICK_SECONDS) / history.manifest.records
 
 
 def run(plan: Plan, console: Console, results: Path) -> Rows:
     """Run the benchmark, print and save the results, and return them."""
-    source, tenth = compiled.folder() if plan.is_compiled else compiled.SOURCE, plan.records // GROWTH
+    source, tenth = (
+        compiled.folder() if plan.is_compiled else compiled.SOURCE,
+        plan.records // GROWTH,
+    )
     with tempfile.TemporaryDirectory(prefix="kvorum-bench-") as folder:
         programs = Programs(Path(folder), source, plan.partitions)
         with (
             _one_node(programs) as cluster,
-            kvorum.connect(f"127.0.0.1:{cluster.ports[0]}", secure="", timeout_seconds=60) as client,
+            kvorum.connect(
+                f"127.0.0.1:{cluster.ports[0]}", secure="", timeout_seconds=60
+            ) as client,
         ):
             recovery = Recovery(programs, cluster, client, plan)
             recovery.create_tables()
@@ -211,7 +250,9 @@ def run(plan: Plan, console: Console, results: Path) -> Rows:
             rows += recovery.measure_changing(large := recovery.record(range(tenth, plan.records)))
         console.log("restores")
         cpu_us = restore_cpu_us(programs, large), restore_cpu_us(programs, small)
-        rows.append(ratio_row("node CPU per restored record, µs; a tenth of the data", *cpu_us, 1.2))
+        rows.append(
+            ratio_row("node CPU per restored record, µs; a tenth of the data", *cpu_us, 1.2)
+        )
         try:
             sizes = _megabytes(small.base_objects()), rdb_megabytes(Path(folder), range(tenth))
         except NotInstalled as error:

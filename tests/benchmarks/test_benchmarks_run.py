@@ -23,6 +23,7 @@ from benchmarks.maintenance import (
     continuous_backup,
     idle,
     importing,
+    long_history,
     refill,
     scan,
     small_jobs,
@@ -329,3 +330,13 @@ def test_dynamodb_startup_benchmark_runs_without_moto_installed(tmp_path: Path):
 
     assert row["seconds"] > 0
     assert "times_moto" not in row
+
+
+@pytest.mark.usefixtures("_skip_settling")
+@pytest.mark.timeout(600)
+def test_long_history_benchmark_recovers_from_both_histories(tmp_path: Path):
+    plan = long_history.Plan(records=10_000, files_per_day=15, delay_seconds=0, partitions=16)
+    rows = long_history.run(plan, Console(quiet=True), tmp_path)
+
+    assert len(rows) >= 8  # The ninth row needs Redis.
+    assert all(row["ratio"] > 0 for row in rows)

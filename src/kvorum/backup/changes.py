@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from kvorum.backup.continuous.log_reader import LogFiles
 from kvorum.backup.continuous.overlay import Overlay
-from kvorum.backup.continuous.replay import Replay, replay, replay_both
+from kvorum.backup.continuous.replay import LockedItem, Replay, replay, replay_both
 from kvorum.backup.continuous.timeline import RestorePoint
 from kvorum.backup.continuous.transactions import TransactionTables, lock_in, without_lock
 from kvorum.backup.data_file import BackupRow
@@ -37,6 +37,10 @@ class Scope(NamedTuple):
     keys: Set[bytes] | None = None  # Engine keys without a sort key, or None for all keys.
     # Whether to keep expired values, and to yield all records that expire, even unchanged ones.
     with_expired: bool = False
+
+    @property
+    def leaves(self) -> Set[int] | None:
+        return None if self.keys is None else {*map(leaf_of, self.keys)}
 
     def includes(self, key: bytes) -> bool:
         return table_id_of(key) in self.table_ids and (
@@ -90,11 +94,17 @@ def changes_between(
         bases = {name: stack.enter_context(closing(Backup(location / name))) for name in names}
         earlier = stack.enter_context(closing(_Records(bases[start.base.name], start, scope)))
         later = stack.enter_context(closing(_Records(bases[end.base.name], end, scope)))
-        _replay(LogFiles(location), (start, earlier.overlay), (end, later.overlay), scope)
+        log, targets = LogFiles(location), ((start, earlier.overlay), (end, later.overlay))
+        try:
+            _replay(log, *targets, scope)
+        except LockedItem:
+            earlier.overlay.clear()
+            later.overlay.clear()
+            _replay(log, *targets, scope._replace(keys=None))
         leaves = (
             later.overlay.leaves_with(earlier.overlay)
-            if scope.keys is None
-            else later.overlay.in_file_order({*map(leaf_of, scope.keys)})
+            if scope.leaves is None
+            else later.overlay.in_file_order(scope.leaves)
         )
         for leaf in leaves:
             # The value of a locked item changes with its commit record, which is in another leaf.
@@ -113,15 +123,15 @@ def _replay(
     selected = start.manifest.tables + end.manifest.tables, scope.table_ids, scope.keys
     if start.base != end.base:
         for point, overlay in (earlier, later):
-            batches = log.batches(point.base.first_file, point.file)
+            batches = log.batches(point.base.first_file, point.file, scope.leaves)
             replay(overlay, batches, point.base.start, point.number, *selected)
         return
     with (
         closing(Replay(old, start.base.start, start.number, *selected)) as first,
         closing(Replay(new, end.base.start, end.number, *selected)) as second,
     ):
-        shared = log.batches(start.base.first_file, start.file)
-        replay_both(first, second, shared, log.batches(start.file + 1, end.file))
+        shared = log.batches(start.base.first_file, start.file, scope.leaves)
+        replay_both(first, second, shared, log.batches(start.file + 1, end.file, scope.leaves))
 
 
 def _differences(

@@ -189,7 +189,22 @@ def test_merge_changes_nothing_for_readers_even_if_it_is_interrupted(serve, monk
     assert log.numbers()[0] == 2
 
 
-@pytest.mark.parametrize("offset", [0, 40, -1])
+def test_changes_of_one_key_skip_the_merged_files_without_its_leaf(serve, monkeypatch, tmp_path):
+    backup, log = serve(), LogFiles(tmp_path)
+    backup.mark()
+    backup.client.table("default").set("large", Random(0).randbytes(100_000))
+    backup.run(10)
+    middle = log.numbers()[-1]
+    since, *_, until = write_versions(backup)
+    merge_log(log, 1, middle)
+    merge_log(log, middle + 1, log.numbers()[-2])
+    found = changes(backup, since, until, "default", b"key")
+    reads, large = calls_of(monkeypatch, FolderStore, "read"), log.stored()[0]
+    assert list(found) == [(b"key", b"0", b"5")]
+    assert sum(read[2] for read in reads if read[0] == large.name) < large.size / 20
+
+
+@pytest.mark.parametrize("offset", [0, 40, 300, -1])
 def test_damage_is_reported_before_and_after_a_merge(serve, tmp_path, offset):
     def damage(name):
         data = bytearray((tmp_path / name).read_bytes())

@@ -1,6 +1,6 @@
 """Which logged records a restore point has, and how it completes DynamoDB transactions."""
 
-from contextlib import closing
+from contextlib import closing, suppress
 from itertools import product
 from types import SimpleNamespace
 
@@ -8,7 +8,7 @@ import pytest
 
 from kvorum.backup.continuous.log_file import Batch
 from kvorum.backup.continuous.overlay import merge_logged
-from kvorum.backup.continuous.replay import replay
+from kvorum.backup.continuous.replay import LockedItem, replay
 from kvorum.backup.data_file import BackupRow, empty_snapshot
 from kvorum.backup.leaf_index import LeafIndex
 from kvorum.backup.state import BackupState
@@ -70,9 +70,9 @@ def restored(base=(), earlier=(), cut=(), following=(), batches=()):
     with closing(BackupState(backup)) as state:
         replay(state._overlay, batches, START, POINT, TABLES, {ITEMS})
         values = {key: Value(record[HEAD_BYTES:]).data for _, key, record in state.rows({ITEMS})}
-    # A replay for one key, which may skip the completion of transactions, has the same result.
+    # A replay for one key has the same result, unless it asks for the whole tables.
     for key, value in values.items():
-        with closing(BackupState(backup)) as state:
+        with closing(BackupState(backup)) as state, suppress(LockedItem):
             wanted = item(key, 1, b"").engine_key
             replay(state._overlay, batches, START, POINT, TABLES, {ITEMS}, {wanted})
             [record] = [row.record for row in state.rows({ITEMS}) if row.engine_key == wanted]

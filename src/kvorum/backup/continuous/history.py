@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from datetime import datetime
+from functools import partial
 from itertools import chain
 from typing import Final, NamedTuple
 
@@ -15,7 +16,7 @@ from xxhash import xxh3_64_intdigest
 from kvorum.backup.continuous.log_file import Batch, Row
 from kvorum.backup.continuous.overlay import Overlay, merge_logged
 from kvorum.backup.continuous.periods import microseconds_of, time_of
-from kvorum.backup.continuous.replay import replay
+from kvorum.backup.continuous.replay import LockedItem, replay
 from kvorum.backup.continuous.timeline import Timeline
 from kvorum.backup.continuous.transactions import lock_in
 from kvorum.backup.location import BackupPath
@@ -203,8 +204,12 @@ class History:
             closing(Backup(self._location / point.base.name)) as base,
             closing(Overlay(base.contents, base.rows)) as overlay,
         ):
-            batches = self._timeline.files.batches(point.base.first_file, point.file)
-            selected = point.manifest.tables, {table_id_of(prefix)}, {prefix}
-            replay(overlay, batches, point.base.start, point.number, *selected)
+            batches = partial(self._timeline.files.batches, point.base.first_file, point.file)
+            cut = point.base.start, point.number, point.manifest.tables, {table_id_of(prefix)}
+            try:
+                replay(overlay, batches({leaf_of(prefix)}), *cut, {prefix})
+            except LockedItem:
+                overlay.clear()
+                replay(overlay, batches(), *cut)
             rows = overlay.rows(leaf_of(prefix))
             return {row.engine_key: row.record for row in rows if row.engine_key.startswith(prefix)}

@@ -1,8 +1,8 @@
 """Lists and reads the log files of a location, whether or not they have been merged."""
 
 import re
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Iterator, Set
+from contextlib import contextmanager
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -18,7 +18,14 @@ from kvorum.backup.continuous.log_file import (
     unpack_header,
     unpack_log_file,
 )
-from kvorum.backup.continuous.merged_file import Run, merged_name, unpack_headers, unpack_run
+from kvorum.backup.continuous.merged_file import (
+    EVERYTHING,
+    Run,
+    Wanted,
+    end_of_records,
+    merged_name,
+    unpack_run,
+)
 from kvorum.backup.location import BackupPath, store_of
 from kvorum.backup.stores.parallel import delete_all, run_ahead
 from kvorum.backup.stores.store import BackupDamaged
@@ -26,7 +33,7 @@ from kvorum.errors import SettingsInvalid
 
 NAME: Final = re.compile(r"([0-9]{12})\.(?:log|merged-([0-9]{12}))")
 UNFINISHED_NAME: Final = re.compile(NAME.pattern + r"(\.[0-9a-f]+)?\.part")
-FIRST_READ_BYTES: Final = 16 << 10  # Enough for most headers.
+FIRST_READ_BYTES: Final = 2 << 10  # Enough for most headers and summaries.
 MERGED_FILES_MAX: Final = 1_024  # The number of log files that one merged file can replace.
 NUMBER_MAX: Final = 10**12 - 1
 
@@ -47,13 +54,6 @@ class StoredLog(NamedTuple):
         return merged_name(self.first, self.last) if self.is_merged else log_name(self.first)
 
 
-class Loaded(NamedTuple):
-    """The contents of a ``StoredLog``."""
-
-    run: Run
-    headers: list[Header]  # May be empty if they were not requested.
-
-
 class LogDamaged(BackupDamaged):
     """The log file ``number`` is missing or damaged."""
 
@@ -68,6 +68,7 @@ class LogFiles:
     def __init__(self, location: BackupPath) -> None:
         self.store = store_of(location)
         self._merged_headers: dict[int, Header] = {}  # Those of the most recently used file.
+        self._merged: set[StoredLog] = set()  # The merged files that listings have shown.
 
     # Listing.
 
@@ -88,6 +89,7 @@ class LogFiles:
             while files and files[-1].first >= file.first:
                 files.pop()
             files.append(file)
+        self._merged.update(file for file in files if file.is_merged)
         return files
 
     def numbers(self) -> list[int]:
@@ -108,13 +110,19 @@ class LogFiles:
 
     def header(self, number: int) -> Header:
         if number not in self._merged_headers:
-            file = StoredLog(number, number)
-            with suppress(FileNotFoundError), self._naming(file):
-                return unpack_header(number, self._read_first_part(file))
-            [loaded] = self.load(number, number)
-            if isinstance(loaded, BackupDamaged):
-                raise loaded
-            self._merged_headers = {header.number: header for header in loaded.headers}
+            merged = (file for file in self._merged if file.first <= number <= file.last)
+            file = next(merged, StoredLog(number, number))
+            run: Run | LogDamaged
+            try:
+                with self._naming(file):
+                    if not file.is_merged:
+                        return unpack_header(number, self._read_first_part(file))
+                    run = _unpack(file, self.store.read(file.name), EVERYTHING)
+            except FileNotFoundError:
+                [run] = self.load(number, number)
+            if isinstance(run, LogDamaged):
+                raise run
+            self._merged_headers = {header.number: header for header in run.headers}
         return self._merged_headers[number]
 
     def read(self, number: int) -> LogFile:
@@ -127,32 +135,35 @@ class LogFiles:
 
     # Reading a range.
 
-    def batches(self, first: int, last: int) -> Iterator[Batch]:
-        """Yield the batches of some consecutive files, and check that the files form a chain."""
-        for loaded, index in self._each_file(first, last, with_headers=False):
-            yield from decode_body(loaded.run.bodies[index])
+    def batches(self, first: int, last: int, leaves: Set[int] | None = None) -> Iterator[Batch]:
+        """Yield the batches of some consecutive files, and check that the files form a chain.
+
+        With ``leaves``, batches without a record in those Merkle tree leaves may be left out.
+        """
+        for run, index in self._each_file(first, last, Wanted(headers=False, leaves=leaves)):
+            yield from decode_body(run.bodies[index])
 
     def read_range(self, first: int, last: int) -> Iterator[tuple[Header, list[Batch]]]:
         """Like ``batches``, but yield the header and the batches of each file."""
-        for loaded, index in self._each_file(first, last, with_headers=True):
-            yield loaded.headers[index], decode_body(loaded.run.bodies[index])
+        for run, index in self._each_file(first, last, EVERYTHING):
+            yield run.headers[index], decode_body(run.bodies[index])
 
-    def _each_file(self, first: int, last: int, with_headers: bool) -> Iterator[tuple[Loaded, int]]:
-        for loaded in self.load(first, last, with_headers):
-            if isinstance(loaded, BackupDamaged):
-                raise loaded
-            while first <= last and first - loaded.run.first < len(loaded.run.bodies):
-                yield loaded, first - loaded.run.first
+    def _each_file(self, first: int, last: int, wanted: Wanted) -> Iterator[tuple[Run, int]]:
+        for run in self.load(first, last, wanted):
+            if isinstance(run, BackupDamaged):
+                raise run
+            while first <= last and first - run.first < len(run.bodies):
+                yield run, first - run.first
                 first += 1
 
     def load(
-        self, first: int, last: int, with_headers: bool = True
-    ) -> Iterator[Loaded | LogDamaged]:
+        self, first: int, last: int, wanted: Wanted = EVERYTHING
+    ) -> Iterator[Run | LogDamaged]:
         """Read ahead through a range, and yield the contents or the problem of each stored file.
 
         A merged file can begin before the range, or before the end of the previous result.
         """
-        fetch = partial(self._fetch, with_headers)
+        fetch = partial(self._fetch, wanted)
         checksum = b""
         relisted_at = None
         while first <= last:
@@ -167,12 +178,8 @@ class LogFiles:
                     break
                 try:
                     with self._naming(file):
-                        loaded = _unpack(file, result(), with_headers)
-                        if (
-                            checksum
-                            and file.first == first
-                            and loaded.run.previous not in (b"", checksum)
-                        ):
+                        run = _unpack(file, result(), wanted)
+                        if checksum and file.first == first and run.previous not in (b"", checksum):
                             raise LogFileInvalid(
                                 "does not continue the previous file; one was replaced"
                             )
@@ -185,19 +192,23 @@ class LogFiles:
                     checksum = b""
                     yield LogDamaged(str(error), file.last)
                 else:
-                    checksum = loaded.run.checksum
-                    yield loaded
+                    checksum = run.checksum
+                    yield run
                 first = file.last + 1
             relisted_at = first
 
-    def _fetch(self, with_headers: bool, file: StoredLog) -> bytes:
-        if file.is_merged and not with_headers:
-            return self._read_first_part(file)
-        return self.store.read(file.name)
+    def _fetch(self, wanted: Wanted, file: StoredLog) -> bytes:
+        if wanted.headers or not file.is_merged:
+            return self.store.read(file.name)
+        data = self._read_first_part(file)
+        return self._read_on(file, data, end_of_records(data, wanted.leaves))
 
     def _read_first_part(self, file: StoredLog) -> bytes:
         data = self.store.read(file.name, 0, FIRST_READ_BYTES)
-        end = first_part_end(data)
+        return self._read_on(file, data, first_part_end(data))
+
+    def _read_on(self, file: StoredLog, data: bytes, end: int) -> bytes:
+        """Extend the start of a file up to ``end``, unless damage has put that beyond the file."""
         if len(data) < end <= (file.size or self.store.size(file.name)):
             data += self.store.read(file.name, len(data), end - len(data))
         return data
@@ -222,9 +233,8 @@ class LogFiles:
             raise SettingsInvalid(f"{self.store.describe(file.name)}: {error}") from None
 
 
-def _unpack(file: StoredLog, data: bytes, with_headers: bool) -> Loaded:
+def _unpack(file: StoredLog, data: bytes, wanted: Wanted) -> Run:
     if file.is_merged:
-        run = unpack_run(file.first, file.last, data)
-        return Loaded(run, unpack_headers(run, data) if with_headers else [])
+        return unpack_run(file.first, file.last, data, wanted)
     header, body, checksum = unpack_log_file(file.first, data)
-    return Loaded(Run(file.first, header.previous, checksum, [body]), [header])
+    return Run(file.first, header.previous, checksum, [body], [header])

@@ -58,6 +58,11 @@ class Overlay:
             for row in rows:
                 self._is_changed[leaf_of(row[0])] = True
 
+    def clear(self) -> None:
+        """Forget the records that were added."""
+        self.close()
+        self._scratch, self._is_changed = None, bytearray(LEAVES)
+
     def start_from(self, other: "Overlay") -> None:
         """Copy the records that were added to another overlay into this empty one."""
         assert self._scratch is None

@@ -12,6 +12,10 @@ from kvorum.backup.manifest import BackupTable
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, SORT_KEY_OFFSET, TABLE_ID_OFFSET
 
 
+class LockedItem(Exception):
+    """A transaction has locked one of the selected keys, so the whole tables must be replayed."""
+
+
 class Replay:
     """Adds the logged records from the point ``start`` to the point ``point`` to an overlay."""
 
@@ -26,7 +30,7 @@ class Replay:
     ) -> None:
         """Only ``table_ids`` and ``keys`` may be read from the overlay, if they are given.
 
-        ``keys`` are engine keys without a sort key.
+        ``keys`` are engine keys without a sort key. With them, ``finish`` can raise ``LockedItem``.
         """
         self.overlay = overlay
         self._start = start
@@ -44,24 +48,22 @@ class Replay:
             *(batch.records if rules.is_replayed(batch, self._start, False) else ()),
             *(batch.reap_notes if rules.is_replayed(batch, self._start, True) else ()),
         ]
+        if self._keys is not None:
+            rows = [row for row in rows if row[0][:SORT_KEY_OFFSET] in self._keys]
         is_in_cut = rules.is_in_cut(batch, self.point)
         if 0 <= batch.point - self.point <= 1:
             self._window.add(_of_tables(rows, self._transactional), is_in_cut)
         elif is_in_cut and self._transactional:
             self.overlay.add(_of_tables(rows, self._transactional))
         if is_in_cut:
-            if self._keys is not None:
-                rows = [row for row in rows if row[0][:SORT_KEY_OFFSET] in self._keys]
             self.overlay.add(_of_tables(rows, self._others))
 
     def finish(self) -> None:
         """Complete the transactions. The batches must have reached the end of the next point."""
-        if self._keys is None or self._window.may_affect(self._keys):
-            self._window.add_earlier_versions()
-            self._window.apply_cut()
-            rules.complete_transactions(self._window)
-        else:
-            self._window.apply_cut()
+        if self._keys is not None and self._window.may_affect(self._keys):
+            raise LockedItem
+        self._window.apply_cut()
+        rules.complete_transactions(self._window)
 
     def close(self) -> None:
         self._window.close()

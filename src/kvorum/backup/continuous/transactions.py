@@ -145,8 +145,8 @@ class TransactionWindow:
             for key, _, record in chain(self._scratch.read(VERSIONS), earlier)
         )
 
-    def add_earlier_versions(self) -> None:
-        """Note each key's version from before the window. Call this before ``apply_cut``."""
+    def apply_cut(self) -> None:
+        """Note each key's version from before the window, and add the cut to the overlay."""
         overlay, read = self._overlay, self._scratch.read
         leaves = set()
         for (key,) in read("SELECT key FROM keys"):
@@ -159,9 +159,6 @@ class TransactionWindow:
                 for row in overlay.base_rows(leaf):
                     if any(read("SELECT 1 FROM keys WHERE key = ?", row.engine_key)):
                         self._add_versions([row], True)
-
-    def apply_cut(self) -> None:
-        """Add the versions up to the restore point to the overlay."""
         for version in self._scratch.read(f"{VERSIONS} WHERE is_in_cut"):
             self._overlay.add([version])
 

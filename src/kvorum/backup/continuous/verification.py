@@ -59,7 +59,7 @@ def _check_files(
         if isinstance(loaded, LogDamaged):
             problems[loaded.number] = str(loaded)
             continue
-        for number, body in enumerate(loaded.run.bodies, loaded.run.first):
+        for number, body in enumerate(loaded.bodies, loaded.first):
             if first <= number <= last:
                 first, files = number + 1, files + 1
                 records += sum(len(batch.records) for batch in decode_body(body))
