@@ -79,7 +79,9 @@ class _Handler(BaseHTTPRequestHandler):
         elif wanted := self.headers["Range"]:
             start, end = map(int, wanted.removeprefix("bytes=").split("-"))
             part = data[start : end + 1]
-            self._respond(206 if part else 416, part, f"{start}-{start + len(part) - 1}/{len(data)}")
+            self._respond(
+                206 if part else 416, part, f"{start}-{start + len(part) - 1}/{len(data)}"
+            )
         else:
             self._respond(200, data)
 

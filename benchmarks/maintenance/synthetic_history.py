@@ -58,7 +58,9 @@ class SyntheticHistory:
     def unmerged(self, files: int, earlier_files: int) -> dict[str, bytes]:
         """Return an idle history. The files before the base are empty, so reading one fails."""
         objects = {log_name(number + 1): b"" for number in range(earlier_files)}
-        objects |= {log_name(each.number): each.data for each in self._log(earlier_files + 1, files, [])}
+        objects |= {
+            log_name(each.number): each.data for each in self._log(earlier_files + 1, files, [])
+        }
         return objects | self.base_objects(earlier_files + 1)
 
     def merged(self, files: int, writes: int) -> dict[str, bytes]:
@@ -66,7 +68,9 @@ class SyntheticHistory:
         with closing(Backup(self.base)) as base:
             records = (row for leaf in base.contents for row in base.rows(leaf))
             share = writes / self.manifest.records
-            rows: list[Row] = [row for row in records if self._random.random() < share] if writes else []
+            rows: list[Row] = (
+                [row for row in records if self._random.random() < share] if writes else []
+            )
         self._random.shuffle(rows)
         objects, log = self.base_objects(), self._log(1, files, rows)
         while hour := list(islice(log, FILES_PER_HOUR)):
@@ -93,8 +97,13 @@ class SyntheticHistory:
                 builder.add_batch(Batch(previous.number, poll.number, written, []))
             builder.add_point(previous, poll, verdict)
             if not index % POINTS_PER_FILE:
-                cursors = {member: replace(cursor, point=poll.number) for member, cursor in checkpoint.cursors.items()}
-                yield builder.pack(replace(checkpoint, next_point=poll.number + 1, cursors=cursors, bases=bases))
+                cursors = {
+                    member: replace(cursor, point=poll.number)
+                    for member, cursor in checkpoint.cursors.items()
+                }
+                yield builder.pack(
+                    replace(checkpoint, next_point=poll.number + 1, cursors=cursors, bases=bases)
+                )
 
     def _poll_at(self, index: int, points: int) -> Poll:
         began = self._end_us - (points - index) * SECOND_US + self._random.getrandbits(11)

@@ -137,6 +137,15 @@ class Prefetcher:
         read = self._running_gets.get(key)
         return read is not None and read.started_at >= time
 
+    def awaits_scan_from(self, key: bytes) -> bool:
+        """Return whether background work must wait for a running scan that begins at ``key``.
+
+        This is much cheaper than to build a scan of many runs for ``fetch_scan`` in every step.
+        """
+        is_running = any(scan.runs[0][0] == key for scan in self._running_scans.values())
+        self.background_waits += is_running
+        return is_running
+
     def fetch_scan(self, scan: Scan, wait: Wait | None, ahead: Ranges | None = None) -> bool:
         """Like ``fetch``, for a scan. Background work has no ``wait``, and asks again later.
 

@@ -37,7 +37,7 @@ even if the diff fails later.
 """
 
 import struct
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Generator, Mapping
 from typing import Final, TypeAlias, TypeVar
 
@@ -186,6 +186,9 @@ class ReplicaReader:
         prefetcher = self.shared.store.buffer.prefetcher
         if prefetcher is None or not prefetcher.scans_are_cold:
             return True
+        spans = spans[bisect_right(spans, start, key=lambda span: leaf_start(span[1])) :]
+        if spans and prefetcher.awaits_scan_from(max(start, leaf_start(spans[0][0]))):
+            return False
         runs = [
             (max(start, leaf_start(first)), min(end, leaf_start(last))) for first, last in spans
         ]
