@@ -81,6 +81,7 @@ class Scrub(Task):
         self._saved_at = self._scrub_at  # The value of ``_scrub_at`` that is in the store.
         self._scrub_until = self._scrub_at  # The leaf at which the scrub pauses next.
         self._scanner = Scanner(store)
+        self._has_refined_bitmaps = False
         self.trees: MerkleTrees = records.trees
         # The Merkle leaf at which the verification pass continues, or ``LEAVES`` if it is done.
         self._verified_to = LEAVES
@@ -185,6 +186,10 @@ class Scrub(Task):
         if self._scanner.done and not self.trees.stale_count:
             if self._records.table_stats.is_estimate:
                 self._records.table_stats.reset_counts()
+            elif not self._has_refined_bitmaps:
+                # This can cost a pass over all records, so it happens only once after each start.
+                self._has_refined_bitmaps = True
+                self._records.table_stats.refine_bitmaps()
             self._scrub_at %= LEAVES
             self._scrub_until = min(self._scrub_at + SCRUB_LEAVES, LEAVES)
             self._begin(self._scrub_at, self._scrub_until)

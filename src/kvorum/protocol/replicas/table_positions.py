@@ -131,6 +131,10 @@ class TablePositions:
         """Whether the table has no records in this store."""
         return not self.count and not any(self._leaves)
 
+    @property
+    def is_bitmap(self) -> bool:
+        return len(self._leaves) > 0
+
     def has(self, key: bytes) -> bool:
         """Return whether the ring position of a record's key is tracked."""
         prefix = prefix_of(key)

@@ -45,12 +45,14 @@ EncodedTableStats = tuple[bytes, int, int, bytes, bytes]
 class _TableStats:
     """The statistics of one table."""
 
-    __slots__ = ("bytes", "positions", "records")
+    __slots__ = ("bytes", "exact", "positions", "records")
 
     def __init__(self) -> None:
         self.records = 0
         self.bytes = 0
         self.positions = TablePositions()
+        # The individual positions that replace a bitmap once the records have been counted again.
+        self.exact: TablePositions | None = None
 
 
 class TableStatsIndex:
@@ -81,6 +83,23 @@ class TableStatsIndex:
         self._entries = 0
         self.counted_to = FIRST_KEY
         self.is_estimate = False
+
+    def refine_bitmaps(self) -> None:
+        """Count the records again if that can replace the bitmaps of some tables by positions.
+
+        A table has a needless bitmap if it has shrunk, or if an earlier release has filled it.
+        """
+        if not self.is_exact:
+            return
+        room = POSITIONS_MAX // 2 - sum([each.positions.count for each in self._tables.values()])
+        is_needed = False
+        for stats in sorted(self._tables.values(), key=attrgetter("records")):
+            if stats.positions.is_bitmap and stats.records <= room:
+                room -= stats.records
+                stats.exact = TablePositions()
+                is_needed = True
+        if is_needed:
+            self.reset_counts()
 
     def reset_all(self) -> None:
         """Reset the counts and the positions, because nothing is known about the
@@ -122,6 +141,8 @@ class TableStatsIndex:
     def _add_position(self, stats: _TableStats, key: bytes) -> None:
         """Track a position. If there are too many, the largest tables switch to bitmaps."""
         stats.positions.add(key)
+        if stats.exact is not None:
+            stats.exact.add(key)
         self._unchecked += 1
         if self._unchecked < POSITIONS_PER_CHECK:
             return
@@ -147,6 +168,8 @@ class TableStatsIndex:
                 stats.records += _has_value(copy)
                 stats.bytes += len(copy)
                 self._entries += 1
+                if stats.exact is not None:
+                    stats.exact.add(key)
             if finds and key >= self.found_to:
                 self._add_position(stats, key)
             elif not self.finds(key):
@@ -154,6 +177,10 @@ class TableStatsIndex:
                 wrong += 1
         if counts:
             self.counted_to = end
+        if counts and not self.is_partial:
+            for stats in self._tables.values():
+                if stats.exact is not None:
+                    stats.positions, stats.exact = stats.exact, None
         if finds:
             self.found_to = end
         return wrong
@@ -175,7 +202,7 @@ class TableStatsIndex:
         Scans skip damaged records and would never report the position, although the record may be
         included in the counts.
         """
-        self._stats_for(key).positions.add(key)
+        self._add_position(self._stats_for(key), key)
         self.is_estimate = self.is_estimate or key < self.counted_to
 
     def drop(self, part: int, whole: int) -> None:
