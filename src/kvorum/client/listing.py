@@ -89,7 +89,7 @@ def make_keys_request(
 class Listing:
     """Pages through the keys of a table that begin with a prefix, in ring order."""
 
-    _skips_sort_keys = False
+    skips_sort_keys = False
 
     def __init__(
         self, table: str, prefix: Key, r: int | None = None, sloppy: bool | None = None
@@ -110,7 +110,7 @@ class Listing:
     def next_page(self) -> ControlRequest[KeysAnswer]:
         """Return the request for the next page. Pass its result to ``read_page``."""
         self._page = make_keys_request(
-            self._table, self.prefix, self.start, self._r, self._sloppy, self._skips_sort_keys
+            self._table, self.prefix, self.start, self._r, self._sloppy, self.skips_sort_keys
         )
         return self._page
 
@@ -153,7 +153,7 @@ class Listing:
 class KeyWalk(Listing):
     """Lists each key of a table once, even if it has several sort keys."""
 
-    _skips_sort_keys = True
+    skips_sort_keys = True
 
     def __init__(
         self,

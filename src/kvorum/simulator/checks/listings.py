@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from kvorum.client.results import Found
 from kvorum.model.cluster.ring import Ring
-from kvorum.model.key_hashing import engine_key, table_id_of
+from kvorum.model.key_hashing import SORT_KEY_OFFSET, engine_key, table_id_of
 from kvorum.simulator.checks.key_history import KeyHistory
 from kvorum.simulator.plans.plan import TablePlan
 
@@ -31,6 +31,7 @@ class ListingChecker:
         self._table_id = b""
         self._rings: list[Ring | None] = []
         self._has_warned = False
+        self.skips_sort_keys = False  # Whether one sort key of each partition key is enough.
         # The rows so far, by engine key. A listing of keys has no values.
         self.listed: dict[bytes, Found[bytes] | None] = {}
 
@@ -75,8 +76,13 @@ class ListingChecker:
             return
         world.count("listings checked for omissions")
         for key, history in world.history.keys.items():
-            if table_id_of(key) == self._table_id and key not in self.listed and history.versions:
+            if table_id_of(key) == self._table_id and self._is_omitted(key) and history.versions:
                 self._check_omitted_key(history, ring)
+
+    def _is_omitted(self, key: bytes) -> bool:
+        if self.skips_sort_keys:
+            return not any(listed.startswith(key[:SORT_KEY_OFFSET]) for listed in self.listed)
+        return key not in self.listed
 
     def _check_omitted_key(self, history: KeyHistory, ring: Ring) -> None:
         world, name = self._world, history.versions[0].write.name
@@ -104,7 +110,7 @@ class ListingChecker:
         for key, write in latest.items():
             states = atomic.states_since(key, write.index)
             if key not in self.listed:
-                is_current = None in states
+                is_current = None in states or not self._is_omitted(key)
             elif found := self.listed[key]:
                 is_current = (found.put_ids[0], found.data[0]) in states
             else:

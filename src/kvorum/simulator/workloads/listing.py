@@ -32,6 +32,8 @@ class SimulatedListing:
             if with_values
             else Listing(table.name, b"", r)
         )
+        if isinstance(self._walk, Listing) and self._world.schedule.now % 2:
+            self._walk.skips_sort_keys = self._checker.skips_sort_keys = True
         self._walk.caveats.warn = self._checker.on_warning
         self._open = 0  # The number of unfinished requests in the current round.
 
