@@ -70,7 +70,10 @@ _DESCRIPTIONS: Final = {
     GapCause.DATA_LOST: "the cluster lost data, because most replicas of a partition were lost",
     GapCause.NO_BASE: "no base backup had finished",
     GapCause.FAILOVER: "a failover or a topology recovery required a new base backup",
-    GapCause.NOT_POLLED: "the backup service was stopped or delayed, or its clock jumped ahead",
+    GapCause.NOT_POLLED: (
+        "the backup service was stopped or delayed, could not write to its location, or its clock "
+        "jumped ahead"
+    ),
     GapCause.CLOCK: "the backup service's clock was set back, so these times occurred twice",
     GapCause.FILE_MISSING: "a log file or a base backup is missing",
     GapCause.NO_SPACE: "the folder for temporary files (TMPDIR) is full or cannot be written",
