@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from kvorum.model.records.hybrid_clock import median_offset
 from kvorum.model.records.record import Value
+from kvorum.protocol.clock_monitor import ROUND_TRIP_MAX_US
 from kvorum.simulator.checks.key_history import WrittenVersion
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.runtime.machine import EPOCH
@@ -58,6 +59,22 @@ class ExpiryChecker:
             self._world.fail(
                 f"expiry: {process.machine.name} set the expiry of {version.write.text} to "
                 f"{value.expiry} instead of {expected}"
+            )
+        elif expected:
+            self._check_start_of_lifetime(version, value.expiry - ttl)
+
+    def _check_start_of_lifetime(self, version: WrittenVersion, start: int) -> None:
+        """Check that a time to live counts from a time that the injected clock faults explain.
+
+        This does not trust the coordinator's readings of its peers' clocks. A correct reading is
+        accurate to half a round trip.
+        """
+        error = start - (EPOCH + version.created_at)
+        margin = ROUND_TRIP_MAX_US // 2
+        if not -self._max_behind_us - margin <= error <= self._max_ahead_us + margin:
+            self._world.fail(
+                f"expiry: the expiry of {version.write.text} is off by {error} us, which is more "
+                "than the error of any clock"
             )
 
     def check_returned_value(

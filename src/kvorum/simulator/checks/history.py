@@ -8,7 +8,7 @@ has destroyed. ``key_history.py`` has the history of a single key.
 
 from typing import TYPE_CHECKING
 
-from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
+from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS, engine_key, table_id_of
 from kvorum.model.keyspace import SPACE_GENERATIONS
 from kvorum.model.records.causal_context import context_dots
 from kvorum.model.records.hint import Hint, decode_hint, stored_record_of_hint
@@ -333,16 +333,40 @@ class History(OutcomeObserver):
             if not machine.volatile and not self._is_unsynced(running, record):
                 on_disk += 1
                 self._record_delivered_copies(process.machine, key, record, machine)
-        too_few = on_owners < hint.w or on_disk < hint.disks
+        w, disks = self._quorum_of_hint(process, key, hint)
+        too_few = on_owners < w or on_disk < disks
         if too_few and write.table.name not in self._world.checks.drop_begun:
             self._world.fail(
                 f"hint shed: {process.machine.name} evicted the hint for {write.name}, which "
-                f"required {hint.w} nodes and {hint.disks} disks; {on_owners} owners have it, "
+                f"required {w} nodes and {disks} disks; {on_owners} owners have it, "
                 f"{on_disk} of them on disk"
             )
         deliveries = self.delivered_hints.setdefault((process.machine.member, key), [])
         deliveries.append((None, record, 0))
         self._end_copies(process.machine, key)
+
+    def _quorum_of_hint(self, process: "Process", key: bytes, hint: Hint) -> tuple[int, int]:
+        """Return how many nodes and disks the writers of a hint have asked for.
+
+        The numbers in the hint can only raise the result. They stand for the puts that have not
+        been acknowledged yet.
+        """
+        w, disks = hint.w, hint.disks
+        # These records hold writes for which the node no longer depends on this hint.
+        others = [one for _, one, _ in self.delivered_hints.get((process.machine.member, key), ())]
+        if stored := process.stored(key):
+            others.append(record_of(stored))
+        for copy in process.machine.copies:
+            version, write = copy.version, copy.version.write
+            if (
+                write.key == key
+                and self.covers(record_of(hint.copy), version)
+                and not any(self.covers(other, version) for other in others)
+            ):
+                coordinator = self._world.all_machines[version.member]
+                asked = min(write.w, coordinator.fewest_owners(key, write.sent_at))
+                w, disks = max(w, asked), max(disks, write.disks_of(asked))
+        return w, disks
 
     def _end_copies(self, machine: "Machine", key: bytes) -> None:
         """Record that a machine no longer has the writes that were in its hint for a key."""
@@ -538,6 +562,7 @@ class History(OutcomeObserver):
                 f"executed late: {process.machine.name} created a version for {write.text} after "
                 "the put was acknowledged"
             )
+        self._check_placement(write, key, record)
         history = self.keys.get(key)
         if history is None:
             history = self.keys[key] = KeyHistory(key, bool(record_flags(record, 0) & LWW))
@@ -557,6 +582,18 @@ class History(OutcomeObserver):
                 "a reaped value, so replicas that still have that value will ignore the write"
             )
         world.schedule.note(f"{process.machine.name} mints {dot.hex()} for {write.text}")
+
+    def _check_placement(self, write: Write, key: bytes, record: bytes) -> None:
+        """Check that a write is stored under the caller's key, in a record of its table's kind.
+
+        All later checks of the write rely on the stored key and on the kind of the record.
+        """
+        world = self._world
+        partition_key, _, sort_key = write.name.encode().partition(b"/")[2].partition(b"/")
+        if key != engine_key(world.ring.hash_key, table_id_of(key), partition_key, sort_key):
+            world.fail(f"misplaced: {write.text} was stored under another key")
+        if bool(record_flags(record, 0) & LWW) != write.table.lww:
+            world.fail(f"misplaced: {write.text} was stored with another conflict resolution mode")
 
     def _record_causal_past(
         self,

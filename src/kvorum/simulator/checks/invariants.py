@@ -54,6 +54,7 @@ Each failure message begins with the name of its checker:
 - ``executed late``: a node executed an attempt of a put that had already been acknowledged.
 - ``strange value``, ``strange dot``: a value that no client wrote, or a dot that its node never
   created.
+- ``misplaced``: a write was stored under another key, or with another conflict resolution mode.
 - ``reaped alive``, ``reaped unproven``: a record was reaped although it had a live value, or
   before all owners had it.
 - ``overtaken``: a last-write-wins put got an earlier timestamp than a reaped value.

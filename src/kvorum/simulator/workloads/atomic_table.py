@@ -384,5 +384,8 @@ class AtomicWorkload:
             writes = [
                 written_by(record) for _, record in written.get(self._keys.get(name, b""), [])
             ]
+            # The table has no time to live, so every change must come from a client's call.
+            if not {put_id for put_id, _ in writes} <= {operation.put_id for operation in history}:
+                world.fail(f"not atomic: {name}: the owners applied a write that no client made")
             if text := linearizability_error(writes, history):
                 world.fail(f"not atomic: {name}: {text}")
