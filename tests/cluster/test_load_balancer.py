@@ -11,7 +11,7 @@ from socket import create_server
 
 import pytest
 
-from tests.support.processes.cluster import KVORUM, running_cluster
+from tests.support.processes.cluster import running_cluster
 from tests.support.requirements import HAPROXY, requires
 from tests.support.waiting import wait_until
 
@@ -58,13 +58,19 @@ def test_rolling_restart_causes_no_error_behind_haproxy(tmp_path):
         wanted = rounds.total() + 150
         wait_until(lambda: rounds.total() >= wanted, "the clients make no progress")
 
+    def have_caught_up():
+        with cluster.connect() as client:
+            return not any(
+                status.logs_behind or status.partitions_behind or status.partitions_not_ready
+                for status in map(client.status, cluster.processes)
+            )
+
     # With four nodes, some requests are forwarded to the node that is stopping.
     config = {"stop_drain_ms": 1000, "request_timeout_ms": 30_000}
     with running_cluster(4, "lmdb", config, partitions=16, admin=True, http=True) as cluster:
         with cluster.connect() as client:
             for table in TABLES:
                 client.create_table(table, resolution=table)
-        check = [*KVORUM, "status", "--check", "--wait", "1min", "-N", ",".join(cluster.addresses)]
         with haproxy(cluster, tmp_path) as port, ThreadPoolExecutor(6) as pool:
             clients = [pool.submit(write_and_read, port, number) for number in range(6)]
             try:
@@ -72,8 +78,8 @@ def test_rolling_restart_causes_no_error_behind_haproxy(tmp_path):
                 for name, node in cluster.processes.items():
                     assert node.stop() == 0
                     cluster.start_again(name)
-                    subprocess.run(check, check=True)
-                wait_for_traffic()
+                    wait_until(have_caught_up, "the restarted node does not catch up")
+                    wait_for_traffic()
             finally:
                 stopped.set()
             for each in clients:

@@ -1,6 +1,7 @@
 """RocksDB after removals, during a write stall, and with the files of earlier releases."""
 
 from contextlib import closing
+from itertools import count
 from random import Random
 
 import pytest
@@ -19,8 +20,8 @@ def engine(tmp_path):
         yield engine
 
 
-def compact(engine):
-    has_more = engine.compact(True)
+def compact(engine, is_requested=True):
+    has_more = engine.compact(is_requested)
     while has_more:
         has_more = engine.compact(False)
 
@@ -43,6 +44,22 @@ def test_requested_compaction_returns_the_space_of_shrunken_records(engine, tmp_
     compact(engine)
     assert sum(file.stat().st_size for file in tmp_path.glob("*.sst")) < 400_000
     assert engine.scan(b"", b"\xff", 5000) == ROWS[:300] + tombstones
+
+
+def test_removals_rewrite_the_store_only_if_they_slow_down_scans(engine, monkeypatch):
+    def stored_removals():
+        compact(engine, is_requested=False)
+        return sum(file["num_deletions"] for file in engine._db.live_files())
+
+    compact(engine)
+    engine.commit([], [key for key, _ in ROWS[:200]], [])
+    engine._db.flush(True)
+    assert stored_removals() == 200
+    for scan_ns, expected in ((100_000, 200), (10_000_000, 0)):
+        monkeypatch.setattr(rocksdb, "thread_time_ns", count(0, scan_ns).__next__)
+        for _ in range(100):
+            assert engine.scan(b"", b"\xff", 1) == [ROWS[200]]
+        assert stored_removals() == expected
 
 
 def test_engine_can_be_closed_during_a_compaction(engine, tmp_path, monkeypatch):
