@@ -4,12 +4,14 @@ import pytest
 
 from kvorum.config import NodeConfig
 from kvorum.errors import NOT_OWNER, OVERLOADED, QUORUM_NOT_MET
+from kvorum.protocol.environment import begin_request
 from kvorum.protocol.replicas.partition_state import Partition, ReplicaState
 from kvorum.wire.client_frames import (
     FIRST_SENT_OFFSET,
     FORWARDED,
     REPEATABLE,
     get_ok_frame,
+    put_frame,
     put_ok_frame,
     refused_frame,
     unpack_put,
@@ -351,3 +353,19 @@ def test_hedged_get_is_canceled_once_the_first_owner_responds(then: str) -> None
         outsider.close(second)
         assert len(outsider.harness.env.forward_wanted) == wanted
     assert outsider.harness.client.take() == []
+
+
+@pytest.mark.parametrize("begun", [False, True])
+def test_put_of_a_deposed_leader_is_routed_again_if_its_successor_stops(begun: bool) -> None:
+    """The put is in doubt from the start, which is no reason to give it up early."""
+    outsider, client, retries = Outsider(), RecordingPort(), []
+    outsider.open(2)
+    frame = put_frame(
+        1, 0, bytes(8), outsider.key, b"", b"", b"book", b"", b"client 1", 1, 0, 1, 2, 0, 255, 0
+    )
+    begin_request(client)
+    outsider.forwarder.forward(
+        client, 1, frame[LENGTH_BYTES:], [2], in_doubt=True, retry=lambda: retries.append(1)
+    )
+    outsider.forwarder.on_closed(2, begun)
+    assert len(retries) == client.in_flight == (not begun)
