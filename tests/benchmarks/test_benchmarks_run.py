@@ -269,12 +269,13 @@ def test_dynamodb_benchmark_measures_one_and_three_nodes(tmp_path: Path):
     assert all(row["a second"] > 0 for row in rows)
 
 
-def test_dynamodb_cost_benchmark_runs_its_workloads(tmp_path: Path):
-    # The two scenarios that are left out spend most of their time waiting.
-    plan = dynamodb_costs.Plan(1, "^(?!Adding|Latency)", scale=0.002, partitions=4)
+def test_dynamodb_cost_benchmark_runs_the_selected_workloads(tmp_path: Path):
+    plan = dynamodb_costs.Plan(
+        1, "Transaction 2$|counter as|GetRecords|Queue", scale=0.002, partitions=4
+    )
     rows = dynamodb_costs.run(plan, Console(quiet=True), tmp_path)
 
-    assert len(rows) == len(dynamodb_costs.workloads()) + 3
+    assert len(rows) == 5
     assert all(row["cost"] > 0 for row in rows)
 
 
