@@ -9,6 +9,8 @@ from kvorum.features.atomic.change_feed import ChangeFeeds
 from kvorum.features.atomic.change_reader import ChangeReader
 from kvorum.features.atomic.raft.history import SparedEntries
 from kvorum.features.atomic.raft.log import RaftLog
+from kvorum.features.atomic.raft.unread_changes import UnreadChanges
+from kvorum.model.records.liveness import NEVER
 from kvorum.simulator.plans.generate_feeds import draw_feeds
 from kvorum.simulator.plans.plan import Plan
 from kvorum.simulator.workloads.feeds import ID_PREFIX
@@ -58,6 +60,10 @@ def discards_from_all_tables(patch: Patch) -> None:
     patch.setattr("kvorum.features.atomic.raft.retention.fair_share", lambda sizes, bytes_max: 0)
 
 
+def treats_live_tables_as_unread(patch: Patch) -> None:
+    patch.setattr(UnreadChanges, "before", lambda self, table_id: NEVER)
+
+
 def test_feeds_deliver_every_change_or_report_the_gap() -> None:
     assert_seeds_pass(draw_feeds, 6)
 
@@ -75,6 +81,7 @@ def test_plans_for_the_mistakes_pass_without_them() -> None:
         skips_discarded_changes,
         skips_spared_entries,
         discards_from_all_tables,
+        treats_live_tables_as_unread,
     ],
 )
 def test_feed_checker_catches_the_mistake(
