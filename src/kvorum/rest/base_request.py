@@ -4,7 +4,7 @@ from abc import abstractmethod
 from typing import Any
 
 from kvorum.http.errors import HttpProblem
-from kvorum.http.exchange import HttpExchange
+from kvorum.http.exchange import HttpExchange, HttpResponse
 from kvorum.http.headers import accepts_gzip
 from kvorum.overrides import override
 from kvorum.protocol.requests.call_limit import OVERLOADED_TEXT
@@ -84,11 +84,15 @@ class AdmittedRequest(NodeRequest):
             if may_start:
                 self._send_next()
             else:
-                self.finish(answer_problem("overloaded", OVERLOADED_TEXT))
+                self.finish(self._overload_response())
         except HttpProblem as problem:
             self.finish(self.api.answer_problem(problem))
         except Exception as error:
             self.connection.on_fault(error)
+
+    def _overload_response(self) -> HttpResponse:
+        """Return the response to a request that was not started."""
+        return answer_problem("overloaded", OVERLOADED_TEXT)
 
     def _on_deadline(self) -> None:
         if self.call_limit is not None and self.call_limit.is_waiting(self):

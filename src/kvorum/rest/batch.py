@@ -21,6 +21,7 @@ from kvorum.model.quorum import Resolution
 from kvorum.model.users import AccessLevel
 from kvorum.overrides import override
 from kvorum.protocol.request_handlers import RequiredRight
+from kvorum.protocol.requests.call_limit import OVERLOADED_TEXT
 from kvorum.rest.base_request import AdmittedRequest
 from kvorum.rest.headers import PutId, refuse_replace_with_context
 from kvorum.rest.put_ids import SentPut
@@ -39,6 +40,7 @@ from kvorum.rest.response_schemas import Outcome, Result, Results, problem_docum
 from kvorum.rest.responses import (
     NOTHING_TO_TOUCH,
     NodeNames,
+    answer_problem,
     etag_of,
     fill_version,
     nothing_found,
@@ -179,6 +181,13 @@ class BatchRequest(AdmittedRequest):
                 result, sent.conclude(frame)[LENGTH_BYTES:], sent.put_id, self.api.names
             )
         self._start_operations()
+
+    @override
+    def _overload_response(self) -> HttpResponse:
+        if any(operation.put_id for operation in decode_batch(self.body)):
+            # An earlier attempt with such an id may have been applied.
+            return answer_problem("outcome_unknown", OVERLOADED_TEXT)
+        return super()._overload_response()
 
     @override
     def _on_timeout(self) -> None:
