@@ -44,6 +44,7 @@ class Maintenance:
         self._lineage: Lineage | None = None
         self._poll_at = 0
         self._is_in_round = False
+        self._has_missed_tick = False
 
     def start(self) -> None:
         """Start working in the background, until the API closes."""
@@ -53,8 +54,12 @@ class Maintenance:
         if self._is_closing():
             return
         self._api.runtime.call_later(TICK_SECONDS, self._tick)
+        self._has_missed_tick = self._is_in_round
+        self._start_round()
+
+    def _start_round(self) -> None:
         if not self._is_in_round and (self._backfills.scheduled or self._is_poll_due):
-            self._is_in_round = True
+            self._is_in_round, self._has_missed_tick = True, False
             ApiCall(self._api, self._round).begin()
 
     @property
@@ -77,6 +82,8 @@ class Maintenance:
                     yield from self._logging_failures(name, self._work_on(call, name))
         finally:
             self._is_in_round = False
+        if self._has_missed_tick and not self._is_closing():
+            self._api.runtime.call_later(0, self._start_round)  # A long backfill does not idle.
         return b""
 
     def _logging_failures(self, name: str, steps: Steps[None]) -> Steps[None]:
