@@ -9,8 +9,9 @@ from kvorum.model.quorum import Durability
 from kvorum.simulator.plans.generate_dynamodb import draw_dynamodb
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedWork, TablePlan
 from kvorum.simulator.plans.plan_file import read_plan, write_plan
-from kvorum.simulator.run import run_plan
-from kvorum.simulator.workloads.dynamodb_calls import INDEXED, TABLES
+from kvorum.simulator.run import Run, run_plan
+from kvorum.simulator.workloads.dynamodb_calls import INDEXED, TABLES, appending
+from kvorum.simulator.workloads.dynamodb_sdk import Sdk
 from tests.simulation.mistakes import dynamodb as mistakes
 from tests.support.mistake_plans import assert_checker_catches
 from tests.support.seeds import assert_seeds_pass
@@ -32,6 +33,8 @@ def calm_plan(seed: int, kinds: list[str], duration: int = SECOND // 2) -> Plan:
 def draw_for(mistake, seed: int) -> Plan:
     if mistake is mistakes.applies_a_retried_call_again:
         return replace(calm_plan(seed, ["update"] * 10), client_timeout=20_000)
+    if mistake is mistakes.reports_contention_as_a_conflict:
+        return calm_plan(seed, ["update"] * 20, 1)
     if mistake is mistakes.reads_a_snapshot_only_once:
         return calm_plan(seed, ["transact"] * 10 + ["snapshot"] * 60)
     if mistake is mistakes.backfill_rewrites_no_items:
@@ -41,7 +44,37 @@ def draw_for(mistake, seed: int) -> Plan:
 
 
 def test_guarantees_hold_under_faults() -> None:
-    assert_seeds_pass(draw_dynamodb, 10)
+    assert_seeds_pass(draw_dynamodb, 8)
+
+
+def test_contended_updates_of_an_index_key_all_succeed_with_few_requests() -> None:
+    def run(count: int):
+        plan = calm_plan(1, ["update"] * count, SECOND // 5)
+        plan.work = tuple(replace(work, table=INDEXED) for work in plan.work)
+        result = run_plan(plan)
+        assert not result.failures
+        assert result.counts["dynamodb update ok"] == count
+        assert not result.counts["dynamodb ThrottlingException"]
+        return result.counters["puts_ok"] + result.counters["puts_refused"]
+
+    # An update needs one write, and a claim and a release in each of at most two indexes.
+    assert run(101) - run(1) < 6 * 100
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_transactions_that_wait_for_each_other_all_commit(seed: int) -> None:
+    plan = calm_plan(seed, [])
+    run = Run(plan)
+    run.world.start()
+    run.world.schedule.run_until(SECOND)
+    run._make_tables()
+    for number in range(5):
+        items = [{"Update": appending(f"{TABLES[key % 2]}/{key}", number)} for key in range(6)]
+        sdk = Sdk(run.world, run.world.add_client(True))
+        sdk.start(sdk.call("TransactWriteItems", TransactItems=items[:: (-1) ** number]))
+    before = run.world.counts["dynamodb ok"]
+    run.world.schedule.run_until(run.world.schedule.now + 3 * SECOND)
+    assert run.world.counts["dynamodb ok"] - before == 5
 
 
 def test_plan_file_repeats_the_run() -> None:

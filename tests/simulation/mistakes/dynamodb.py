@@ -3,7 +3,7 @@
 from kvorum.dynamodb import leader_functions
 from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.items import transactions
-from kvorum.dynamodb.store import commit_records
+from kvorum.dynamodb.store import commit_records, writes
 from kvorum.dynamodb.streams import records
 from kvorum.dynamodb.tables import backfill
 from kvorum.features.atomic.mutations import FUNCTIONS, Changed
@@ -58,7 +58,13 @@ def keeps_commit_records_forever(patch):
     _replace_function(patch, leader_functions.SET_EXPIRY, lambda value, _: Changed(value))
 
 
+def reports_contention_as_a_conflict(patch):
+    patch.setattr(writes, "PAUSES_MAX", 0)
+    patch.setattr(writes, "THROTTLED", writes.CONFLICT)
+
+
 MISTAKES = {
+    reports_contention_as_a_conflict: "false conflict",
     applies_a_retried_call_again: "item",
     commits_without_all_locks: "transaction",
     reads_a_snapshot_only_once: "isolation",

@@ -16,6 +16,7 @@ _CHEAP_ASSIGNMENT: Final = re.compile(
     = \ * (?: if_not_exists\([^()=]*\) | [\#:\w.\[\]]+ ) \ * [+-]       # a number
     | = \ * (:\w+)
     | (?<![\#\w.\]]) ([\#\w]+) \ * = \ * if_not_exists\( \ * \2 \ * , \ * (:\w+)     # a default
+      \ * \) (?! \ * [+-])
     """,
     re.VERBOSE,
 )

@@ -106,6 +106,9 @@ class DynamoWorkload:
         except CallFailed as failure:
             if failure.name not in (*RETRIED, *CONFLICTS, CONDITION_FAILED):
                 self._world.fail(f"unexpected error: {work} has failed with {failure}")
+            in_transaction = any(len(write.keys) > 1 for write in self.history.by_key.get(key, ()))
+            if failure.name == CONFLICTS[0] and not in_transaction:
+                self._world.fail(f"false conflict: {work} cannot have met a transaction")
 
     async def _add_index(self, sdk: Sdk) -> None:
         try:
