@@ -23,10 +23,11 @@ COMPILED: Final = {
     " retry_policy routing send_window session slow_nodes",
     "client/net": "sockets",
     "client/ops": "bulk_window multi_request request_state requests",
-    "dynamodb": "api_call runtime stalls",
+    "dynamodb": "api_call leader_functions runtime stalls",
+    "dynamodb/expressions": "conditions document_paths placeholders updates",
     "dynamodb/items": "operations",
     "dynamodb/schema": "numbers",
-    "dynamodb/store": "pending_write work_estimate writes",
+    "dynamodb/store": "index_maintenance pending_write work_estimate writes",
     "dynamodb_server": "exchange runtime",
     "features": "read_your_writes",
     "features/atomic": "feature key_turns leader_scan log_survey mutations owner_quorum relay_flags"

@@ -28,12 +28,7 @@ from kvorum.dynamodb.schema.request_types import DeleteItem, PutItem, UpdateItem
 from kvorum.dynamodb.schema.request_validation import decode
 from kvorum.dynamodb.store.consumed_capacity import consumed_capacity_of, write_units
 from kvorum.dynamodb.store.index_maintenance import (
-    ENTRIES_MISSING,
     ITEM_END,
-    EntriesMissing,
-    IndexedWrite,
-    IndexEntry,
-    IndexKeys,
     Tokens,
     check_keys,
     check_total_size,
@@ -42,6 +37,13 @@ from kvorum.dynamodb.store.index_maintenance import (
     expiry_of_entry,
     reconcile_claims,
     release,
+)
+from kvorum.dynamodb.store.index_types import (
+    ENTRIES_MISSING,
+    EntriesMissing,
+    IndexedWrite,
+    IndexEntry,
+    IndexKeys,
 )
 from kvorum.dynamodb.store.work_estimate import is_long_work
 from kvorum.errors import BAD_CONTEXT, CONFLICT

@@ -41,10 +41,9 @@ class Placeholders:
 
     def path(self, path: Path) -> Path:
         """Substitute the name placeholders in a path. Raises ``ExpressionInvalid``."""
-        if any(type(part) is str and part[0] == "#" for part in path):
-            path = tuple(
-                self._name(part) if type(part) is str and part[0] == "#" else part for part in path
-            )
+        path = tuple(
+            [self._name(part) if type(part) is str and part[0] == "#" else part for part in path]
+        )
         if len(path) > 1:
             self.nested.add(str(path[0]))
         return path
@@ -94,8 +93,13 @@ class Placeholders:
                 )
 
 
-def check_placeholders(names: dict[str, str] | None, values: dict[str, Value] | None) -> None:
-    """Validate the placeholders of a request, and normalize their values in place."""
+def check_placeholders(
+    names: dict[str, str] | None, values: dict[str, Value] | None, size: int | None = None
+) -> None:
+    """Validate the placeholders of a request, and normalize their values in place.
+
+    ``size`` is the length of the request, if it is known. The values cannot be larger.
+    """
     if names is not None:
         _check_placeholder_syntax("ExpressionAttributeNames", names, _NAME)
         for placeholder, name in names.items():
@@ -116,7 +120,8 @@ def check_placeholders(names: dict[str, str] | None, values: dict[str, Value] | 
                     f"ExpressionAttributeValues contains invalid value: {failure.message} for key"
                     f" {placeholder}"
                 ) from failure
-        if size_of(values, VALUES_BYTES_MAX) > VALUES_BYTES_MAX:
+        may_be_large = size is None or size > VALUES_BYTES_MAX
+        if may_be_large and size_of(values, VALUES_BYTES_MAX) > VALUES_BYTES_MAX:
             raise malformed("ExpressionAttributeValues exceeds max size")
 
 

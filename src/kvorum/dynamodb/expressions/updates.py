@@ -6,7 +6,7 @@ order. List elements are removed last, so that removals do not shift the indexes
 """
 
 from operator import itemgetter
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from kvorum.dynamodb.errors import Failure, invalid
 from kvorum.dynamodb.expressions.document_paths import Projection, Tree, member, value_at
@@ -45,12 +45,15 @@ _LONG_NAMES: Final = {
 WRONG_OPERAND: Final = "An operand in the update expression has an incorrect data type"
 
 
-class UpdateAction(NamedTuple):
+class UpdateAction:
     """One action of an update, with its placeholders resolved. REMOVE has no operand."""
 
-    clause: str
-    path: Path
-    operand: Operand | None
+    __slots__ = ("clause", "operand", "path")
+
+    def __init__(self, clause: str, path: Path, operand: Operand | None) -> None:
+        self.clause = clause
+        self.path = path
+        self.operand = operand
 
 
 class ItemUpdate:
@@ -98,7 +101,8 @@ class ItemUpdate:
         """
         written: list[tuple[Path, Value]] = []
         removed = []
-        for clause, path, operand in self.changes:
+        for change in self.changes:
+            clause, path, operand = change.clause, change.path, change.operand
             value = None if operand is None else _value(operand, item)
             if clause in ("ADD", "DELETE") and value is not None:
                 value = self._combined(clause, value_at(item, path), value)

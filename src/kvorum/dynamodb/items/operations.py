@@ -73,10 +73,12 @@ def check_kinds(request: Shape, expressions: tuple[str, ...], others: tuple[str,
         check_parameters(dict(zip(names, members, strict=True)), expressions, others)
 
 
-def placeholders_of(names: dict[str, str] | None, values: Item | None) -> Placeholders:
+def placeholders_of(
+    names: dict[str, str] | None, values: Item | None, size: int | None = None
+) -> Placeholders:
     """Validate and return the placeholders of a request. Raises ``Failure``."""
     if names is not None or values is not None:
-        check_placeholders(names, values)
+        check_placeholders(names, values, size)
     return Placeholders(names, values)
 
 
@@ -204,7 +206,7 @@ def check_write(request: request_types.Write, size: int) -> WriteExpressions:
         )
         checked_item(request.key)
         placeholders = placeholders_of(
-            request.expression_attribute_names, request.expression_attribute_values
+            request.expression_attribute_names, request.expression_attribute_values, size
         )
         update = update_of(request, placeholders)
         condition_of(request, placeholders)
@@ -225,7 +227,7 @@ def check_write(request: request_types.Write, size: int) -> WriteExpressions:
     ):
         return WriteExpressions()
     placeholders = placeholders_of(
-        request.expression_attribute_names, request.expression_attribute_values
+        request.expression_attribute_names, request.expression_attribute_values, size
     )
     condition_of(request, placeholders)
     placeholders.check_all_used()

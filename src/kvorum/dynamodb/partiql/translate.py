@@ -91,7 +91,8 @@ class Expressions:
     def update(self, changes: Iterable[UpdateAction]) -> str:
         """Format update actions as an UpdateExpression."""
         clauses: dict[str, list[str]] = {}
-        for clause, path, operand in changes:
+        for change in changes:
+            clause, path, operand = change.clause, change.path, change.operand
             text = self.text(path)
             if operand is not None:
                 text += (" = " if clause == "SET" else " ") + self.text(operand)

@@ -20,7 +20,8 @@ from kvorum.dynamodb.leader_functions import CHANGE_TABLE, TABLE_CHANGED
 from kvorum.dynamodb.schema.attribute_values import Item
 from kvorum.dynamodb.schema.key_encoding import KeyAttribute, KeySchema
 from kvorum.dynamodb.schema.request_validation import table_named
-from kvorum.dynamodb.store.index_maintenance import IndexKeys, check_keys
+from kvorum.dynamodb.store.index_maintenance import check_keys
+from kvorum.dynamodb.store.index_types import IndexKeys
 from kvorum.dynamodb.store.lineage import (
     Lineage,
     lineage_of,

@@ -21,9 +21,7 @@ claims needs new ones.
 
 from typing import Any, Final
 
-import msgspec
-
-from kvorum.dynamodb.errors import EmptyKeyValue, Failure, invalid, invalid_parameter
+from kvorum.dynamodb.errors import EmptyKeyValue, invalid, invalid_parameter
 from kvorum.dynamodb.schema.attribute_values import ITEM_BYTES_MAX, Item, size_of, type_of
 from kvorum.dynamodb.schema.key_encoding import (
     HASH_BYTES_MAX,
@@ -31,6 +29,7 @@ from kvorum.dynamodb.schema.key_encoding import (
     KeySchema,
     key_bytes,
 )
+from kvorum.dynamodb.store.index_types import EntriesMissing, IndexedWrite, IndexEntry, IndexKeys
 from kvorum.model.key_hashing import blake2b
 
 # In a stored value, separates the item's JSON from the tokens that link it to its index entries.
@@ -54,58 +53,6 @@ CLAIM_ABANDONED_AFTER_US: Final = 300_000_000
 StorageKey = tuple[bytes, bytes]  # The partition key and sort key of a stored item or index entry.
 # For each index number, the token with which an item has claimed (reserved) its index entry.
 Tokens = dict[int, str]
-
-
-class IndexKeys(msgspec.Struct, array_like=True):
-    """The definition of an index, as the leader needs it to apply a write."""
-
-    number: int
-    name: str
-    schema: KeySchema
-    is_global: bool = True
-    # The projected attributes, or None if all attributes are projected.
-    attributes: list[str] | None = None
-    # An upper bound, in gigabytes, on the total size of the items that share one partition key (an
-    # item collection).
-    gigabytes: int = 1
-
-    def project(self, item: Item | None) -> Item | None:
-        """Return the item's projected attributes, or None if it is not in this index."""
-        if item is None or not all(name in item for name in self.schema.names):
-            return None
-        if self.attributes is None:
-            return item
-        return {name: item[name] for name in self.attributes if name in item}
-
-
-class IndexedWrite(msgspec.Struct, array_like=True):
-    """A write to a table that has indexes or a time to live."""
-
-    function: bytes  # The name of the leader function that computes the new item.
-    argument: bytes
-    digest: bytes  # The digest of the item's key.
-    indexes: list[IndexKeys]
-    token: str
-    # The index entries that this write has reserved (claimed).
-    claimed: list[tuple[int, bytes, bytes]]
-    expiry: str = ""  # The name of the time-to-live attribute, or "" if there is none.
-    at: int = 0  # When the write was requested, in seconds since 1970.
-    # Compatibility with 4d77673: its nodes neither set nor read the remaining fields.
-    takes_turns: bool = False  # See ``features/atomic/key_turns.py``.
-    wants_item: bool = False  # Whether ``EntriesMissing`` should include the current item.
-
-
-class EntriesMissing(Failure):
-    """Tells the writer that it must reserve more index entries before the item is written."""
-
-    def __init__(self, entry_keys: list[tuple[int, bytes, bytes]], expiry: int) -> None:
-        encoded = [
-            [number, *[part.hex() for part in storage_key]] for number, *storage_key in entry_keys
-        ]
-        super().__init__(ENTRIES_MISSING, "", Places=encoded, Expiry=expiry)
-
-
-ENTRIES_MISSING: Final = "EntriesMissing"
 
 
 def digest_of(key: StorageKey) -> bytes:
@@ -264,15 +211,6 @@ def reconcile_claims(
     return new_tokens, [
         [number, *[p.hex() for p in entry_key], token] for number, *entry_key, token in released
     ]
-
-
-class IndexEntry(msgspec.Struct):
-    """A stored index entry."""
-
-    key: Item  # The primary key of the item.
-    # The claims (reservations by writes) that keep this entry alive. Maps each claim's token to the
-    # time at which it was made, in microseconds since 1970.
-    claims: dict[str, int] = {}
 
 
 def expiry_of_entry(entry: IndexEntry) -> int:

@@ -21,7 +21,6 @@ from kvorum.dynamodb.store.catalog import DynamoTable, SecondaryIndex
 from kvorum.dynamodb.store.index_maintenance import (
     EXPIRY_GRACE_SECONDS,
     ITEM_END,
-    IndexedWrite,
     StorageKey,
     digest_of,
     expiry_of,
@@ -29,6 +28,7 @@ from kvorum.dynamodb.store.index_maintenance import (
     token_covers,
     token_of,
 )
+from kvorum.dynamodb.store.index_types import IndexedWrite
 from kvorum.model.dynamodb_locks import LockRequest
 
 # The number of an index, and the partition key and sort key of one of its entries.

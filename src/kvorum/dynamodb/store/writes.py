@@ -22,7 +22,7 @@ from kvorum.dynamodb.leader_functions import (
     tokens_of,
 )
 from kvorum.dynamodb.store.commit_records import read_decisions, unlock_request
-from kvorum.dynamodb.store.index_maintenance import ENTRIES_MISSING
+from kvorum.dynamodb.store.index_types import ENTRIES_MISSING
 from kvorum.dynamodb.store.item_queue import ItemQueue
 from kvorum.dynamodb.store.pending_write import ItemWrite, PendingWrite
 from kvorum.model.dynamodb_locks import LOCKED, is_committed, lock_of

@@ -23,11 +23,11 @@ from kvorum.dynamodb.schema.attribute_values import Item
 from kvorum.dynamodb.store.catalog import DynamoTable, SecondaryIndex
 from kvorum.dynamodb.store.index_maintenance import (
     CLAIM_ABANDONED_AFTER_US,
-    IndexEntry,
     StorageKey,
     digest_of,
     index_entry_key,
 )
+from kvorum.dynamodb.store.index_types import IndexEntry
 from kvorum.model.dynamodb_locks import lock_of
 from kvorum.wire.messages.listing import KeysAnswer, KeysQuery
 
