@@ -389,7 +389,13 @@ class Catalog:
 
         if not node.tables.are_known and node.registry.by_name(CATALOG) is None:
             yield from call.wait_for(wait)
-        return node.registry.by_name(CATALOG)
+        settings = node.registry.by_name(CATALOG)
+        if settings is None and not node.tables.has_synced:
+            raise Failure(
+                "ServiceUnavailable",
+                "This node has not received the list of tables from another node yet. Try again",
+            )
+        return settings
 
     def read(
         self, call: ApiCall, name: str, level: AccessLevel

@@ -148,6 +148,11 @@ class Tables:
         """Whether enough members have sent their tables and users, or the wait has timed out."""
         return not self._syncs_needed
 
+    @property
+    def has_synced(self) -> bool:
+        """Whether another member, if there is one, has sent its tables since this node started."""
+        return bool(self._synced_members) or len(self._shared.ring.member_ids) == 1
+
     def when_known(self, callback: Callable[[], None]) -> None:
         """Call ``callback`` once this node has fetched the tables and users after its start.
 

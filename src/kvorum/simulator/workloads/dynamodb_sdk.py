@@ -51,8 +51,8 @@ class Sdk(CoroutineClient):
             world.count(f"dynamodb {error or 'ok'}")
             if not error:
                 return document
-            if error == "ResourceNotFoundException" and world.may_forget_tables:
-                # A node that has lost its disk knows no tables until it reaches another node.
+            if error == "ResourceNotFoundException" and _empty_disks(world) > 1:
+                # Two nodes with empty disks can tell each other that there are no tables.
                 error = "ServiceUnavailable"
             is_uncertain |= error in UNCERTAIN
             if error not in RETRIED:
@@ -96,6 +96,12 @@ class Sdk(CoroutineClient):
         except CallFailed as failure:
             if failure.name != "ResourceInUseException":
                 raise
+
+
+def _empty_disks(world: World) -> int:
+    """Count the nodes that have joined or have lost their disks."""
+    machines = world.all_machines.values()
+    return sum(one.member > world.plan.members or one.destroyed_at >= 0 for one in machines)
 
 
 def key_schema(*names: str) -> list[dict[str, str]]:
