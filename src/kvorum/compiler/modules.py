@@ -11,7 +11,7 @@ MYPY_VERSION: Final = "2.4.1"
 # The modules on the path of a put or a get, by directory. They do nearly all the work of nodes and
 # clients, and every further module makes compilation take longer. Three rules apply, of which
 # tests/tidy/test_compiler_rules.py checks the first two:
-# - An interpreted class may inherit from a compiled class or trait only if that is marked with
+# - An interpreted class may inherit from a compiled class only if that is marked with
 #   ``allow_interpreted_subclasses``. Otherwise, creating or passing an instance raises a TypeError.
 # - These modules must not define types that msgspec encodes or decodes, apart from enumerations,
 #   because compiled classes lose their class keywords and the details of their annotations.

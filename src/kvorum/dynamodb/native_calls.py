@@ -9,12 +9,10 @@ import msgspec
 from kvorum.dynamodb import tool_operations
 from kvorum.dynamodb.api_call import ApiCall, Operation
 from kvorum.dynamodb.api_state import ApiState
-from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.routes import OPERATIONS
-from kvorum.dynamodb.runtime import ApiClient, ApiRuntime
+from kvorum.dynamodb.runtime import ApiRuntime, CallbackClient
 from kvorum.dynamodb.streams import operations as streams
 from kvorum.errors import TOO_MANY_IN_FLIGHT, BadRequest, Overloaded, QuorumNotMet, Refused
-from kvorum.overrides import override
 from kvorum.protocol.connections.authorization import Caller
 from kvorum.protocol.connections.inbound import InboundSession
 from kvorum.protocol.environment import ClientChannel, begin_request, end_request
@@ -25,31 +23,6 @@ from kvorum.wire.messages.dynamodb import DynamoAnswer, DynamoQuery
 NATIVE_OPERATIONS: Final = OPERATIONS | streams.OPERATIONS | tool_operations.OPERATIONS
 # A callback that receives the HTTP status and the body of a response.
 OnResponse = Callable[[int, bytes], None]
-
-
-class _NativeClient(ApiClient):
-    """Passes the response to one call to a callback."""
-
-    def __init__(self, on_response: OnResponse, call_id: str, attempt: int) -> None:
-        self._on_response = on_response
-        self._call_id = call_id
-        self._attempt = attempt
-
-    @override
-    def on_success(self, body: bytes) -> None:
-        self._on_response(200, body)
-
-    @override
-    def on_failure(self, failure: Failure) -> None:
-        self._on_response(failure.status, msgspec.json.encode(failure.document()))
-
-    @override
-    def invocation_id(self) -> bytes:
-        return self._call_id.encode()
-
-    @override
-    def is_retry(self) -> bool:
-        return self._attempt != 1
 
 
 class NativeCalls:
@@ -131,7 +104,7 @@ class NativeCalls:
         self.open_count += 1
         self._body_bytes += len(body)
         finish = partial(self._finish, client, len(body), on_response)
-        call = ApiCall(self.api, operation, _NativeClient(finish, call_id, attempt), body)
+        call = ApiCall(self.api, operation, CallbackClient(finish, call_id, attempt), body)
         # The connection is already authenticated, so the call needs no signature.
         call.caller = caller
         call.begin_when_admitted()

@@ -8,9 +8,11 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
+import msgspec
 from mypy_extensions import mypyc_attr, trait
 
 from kvorum.dynamodb.errors import Failure
+from kvorum.overrides import override
 from kvorum.protocol.connections.authorization import Access
 from kvorum.protocol.node import Node
 
@@ -53,8 +55,8 @@ class ApiRuntime(ABC):
         """Return a time in seconds that, unlike the node's clocks, advances within an iteration."""
 
 
+# Subclasses must be in compiled modules, because interpreted classes cannot inherit from a trait.
 @trait
-@mypyc_attr(allow_interpreted_subclasses=True)
 class ApiClient:
     """The sender of one call. The defaults suit background work, whose result nobody awaits."""
 
@@ -90,6 +92,33 @@ class ApiClient:
     def region(self) -> str:
         """Return the AWS region for which the client signed the request."""
         return DEFAULT_REGION
+
+
+class CallbackClient(ApiClient):
+    """Passes the status and the body of the response to a callback."""
+
+    def __init__(
+        self, on_response: Callable[[int, bytes], None], call_id: str, attempt: int
+    ) -> None:
+        self._on_response = on_response
+        self._call_id = call_id
+        self._attempt = attempt
+
+    @override
+    def on_success(self, body: bytes) -> None:
+        self._on_response(200, body)
+
+    @override
+    def on_failure(self, failure: Failure) -> None:
+        self._on_response(failure.status, msgspec.json.encode(failure.document()))
+
+    @override
+    def invocation_id(self) -> bytes:
+        return self._call_id.encode()
+
+    @override
+    def is_retry(self) -> bool:
+        return self._attempt != 1
 
 
 class NoClient(ApiClient):
