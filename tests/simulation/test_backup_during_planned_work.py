@@ -5,6 +5,7 @@ from itertools import count
 
 import pytest
 
+from kvorum.backup.continuous.base_schedule import BaseSchedule
 from kvorum.backup.continuous.timeline import Timeline
 from kvorum.simulator.faults.membership_changes import add_member, decommission
 from kvorum.simulator.plans.plan import SECOND, PlannedWork
@@ -52,6 +53,11 @@ def three_joins_that_start_slowly(scene, patch):
     join(scene, patch, 3)
 
 
+def three_joins_during_bases(scene, patch):
+    patch.setattr(BaseSchedule, "is_due", lambda *_: True)
+    three_joins_that_start_slowly(scene, patch)
+
+
 def two_leaves(scene, patch):
     for member in (1, 4):
         decommission(scene.world, scene.world.machines[member])
@@ -67,7 +73,15 @@ def rolling_restart(scene, patch):
 
 
 @pytest.mark.parametrize(
-    "work", [join, three_joins, three_joins_that_start_slowly, two_leaves, rolling_restart]
+    "work",
+    [
+        join,
+        three_joins,
+        three_joins_that_start_slowly,
+        three_joins_during_bases,
+        two_leaves,
+        rolling_restart,
+    ],
 )
 def test_planned_work_leaves_no_gap(work, monkeypatch):
     with closing(Scene()) as scene:

@@ -67,12 +67,23 @@ def can_improve(base: Base, poll: Poll) -> bool:
     if poll.starting:
         return False
     if base.epoch != poll.topology.epoch:
-        # While partitions move, a new base would soon be outdated, and helps only after a failure.
-        is_moving = any(entry.others or entry.keepers for entry in poll.topology.partitions)
-        return not is_moving or bool(base.unread or _missing_members(base, poll))
+        # While partitions move, a new base would soon be outdated, and helps only after failures.
+        missing = _missing_members(base, poll)
+        if not _is_moving(poll.topology) or len(missing) > 1:
+            return True
     return any(
         member in base.unread or not rules.is_present(member, base, poll) for member in poll.answers
     )
+
+
+def _is_moving(topology: Topology) -> bool:
+    return any(entry.others or entry.keepers for entry in topology.partitions)
+
+
+def _lacks_members(base: Base) -> bool:
+    """Return whether a base has not read all members that existed at its starting point."""
+    unheard = base.members.keys() - base.responded
+    return bool(base.unread) or any(member < base.next_member for member in unheard)
 
 
 class _Replicas(NamedTuple):
@@ -105,8 +116,11 @@ class Coverage:
         kept = [best, ready[-1]]
         if verdict.cause is not None:
             kept.append(ready[0])  # The nodes that an older base needs may return.
-        elif best.unread or best.members.keys() - best.responded:
+        elif _lacks_members(best):
             kept += ready[-2:]  # The previous base may tolerate a failure that this one does not.
+        if ready[-1].epoch != point.topology.epoch or _is_moving(point.topology):
+            # Several bases in a row can lack the members that are catching up during a move.
+            kept += [base for base in ready if not _lacks_members(base)][-1:]
         self.bases = [base for base in self.bases if base in kept or base not in ready]
         return verdict
 
