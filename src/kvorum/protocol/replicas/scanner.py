@@ -56,6 +56,8 @@ class Scanner:
         prefetcher = self._store.buffer.prefetcher
         if prefetcher is None or self.done or (wait is None and not prefetcher.scans_are_cold):
             return True
+        if wait is None and (first := self._runs(1)) and prefetcher.awaits_scan_from(first[0][0]):
+            return False
         most = max(most, ROWS_MAX)
         scan = Scan(self._runs(most), most, self._reverse, READ_BYTES)
         return prefetcher.fetch_scan(scan, wait, self._runs(most * READ_AHEAD))
