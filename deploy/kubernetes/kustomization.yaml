@@ -5,14 +5,13 @@ resources:
 # Without this component, anybody who can reach the pods can read and change all data.
 # components: [tls]
 replicas:
-  # Scale the cluster here. If you use `kubectl scale`, the next `kubectl apply` restores this count
-  # and the additional nodes leave the cluster.
+  # After `kubectl scale`, change this count too, or the next `kubectl apply` restores it.
   - {name: kvorum, count: 3}
 configMapGenerator:
   - name: kvorum
-    files: [topology.json, member.py]
+    files: [topology.json]
 generatorOptions:
-  disableNameSuffixHash: true # A change to member.py does not need to restart the pods.
+  disableNameSuffixHash: true # Only a new cluster reads the file, so a change needs no restart.
 images:
   - name: kvorum
     newName: kvorum # The name of the image in your registry, built from ../Containerfile.

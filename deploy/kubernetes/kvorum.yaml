@@ -1,5 +1,5 @@
 # A kvorum cluster as a StatefulSet. Nodes join the cluster when you scale it up, and leave when you
-# scale it down (see member.py).
+# scale it down (see docs/operate/kubernetes.md).
 apiVersion: v1
 kind: Service
 metadata:
@@ -23,6 +23,7 @@ spec:
   ports:
     - {name: native, port: 7401}
     - {name: http, port: 7480}
+    - {name: dynamodb, port: 8000}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -42,7 +43,7 @@ spec:
       enableServiceLinks: false
       # One week, because a node that leaves must first transfer its data. A restart takes seconds.
       terminationGracePeriodSeconds: 604800
-      # As process 1, the node would miss a signal that arrives while it is starting.
+      # As process 1, the supervisor would miss a signal that arrives while it is starting.
       shareProcessNamespace: true
       securityContext:
         runAsNonRoot: true
@@ -57,49 +58,41 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: {app: kvorum}
-      initContainers:
-        - name: prepare
+      initContainers: [] # tls/nodes.yaml adds one.
+      containers:
+        - name: node
           image: kvorum
-          command: [python, /etc/kvorum/member.py, start]
-          env: &environment
+          command: # The supervisor passes these options to `kvorum serve`.
+            - python
+            - -m
+            - kvorum.kubernetes
+            - node
+            - --allow-insecure-network # tls/require-tls.yaml removes this option by its position.
+            - --http=[$(POD_IP)]:7480 # The brackets are needed for IPv6 and allowed for IPv4.
+            - --admin=[$(POD_IP)]:7490
+            - --dynamodb=[$(POD_IP)]:8000
+            - --log-json
+          env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: POD_NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            - name: POD_UID
+              valueFrom: {fieldRef: {fieldPath: metadata.uid}}
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
             - name: KVORUM_NODES
               value: kvorum-0.kvorum:7401,kvorum-1.kvorum:7401,kvorum-2.kvorum:7401
-          volumeMounts: &mounts
+          volumeMounts:
             - {name: data, mountPath: /var/lib/kvorum}
             - {name: files, mountPath: /etc/kvorum}
-      containers:
-        - name: node
-          image: kvorum
-          command:
-            - kvorum
-            - serve
-            - --allow-insecure-network # tls/require-tls.yaml removes this option by its position.
-            - --name=$(POD_NAME)
-            - --topology=/etc/kvorum/topology.json
-            - --join=$(KVORUM_NODES)
-            - --listen=$(POD_NAME).kvorum.$(POD_NAMESPACE).svc:7401
-            - --data=/var/lib/kvorum/node
-            - --http=[$(POD_IP)]:7480 # The brackets are needed for IPv6 and allowed for IPv4.
-            - --admin=[$(POD_IP)]:7490
-            - --log-json
-          env: *environment
-          volumeMounts: *mounts
           resources: # Pods without requests are evicted first when a machine runs out of memory.
             requests: {cpu: 250m, memory: 512Mi}
           ports:
             - {name: native, containerPort: 7401}
             - {name: http, containerPort: 7480}
             - {name: admin, containerPort: 7490}
-          lifecycle:
-            preStop:
-              exec:
-                command: [python, /etc/kvorum/member.py, stop]
+            - {name: dynamodb, containerPort: 8000}
           startupProbe: # Allows 20 minutes for replaying a long write-ahead log.
             httpGet: {path: /health/live, port: admin}
             periodSeconds: 5
@@ -131,7 +124,12 @@ spec:
   selector:
     matchLabels: {app: kvorum}
 ---
-# member.py reads the replica count of the StatefulSet, to tell a scale-down from a restart.
+# Terminating pods take turns with this Lease, so that only one node stops at a time.
+apiVersion: coordination.k8s.io/v1
+kind: Lease
+metadata:
+  name: kvorum
+---
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -142,10 +140,11 @@ kind: Role
 metadata:
   name: kvorum
 rules:
-  - apiGroups: [apps]
-    resources: [statefulsets]
-    resourceNames: [kvorum]
-    verbs: [get]
+  - {apiGroups: [apps], resources: [statefulsets], resourceNames: [kvorum], verbs: [get]}
+  - {apiGroups: [apps], resources: [statefulsets/scale], resourceNames: [kvorum], verbs: [patch]}
+  - {apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [kvorum], verbs: [get, patch]}
+  - {apiGroups: [""], resources: [pods, namespaces], verbs: [get]}
+  - {apiGroups: [""], resources: [events], verbs: [create]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

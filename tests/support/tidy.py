@@ -244,7 +244,8 @@ RULES: tuple[Rule, ...] = (
 
 def unused_modules(sources: dict[str, ast.Module]) -> list[str]:
     """Return the names of kvorum modules that are neither imported nor entry points."""
-    imported = {"kvorum", "kvorum.__main__", "kvorum.cli.main", *ALIASES}
+    imported = {"kvorum", "kvorum.cli.main", *ALIASES}
+    imported |= {name for name in sources if name.endswith(".__main__")}
     for name, tree in sources.items():
         imported |= {target for target in _imports(tree) if target != name}
     packages = {name.rpartition(".")[0] for name in sources}

@@ -2,20 +2,15 @@
 
 import json
 import re
-import runpy
-import socket
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 import yaml
 
-import kvorum
 from kvorum.admin.metrics import describe
 from kvorum.cli.data.backup import backup
 from kvorum.cli.framework.parser import parameters_of, parse
@@ -212,24 +207,6 @@ def test_kubernetes_client_service_routes_only_to_ready_pods() -> None:
     assert "http" in {port["name"] for port in for_clients["ports"]}
 
 
-def test_pod_waits_until_its_dns_name_resolves_to_its_address(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    answers: list[list[str]] = [[], ["10.0.0.7"], ["10.0.0.7", "fd00:0::8"], ["unasked"]]
-
-    def look_up(host: str, port: None) -> list[Any]:
-        addresses = answers.pop(0)
-        if not addresses:
-            raise socket.gaierror
-        return [(0, 0, 0, "", (address, 0)) for address in addresses]
-
-    monkeypatch.setattr(socket, "getaddrinfo", look_up)
-    monkeypatch.setattr(time, "sleep", lambda seconds: None)
-    member = runpy.run_path(str(DEPLOY / "kubernetes" / "member.py"))
-    member["wait_for_name"]("kvorum-0.kvorum.default.svc", "fd00::8")
-    assert answers == [["unasked"]]
-
-
 def test_compose_and_kubernetes_use_valid_serve_options() -> None:
     services = yaml.safe_load((DEPLOY / "compose" / "compose.yaml").read_text())["services"]
     manifests = yaml.safe_load_all((DEPLOY / "kubernetes" / "kvorum.yaml").read_text())
@@ -241,77 +218,11 @@ def test_compose_and_kubernetes_use_valid_serve_options() -> None:
         words = " ".join([*service["entrypoint"], *service["command"]]).split()
         _check_command(words[words.index("serve") :])
     [node] = pods["containers"]
-    _check_command(node["command"][1:])
+    _check_command(["serve", *node["command"]])
     for probe in ("startupProbe", "livenessProbe"):
         assert node[probe]["terminationGracePeriodSeconds"] <= 60, "a hung node stays"
     known = {entry["name"] for entry in node["env"]}
     assert set(re.findall(r"\$\((\w+)\)", " ".join(node["command"]))) <= known
-
-
-class _FakeClient:
-    """A fake client that records the requested membership changes."""
-
-    def __init__(self, members: str) -> None:
-        self.members = members
-        self.asked: list[str] = []
-
-    def __enter__(self) -> "_FakeClient":
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        """Do nothing, because the fake has no connections."""
-
-    def change_member(self, name: str, action: str) -> None:
-        self.asked.append(f"{action} {name}")
-
-    def learn_topology(self) -> Any:
-        return SimpleNamespace(members=[SimpleNamespace(name=name) for name in self.members])
-
-
-@pytest.mark.parametrize(
-    ("answer", "leaves"),
-    [
-        ({"metadata": {}, "spec": {"replicas": 3}}, True),
-        ({"metadata": {}, "spec": {"replicas": 4}}, False),  # The pod is only being restarted.
-        # The whole StatefulSet is being stopped.
-        ({"metadata": {}, "spec": {"replicas": 0}}, False),
-        ({"metadata": {"deletionTimestamp": "now"}, "spec": {"replicas": 3}}, False),
-    ],
-)
-def test_pod_leaves_the_cluster_only_when_the_stateful_set_shrinks(
-    answer: dict[str, Any], leaves: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    member = runpy.run_path(str(DEPLOY / "kubernetes" / "member.py"))
-    cluster = _FakeClient("abc")
-    monkeypatch.setattr(kvorum, "connect", lambda nodes: cluster)
-    file = tmp_path / "set.json"
-    file.write_text(json.dumps(answer))
-    pod = member["Pod"]("kvorum-3", file.as_uri(), "127.0.0.1", tmp_path / "node")
-
-    def shrink_no_more(seconds: float) -> None:
-        assert cluster.asked == ["leave kvorum-3"]
-        file.write_text(json.dumps({"metadata": {}, "spec": {"replicas": 4}}))
-
-    monkeypatch.setattr(time, "sleep", shrink_no_more)
-    # This returns when the pod may stop: here, because the StatefulSet is scaled up again.
-    pod.stop()
-    assert cluster.asked == (["leave kvorum-3", "stay kvorum-3"] if leaves else [])
-    assert not pod.leaving.exists()
-
-
-def test_pod_that_left_the_cluster_restarts_with_an_empty_data_directory(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    member = runpy.run_path(str(DEPLOY / "kubernetes" / "member.py"))
-    monkeypatch.setattr(kvorum, "connect", lambda nodes: _FakeClient("abc"))
-    pod = member["Pod"]("kvorum-3", "", "127.0.0.1", tmp_path / "node")
-    pod.data.mkdir()
-    pod.start()
-    assert pod.data.exists()
-    pod.leaving.touch()
-    pod.start()
-    assert not pod.data.exists()
-    assert not pod.leaving.exists()
 
 
 def test_hadolint_accepts_the_containerfile() -> None:

@@ -8,14 +8,7 @@
   path: /spec/template/spec/volumes/-
   value: {name: node-file, emptyDir: {medium: Memory}}
 
-# member.py connects to the cluster with the node's file, both before the node starts and before
-# it stops.
-- op: add
-  path: /spec/template/spec/initContainers/0/env/-
-  value: {name: KVORUM_SECURE, value: /run/kvorum/$(POD_NAME).pem}
-- op: add
-  path: /spec/template/spec/initContainers/0/volumeMounts/-
-  value: {name: node-file, mountPath: /run/kvorum, readOnly: true}
+# The supervisor and `kubectl exec` connect to the cluster with the node's file.
 - op: add
   path: /spec/template/spec/containers/0/env/-
   value: {name: KVORUM_SECURE, value: /run/kvorum/$(POD_NAME).pem}

@@ -46,7 +46,11 @@ def check_restart(topology: Topology, statuses: Statuses, tables: Tables) -> Res
         if isinstance(status, KvorumError):
             reasons.append(f"node {name} is {error_text(status)}")
         else:
-            obstacles = [*_node_obstacles(topology, status), *_peer_obstacles(status, unreachable)]
+            obstacles = [
+                *_node_obstacles(status),
+                *_epoch_obstacles(topology, status),
+                *_peer_obstacles(status, unreachable),
+            ]
             reasons += [f"node {name} {obstacle}" for obstacle in obstacles]
     reasons += _topology_obstacles(topology, statuses)
     reasons += _redundancy_obstacles(topology, tables)
@@ -70,18 +74,42 @@ def check_restart(topology: Topology, statuses: Statuses, tables: Tables) -> Res
     return RestartCheck(not reasons, reasons, notes)
 
 
-def _node_obstacles(topology: Topology, status: StatusAnswer) -> Iterator[str]:
+def temporary_obstacles(topology: Topology, statuses: Statuses) -> list[str]:
+    """Return the reasons why an unattended restart should wait.
+
+    Unlike ``check_restart``, this accepts the conditions that can last for hours or forever: moving
+    partitions, which tolerate a stopped node, dead members whose replicas have been re-created, and
+    quorums that can never spare a node.
+    """
+    answers = answers_in(statuses)
+    unreachable = [name for name in statuses if name not in answers]
+    replicas = {node for entry in topology.partitions for node in entry.owners + entry.others}
+    reasons = [
+        f"node {member.name} is unreachable"
+        for member in topology.members
+        if member.id in replicas and member.name not in answers
+    ]
+    for name, status in answers.items():
+        obstacles = [*_node_obstacles(status), *_peer_obstacles(status, unreachable)]
+        reasons += [f"node {name} {obstacle}" for obstacle in obstacles]
+    return reasons
+
+
+def _epoch_obstacles(topology: Topology, status: StatusAnswer) -> Iterator[str]:
+    if status.topology_epoch != topology.epoch:
+        yield (
+            f"uses version {status.topology_epoch} of the cluster topology instead of version "
+            f"{topology.epoch}"
+        )
+
+
+def _node_obstacles(status: StatusAnswer) -> Iterator[str]:
     if not status.writable:
         yield f"refuses writes: {status.unwritable_reason}"
     if status.uptime < STARTUP_GRACE_US:
         # A node that has just started can report itself as healthy although it has missed writes.
         # It finds out about missed writes only after it has heard from its peers.
         yield f"started less than {duration_text(STARTUP_GRACE_US)} ago"
-    if status.topology_epoch != topology.epoch:
-        yield (
-            f"uses version {status.topology_epoch} of the cluster topology instead of version "
-            f"{topology.epoch}"
-        )
     if status.partitions_not_ready:
         yield f"does not serve {counted(status.partitions_not_ready, 'partition')} yet"
     if incomplete := partitions_catching_up(status):

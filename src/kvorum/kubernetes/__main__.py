@@ -1,0 +1,52 @@
+"""The entry point of the containers in ``deploy/helm`` and ``deploy/kubernetes``."""
+
+import argparse
+import json
+import os
+import sys
+
+import structlog
+
+from kvorum.errors import KvorumError
+from kvorum.kubernetes.api import Api, ApiError
+from kvorum.server.logging_setup import configure_logs
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser("python -m kvorum.kubernetes", description=__doc__)
+    commands = parser.add_subparsers(dest="command", required=True)
+    node = commands.add_parser(
+        "node", help="run this pod's node; other options go to kvorum serve", allow_abbrev=False
+    )
+    job = commands.add_parser("bootstrap", help="create the Secrets of a cluster")
+    job.add_argument("name", help="the name of the StatefulSet")
+    job.add_argument("--replicas", type=int, required=True)
+    job.add_argument("--partitions", type=int, required=True)
+    job.add_argument("--setting", action="append", default=[], help="a setting to validate")
+    for command in (node, job):
+        command.add_argument("--users", type=json.loads, default={}, help="their rights, as JSON")
+    arguments, serve_options = parser.parse_known_args()
+    for variable in ("POD_NAME", "POD_NAMESPACE", "KUBERNETES_SERVICE_HOST"):
+        if variable not in os.environ:
+            parser.error(f"{variable} is not set; run this program with the manifests in deploy/")
+    configure_logs(os.environ["POD_NAME"], as_json=True)
+    try:
+        api = Api(os.environ["POD_NAMESPACE"])
+        if arguments.command == "node":
+            from kvorum.kubernetes.supervisor import Supervisor
+
+            return Supervisor(api, os.environ["POD_NAME"], serve_options, arguments.users).run()
+        # Imported here because a node without TLS does not need the certificate library.
+        from kvorum.kubernetes.bootstrap import bootstrap, check_settings
+
+        parser.parse_args()  # Rejects unknown options.
+        check_settings(arguments.setting)
+        bootstrap(api, arguments.name, arguments.replicas, arguments.partitions, arguments.users)
+    except (ApiError, KvorumError) as error:
+        structlog.get_logger("kvorum").error("kubernetes", reason="Failed", message=str(error))
+        return 1
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,101 @@
+"""Creates a cluster's Secrets, before Helm installs or upgrades anything else.
+
+The Secrets do not belong to the Helm release, so they survive its removal, as the volumes do. Only
+this Job's service account can read them through the API, which keeps the CA's key from the nodes.
+"""
+
+import os
+import re
+from base64 import b64decode, b64encode
+from collections.abc import Iterable
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final
+
+from kvorum.cli.node.settings import read_config
+from kvorum.client.net.credentials import format_connection_url, pem_of, read_ca, read_users_key
+from kvorum.config import MEANINGS
+from kvorum.errors import SettingsInvalid
+from kvorum.kubernetes.api import Api, Object, version_of
+from kvorum.kubernetes.stateful_set import address_of
+from kvorum.model.cluster.topology import (
+    DEFAULT_N,
+    ENTROPY_BYTES,
+    Member,
+    encode_topology,
+    make_topology,
+)
+from kvorum.model.users import key_of
+from kvorum.server.disk.datadir import TOPOLOGY_FILE
+from kvorum.server.tls.certificates import new_cluster
+
+CLUSTER_FILE: Final = "cluster.pem"
+
+
+def check_settings(names: Iterable[str]) -> None:
+    """Check the names of the chart's settings, and their values in the environment."""
+    read_config(None)
+    if unknown := [name for name in names if name not in MEANINGS]:
+        raise SettingsInvalid(
+            f"settings.{unknown[0]}: there is no such setting; `kvorum settings` lists all settings"
+        )
+
+
+def bootstrap(api: Api, name: str, replicas: int, partitions: int, users: Iterable[str]) -> None:
+    """Define a new cluster unless the StatefulSet ``name`` has volumes, and publish credentials."""
+    secret_name = f"{name}-cluster"
+    secret = api.find(f"secrets/{secret_name}")
+    files = {key: b64decode(text) for key, text in (secret or {}).get("data", {}).items()}
+    claims = [claim["metadata"]["name"] for claim in api.get("persistentvolumeclaims")["items"]]
+    volumes = [claim for claim in claims if re.fullmatch(rf"data-{re.escape(name)}-\d+", claim)]
+    if CLUSTER_FILE not in files:
+        if volumes:
+            raise SettingsInvalid(
+                f"the volumes {', '.join(volumes)} exist, but the Secret {secret_name} with their "
+                f"keys does not. Restore it with `kubectl create secret generic {secret_name} "
+                f"--from-file={CLUSTER_FILE}`, or use another release name for a new cluster"
+            )
+        files[CLUSTER_FILE] = new_cluster().encode()
+    pods = [f"{name}-{ordinal}" for ordinal in range(DEFAULT_N)]
+    if volumes:
+        files.setdefault(TOPOLOGY_FILE, b"")  # The volumes have the topology.
+    else:
+        founders = tuple(
+            Member(number, pod, *address_of(pod, api.namespace))
+            for number, pod in enumerate(pods[: replicas or DEFAULT_N], 1)
+        )
+        topology = make_topology(founders, DEFAULT_N, partitions, os.urandom(ENTROPY_BYTES))
+        files[TOPOLOGY_FILE] = encode_topology(topology)
+    _save(api, name, secret_name, secret, files)
+
+    addresses = ",".join(str(address_of(pod, api.namespace)) for pod in pods)
+    for user in users:
+        secret_name = f"{name}-user-{user}"
+        credentials = _credentials(files[CLUSTER_FILE], user, addresses)
+        _save(api, name, secret_name, api.find(f"secrets/{secret_name}"), credentials)
+
+
+def _credentials(cluster_file: bytes, user: str, addresses: str) -> dict[str, bytes]:
+    """Return the first key of a user, which becomes valid when a pod creates that user."""
+    with TemporaryDirectory() as folder:
+        file = Path(folder, CLUSTER_FILE)
+        file.write_bytes(cluster_file)
+        authorities, key = read_ca(str(file)), key_of(read_users_key(str(file)), user, 1)
+    return {
+        "url": format_connection_url(addresses, b"".join(authorities), f"{user}.1", key).encode(),
+        "username": f"{user}.1".encode(),
+        "password": key.encode(),
+        "ca.pem": "".join(map(pem_of, authorities)).encode(),
+    }
+
+
+def _save(api: Api, app: str, name: str, old: Object | None, files: dict[str, bytes]) -> None:
+    """Write a Secret, or fail if another Job has written it since ``old`` was read."""
+    secret = {
+        "metadata": {"name": name, "labels": {"app": app}},
+        "data": {key: b64encode(content).decode() for key, content in files.items()},
+    }
+    if old is None:
+        api.create("secrets", secret)
+    else:
+        api.update(f"secrets/{name}", version_of(old), secret)

@@ -1,0 +1,51 @@
+"""The members follow the replica count, whatever their states were before."""
+
+import pytest
+from msgspec.structs import replace
+
+from kvorum.kubernetes.membership import lacks_quorum, needed_changes
+from kvorum.kubernetes.stateful_set import StatefulSet, address_of
+from kvorum.model.cluster.topology import Member, Topology
+from tests.support.members import some_topology
+
+
+def with_states(*states: str, first: int = 0) -> Topology:
+    members = [
+        Member(number + 1, f"db-{number}", *address_of(f"db-{number}", "shop"), state=state)
+        for number, state in enumerate(states, first)
+    ]
+    return replace(some_topology(), members=tuple(members))
+
+
+@pytest.mark.parametrize(
+    ("replicas", "states", "changes"),
+    [
+        (5, ("", ""), []),
+        (0, ("", ""), []),
+        (3, ("", ""), [("db-4", "leave"), ("db-3", "leave")]),
+        (1, ("", ""), [("db-4", "leave"), ("db-3", "leave")]),
+        (4, ("leaving", ""), [("db-3", "stay"), ("db-4", "leave")]),
+        (4, ("lost", "leaving"), []),
+    ],
+)
+def test_changes_depend_on_the_replica_count(replicas, states, changes) -> None:
+    topology = with_states("", "", "", *states)
+    assert needed_changes(topology, StatefulSet("db", "shop", replicas)) == changes
+
+
+def test_ordinals_need_not_start_at_zero() -> None:
+    pods = StatefulSet("db", "shop", 3, first_ordinal=7)
+    assert needed_changes(with_states("", "", "", "", first=7), pods) == [("db-10", "leave")]
+
+
+@pytest.mark.parametrize("host", ["10.0.0.9", "db-9", "db-9.db.other.svc"])
+def test_member_outside_the_stateful_set_is_left_alone(host: str) -> None:
+    topology = with_states("", "", "")
+    topology = replace(topology, members=(*topology.members, Member(9, "db-9", host, 7401)))
+    assert not needed_changes(topology, StatefulSet("db", "shop", 3))
+
+
+def test_quorum_is_missing_without_two_owners_of_a_partition() -> None:
+    topology = some_topology(5)
+    assert not lacks_quorum(topology, [5])
+    assert lacks_quorum(topology, topology.partitions[0].owners[:2])
