@@ -36,6 +36,7 @@ nav:
   - Run a cluster:
       - Production checklist: operate/production.md
       - Running a cluster: operate/cluster.md
+      - Kubernetes: operate/kubernetes.md
       - Security: operate/security.md
       - Regions: operate/regions.md
       - Backup and restore: operate/backup.md

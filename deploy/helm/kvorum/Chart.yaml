@@ -1,0 +1,5 @@
+apiVersion: v2
+name: kvorum
+description: A replicated key-value store after Amazon's Dynamo
+type: application
+version: 0.2.0

@@ -1,0 +1,86 @@
+{{/* The name of the StatefulSet, and the prefix of all other names. */}}
+{{- define "kvorum.name" -}}
+{{ .Release.Name }}{{ if not (contains "kvorum" .Release.Name) }}-kvorum{{ end }}
+{{- end }}
+
+{{- define "kvorum.labels" -}}
+app.kubernetes.io/name: kvorum
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{- define "kvorum.seeds" -}}
+{{- $name := include "kvorum.name" . -}}
+{{ range until 3 }}{{ if . }},{{ end }}{{ $name }}-{{ . }}.{{ $name }}.{{ $.Release.Namespace }}.svc:7401{{ end }}
+{{- end }}
+
+{{/* The users as JSON, including the one that reads metrics. A cluster without TLS has none. */}}
+{{- define "kvorum.users" -}}
+{{- if eq .Values.tls.mode "disabled" }}{}
+{{- else }}{{ merge (dict "prometheus" (dict "monitor" true)) (.Values.users | default dict) | toJson }}
+{{- end }}
+{{- end }}
+
+{{/* The fields that all pods have. */}}
+{{- define "kvorum.pod" -}}
+enableServiceLinks: false
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  fsGroup: 10001
+  # By default, the kubelet changes the mode of every file at each start. A node would then assume
+  # that its data directory had been copied, and would recover as it does after a crash.
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ quote . }}
+  {{- end }}
+{{- end }}
+{{- range $field := list "nodeSelector" "tolerations" "priorityClassName" }}
+{{- with get $.Values $field }}
+{{ $field }}: {{ toJson . }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The fields that all containers have. */}}
+{{- define "kvorum.container" -}}
+image: "{{ required "Set image.repository to the image that you have built from deploy/Containerfile." .Values.image.repository }}:{{ .Values.image.tag }}"
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+terminationMessagePolicy: FallbackToLogsOnError
+securityContext:
+  allowPrivilegeEscalation: false
+  capabilities: {drop: [ALL]}
+{{- end }}
+
+{{- define "kvorum.podVariables" -}}
+- {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+- {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+- {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
+- {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+{{- end }}
+
+{{- define "kvorum.settings" -}}
+{{- range $setting, $value := .Values.settings }}
+- name: KVORUM_{{ upper $setting }}
+  {{- /* Helm reads numbers as floats, and would print large ones with an exponent. */}}
+  value: {{ kindIs "string" $value | ternary $value (int64 $value) | quote }}
+{{- end }}
+{{- end }}
+
+{{- define "kvorum.clusterFileVolume" -}}
+- name: cluster-file
+  secret:
+    secretName: {{ include "kvorum.name" . }}-cluster
+    defaultMode: 0440
+    items: [{key: cluster.pem, path: cluster.pem}]
+{{- end }}
+
+{{- define "kvorum.claim" -}}
+accessModes: [ReadWriteOnce]
+resources: {requests: {storage: {{ .size }}}}
+{{- with .className }}
+storageClassName: {{ quote . }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,69 @@
+# docs/operate/kubernetes.md explains how to install and operate this chart.
+
+image:
+  repository: "" # Required. Build the image from deploy/Containerfile, and push it to your registry.
+  tag: latest
+  pullPolicy: IfNotPresent
+  pullSecrets: [] # The names of Secrets.
+
+# The number of nodes. An upgrade applies it only if you have changed it, so that the result of
+# `kubectl scale` is kept.
+replicas: 3
+# A power of two, which applies only to a new cluster. Allow ten partitions for each future node.
+partitions: 1024
+# lmdb, rocksdb or sqlite. It cannot be changed by an upgrade.
+engine: lmdb
+
+storage: # The volume of each node.
+  size: 20Gi
+  className: "" # Empty for the default storage class.
+
+resources: # A node uses up to one core. A CPU limit would add pauses to its requests.
+  requests: {cpu: 1, memory: 1Gi}
+
+# Any settings from docs/reference/settings.md.
+settings: {}
+
+tls:
+  # required, optional (plaintext is accepted too) or disabled. Unless TLS is required, anybody who
+  # can reach the pods can read and change all data.
+  mode: required
+  extraHosts: [] # Further names for the certificates, such as that of a load balancer.
+
+# Each user's credentials are in the Secret NAME-user-USER. The rights are read, write and admin,
+# each with a list of tables, and `monitor: true`.
+users:
+  app:
+    write: ["*"]
+    admin: ["app*", "dynamodb.*"]
+
+service: # The Service NAME-ready, for the HTTP and DynamoDB APIs.
+  type: ClusterIP
+  annotations: {}
+
+zones:
+  # Create a ClusterRole that lets a pod read the zone label of its machine. Without it, each machine
+  # counts as a zone, unless Kubernetes copies that label to the pod.
+  readFromNodes: true
+
+backup: # Continuous backups.
+  enabled: false
+  keep: 35d
+  url: "" # A bucket, such as s3://BUCKET/PREFIX. If it is empty, backups go to a volume.
+  storage: {size: 100Gi, className: ""}
+  credentialsSecret: "" # A Secret with environment variables, such as AWS_ACCESS_KEY_ID.
+  serviceAccountName: "" # An existing service account that has access to the bucket.
+  keySecret: "" # A Secret with the file backup.key from `kvorum backup keygen`, to encrypt backups.
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+
+monitoring:
+  podMonitor: # Needs the Prometheus Operator.
+    enabled: false
+    interval: 15s
+    labels: {} # The labels by which your Prometheus selects PodMonitors.
+
+podAnnotations: {}
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
