@@ -44,6 +44,8 @@ class Stage:
     compiled: bool = False
     # Whether the stage runs beside the others in a full run. It must not depend on real time.
     background: bool = False
+    # The module that takes pytest's arguments.
+    runner: str = "pytest"
 
 
 # Tests in one file share clusters, so they must run in the same worker.
@@ -129,6 +131,15 @@ STAGES = (
         folders=("compiled",),
         pytest_options=("-n", "2", *BY_FILE, f"--ignore=tests/{INSTALLATION}"),
         long=True,
+    ),
+    # These tests mostly wait, so they run side by side on one control plane.
+    Stage(
+        "kubernetes",
+        folders=("kubernetes",),
+        pytest_options=("-n", "3", "--dist", "loadgroup"),
+        long=True,
+        compiled=True,
+        runner="tests.support.kubernetes",
     ),
     Stage("slow", folders=IN_PROCESS, pytest_options=("-n", "2", "-m", "long"), long=True),
 )
@@ -224,7 +235,7 @@ def run(stage: Stage, tally: Path, log: IO[str] | None = None) -> Outcome:
     """Run a stage. With ``log``, run it at the lowest priority and write its output there."""
     commands = [(str(TOOLS / command[0]), *command[1:]) for command in stage.commands]
     if stage.folders:
-        python = (sys.executable, "-m", "pytest", "-q", "--durations=5", "--durations-min=2")
+        python = (sys.executable, "-m", stage.runner, "-q", "--durations=5", "--durations-min=2")
         commands.append(
             (*python, *stage.pytest_options, *(f"tests/{name}" for name in stage.folders))
         )

@@ -20,6 +20,7 @@ jobs:
           - install processes
           - drill benchmarks compiled
           - seeds
+          - kubernetes
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     container:
@@ -28,6 +29,8 @@ jobs:
     steps:
       - uses: actions/checkout@v6
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: mamba-org/setup-micromamba@v2
+        if: matrix.stages == 'kubernetes'
       - run: .ci/run ${{ matrix.stages }}
 
   posix:

@@ -21,6 +21,9 @@ import pytest
 
 REASON_PREFIX = "requires "
 HAPROXY = shutil.which("haproxy") or "/usr/sbin/haproxy"
+KUBERNETES_PROGRAMS = os.environ.get("KVORUM_TEST_KUBERNETES", "/opt/kvorum-kubernetes") + "/bin"
+# The variable with the folder of the running control plane (see ``tests/support/kubernetes``).
+KUBERNETES_STATE = "KVORUM_TEST_CONTROL_PLANE"
 
 # A check returns why the requirement is not met, or "" if it is met.
 Check = Callable[[], str]
@@ -120,6 +123,10 @@ CHECKS: dict[str, Check] = {
     "go": _runs("go version"),
     "mariadb": _check_mariadb,
     "haproxy": lambda: _try(HAPROXY, "-v"),
+    "kubernetes": lambda: _try(f"{KUBERNETES_PROGRAMS}/helm", "version"),
+    "control-plane": lambda: (
+        "" if KUBERNETES_STATE in os.environ else "run python -m tests.support.kubernetes"
+    ),
     "uwsgi": _check_uwsgi,
     "bdb": lambda: "" if find_spec("berkeleydb") else "the package berkeleydb is not installed",
     # wrk cannot be tried, because it has no option that does nothing and exits with 0.

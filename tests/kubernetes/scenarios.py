@@ -1,0 +1,138 @@
+"""Scenarios that take too long for CI. pytest runs this file only if it is named explicitly."""
+
+import shutil
+from datetime import UTC, datetime
+
+import pytest
+
+from tests.support.kubernetes import api
+from tests.support.kubernetes.application import Application
+from tests.support.kubernetes.installation import DEPLOY, Installation
+from tests.support.kubernetes.sandbox import claimed_folder
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(3600)]
+
+
+def test_scaling_upgrade_and_drain_need_no_administrator(cluster: Installation) -> None:
+    cluster.install("partitions=64,backup.enabled=true")
+    cluster.wait_until_settled(3)
+
+    def is_restorable(moment: datetime) -> bool:
+        with cluster.connect() as client:
+            period = client.status("kvorum-0").restorable
+        return period is not None and period.latest > moment.timestamp()
+
+    installed = datetime.now(UTC)
+    cluster.wait_for("continuous backup", lambda: is_restorable(installed))
+    began = datetime.now(UTC)
+    with Application(cluster) as application:
+        cluster.scale(6)
+        cluster.wait_until_settled(6)
+        cluster.scale(3)
+        cluster.wait_until_settled(3)
+        cluster.upgrade("resources.requests.memory=2Gi")
+        cluster.wait_until_settled(3)
+
+        # A backup has a gap while its own pod is being moved, so drain another machine.
+        [backup] = api.call(f"{cluster.path}/pods?labelSelector=app=kvorum-backup")["items"]
+        machines = {pod["spec"]["nodeName"] for pod in cluster.pods().values()}
+        drained = min(machines - {backup["spec"]["nodeName"]})
+        cluster.add_machine(f"{drained}-new", cluster.zones[drained])
+        cluster.kubectl("drain", drained)
+        cluster.wait_until_settled(3)
+    ended = datetime.now(UTC)
+    cluster.wait_for("backup of the last write", lambda: is_restorable(ended))
+    periods = cluster.backup_periods(claimed_folder(cluster.namespace, "kvorum-backup") / "backup")
+    cluster.note(str(periods))
+    assert not application.failures
+    assert any(
+        datetime.fromisoformat(period["from"]) <= began
+        and ended <= datetime.fromisoformat(period["to"])
+        for entry in periods
+        if (period := entry.get("period"))
+    ), periods
+
+
+def test_lost_volume_or_secret_never_creates_a_second_cluster(cluster: Installation) -> None:
+    cluster.install("replicas=1")
+    cluster.wait_until_settled(1)
+    with cluster.connect() as client:
+        client.table("default").put("key", b"kept")
+    cluster.upgrade("replicas=3")
+    cluster.wait_until_settled(3)
+    cluster.helm("uninstall", "kvorum")
+    cluster.wait_for("end of all pods", lambda: not cluster.pods())
+
+    cluster.kubectl("delete", "pvc", "data-kvorum-0")
+    cluster.install("replicas=1")
+    cluster.wait_for("refusal", lambda: "volume is empty" in cluster.logs("kvorum-0"))
+    cluster.helm("uninstall", "kvorum")
+
+    cluster.kubectl("delete", "secret", "kvorum-cluster")
+    with pytest.raises(RuntimeError, match="kvorum-bootstrap"):
+        cluster.install()
+    assert "data-kvorum-1" in cluster.logs("kvorum-bootstrap-*")
+    cluster.kubectl("create", "secret", "generic", "kvorum-cluster", "--from-file=cluster.pem")
+    cluster.helm("uninstall", "kvorum")
+    cluster.install()
+    cluster.wait_until_settled(3)
+    with cluster.connect() as client:
+        cluster.wait_for("data", lambda: client.table("default").get("key").value == b"kept")
+
+
+def test_upgrades_turn_tls_on_and_refuse_harmful_values(cluster: Installation) -> None:
+    cluster.install("tls.mode=disabled,engine=sqlite")
+    hidden = cluster.cluster_file.rename(cluster.folder / "unused.pem")
+    cluster.wait_until_settled(3)
+    for values, cause in (
+        ("tls.mode=required", "tls.mode=optional"),
+        ("engine=lmdb", "engine=sqlite"),
+        ("settings.unheard_of=1", "kvorum-bootstrap"),
+    ):
+        with pytest.raises(RuntimeError, match=cause):
+            cluster.upgrade(values)
+    cluster.upgrade("tls.mode=optional")
+    cluster.wait_until_settled(3)
+    hidden.rename(cluster.cluster_file)
+    with Application(cluster) as application:
+        cluster.upgrade("tls.mode=required,users.app.admin={dynamodb.*}")
+        cluster.wait_until_settled(3)
+    assert not application.failures
+    with cluster.connect() as client:
+        cluster.wait_for("new rights", lambda: all("app*" not in u.rights for u in client.users()))
+
+
+def test_manifests_of_the_last_release_are_upgraded_in_place(cluster: Installation) -> None:
+    """Follows the procedure in ``deploy/README.md``. The old pods run the old source code."""
+    archive = str(cluster.folder / "old.tar")
+    cluster.run(
+        "git", "-C", str(DEPLOY.parent), "archive", "-o", archive, "4d77673", "src", "deploy"
+    )
+    cluster.run("tar", "-xf", archive)
+    shutil.copytree(cluster.folder / "deploy" / "kubernetes", cluster.folder, dirs_exist_ok=True)
+    manifest, anchor = cluster.folder / "kvorum.yaml", "env: &environment\n"
+    old_code = f"{anchor}            - {{name: PYTHONPATH, value: {cluster.folder / 'src'}}}\n"
+    manifest.write_text(manifest.read_text().replace(anchor, old_code))
+    members = [f"--node=kvorum-{ordinal}={node}" for ordinal, node in enumerate(cluster.nodes)]
+    cluster.run("kvorum", "init", "topology.json", "--partitions=16", *members)
+    cluster.kubectl("apply", "-k", ".")
+    check = ("kvorum", "status", "--check", "--wait=10min", f"--nodes={','.join(cluster.nodes)}")
+    cluster.run(*check)
+    with cluster.connect() as client:
+        client.table("default").put("key", b"kept")
+    disks = [member.disk for member in cluster.topology().members]
+
+    strategy = '{"spec": {"updateStrategy": {"type": "OnDelete", "rollingUpdate": null}}}'
+    cluster.kubectl("patch", "statefulset", "kvorum", "-p", strategy)
+    shutil.copytree(DEPLOY / "kubernetes", cluster.folder, dirs_exist_ok=True)
+    cluster.kubectl("apply", "-k", ".")
+    for pod in cluster.pods():
+        cluster.run(*check)
+        cluster.kubectl("delete", "pod", pod)
+    cluster.kubectl(
+        "patch", "statefulset", "kvorum", "-p", strategy.replace("OnDelete", "RollingUpdate")
+    )
+    cluster.wait_until_settled(3)
+    assert [member.disk for member in cluster.topology().members] == disks
+    with cluster.connect() as client:
+        assert client.table("default").get("key").value == b"kept"

@@ -1,0 +1,1 @@
+"""A real Kubernetes control plane, whose pods run as processes instead of containers."""
