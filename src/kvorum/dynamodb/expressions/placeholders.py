@@ -116,10 +116,13 @@ def check_placeholders(
                 checked(value)
             except Failure as failure:
                 kind = malformed if failure.is_malformed else invalid
-                raise kind(
+                located = kind(
                     f"ExpressionAttributeValues contains invalid value: {failure.message} for key"
                     f" {placeholder}"
-                ) from failure
+                )
+                # ``with_error_count`` needs the cause, which "from" does not set in compiled code.
+                located.__cause__ = failure
+                raise located from failure
         may_be_large = size is None or size > VALUES_BYTES_MAX
         if may_be_large and size_of(values, VALUES_BYTES_MAX) > VALUES_BYTES_MAX:
             raise malformed("ExpressionAttributeValues exceeds max size")
