@@ -38,6 +38,14 @@ class NodeRequest(HttpExchange):
     def _send_next(self) -> None:
         """Send the next native request to the node."""
 
+    def _milliseconds_until(self, deadline: int) -> int:
+        """Return the remaining wait, rounded up.
+
+        A wait of 0 just before the deadline would end at once and be repeated forever, because the
+        clock does not advance within an iteration of the event loop.
+        """
+        return max(-((self.connection.driver.env.now - deadline) // 1000), 0)
+
     def _send(self, message: Any) -> None:
         """Assign a request id to a control message, and send the message to the node."""
         connection = self.connection

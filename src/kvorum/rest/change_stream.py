@@ -132,7 +132,7 @@ class ChangeFeedRequest(NodeRequest):
 
     @override
     def _send_next(self) -> None:
-        wait_ms = max(self._until - self.connection.driver.env.now, 0) // 1000
+        wait_ms = self._milliseconds_until(self._until)
         if self._position == [NOW]:
             wait_ms = 0  # Learn the position first, because a shutdown may end the wait.
         self._send(ChangesQuery(0, self._table, self._position, wait_ms))

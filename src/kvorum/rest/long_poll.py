@@ -46,7 +46,7 @@ class WaitingGet(KeyGet):
         # each write), so it must not wait.
         wait_ms = 0
         if self._unchanged_response is not None:
-            wait_ms = (self._until - self.connection.driver.env.now) // 1000
+            wait_ms = self._milliseconds_until(self._until)
         self._send(WaitQuery(0, self._table, head.key, head.sort_key, self._mark, wait_ms))
 
     @override

@@ -3,6 +3,8 @@
 import json
 from typing import Any
 
+import pytest
+
 from kvorum.features.atomic.change_reader import READ_BYTES
 from kvorum.features.table_activity import WAKE_INTERVAL_US
 from kvorum.protocol.connections.inbound import CleanShutdown, InboundSessions
@@ -81,6 +83,19 @@ def test_waiting_request_returns_as_soon_as_change_arrives() -> None:
     http.one.advance(WAKE_INTERVAL_US)
     (reply,) = waiting.take_now()
     assert events_of(reply)[0][0]["key"] == {"text": "12A"}
+
+
+@pytest.mark.parametrize("path", [CHANGES, "/tables/default/keys/alice"])
+def test_wait_that_is_renewed_between_two_milliseconds_ends(path: str) -> None:
+    http, client = node_with_atomic_table()
+    client.send(request("GET", f"{path}?wait=7", None))
+    http.one.advance(5 * SECOND_US - 1)
+    assert not client.take_now()
+    http.one.env.now += 400  # The timer that ends the first wait fires late.
+    http.one.advance(2 * SECOND_US - 400)
+    assert not client.take_now()
+    http.one.advance(1_000)
+    assert len(client.take_now()) == 1
 
 
 def test_change_feed_rejects_invalid_table_or_last_event_id() -> None:
