@@ -4,12 +4,13 @@ Three real nodes run each job beside a small and then beside a large number of o
 times are summed over all nodes. The nodes use the build that this process has imported.
 """
 
+import http.client
 import socket
 import statistics
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -30,7 +31,7 @@ POLL_SECONDS: Final = 0.1
 TIMEOUT_SECONDS: Final = 600
 TTL_SECONDS: Final = 1
 CPU_TICK_SECONDS: Final = 0.01
-FEED_REQUEST: Final = b"GET /tables/events/changes?wait=200 HTTP/1.1\r\nHost: localhost\r\n\r\n"
+FEED_REQUEST: Final = b"GET /tables/events/changes?wait=200 HTTP/1.1\r\nHost: localhost\r\n"
 
 
 class Plan(NamedTuple):
@@ -126,16 +127,20 @@ class _Jobs:
         self.fill("events", range(2 * self._plan.partitions))  # Gives most partitions a Raft log.
         port = self._cluster.processes["a"].ports.http
         without = self._idle_percent()
+        # Without a position, a feed that a busy node accepts late would begin after the change.
+        with closing(http.client.HTTPConnection("127.0.0.1", port)) as first:
+            first.request("GET", "/tables/events/changes")
+            position = first.getresponse().read().split()[-1]
         with ExitStack() as stack:
             feeds = []
             for _ in range(self._plan.feeds):
                 connection = socket.create_connection(("127.0.0.1", port), TIMEOUT_SECONDS)
                 feeds.append(stack.enter_context(connection))
-                connection.sendall(FEED_REQUEST)
+                connection.sendall(FEED_REQUEST + b"Last-Event-ID: %b\r\n\r\n" % position)
                 time.sleep(CPU_TICK_SECONDS / 2)
             percent = self._idle_percent()
             self._client.table("events").set("news", b"hello")
-            assert all(b" 200 " in feed.recv(4096) for feed in feeds)
+            assert all(b"hello" in feed.recv(4096) for feed in feeds)
         return max(percent - without, 0)
 
     def _idle_percent(self) -> float:
