@@ -38,7 +38,7 @@ def test_scaling_upgrade_and_drain_need_no_administrator(cluster: Installation) 
         machines = {pod["spec"]["nodeName"] for pod in cluster.pods().values()}
         drained = min(machines - {backup["spec"]["nodeName"]})
         cluster.add_machine(f"{drained}-new", cluster.zones[drained])
-        cluster.kubectl("drain", drained)
+        cluster.kubectl("drain", drained, "--delete-emptydir-data")
         cluster.wait_until_settled(3)
     ended = datetime.now(UTC)
     cluster.wait_for("backup of the last write", lambda: is_restorable(ended))
