@@ -337,3 +337,8 @@ def test_restore_points_keep_the_promise_for_a_few_seeds():
 @pytest.mark.long
 def test_service_covers_its_own_side_if_two_regions_declare_each_other_lost():
     assert not run_continuous(20356).failures
+
+
+@pytest.mark.long
+def test_entry_that_a_restarted_leader_has_lost_causes_no_lasting_gap():
+    assert not run_continuous(732098).failures

@@ -826,6 +826,9 @@ class RaftGroups:
             leader_id = self.reachable_leader(log)
             if leader_id == NO_LEADER_ID:
                 self.campaign(log)
+            elif leader_id != self.me and self._is_stalled(log):
+                # A leader that has restarted is reachable, but sends no heartbeat.
+                self.campaign_if_leaderless(log)
             elif leader_id != self.me:
                 self._request_heartbeat(log, leader_id)
 
