@@ -55,6 +55,9 @@ def broken_promises(then: Interface, now: Interface) -> list[str]:
 
 def _is_kept(promise: str, today: list[str]) -> bool:
     """Return whether a promise still holds. An option that takes any text keeps all old choices."""
+    if promise == "retry=False":
+        # The default now depends on the table, as the changelog says. False keeps its meaning.
+        return promise in today or "retry=None" in today
     option, _, word = promise.partition(" ")
     takes_any = option in today and not any(current.startswith(f"{option} ") for current in today)
     return promise in today or (option.startswith("--") and bool(word) and takes_any)

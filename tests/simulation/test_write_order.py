@@ -116,6 +116,44 @@ def test_pipelined_puts_of_a_key_keep_their_order_while_all_nodes_are_frozen(res
         assert asyncio.run(write(cluster)) == (b"199",)
 
 
+@pytest.mark.parametrize("gap_seconds", [0, 0.03])
+@pytest.mark.parametrize("pause_ms", [125, 135, 145])
+def test_lww_put_that_moves_does_not_overtake_the_next_put_of_its_key(pause_ms, gap_seconds):
+    async def write(cluster):
+        async with kvorum.aconnect(cluster.addresses) as client:
+            await client.create_table("t", resolution="lww")
+            cluster.sleep(2)
+            table = client.table("t")
+            coordinator = (await table.put("k", b"")).coordinator
+            for machine in cluster._world.machines.values():
+                if machine.member != coordinator:
+                    machine.pause()
+                    cluster._world.schedule.after(pause_ms * 1000, machine.resume)
+            first = asyncio.create_task(table.put("k", b"first"))
+            await asyncio.sleep(0)
+            cluster.sleep(gap_seconds)
+            await table.put("k", b"second")
+            await first
+            return (await table.get("k", r=3)).values
+
+    with Cluster() as cluster:
+        assert asyncio.run(write(cluster)) == (b"second",)
+
+
+@pytest.mark.parametrize(("frozen", "w"), [("bc", 2), ("c", 3)])
+def test_lww_write_without_a_quorum_is_refused_promptly(frozen, w):
+    with Cluster() as cluster:
+        cluster.client().create_table("t", resolution="lww", w=w)
+        cluster.pause(frozen)
+        cluster.sleep(20)
+        table = kvorum.connect(cluster.addresses).table("t")
+        cluster.sleep(3)
+        began = cluster._world.schedule.now
+        with pytest.raises(kvorum.QuorumNotMet):
+            table.set("k", b"value")
+        assert cluster._world.schedule.now - began < 2_000_000
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("w", [1, 2])
 def test_client_with_weak_quorums_does_not_conflict_with_itself_beside_a_slow_node(w, monkeypatch):

@@ -4,6 +4,9 @@ A write *follows* the previous write of its key: it goes to the same node, and i
 later. If the node sheds the earlier write, it therefore sheds the later one too. A write that
 cannot follow waits until the earlier write has been resent or has finished.
 
+A put that moves to another node gets a new timestamp, and would overtake its followers. So puts
+that move only by default give that up when they are sent together.
+
 The exception is an earlier write that is stuck on an unresponsive node and may not move. Waiting
 for it would make the key unwritable, so the two writes count as concurrent.
 """
@@ -14,6 +17,7 @@ from collections import deque
 from typing import Any, Final
 
 from kvorum.client.core.node_connection import NodeConnection
+from kvorum.client.core.slow_nodes import DELAY_MIN_US
 from kvorum.client.ops.request_state import SENT, State
 from kvorum.client.ops.requests import Put
 
@@ -70,7 +74,11 @@ def connection_to_follow(put: Put[Any], earlier: Put[Any], now: int) -> NodeConn
         return None
     if earlier.expiry and earlier.expiry - connection.clock_offset < now + TIME_LEFT_MIN_US:
         return None
-    return connection
+    if earlier.retries_by_default and earlier.repeatable:
+        is_silent = now - max(connection.last_received_at, earlier.sent_at) > DELAY_MIN_US
+        if is_silent or earlier.in_doubt:
+            return None  # The earlier put must remain free to move.
+    return None if put.retries_by_default and put.in_doubt else connection
 
 
 def must_wait(put: Put[Any], earlier: Put[Any], now: int) -> bool:

@@ -107,7 +107,7 @@ class RetryPolicy:
         if setback is Setback.INVALID:
             return Action.FAIL, now
         if setback is Setback.SHED or (setback is Setback.BUSY and self._must_queue(request, now)):
-            if request.deadline - now < BACKOFF_FIRST_US:
+            if request.failures.shed and request.deadline - now < BACKOFF_FIRST_US:
                 return Action.FAIL, now
             return Action.RESEND, now + self._backoff(request, now)
         if setback is Setback.BUSY or setback is Setback.UNAVAILABLE:
@@ -132,11 +132,26 @@ class RetryPolicy:
         ]
         return request.is_pinned or len(request.failures.tried) > 0 or len(local) < 2
 
+    def _has_alternative(self, put: Put[Any], connection: NodeConnection, now: int) -> bool:
+        """Return whether moving an unanswered put could help. If not, it would only add doubt."""
+        failures = put.failures
+        if not put.to_owner and failures.refusal is None:
+            return True  # Even the same node would now forward the put to another owner.
+        for other in self._routes.candidates(put):
+            if (
+                other is not connection
+                and other.is_healthy(now)
+                and (other not in failures.tried or failures.refusal is None)
+            ):
+                return True
+        # The client may have to connect to another region first.
+        return len(self._routes.remote_members) > 0 and failures.refusal is None
+
     def _backoff(self, request: Request[Any], now: int) -> int:
         """Return a pause with jitter, which leaves time for the next attempt."""
         shed = request.failures.shed
         longest = min(BACKOFF_FIRST_US << min(shed, 10), BACKOFF_MAX_US)
-        half = min(longest, (request.deadline - now) // 2) // 2
+        half = max(min(longest, (request.deadline - now) // 2) // 2, 1)
         jitter = (self._seed + request.sequence + shed) * 2_654_435_761 % half
         # The first refusal may only have corrected the client's clock, so its pause is short.
         return half + jitter if shed else jitter // 8
@@ -171,6 +186,12 @@ class RetryPolicy:
         ):
             # The node is working through this client's backlog, and will soon respond or refuse.
             return connection.last_received_at + RETRY_ATTEMPT_TIMEOUT_US
+        if (
+            isinstance(request, Put)
+            and request.retries_by_default
+            and not self._has_alternative(request, connection, now)
+        ):
+            return now + RETRY_ATTEMPT_TIMEOUT_US
         hedged = self._hedged
         while hedged and (hedged[0].done or hedged[0].sent_at + RETRY_ATTEMPT_TIMEOUT_US <= now):
             hedged.popleft()

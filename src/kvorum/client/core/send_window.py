@@ -33,8 +33,11 @@ class SendWindow:
         """Return whether a request that has just been opened may start, and otherwise queue it."""
         if not self.has_queue and len(self._open) - len(self._exempt) <= REQUESTS_MAX:
             return True
-        self._queued[request.sequence] = request
+        self.enqueue(request)
         return False
+
+    def enqueue(self, request: Request[Any]) -> None:
+        self._queued[request.sequence] = request
 
     def take_next(self) -> Request[Any] | None:
         """Admit and return the oldest queued request, if there is room for it."""

@@ -94,6 +94,8 @@ REQUEST_TIMEOUT_US: Final = 10_000_000
 FAILOVER_WAIT_US: Final = 500_000
 # Queued and blocked requests are examined at least this often.
 RECHECK_US: Final = 100_000
+# A queued request with this much time left is sent, however slow the recent responses were.
+TIME_NEEDED_MAX_US: Final = 500_000
 NOT_SENT_IN_TIME: Final = (
     "this client makes requests faster than the cluster serves them, so the request could not be "
     "sent within its timeout; nothing was written. Make fewer requests, or raise timeout_seconds"
@@ -131,6 +133,7 @@ class ClientSession(PendingRequests):
         """
         if request.done:
             request.state = UNROUTED
+            request.own_failures().unanswered += request.in_doubt
             request.error = None
             request.connection = None
         if self.closed:
@@ -197,6 +200,9 @@ class ClientSession(PendingRequests):
             if request.done:
                 self._forget(request)
                 continue
+            if request.state is State.QUEUED:
+                self._window.enqueue(request)
+                continue
             is_lost = connection is None and request.sequence not in self._waiting
             # The write may have been applied, so resending it is safe only to the node that
             # received it. But the interruption (such as Ctrl-C) has erased the record of which node
@@ -206,6 +212,7 @@ class ClientSession(PendingRequests):
                 continue
             if connection is not None:
                 request.in_doubt = True
+                request.own_failures().unanswered += 1
                 request.own_failures().tried.append(connection)
                 connection.wanted = True
             # Schedule the request's timer again, because the interrupted code may have removed the
@@ -274,6 +281,9 @@ class ClientSession(PendingRequests):
         if connection is not None:
             put.to_owner = earlier.to_owner
             self._send(put, connection)
+            for write in (earlier, put):
+                if write.retries_by_default and put.state is SENT:
+                    write.repeatable = False
         elif must_wait(put, earlier, now):
             self._park(put, State.BLOCKED, now + RECHECK_US)
         else:
@@ -291,7 +301,7 @@ class ClientSession(PendingRequests):
             return
         self._window.exempt_stalled(self.routes.connections, now)
         latencies = [one.latency.mean for one in self.routes.connections if one.in_flight]
-        needed_us = max(latencies, default=0) * 3 // 2
+        needed_us = min(max(latencies, default=0) * 3 // 2, TIME_NEEDED_MAX_US)
         while (request := self._window.take_next()) is not None:
             if request.deadline - now > needed_us:
                 self.dispatch(request)
@@ -375,6 +385,9 @@ class ClientSession(PendingRequests):
             put.expire_after(attempt_lifetime(put, connection, self.io.now), connection)
         else:
             put.expiry = put.harmless_at = 0
+        if put.retries_by_default and put.is_pinned:
+            # This attempt may never expire, so only its own response can settle the put.
+            put.harmless_at = NEVER
         if put.later is not None:
             self._order.unblock(put.later)
 
@@ -570,8 +583,9 @@ class ClientSession(PendingRequests):
     ) -> None:
         """Handle the failure of the current attempt or, if ``is_late``, of an earlier one."""
         code = message.code if isinstance(message, ControlRefused) else failure_code(payload)
-        if code == EXPIRED:
-            connection.latency.observe(self.io.now - request.sent_at)
+        if code == EXPIRED and isinstance(request, Put):
+            sent_at = request.first_sent_at if is_late else request.sent_at
+            connection.latency.observe(self.io.now - max(sent_at, request.submitted_at))
         if request.state is State.SETTLING:
             if payload[0] == REFUSED and not is_late:
                 self._settle(request, 0)
@@ -585,6 +599,20 @@ class ClientSession(PendingRequests):
         elif payload[0] == REFUSED:
             request.own_failures().late_refusal = decode_failure(payload)[1]
             request.own_failures().shed += code == EXPIRED
+            if isinstance(request, Put) and request.retries_by_default:
+                self._on_abandoned_attempt_refused(request, connection, code)
+
+    def _on_abandoned_attempt_refused(
+        self, put: Put[Any], connection: NodeConnection, code: int
+    ) -> None:
+        """Let a put fail with a plain refusal if nodes take longer to refuse than it waits."""
+        failures = put.own_failures()
+        failures.unanswered -= 1
+        put.in_doubt = failures.unanswered > 0
+        if code != EXPIRED:
+            failures.refusal = error_of(code, failures.late_refusal)
+            if connection in failures.timed_out:
+                failures.timed_out.remove(connection)
 
     def _on_late_success(self, put: Put[Any], connection: NodeConnection, payload: bytes) -> None:
         self._note_quorum(put, connection, payload)
@@ -708,6 +736,7 @@ class ClientSession(PendingRequests):
             self._resume(request, now)
             return
         self.observer.on_retry(request, connection, setback.value)
+        failures.unanswered += not is_refusal
         if is_refusal:
             failures.shed += 1
             request.met_congestion = True
@@ -728,6 +757,8 @@ class ClientSession(PendingRequests):
         Without the wait, a client that has just started would fail the request after a refusal by
         the one node that happened to connect first.
         """
+        if isinstance(request, Put) and self._keep_order(request):
+            return
         now = self.io.now
         other = self.routes.choose(request, now)
         self._open_wanted()

@@ -112,6 +112,7 @@ class FailedAttempts:
 
     __slots__ = (
         "doubt_reason", "late_refusal", "refusal", "refused_at", "shed", "timed_out", "tried",
+        "unanswered",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -120,6 +121,7 @@ class FailedAttempts:
         # The last refusal, which is reported if no other node serves the request.
         self.refusal: KvorumError | None = None
         self.refused_at = 0
+        self.unanswered = 0  # The number of abandoned attempts that a node may have executed.
         self.shed = 0  # How often a node had no time to start the request.
         self.doubt_reason = ""  # The message of the last response that reported an unknown outcome.
         # The reason in the last refusal that arrived after the request had moved to another node.

@@ -78,6 +78,22 @@ def test_lww_put_moves_by_default_only_past_a_node_that_enforces_deadlines(has_d
     assert len(everywhere(world)) == has_deadlines
 
 
+def test_lww_put_that_has_moved_to_an_older_node_waits_for_that_node(world):
+    put = world.submitted(make_put("t", "alice", b"book"))
+    default = core_on().registry.live(DEFAULT_TABLE_ID)
+    world.tell_table(replace(default, id=b"table id", name="t", resolution=Resolution.LWW))
+    first, attempt = only(world)
+    for connection in world.session.routes.connections:
+        connection.enforces_deadlines = connection.member == first
+    world.pass_time(120 * MS)
+    older, retry = only(world)
+    world.confirm(first, attempt)
+    world.pass_time(SECOND)
+    assert not put.done
+    world.confirm(older, retry)
+    assert put.outcome().coordinator == older
+
+
 def test_late_put_makes_new_requests_avoid_its_node(world):
     world.put()
     first, _ = only(world)
