@@ -164,6 +164,17 @@ def test_checker_catches_peers_that_withhold_their_marks(monkeypatch: pytest.Mon
     assert failed_checkers("rolled_back_disk") == {"unnoticed rollback"}
 
 
+@pytest.mark.long
+def test_checker_accepts_a_rollback_that_a_later_snapshot_undoes() -> None:
+    faults = tuple(
+        PlannedFault(at, "rolled_back_disk", 2, duration=9 * SECOND) for at in (1, 4 * SECOND - 1)
+    )
+    work = tuple(PlannedWork(step * 100_000, 1, "put", "default", 0, step) for step in range(9))
+    tables = (TablePlan("default", 2, 2, Durability.ONE),)
+    plan = Plan(1, 3, 3, 4, tables, clients=1, duration=4 * SECOND, work=work, faults=faults)
+    assert run_plan(plan).failures == []
+
+
 def test_checker_catches_marks_beyond_the_synced_writes(monkeypatch: pytest.MonkeyPatch) -> None:
     def premature(data_id: bytes, start_count: int, nonce: bytes, position: int) -> DiskMark:
         return DiskMark(data_id, start_count, nonce, position + 100)

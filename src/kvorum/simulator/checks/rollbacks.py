@@ -33,6 +33,8 @@ class RollbackChecker:
 
     def on_rollback(self, machine: "Machine", identity: Identity, position: int) -> None:
         """Find the witnesses of a rollback to a snapshot that ends at ``position`` of a start."""
+        # This snapshot replaces any that was restored before, and may have the writes again.
+        self._witnessed = [seen for seen in self._witnessed if seen.machine is not machine]
         for process in self._world.running:
             stored = process.stored(mark_key(machine.member))
             if stored and process.store.durable_position == process.store.position:
