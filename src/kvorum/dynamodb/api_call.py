@@ -65,6 +65,7 @@ REQUESTS_PER_YIELD: Final = 32
 # A stricter limit on the number of requests between two yields to the event loop. It applies at the
 # start of a call, and for as long as the call's responses are large.
 LARGE_REQUESTS_PER_YIELD: Final = 3
+WEIGHED_BYTES: Final = 256 << 10  # How much of a body is searched to estimate the call's cost.
 SMALL_WORK_BYTES: Final = LARGE_WORK_BYTES // LARGE_REQUESTS_PER_YIELD
 # A conservative estimate of a node's throughput, used to convert elapsed time into bytes.
 BYTES_PER_SECOND: Final = 300 << 20
@@ -155,13 +156,19 @@ class ApiCall(ClientChannel):
 
     def begin_when_admitted(self, steps: Steps[bytes] | None = None) -> None:
         """Like ``begin``, but wait or fail with a throttling error if the node is overloaded."""
-        if self.api.call_limit.try_start(self):
+        # Estimate the writes of a batch or transaction without parsing a call that may be refused.
+        # Three writes in a batch cost about as much as a call of their own.
+        head = self.body[:WEIGHED_BYTES]
+        writes = head.count(b'"Item"') + head.count(b'"Key"')
+        weight = 1 + min(writes, 100) // 3
+        if self.api.call_limit.try_start(self, weight):
             self.begin(steps)
         else:
-            self.begin(self._after_admission(steps))
+            self.begin(self._after_admission(steps, weight))
 
-    def _after_admission(self, steps: Steps[bytes] | None) -> Steps[bytes]:
-        may_start: bool = yield from self.wait_for(partial(self.api.call_limit.wait, self))
+    def _after_admission(self, steps: Steps[bytes] | None, weight: int) -> Steps[bytes]:
+        wait = partial(self.api.call_limit.wait, self, weight=weight)
+        may_start: bool = yield from self.wait_for(wait)
         if not may_start:
             raise Failure("ThrottlingException", OVERLOADED_TEXT.capitalize())
         return (yield from (self._operation(self) if steps is None else steps))

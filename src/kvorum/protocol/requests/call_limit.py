@@ -7,7 +7,8 @@ and are either run whole or refused without any effect.
 The limit follows the latency, so it also adapts to slow disks and to overloaded peers. It
 rises by one for each fast call while others are waiting, and falls by one for each slow call. A
 slow call also stops counting, so that calls for an unavailable partition cannot hold all places.
-"Fast" and "slow" allow for the time that calls take without load.
+"Fast" and "slow" allow for the time that calls take without load. A batch has a weight, and
+counts as that many calls.
 
 Native clients pipeline their requests, and have ``connections/fair_queue.py`` instead.
 """
@@ -34,28 +35,31 @@ class CallLimit:
         self._env = shared.env
         self._timers = shared.timers
         self.limit = INITIAL_LIMIT
-        # When each call has started, and whether few others were running then. Oldest first.
-        self._running: dict[object, tuple[int, bool]] = {}
+        # When each call has started, whether few others were running then, and its weight.
+        # Oldest first.
+        self._running: dict[object, tuple[int, bool, int]] = {}
+        self._load = 0  # The sum of these weights.
         # The moving average of the duration without load, which is long in a distant region.
         self._unloaded_us = 0
-        # When each call has arrived, and the callback that receives the decision. Oldest first.
-        self._waiting: dict[object, tuple[int, Callable[[bool], None]]] = {}
+        # When each call has arrived, the callback for the decision, and its weight. Oldest first.
+        self._waiting: dict[object, tuple[int, Callable[[bool], None], int]] = {}
         self._check_at = -1
         self._overloaded_until = 0
 
-    def try_start(self, call: object) -> bool:
+    def try_start(self, call: object, weight: int = 1) -> bool:
         """Count a call as running, or return False if it has to ``wait``."""
-        if self._waiting or len(self._running) >= self.limit:
+        if self._waiting or self._load >= self.limit:
             return False
-        self._start(call)
+        self._start(call, weight)
         return True
 
-    def _start(self, call: object) -> None:
-        self._running[call] = self._env.now, len(self._running) < LIMIT_MIN
+    def _start(self, call: object, weight: int) -> None:
+        self._running[call] = self._env.now, self._load < LIMIT_MIN, weight
+        self._load += weight
 
-    def wait(self, call: object, on_decision: Callable[[bool], None]) -> None:
+    def wait(self, call: object, on_decision: Callable[[bool], None], weight: int = 1) -> None:
         """Queue a call. A timer passes True to the callback if it may start, or False if not."""
-        self._waiting[call] = self._env.now, on_decision
+        self._waiting[call] = self._env.now, on_decision, weight
         self._check_within(CHECK_INTERVAL_US)
 
     def is_waiting(self, call: object) -> bool:
@@ -64,20 +68,21 @@ class CallLimit:
     def finish(self, call: object) -> None:
         """Stop counting a call, and adapt the limit to its duration."""
         if call in self._running:
-            started, is_unloaded = self._running[call]
+            started, is_unloaded, weight = self._running[call]
             took = self._env.now - started
             if is_unloaded:
                 self._unloaded_us += (min(took, SLOW_US) - self._unloaded_us) // 8
             took -= self._unloaded_us
             if took >= SLOW_US:
-                self.limit = max(self.limit - 1, LIMIT_MIN)
+                self.limit = max(self.limit - weight, LIMIT_MIN)
             elif took < FAST_US and (self._waiting or self.limit < INITIAL_LIMIT):
-                self.limit += 1
+                self.limit += weight
         self.forget(call)
 
     def forget(self, call: object) -> None:
         """Stop counting a call whose duration says nothing about the load."""
-        self._running.pop(call, None)
+        if call in self._running:
+            self._load -= self._running.pop(call)[2]
         if self._waiting:
             self._waiting.pop(call, None)
             self._check_within(1)
@@ -95,18 +100,18 @@ class CallLimit:
         while running and now - next(iter(running.values()))[0] >= SLOW_US + self._unloaded_us:
             self.finish(next(iter(running)))
         # A call that ends at once makes room only for the next iteration, which keeps this short.
-        room = self.limit - len(running)
+        room = self.limit - self._load
         self._check_at = -1
         while waiting:
             call = next(iter(waiting))
-            arrived, on_decision = waiting[call]
+            arrived, on_decision, weight = waiting[call]
             may_start = room > 0
             if not may_start and now - arrived < WAIT_MAX_US:
                 self._check_within(CHECK_INTERVAL_US)
                 return
             if may_start:
-                room -= 1
-                self._start(call)
+                room -= weight
+                self._start(call, weight)
             else:
                 self._count_refusal()
             del waiting[call]

@@ -61,6 +61,13 @@ def test_calls_for_an_unavailable_partition_do_not_block_the_others():
     assert Load(1000, lambda call, now: now + (5 * SECOND if call % 4 == 0 else 5000)).refused == 0
 
 
+def test_batch_takes_the_room_of_several_calls():
+    limit = CallLimit(SimpleNamespace(env=OneNode().env, timers=Timers()))
+    assert [limit.try_start(call, limit.limit // 2) for call in range(3)] == [True, True, False]
+    limit.finish(0)
+    assert limit.try_start(2)
+
+
 def overload(limit):
     for call in range(limit.limit + 10 * LIMIT_MIN):
         if not limit.try_start(call):
