@@ -1,5 +1,6 @@
 """Compares the clock that dates backups with other clocks, so that pruning need not trust it."""
 
+from collections.abc import Sequence
 from datetime import datetime, timedelta
 from statistics import median_high
 from typing import Final
@@ -17,14 +18,16 @@ TIMEOUT_US: Final = 500_000
 NODES_COMPARED: Final = 3
 
 
-def clock_lead(client: Client, now: Clock) -> timedelta:
+def clock_lead(client: Client, now: Clock, members: Sequence[int] = ()) -> timedelta:
     """Return how far the local clock is ahead of the median of a few nodes' clocks.
 
     The duration of the requests does not count as a difference. Raises if no node responds.
+    ``members`` are the nodes that are known to respond, if there are any.
     """
+    members = members or [member.id for member in client.topology.members]
     requests = [
-        ControlRequest(HashesQuery(0, []), HashesAnswer, target=member.id)
-        for member in client.topology.members[:NODES_COMPARED]
+        ControlRequest(HashesQuery(0, []), HashesAnswer, target=member)
+        for member in members[:NODES_COMPARED]
     ]
     for request in requests:
         request.timeout = TIMEOUT_US

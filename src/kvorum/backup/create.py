@@ -157,7 +157,7 @@ def copy_cluster(
             consumers=read_consumers(client, catalog),
             no_snapshot_cause=cut.failure.value if cut and cut.failure else "",
             first_log_file=first_log_file,
-            clock_lag_seconds=_clock_lag_seconds(client, now),
+            clock_lag_seconds=_clock_lag_seconds(client, now, sorted(catalog.members)),
         )
         if cut is not None and cut.point is not None:
             manifest.snapshot_at = time_of(cut.point.ended_us).isoformat()
@@ -204,8 +204,8 @@ def notify_nodes(client: Client, manifest: Manifest, every: timedelta | None) ->
         raise errors[0]
 
 
-def _clock_lag_seconds(client: Client, now: Clock) -> int:
-    lag = -clock_lead(client, now)
+def _clock_lag_seconds(client: Client, now: Clock, members: list[int]) -> int:
+    lag = -clock_lead(client, now, members)
     return ceil(lag.total_seconds()) if lag > CLOCK_TOLERANCE else 0
 
 
