@@ -10,6 +10,9 @@ from tests.support.processes.runbooks import PAGES, sections_of, steps_in
 # The procedures that ``Site.follow`` does not run, as patterns, each with the reason.
 NOT_FOLLOWED = {
     "alerts.md: Kvorum*": "These lists are diagnostic checklists, which have no fixed outcome.",
+    "backup-storage.md: Run the service under systemd": "The tests cannot start systemd.",
+    "backup-storage.md: When the location is full": "test_bucket_environment.py prunes one.",
+    "kubernetes.md: Install": "tests/kubernetes installs the chart on a real control plane.",
     "cluster.md: Install": "tests/compiled/test_installed.py installs and compiles kvorum.",
     "monitor.md: Prometheus": "test_prometheus.py runs Prometheus with the page's configuration.",
 }

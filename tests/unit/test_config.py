@@ -19,7 +19,13 @@ INVALID_ORIGINS = (
     "**",
     "http://a\n",
 )
-MAY_BE_ZERO = ("sort_key_bytes_max", *HINT_BYTES, "missed_keys_bytes_max", "replace_after_s")
+MAY_BE_ZERO = (
+    "sort_key_bytes_max",
+    *HINT_BYTES,
+    "missed_keys_bytes_max",
+    "replace_after_s",
+    "stop_drain_ms",
+)
 
 
 @pytest.mark.parametrize(

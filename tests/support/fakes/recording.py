@@ -561,6 +561,8 @@ class OneNode:
         assert self.store.end_turn()
         while self.env.dirty:
             link = self.env.dirty.pop(0)
+            if link.peer not in self.env.large_links:
+                continue  # The member has left. A real node discards these frames too.
             large = self.env.large_links[link.peer] is link
             for frame in link.take_frames(self.env.now):
                 queue = self.unanswered.setdefault((link.peer, large), deque())

@@ -35,9 +35,9 @@ def asked(terminal: Terminal, monkeypatch: pytest.MonkeyPatch) -> WriteCalls:
 def test_retry_and_sloppy_options_are_passed_to_the_client(
     command: list[str], terminal: Terminal, asked: WriteCalls
 ) -> None:
-    for more in ([], ["--retry"], ["--sloppy"], ["--strict"]):
+    for more in ([], ["--retry"], ["--sloppy", "--no-retry"], ["--strict"]):
         assert terminal.run(*command, "--blind", *more) == 1
-    assert [options["retry"] for _, options in asked] == [False, True, False, False]
+    assert [options["retry"] for _, options in asked] == [None, True, False, None]
     assert [options["sloppy"] for _, options in asked] == [None, None, True, False]
 
 
