@@ -214,6 +214,8 @@ class DynamoWorkload:
         is_undisturbed = (
             not world.fault_injected
             and not world.is_crowded
+            # A write that does not know of a new index yet cannot release the item's entry there.
+            and "added" not in self._indexes
             and not any(world.counts[f"dynamodb {error}"] for error in UNCERTAIN)
         )
         if not is_undisturbed:
