@@ -2,7 +2,7 @@
 
 Both clusters run at the same time and are measured alternately. The CPU time is that of all nodes.
 A ratio near 1 means that the cost depends only on what the table holds. The reads are the requests
-that the Raft leaders serve for one Scan of the whole table.
+that the nodes serve for one Scan of the whole table.
 """
 
 import statistics

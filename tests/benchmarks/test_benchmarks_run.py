@@ -178,7 +178,8 @@ def test_scan_benchmark_compares_two_partition_counts(tmp_path: Path):
     rows = scan.run(plan, Console(quiet=True), tmp_path)
 
     assert [row["items"] for row in rows] == [2, 30]
-    assert all(row["CPU ratio"] > 0 and row["reads with 4"] >= 4 for row in rows)
+    # One request to a node reads all its partitions.
+    assert all(row["CPU ratio"] > 0 and row["reads with 4"] >= 1 for row in rows)
 
 
 @requires("linux")

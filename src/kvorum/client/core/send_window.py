@@ -20,6 +20,7 @@ class SendWindow:
     """Divides a session's open requests into queued, exempt and admitted ones."""
 
     def __init__(self, open_requests: dict[int, Request[Any]]) -> None:
+        self.size = REQUESTS_MAX
         self._open = open_requests
         self._queued: OrderedDict[int, Request[Any]] = OrderedDict()
         self._exempt: dict[int, None] = {}
@@ -31,7 +32,7 @@ class SendWindow:
 
     def admit(self, request: Request[Any]) -> bool:
         """Return whether a request that has just been opened may start, and otherwise queue it."""
-        if not self.has_queue and len(self._open) - len(self._exempt) <= REQUESTS_MAX:
+        if not self.has_queue and len(self._open) - len(self._exempt) <= self.size:
             return True
         self.enqueue(request)
         return False
@@ -42,7 +43,7 @@ class SendWindow:
     def take_next(self) -> Request[Any] | None:
         """Admit and return the oldest queued request, if there is room for it."""
         admitted = len(self._open) - len(self._queued) - len(self._exempt)
-        if not self.has_queue or admitted >= REQUESTS_MAX:
+        if not self.has_queue or admitted >= self.size:
             return None
         return self._queued.popitem(last=False)[1]
 

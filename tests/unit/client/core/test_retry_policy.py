@@ -3,7 +3,6 @@
 import pytest
 from msgspec.structs import replace
 
-from kvorum.client.core import send_window
 from kvorum.client.ops.bulk_window import GROW_AFTER_US, SIZE_MIN, BulkWindow
 from kvorum.client.ops.request_state import State
 from kvorum.client.ops.requests import make_put
@@ -139,8 +138,8 @@ def test_write_does_not_wait_for_an_earlier_one_that_is_stuck_on_a_frozen_node(w
     assert only(world)[0] != frozen
 
 
-def test_burst_waits_in_the_client_and_is_sent_in_order(world, monkeypatch):
-    monkeypatch.setattr(send_window, "REQUESTS_MAX", 1)
+def test_burst_waits_in_the_client_and_is_sent_in_order(world):
+    world.session._window.size = 1
     puts = [world.put(str(number)) for number in range(5)]
     world.session.abandon(puts.pop(2))
     for put in puts:
@@ -150,8 +149,8 @@ def test_burst_waits_in_the_client_and_is_sent_in_order(world, monkeypatch):
     assert everywhere(world) == []
 
 
-def test_puts_to_a_frozen_node_do_not_fill_the_window(world, monkeypatch):
-    monkeypatch.setattr(send_window, "REQUESTS_MAX", 1)
+def test_puts_to_a_frozen_node_do_not_fill_the_window(world):
+    world.session._window.size = 1
     world.put()
     frozen, _ = only(world)
     world.put("bob")
@@ -159,8 +158,8 @@ def test_puts_to_a_frozen_node_do_not_fill_the_window(world, monkeypatch):
     assert only(world)[0] != frozen
 
 
-def test_queued_put_that_runs_out_of_time_is_refused(world, monkeypatch):
-    monkeypatch.setattr(send_window, "REQUESTS_MAX", 1)
+def test_queued_put_that_runs_out_of_time_is_refused(world):
+    world.session._window.size = 1
     world.put()
     put = make_put("default", "bob", b"")
     put.timeout = 10 * MS
