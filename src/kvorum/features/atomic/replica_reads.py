@@ -85,6 +85,8 @@ class ReplicaReads:
 
         def on_responses(responses: dict[int, Any]) -> None:
             if responses and core.registry.live(table_id) is not None:
+                core.env.counters.gets += 1
+                core.env.counters.gets_ok += 1
                 count_duration(core.env.counters.tables[table_id].get, core.env.now - started_at)
             on_done(_confirmed_results(partitions, majorities, responses))
 
