@@ -236,8 +236,10 @@ def run(stage: Stage, tally: Path, log: IO[str] | None = None) -> Outcome:
     commands = [(str(TOOLS / command[0]), *command[1:]) for command in stage.commands]
     if stage.folders:
         python = (sys.executable, "-m", stage.runner, "-q", "--durations=5", "--durations-min=2")
+        # At the lowest priority, a test can get almost no CPU time for minutes.
+        timeout = ("--timeout=900",) if log else ()
         commands.append(
-            (*python, *stage.pytest_options, *(f"tests/{name}" for name in stage.folders))
+            (*python, *timeout, *stage.pytest_options, *(f"tests/{name}" for name in stage.folders))
         )
     say = partial(print, file=log, flush=True)
     say(f"== {stage.name}")

@@ -135,10 +135,15 @@ def anti_entropy_predates_the_write(stage: Stage) -> None:
     its peer missed.
     """
     mover = Mover(stage, "a b n=2 r=2 w=1", owners=(1, 2), fallbacks=())
-    # Which node starts the comparison is random. With this delay, it is node a.
-    stage.play("pass 38ms", "stop a")
-    stage.play(*(f"put b x{number}=1" for number in range(9)), "start a 1ms")
+    stage.play("stop a")
+    stage.play(*(f"put b x{number}=1" for number in range(9)))
+    # After a repair of remembered keys, the diff would compare the partition a second time.
+    mover.process(2).node.anti_entropy.missed.forget_all(1)
+    stage.play("start a 1ms")
     for _ in range(STEPS):
+        # Postpone the rounds of node b, so that node a starts the comparison.
+        peer = mover.process(2)
+        peer.node.anti_entropy.sessions[1].schedule(peer.env.now + 1_000_000)
         diff = mover.process(1).node.anti_entropy.sessions[2].diff
         if diff and diff.waiting and diff.reached == diff.position(mover.partition):
             break

@@ -170,6 +170,14 @@ def draw_users(seed: int) -> Plan:
     return plan
 
 
+def draw_expiring(seed: int) -> Plan:
+    """Return a plan without faults, whose values expire long before its end."""
+    default = TablePlan("default", 2, 2, Durability.ONE)
+    tables = default, replace(default, name="t", ttl_seconds=1)
+    work = tuple(PlannedWork(0, 1, "put", "t", key) for key in range(4))
+    return Plan(seed, 3, 3, 4, tables, clients=1, keys=4, duration=40 * SECOND, work=work)
+
+
 def draw_frozen_node(seed: int, lww: bool = False) -> Plan:
     """Return a plan in which each client writes its own key twice while one node is frozen."""
     random = Random(seed)

@@ -63,7 +63,7 @@ from kvorum.wire import batch_client
 from kvorum.wire.batch_client import OK, Link, ReplyHandler
 from kvorum.wire.client_frames import refused_frame
 from kvorum.wire.messages.anti_entropy import RecordsResponse
-from tests.support.plans import draw_afters, draw_ranges
+from tests.support.plans import draw_afters, draw_expiring, draw_ranges
 
 Patch = pytest.MonkeyPatch
 Mistake = Callable[[Patch], None]
@@ -214,7 +214,7 @@ def reaps_live_values(patch: Patch) -> None:
     patch.setattr(RecordStore, "is_reapable", lambda self, key, record, expired_by: True)
 
 
-@caught_by("tombstones left", seed=38)
+@caught_by("tombstones left", draw=draw_expiring)
 def never_reaps_expired_values(patch: Patch) -> None:
     original = RecordStore.is_reapable
 
@@ -222,6 +222,7 @@ def never_reaps_expired_values(patch: Patch) -> None:
         return not record[1] & EXPIRES and original(self, key, record, expired_by)
 
     patch.setattr(RecordStore, "is_reapable", is_gone)
+    patch.setattr(RecordStore, "schedule_expiry", lambda *arguments: None)
 
 
 @caught_by("expired early", seed=2)
@@ -396,7 +397,7 @@ def never_runs_anti_entropy(patch: Patch) -> None:
 def deletes_records_that_a_peer_lacks(patch: Patch) -> None:
     """Anti-entropy assumes that a record that the peer lacks was deleted there."""
 
-    def send(self: MerkleDiff, answer: RecordsResponse) -> Work[None]:
+    def send(self: MerkleDiff, answer: RecordsResponse, *_: Any, **__: Any) -> Work[None]:
         for key in answer.wanted:
             self._reader.records.forget(key, self._reader.get(key))
         yield 1

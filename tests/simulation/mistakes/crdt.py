@@ -75,6 +75,7 @@ def retries_changes_on_another_node(patch: Patch) -> None:
     """A client retries a change of unknown outcome on the next node, which applies it again."""
     patch.setattr(crdt_types, "PutOptions", partial(PutOptions, retry=True))
     patch.setattr(validation, "REPEATABLE", 0)
+    applies_timed_out_changes(patch)
 
 
 def forgets_the_slots_that_it_deletes(patch: Patch) -> None:
@@ -107,3 +108,4 @@ def writes_fields_without_reading_them(patch: Patch) -> None:
 def applies_timed_out_changes(patch: Patch) -> None:
     """A node that was paused applies queued changes although their clients have timed out."""
     patch.setattr(put, "is_late", lambda put: False)
+    patch.setattr(put, "_is_expired", lambda put, age: False)

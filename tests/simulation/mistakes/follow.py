@@ -24,7 +24,7 @@ WORKERS = (worker.Worker, async_worker.AsyncWorker)
 
 def notes_only_the_puts_that_it_coordinates(patch: Patch) -> None:
     """Records from replication, repair and hints raise no note."""
-    original = RecordStore._notify
+    original = RecordStore.notify
 
     def notify(self: RecordStore, key: bytes) -> None:
         stored = self.get(key)
@@ -32,7 +32,7 @@ def notes_only_the_puts_that_it_coordinates(patch: Patch) -> None:
         if not stored or own in stored or consumers.DELIVERED_DOT in stored:
             original(self, key)
 
-    patch.setattr(RecordStore, "_notify", notify)
+    patch.setattr(RecordStore, "notify", notify)
 
 
 def receipts_raise_no_note(patch: Patch) -> None:

@@ -92,15 +92,17 @@ def test_exception_in_worker_thread_fails_only_its_own_request(
 def test_request_processed_in_thread_is_freed_without_garbage_collection() -> None:
     node = DynamoNode()
     node.boto3().create_table(**TABLE)
-    item = {"p": {"S": "a"}, "x": {"L": [{"N": "1"}] * 6000}}
+    item = {"p": {"S": "a"}, "x": {"L": [{"N": "1"}] * 12_000}}
     gc.collect()
+    # A timer still refers to the call that created the table.
+    earlier = [instance for instance in gc.get_objects() if type(instance) is ApiCall]
     gc.disable()
     try:
         response = node.call("PutItem", json.dumps({"TableName": "tab", "Item": item}).encode())
         leaked = [instance for instance in gc.get_objects() if type(instance) is ApiCall]
     finally:
         gc.enable()
-    assert (response.status, leaked) == (200, [])
+    assert (response.status, set(leaked)) == (200, set(earlier))
 
 
 def test_batch_delete_of_large_items_stays_within_output_limit(node: DynamoNode) -> None:
