@@ -225,7 +225,7 @@ class DataFile:
         """Copy a leaf snapshot from another file, and return the copy. Raises ``BackupDamaged``."""
         offset = self._begin_snapshot()
         # The source is another instance of this class, so the private call stays within the class.
-        for frame, rows in source._frames(snapshot):  # noqa: SLF001
+        for frame, rows in source._frames(snapshot):  # noqa: SLF001 (the same class)
             # A plain frame stays plain, because it may belong to a backup of an earlier format.
             is_plain = frame.kind == PLAIN
             self._append(frame if is_plain else self._compressed(_Frame(*frame[:4], rows)))

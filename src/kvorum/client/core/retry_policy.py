@@ -42,7 +42,7 @@ HEDGE_RECHECK_PER_REQUEST_US: Final = 20
 
 
 class Setback(Enum):
-    """What has happened to an attempt. The values are the reasons in the client's log."""
+    """The ways in which an attempt can fail. The values are the reasons in the client's log."""
 
     LATE = "the response is overdue"
     DISCONNECTED = "the connection was lost"

@@ -108,7 +108,7 @@ class Call:
 
 
 class FailedAttempts:
-    """What has gone wrong with a request so far."""
+    """The connections and errors of the failed attempts of one request."""
 
     __slots__ = (
         "doubt_reason", "late_refusal", "refusal", "refused_at", "shed", "timed_out", "tried",
