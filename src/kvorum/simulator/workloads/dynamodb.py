@@ -208,6 +208,11 @@ class DynamoWorkload:
             process.node.feature(NativePort).has_pending_requests for process in self._world.running
         )
 
+    async def _query_indexes(self, calls: RecordedCalls) -> None:
+        for index in self._indexes:
+            for tag in range(TAGS):
+                await _until_done(partial(calls.search, INDEXED, index, tag))
+
     async def _read_final_state(self, sdk: Sdk) -> None:
         world, history = self._world, self.history
         calls = RecordedCalls(sdk, history, self._random)
@@ -219,6 +224,7 @@ class DynamoWorkload:
             and not any(world.counts[f"dynamodb {error}"] for error in UNCERTAIN)
         )
         if not is_undisturbed:
+            await self._query_indexes(calls)  # The updates below would hide a missing entry.
             # Later calls remove what an interrupted call has left, once it is old enough.
             for machine in world.all_machines.values():
                 machine.skew = 2 * CLAIM_ABANDONED_AFTER_US
@@ -229,9 +235,7 @@ class DynamoWorkload:
             history.final[key] = await _until_done(partial(calls.get, key))
             if key.startswith(STREAMED):
                 history.changes.setdefault(key, [])
-        for index in self._indexes:
-            for tag in range(TAGS):
-                await _until_done(partial(calls.search, INDEXED, index, tag))
+        await self._query_indexes(calls)
         empty_polls = 0
         while empty_polls < EMPTY_POLLS and not self._is_trimmed:
             empty_polls = 0 if await self._poll(sdk) else empty_polls + 1
