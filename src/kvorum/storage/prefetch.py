@@ -121,7 +121,11 @@ class Prefetcher:
 
     def fetch(self, key: bytes, wait: Wait | None, now: int) -> bool:
         """Return whether a record is in memory. If not, read it, and add the read to ``wait``."""
-        if key in self._values or self._buffer.is_in_memory(key):
+        if (
+            key in self._values
+            or self._buffer.is_in_memory(key)
+            or not self._engine.get_may_wait(key)
+        ):
             self._spend_credit()
             return True
         read = self._running_gets.get(key)

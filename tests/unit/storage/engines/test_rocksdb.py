@@ -9,6 +9,8 @@ import rocksdict
 
 from kvorum.storage.engines import rocksdb
 from kvorum.storage.engines.rocksdb import RocksdbEngine
+from kvorum.storage.write_buffer import WriteBuffer
+from tests.support.fakes.cold_disk import ColdDisk
 
 ROWS = [(b"\x01%04d" % number, Random(number).randbytes(1000)) for number in range(3000)]
 
@@ -112,3 +114,13 @@ def test_files_can_move_between_leveled_and_universal_compaction(tmp_path, monke
             engine.commit([], [], ROWS[1500 + number :: 3])
             found = engine.scan(b"", b"\xff", 5000)
     assert found == ROWS
+
+
+def test_cold_store_needs_no_thread_to_read_most_new_keys(engine):
+    compact(engine)
+    buffer = WriteBuffer(engine)
+    disk = ColdDisk(buffer)
+    assert not any(buffer.prefetch(key, None, 0) for key, _ in ROWS[:100])
+    for key, _ in ROWS[:500]:
+        buffer.prefetch(key + b"new", None, 0)
+    assert buffer.is_cold and len(disk.reads) < 125
