@@ -123,4 +123,5 @@ def test_cold_store_needs_no_thread_to_read_most_new_keys(engine):
     assert not any(buffer.prefetch(key, None, 0) for key, _ in ROWS[:100])
     for key, _ in ROWS[:500]:
         buffer.prefetch(key + b"new", None, 0)
-    assert buffer.is_cold and len(disk.reads) < 125
+    assert buffer.is_cold
+    assert len(disk.reads) < 125
