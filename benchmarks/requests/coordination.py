@@ -41,6 +41,7 @@ from kvorum.wire.client_frames import (
 )
 from kvorum.wire.framing import GET_OK, PUT_OK
 from kvorum.wire.messages import Message
+from kvorum.wire.put_deadlines import CODE_MAX
 
 KEYS = [b"k%015d" % index for index in range(BATCH)]
 ATOMIC_TABLE = TableSettings("seats", b"seats\0\0\0", 1, 1, Resolution.ATOMIC)
@@ -179,6 +180,7 @@ class _ThreeNodes:
                 self.durability,
                 DEFAULT,
                 0,
+                lifetime=CODE_MAX,
             )
             coordinator.on_client(self.client, frame[4:])
         self._end_turn(coordinator)
