@@ -626,6 +626,10 @@ class RaftGroups:
                 elif (log := self.find(partition)) is not None and log.leader_id == member:
                     self._next_election_at.pop(partition, None)
                     self.campaign(log, member)
+                elif log and log.role is Role.FOLLOWER and leader_of_term(log.term) == self.me:
+                    # This node has stopped leading, for example by a restart. Without an election,
+                    # the follower would wait for a commit index until the next request.
+                    self.campaign(log)
 
     def _on_request_vote(self, member: int, request: RequestVote) -> None:
         """Handle a RequestVote request (figure 2)."""
@@ -664,9 +668,11 @@ class RaftGroups:
         self.when_durable.then(lambda: self.env.send(member, vote))
         if granted:
             self._postpone_election(partition)
-        elif is_candidate_behind and request.term == log.term:
+        elif is_candidate_behind and request.term == log.term and log.leader_id != member:
             # This node's log is more up to date than the candidate's. Clear the election timeout,
-            # so that this node can start an election before that candidate tries again.
+            # so that this node can start an election before that candidate tries again. A candidate
+            # that has already won only seems to be behind, because its entries use another
+            # connection and have overtaken this request.
             self._next_election_at.pop(partition, None)
             self.campaign(log)
 

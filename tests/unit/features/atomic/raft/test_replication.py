@@ -32,7 +32,7 @@ from kvorum.wire.batch_client import LATER, MALFORMED, OK, OP_APPEND_ENTRIES, RE
 from kvorum.wire.client_frames import DEFAULT, TOMBSTONE, WHOLE_RECORD
 from kvorum.wire.framing import GET_OK, PUT_OK, UNKNOWN
 from kvorum.wire.messages.changes import NOW, OLDEST
-from kvorum.wire.messages.raft import RaftTerms, RequestVote, RequestVoteResponse
+from kvorum.wire.messages.raft import RaftTerms, RaftWakeUp, RequestVote, RequestVoteResponse
 from tests.support.fakes.recording import WALL, OneNode, RecordingPort, a_record
 from tests.support.members import some_topology, with_entry
 
@@ -654,3 +654,20 @@ def test_leader_needs_follower_acks_even_if_its_log_was_replaced_during_election
     harness.put(key, b"second", table=SEATS.id, sloppy=DEFAULT)
     harness.sync()
     assert PUT_OK not in [response[0] for response in harness.client.take()]
+
+
+def test_vote_request_that_arrives_after_the_winners_entries_starts_no_election() -> None:
+    harness, log = follower()
+    receive_entries(harness, IN_SYNC, 1)
+    term = log.term
+    request = RequestVote(PARTITION, harness.ring.partition_epoch(PARTITION), term, 0, 0)
+    harness.node.on_control(2, request)
+    assert (log.role, log.term, log.leader_id) == (Role.FOLLOWER, term, 2)
+
+
+def test_former_leader_starts_an_election_when_a_follower_asks_for_a_heartbeat() -> None:
+    harness, log = follower()
+    win_election(harness, log)
+    harness.node.feature(AtomicTables).groups.step_down(log)
+    harness.node.on_control(2, RaftWakeUp(PARTITION))
+    assert log.role is Role.CANDIDATE
