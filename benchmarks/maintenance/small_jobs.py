@@ -43,7 +43,7 @@ class Plan(NamedTuple):
     missed: int = 30_000
     listed: int = 20_000
     rounds: int = 3
-    idle_seconds: float = 10.0
+    idle_seconds: float = 20.0  # Every feed renews its request once in this time.
     partitions: int = 1024
 
 

@@ -13,7 +13,6 @@ from msgspec.structs import replace
 from kvorum.errors import QuorumNotMet
 from kvorum.features.atomic.change_feed import OVERTIME_US, OWNER_TIMEOUT_US
 from kvorum.features.atomic.raft.primary_region import PrimaryRegion
-from kvorum.features.atomic.waiting_feeds import WAIT_MAX_US
 from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel, Environment
@@ -24,6 +23,7 @@ from kvorum.wire.framing import LENGTH_BYTES
 from kvorum.wire.messages import ControlRefused, Message
 from kvorum.wire.messages.changes import ChangesAnswer, ChangesQuery
 
+WAIT_MAX_US: Final = 5_000_000  # The wait is short, so that a silent region is noticed soon.
 # The interval between checks that the nodes which were queried are still reachable.
 CHECK_INTERVAL_US: Final = 1_000_000
 RETRY_INTERVAL_US: Final = 100_000  # The pause before the next attempt if no node is reachable.

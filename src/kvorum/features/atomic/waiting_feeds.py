@@ -31,8 +31,9 @@ from kvorum.wire.framing import LENGTH_BYTES
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.changes import ChangesAnswer, ChangesQuery
 
-# The longest time for which a request waits for changes. The consumer then sends a new one.
-WAIT_MAX_US: Final = 5_000_000
+# The longest time for which a request waits for changes. The consumer then sends a new one,
+# which is most of the cost of an idle feed. A disconnected consumer may be noticed only this late.
+WAIT_MAX_US: Final = 20_000_000
 # How long a group sleeps if other tables have been written, and if they have not. With many
 # groups, each sleeps longer, so that a node makes about five such reads per second.
 BUSY_SLEEP_US: Final = 1_000_000
