@@ -27,6 +27,7 @@ nav:
       - Glossary: glossary.md
   - Write an application:
       - Data modeling: data.md
+      - Change feeds and consumers: changes.md
       - Triggers: triggers.md
       - Lookups and cascading deletes: lookups.md
       - Redis commands: redis.md
@@ -39,7 +40,7 @@ nav:
       - Kubernetes: operate/kubernetes.md
       - Security: operate/security.md
       - Regions: operate/regions.md
-      - Backup and restore: operate/backup.md
+      - Backups: operate/backup.md
       - Buckets and encrypted backups: operate/backup-storage.md
       - Upgrade and rollback: operate/upgrade.md
       - Monitoring: operate/monitor.md
@@ -51,6 +52,8 @@ nav:
       - Cluster status: operate/status.md
       - Troubleshooting: operate/failures.md
       - Disaster recovery: operate/disaster-recovery.md
+      - Undo and restore: operate/restore.md
+      - Failover and lost regions: operate/failover.md
   - Reference:
       - Command line: reference/cli.md
       - Python client: reference/python.md

@@ -33,7 +33,8 @@ from tests.support.waiting import wait_until
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
 OLD_RELEASE = Path(__file__).parents[1] / "compatibility" / "releases" / "0.1.0.dev0+0199deb"
-RECOVERY = "disaster-recovery.md"
+FAILOVER = "failover.md"
+RESTORE = "restore.md"
 UPGRADE = "upgrade.md"
 EXAMPLE_TIME = "2026-12-20 14:31:59"
 
@@ -123,7 +124,7 @@ def test_runbook_for_region_failover_and_failback_works(site: Site) -> None:
         )
     site.kill(*"abc")
 
-    site.follow(RECOVERY, "Fail over to another region")
+    site.follow(FAILOVER, "Fail over to another region")
     assert regions(site) == {"us": ("primary", "def")}
     with site.connect(US) as client:
         assert client.table("seats").get("12A").value == b"ann"
@@ -133,18 +134,18 @@ def test_runbook_for_region_failover_and_failback_works(site: Site) -> None:
     with site.connect(EU, only_given=True) as client:
         wait_until(lambda: not client.status("a").writable, "a is not fenced", TIMEOUT_SECONDS)
     site.kill(*"def")  # This stands in for the firewall between the regions.
-    site.follow(RECOVERY, "Salvage writes from a fenced region")
+    site.follow(FAILOVER, "Salvage writes from a fenced region")
     site.start(*"def")
     salvaged = (site.folder / "seats-eu.jsonl").read_text().splitlines()
     assert [json.loads(line)["key"] for line in salvaged] == ["12A"]
 
-    site.follow(RECOVERY, "Fail back")
+    site.follow(FAILOVER, "Fail back")
     assert regions(site) == {"eu": ("primary", "ghi"), "us": ("secondary", "def")}
 
     # The new nodes in eu can serve both writes without us.
     site.kill(*"def")
     site.run(f"export KVORUM_NODES={EU} KVORUM_REGION=eu")
-    site.follow(RECOVERY, "Remove a lost secondary region")
+    site.follow(FAILOVER, "Remove a lost secondary region")
     assert regions(site) == {"eu": ("primary", "ghi")}
     with site.connect(EU) as client:
         assert client.table("seats").get("12A").value == b"ann"
@@ -158,7 +159,7 @@ def test_move_to_another_data_center_loses_no_write(site: Site) -> None:
     with writes_survive(site, EU, US):
         site.follow("regions.md", "Add a region")
         assert regions(site) == {"home": ("primary", "abc"), "us": ("secondary", "def")}
-        site.follow(RECOVERY, "Move to another data center")
+        site.follow("regions.md", "Move to another data center")
         assert [site.nodes[name].wait() for name in "abc"] == [0, 0, 0]
     assert regions(site) == {"us": ("primary", "def")}
 
@@ -185,7 +186,7 @@ def test_primary_region_is_refilled_and_then_serves_all_data_alone(site: Site) -
     site.kill(*"abc")
     site.run("rm -r /var/lib/kvorum/[abc] /etc/kvorum/topology.json")
 
-    site.follow(RECOVERY, "Refill a region that lost its disks")
+    site.follow(FAILOVER, "Refill a region that lost its disks")
     assert regions(site) == {"eu": ("primary", "abc"), "us": ("secondary", "def")}
 
     with writes_survive(site, EU, EU):
@@ -212,14 +213,14 @@ def test_runbook_restores_one_table_and_the_whole_cluster(site: Site) -> None:
         client.table("orders").set("order-8", b"two pens")
     restorable_time(site)  # The newest restore point contains the damage, so --at matters.
 
-    site.follow(RECOVERY, "Restore one table", good_time)
-    site.follow(RECOVERY, "Copy records back")
+    site.follow(RESTORE, "Restore one table", good_time)
+    site.follow(RESTORE, "Copy records back")
     assert orders(EU) == {b"order-7": b"book", b"order-8": b"two pens"}
-    site.follow(RECOVERY, "Recover from a wrong time to live")
+    site.follow(RESTORE, "Recover from a wrong time to live")
 
     site.kill("a")
     site.create_cluster(three_nodes("xyz", 2))
-    site.follow(RECOVERY, "Restore a cluster", good_time, by_hand={1: lambda: site.stop("backup")})
+    site.follow(RESTORE, "Restore a cluster", good_time, by_hand={1: lambda: site.stop("backup")})
     restorable_time(site, NEW)
     assert orders(NEW) == {b"order-7": b"book", b"order-8": b"pen"}
     moved_url = f"kvorum://{url['name']}:{url['secret']}@{NEW}/{url['query']}"
@@ -258,13 +259,13 @@ def test_runbook_restores_one_dynamodb_table(site: Site) -> None:
         back_up(site)  # The newest backup contains the damage, so --at matters.
 
         names = {"orders": "dynamodb.carts", "order-7": "alice"}
-        site.follow(RECOVERY, "Restore one table", good_backup | names)
-        site.follow(RECOVERY, "Copy records back", names)
+        site.follow(RESTORE, "Restore one table", good_backup | names)
+        site.follow(RESTORE, "Copy records back", names)
         assert cities() == cities(IndexName="by_city") == {"alice": "Bern", "bob": "Oslo"}
         assert dynamodb.list_tables()["TableNames"] == ["carts"]
 
         site.run("kvorum table drop dynamodb.carts --yes")
         same_name = {" --as orders-old": "", "orders-old": "orders"}
-        site.follow(RECOVERY, "Restore one table", good_backup | same_name | names)
+        site.follow(RESTORE, "Restore one table", good_backup | same_name | names)
         assert cities() == cities(IndexName="by_city") == {"alice": "Bern"}
         assert dynamodb.list_tables()["TableNames"] == ["carts"]

@@ -161,7 +161,7 @@ def test_examples_in_the_manual_need_only_write_permission(
     secure: RunningCluster, tmp_path: Path
 ) -> None:
     """The examples call ``create_table``, which needs no admin right for an existing table."""
-    pages = [(ROOT / page).read_text() for page in ("README.md", "docs/data.md")]
+    pages = [(ROOT / page).read_text() for page in ("README.md", "docs/data.md", "docs/changes.md")]
     programs = [text for page in pages for text in re.findall(r"```python\n(.*?)```", page, re.S)]
     assert len(programs) > 5
     for program in programs:

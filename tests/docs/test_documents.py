@@ -217,6 +217,7 @@ PAGES_WITH_BLOCKS = {
     "docs/tutorial.md": 15,
     "docs/concepts.md": 6,
     "docs/data.md": 11,
+    "docs/changes.md": 3,
     "docs/triggers.md": 8,
     "docs/lookups.md": 10,
     "docs/import.md": 5,

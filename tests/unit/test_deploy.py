@@ -20,7 +20,6 @@ from tests.support.requirements import requires
 
 DEPLOY = Path(__file__).parents[2] / "deploy"
 OPERATE = DEPLOY.parent / "docs" / "operate"
-MONITOR = OPERATE / "monitor.md"
 DASHBOARD = json.loads((DEPLOY / "grafana" / "kvorum.json").read_text())
 RULES = DEPLOY / "prometheus" / "kvorum.rules.yml"
 UNIT = DEPLOY / "systemd" / "kvorum@.service"
@@ -44,7 +43,9 @@ def expressions() -> Iterator[str]:
             yield variable["query"]["query"]
     for alert in alerts():
         yield alert["expr"]
-    yield from re.findall(r"^\|.*\| `([^`]*\bkvorum_[^`]*)` \|$", MONITOR.read_text(), re.M)
+    for page in sorted(OPERATE.parent.rglob("*.md")):
+        for block in re.findall(r"```promql\n(.*?)\n *```", page.read_text(encoding="utf-8"), re.S):
+            yield from (line.partition("#")[0].strip() for line in block.splitlines())
 
 
 @pytest.mark.parametrize("expression", list(expressions()))
