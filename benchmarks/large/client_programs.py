@@ -8,6 +8,8 @@ import json
 import sys
 from base64 import b64encode
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from itertools import islice
 from random import Random
 from typing import Final
 
@@ -22,15 +24,18 @@ def batches(records: int, value_bytes: int) -> Iterator[dict[str, bytes]]:
         yield {f"key {number}": random.randbytes(value_bytes) for number in numbers}
 
 
-def load_kvorum(nodes: str, records: str, value_bytes: str) -> None:
-    """Write the records with ``put_many``, and print the number written after each batch."""
+def load_kvorum(nodes: str, records: str, value_bytes: str, calls: str) -> None:
+    """Write the records with ``put_many``, and print the number written so far."""
     import kvorum
 
-    written = 0
-    with kvorum.connect(nodes, timeout_seconds=60.0) as client:
+    written, remaining = 0, batches(int(records), int(value_bytes))
+    with (
+        kvorum.connect(nodes, timeout_seconds=60.0) as client,
+        ThreadPoolExecutor(int(calls)) as threads,
+    ):
         table = client.table("default")
-        for batch in batches(int(records), int(value_bytes)):
-            written += len(table.put_many(batch))
+        while group := list(islice(remaining, int(calls))):
+            written += sum(map(len, threads.map(table.put_many, group)))
             print(written, flush=True)
 
 

@@ -98,7 +98,7 @@ class _Steps:
         """Write all records with ``put_many``."""
         processes = [psutil.Process(node.pid) for node in self._nodes]
         command = [sys.executable, "-m", client_programs.__name__, "load-kvorum", self._addresses]
-        command += [str(self._records), str(self._plan.value_bytes)]
+        command += [str(self._records), str(self._plan.value_bytes), str(self._plan.calls)]
         with self._running(Step.LOAD) as progress:
             cpu_before = cpu_seconds(processes)
             with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE) as client:

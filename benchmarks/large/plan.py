@@ -29,6 +29,7 @@ class Plan(NamedTuple):
     partitions: int = DEFAULT_PARTITIONS
     is_compiled: bool = False
     missed_writes: int = 30_000  # during the reboot
+    calls: int = 1  # The number of concurrent ``put_many`` calls of the load.
 
 
 class WrongCount(RuntimeError):
