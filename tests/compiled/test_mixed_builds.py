@@ -16,7 +16,7 @@ import urllib3
 
 import kvorum
 from kvorum.build_info import is_pure
-from kvorum.client.ops.control_requests import ControlRequest
+from kvorum.client.ops.control_requests import ControlRequest, make_top_request
 from kvorum.storage.wal_records import decode_frames
 from kvorum.testing import Cluster
 from kvorum.wire.messages import BulkPut, BulkTaken
@@ -116,6 +116,7 @@ def use_table(client, name, resolution):
     assert client.runtime.run(
         ControlRequest(ActivityQuery(0, b"", [], 0), ActivityAnswer, name)
     ).stamps
+    assert client.runtime.run(make_top_request(0, 0.01, 1000)).unlisted_max == 0
     assert values.touch(KEYS[0], 3600)
     values.delete("gone", values.put("gone", "soon").context)
     assert not values.get("gone")

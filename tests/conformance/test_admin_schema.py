@@ -17,7 +17,7 @@ from tests.support.processes.http import ask
 from tests.support.schemas import check_answer, run_schemathesis
 from tests.support.waiting import wait_until
 
-OPERATIONS = 26
+OPERATIONS = 27
 
 
 @pytest.mark.long
@@ -76,6 +76,7 @@ def test_responses_of_a_degraded_cluster_match_the_schema() -> None:
         wait_until(lambda: checked("/api/status")["nodes"]["a"]["operations"], "a counted nothing")
         assert not checked("/api/overview")["nodes"]["d"]["answers"]
         assert checked("/api/events")
+        assert "d" in checked("/api/top", "?seconds=1")["missing"]
         assert checked("/api/history")["without"]
         wait_until(lambda: checked("/api/repairs")["owed"], "hints are kept, and not shown")
         for path in (

@@ -4,7 +4,7 @@ import asyncio
 from functools import partial
 from io import BytesIO
 from time import perf_counter
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
 from prometheus_client.exposition import choose_encoder
@@ -18,6 +18,7 @@ from kvorum.admin.consumer_status import (
     consumer_document,
 )
 from kvorum.admin.explain import explain_document
+from kvorum.admin.hot_keys import KEYS_DEFAULT, KEYS_MAX, LIVE_SECONDS, Measurement
 from kvorum.admin.json_views import (
     context_from_text,
     found_document,
@@ -54,6 +55,8 @@ from kvorum.server.process import RunningNode
 
 # The largest value that is returned. The admin port is not meant for downloads.
 SHOWN_BYTES_MAX: Final = 256 << 10
+# The longest measurement of the busiest keys. It continues if the HTTP client disconnects.
+TOP_SECONDS_MAX: Final = 5
 SCRAPE_STEP_SECONDS: Final = 0.001  # A scrape lets other work run after this time.
 
 
@@ -179,6 +182,16 @@ class Api:
         client = await self.cluster.client()
         consumers = [consumer_document(consumer) for consumer in await client.consumers()]
         return json_response(consumers + await async_log_triggers(client))
+
+    async def top(self, request: Request) -> HttpResponse:
+        seconds = int_parameter("seconds", request.query, 1, TOP_SECONDS_MAX, LIVE_SECONDS)
+        limit = int_parameter("limit", request.query, 1, KEYS_MAX, KEYS_DEFAULT)
+        client = await self.cluster.client()
+        measurement = Measurement(client.topology, seconds, limit)
+        call: Any = client.runtime.new_call()
+        client.runtime.submit(measurement.requests, call)
+        await client.runtime.wait(call, measurement.requests)
+        return json_response(measurement.report(client.topology))
 
     async def explain(self, request: Request) -> HttpResponse:
         requested = _requested_key(request)

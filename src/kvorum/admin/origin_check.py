@@ -80,6 +80,8 @@ def known_names(names: Iterable[str]) -> frozenset[str]:
 
 def required_right(method: str, path: str, query: dict[str, str]) -> RequiredRight:
     """Return the access right that a request needs: "monitor", unless it accesses data."""
+    if path == "/api/top":  # It reveals keys of every table.
+        return RequiredRight(AccessLevel.ADMIN, EVERYTHING)
     if path not in DATA_PATHS:
         return RequiredRight(AccessLevel.READ, MONITOR)
     if method != "GET":

@@ -24,7 +24,8 @@ from kvorum.admin.data_browser import (
     show_records,
 )
 from kvorum.admin.explain import Explained
-from kvorum.admin.handlers import Api
+from kvorum.admin.handlers import TOP_SECONDS_MAX, Api
+from kvorum.admin.hot_keys import KEYS_MAX, Top
 from kvorum.admin.json_views import Found, Stored, Table
 from kvorum.admin.overview import About, NodeOverview, Overview, Ring, ShownEvent, SilentOverview
 from kvorum.admin.repair_status import Repairs
@@ -79,6 +80,7 @@ SCRIPT_PARTS: Final = {
         "cluster_actions.js",
         "cluster_nodes.js",
         "cluster_tables.js",
+        "cluster_top.js",
         "cluster_consumers.js",
         "cluster_charts.js",
         "cluster_repairs.js",
@@ -161,6 +163,14 @@ _RECORDS: Final = (
         {"type": "integer", "minimum": 1, "maximum": RECORDS_MAX},
         "The maximum number of records.",
     ),
+)
+_TOP: Final = (
+    query(
+        "seconds",
+        {"type": "integer", "minimum": 1, "maximum": TOP_SECONDS_MAX},
+        "How long to count requests before responding.",
+    ),
+    query("limit", {"type": "integer", "minimum": 1, "maximum": KEYS_MAX}, "The number of keys."),
 )
 
 ROUTES: Final[dict[str, dict[str, AdminOperation]]] = {
@@ -264,6 +274,11 @@ ROUTES: Final[dict[str, dict[str, AdminOperation]]] = {
             Api.consumers,
             (),
             _CLUSTER_ERRORS,
+        )
+    },
+    "/api/top": {
+        "GET": AdminOperation(
+            "top", "Measure the busiest keys and tables", Top, Api.top, _TOP, _CLUSTER_ERRORS
         )
     },
     "/api/keys": {

@@ -247,6 +247,10 @@ class ApiCall(ClientChannel):
             yield from self.pause(0)
 
     @override
+    def reports_own_keys(self) -> bool:
+        return True
+
+    @override
     def send(self, frame: bytes) -> None:
         """Receive a response from the node."""
         payload = frame[LENGTH_BYTES:]

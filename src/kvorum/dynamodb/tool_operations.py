@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from kvorum.dynamodb.api_call import ApiCall, Operation, Steps
 from kvorum.dynamodb.errors import Failure, invalid
 from kvorum.dynamodb.items.operations import check_write, write_of
+from kvorum.dynamodb.key_reports import report_writes
 from kvorum.dynamodb.leader_functions import ITEM_CHANGED, TOUCH_ITEM, encode
 from kvorum.dynamodb.schema.key_encoding import digest
 from kvorum.dynamodb.schema.request_types import DeleteItem, PutItem, StreamSpecification
@@ -162,6 +163,8 @@ def swap_item(call: ApiCall) -> Steps[bytes]:
     if table.id != request.storage_id:
         raise not_found(request.table_name)
     write = yield from call.compute(call.body, partial(_swap_of, table, request))
+    if call.node.key_observers:
+        report_writes(call, [write])
     (answer,) = yield from write_all(call, [write._replace(expected_digest=request.digest)])
     if isinstance(answer, Failure) and answer.name != ITEM_CHANGED:
         raise answer
@@ -186,6 +189,8 @@ def _put_items(
     writes = [put for put in prepared if isinstance(put, ItemWrite)]
     if len({write.storage_key for write in writes}) < len(writes):
         raise invalid("Provided list of item keys contains duplicates")
+    if call.node.key_observers:
+        report_writes(call, writes)
     answers = iter((yield from write_all(call, writes)))
     outcomes = [next(answers) if isinstance(put, ItemWrite) else put for put in prepared]
     return [outcome if isinstance(outcome, Failure) else None for outcome in outcomes]

@@ -11,6 +11,7 @@ from kvorum.features.backup.log_server import LogServer
 from kvorum.features.backup.reader import BackupReader
 from kvorum.features.backup.run_writer import RunWriter
 from kvorum.features.follow.feature import Consumers
+from kvorum.features.hot_keys.feature import HotKeys
 from kvorum.features.listing.list_keys import KeyListing
 from kvorum.features.listing.record_pages import RecordPages
 from kvorum.features.ranges.range_read import RangeReads
@@ -41,4 +42,5 @@ FEATURES: Final[tuple[FeatureType, ...]] = (
     TriggerCleanup,
     TableActivity,
     SlowPeers,
+    HotKeys,
 )

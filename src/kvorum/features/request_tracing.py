@@ -23,6 +23,7 @@ from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature
 from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
+from kvorum.protocol.key_observers import report_frame
 from kvorum.protocol.request_handlers import RequestHandler, RequiredRight, right_for_table
 from kvorum.protocol.requests.put import PutCoordinator
 from kvorum.protocol.requests.quorum_read import QuorumRead
@@ -317,6 +318,8 @@ class Tracer(Feature):
 
     def on_request(self, client: ClientChannel, request: int, payload: bytes) -> None:
         """Trace a client's get or put frame, and respond to ``request`` with the trace."""
+        if self._core.key_observers:
+            report_frame(self._core, client, payload)
         port = self._core.limits.admit(client, payload)
         if port is not None:
             self.start_trace(port, request, payload)

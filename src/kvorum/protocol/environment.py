@@ -79,6 +79,10 @@ class ClientChannel(ABC):
         """Return the other side's address for logs, or an empty string if it has none."""
         return ""
 
+    def reports_own_keys(self) -> bool:
+        """Return whether this is an API that itself tells ``key_observers.py`` about its keys."""
+        return False
+
     def refuse(self, request: int, error: Refused) -> None:
         """Respond to a control request with the reason why it was refused."""
         self.send(refused(request, error))

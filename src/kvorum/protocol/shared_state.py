@@ -83,6 +83,9 @@ class SharedState:
         self.on_new_owners: Callable[[], None] = _ignore
         # Closes all inbound connections. Set by the connection layer.
         self.close_inbound: Callable[[], None] = _ignore
+        # Functions that receive the table's name and the partition key of each client request, and
+        # whether it is a write (``key_observers.py``). The list is empty while nobody counts keys.
+        self.key_observers: list[Callable[[str, bytes, bool], None]] = []
         # The optional features, in the order in which they are notified of events.
         self.features: list[Feature] = []
         # Handlers for the control requests of clients, by message type.

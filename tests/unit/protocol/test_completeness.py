@@ -15,7 +15,7 @@ FROM_CLIENTS = {
     "StatusQuery", "ExplainQuery", "KeysQuery", "TraceQuery", "LocalQuery",
     "AsideQuery", "AsideDiscard", "JoinQuery", "MemberChange", "RecoverQuery",
     "HashesQuery", "CopyQuery", "RangeQuery", "BulkPut", "UserList", "UserChange", "WaitQuery",
-    "ActivityQuery",
+    "ActivityQuery", "TopQuery",
     "ChangesQuery", "AfterQuery", "ConsumerOpen", "ConsumerDrop", "ConsumerList", "CandidatesQuery",
     "RestoreQuery", "RecordPageQuery", "LogQuery", "FramesQuery",
 }  # fmt: skip
@@ -48,7 +48,7 @@ TO_CLIENTS = {
     "KeysAnswer", "TraceAnswer", "LocalAnswer", "AsideAnswer", "AsideDiscarded",
     "TopologyNews", "Contention", "JoinAnswer", "MemberChanged", "HashesAnswer",
     "CopyAnswer", "RangeAnswer", "BulkTaken", "UserAnswer", "WaitAnswer", "DynamoAnswer",
-    "ActivityAnswer",
+    "ActivityAnswer", "TopAnswer",
     "ConsumerAnswer", "CandidatesAnswer", "RestoreAnswer", "RecordPageAnswer",
     "LogAnswer", "FramesAnswer",
 }  # fmt: skip

@@ -15,7 +15,7 @@ from kvorum.backup.create import make_backup
 from kvorum.backup.record_writer import _run_request
 from kvorum.backup.repository import Backup, backups_in
 from kvorum.backup.restore import Restore
-from kvorum.client.ops.control_requests import ControlRequest
+from kvorum.client.ops.control_requests import ControlRequest, make_top_request
 from kvorum.features.registry import FEATURES
 from kvorum.simulator.runtime.process import SimulatedEnvironment
 from kvorum.testing import Cluster
@@ -148,6 +148,10 @@ def wait_for_write(client):
     client.runtime.run(ControlRequest(ActivityQuery(0, b"", [], 0), ActivityAnswer, "default"))
 
 
+def measure_keys(client):
+    client.runtime.run(make_top_request(1, 0.1, 10))
+
+
 def change_member(client):
     client.change_member("c", "set", weight=2)
 
@@ -171,6 +175,7 @@ FAILING_REQUESTS = [
     ("features.request_tracing:RequestTrace._record_local_operation", trace_get, InternalError),
     ("features.request_tracing:TraceAnswer", trace_put, OutcomeUnknown),
     ("features.atomic.change_feed:ChangeFeeds.read", read_changes, InternalError),
+    ("features.hot_keys.feature:TopAnswer", measure_keys, InternalError),
     ("features.table_activity:ActivityAnswer", wait_for_write, InternalError),
     ("features.follow.catalog:Catalog.create", follow, OutcomeUnknown),
     ("features.follow.feature:CandidatesAnswer", follow, InternalError),

@@ -12,6 +12,7 @@ before any other output. Confirmation prompts also go to standard error.
 """
 
 import json
+import os
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
@@ -111,6 +112,11 @@ class Output:
         if self._has_progress:
             self._has_progress = False
             self._write_progress("\r\x1b[K")
+
+    def clear_screen(self) -> None:
+        """Erase the screen for the next frame of a live display, if the output is a terminal."""
+        if sys.stdout.isatty() and os.environ.get("TERM") != "dumb":
+            self.raw(b"\x1b[H\x1b[J")
 
     def _write_progress(self, text: str) -> None:
         # The terminal may have been closed, which must not fail the command.

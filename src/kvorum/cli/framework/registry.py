@@ -249,6 +249,7 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
             "kvorum.cli.cluster.status:status",
             "Show the state of the cluster's nodes and regions, and any problems.",
         ),
+        "top": Command("kvorum.cli.cluster.top:top", "Show the busiest keys and tables."),
         "explain": Command(
             "kvorum.cli.data.explain:explain",
             "Show which nodes own a key, and which versions each of them stores.",

@@ -54,6 +54,7 @@ from kvorum.wire.messages import (
 )
 from kvorum.wire.messages.backup_log import FramesQuery, LogQuery
 from kvorum.wire.messages.changes import WaitAnswer, WaitQuery
+from kvorum.wire.messages.hot_keys import TopAnswer, TopQuery
 from kvorum.wire.messages.membership_changes import (
     JoinAnswer,
     JoinQuery,
@@ -91,6 +92,8 @@ AFTER_HEDGE_DELAY_US: Final = 8_000_000
 # How long to wait before a long poll is also sent to another node. This is longer than the 5 s
 # after which a node responds to a long poll even if nothing has changed.
 LONG_POLL_HEDGE_DELAY_US: Final = 7_000_000
+# How long to wait for a node's request counts after the end of the measurement.
+TOP_GRACE_US: Final = 3_000_000
 
 Answer = TypeVar("Answer", bound=ClientAnswer)
 
@@ -278,6 +281,16 @@ def make_recovery_request(
 
 def make_status_request(member: int, samples_after: int = -1) -> ControlRequest[StatusAnswer]:
     return ControlRequest(StatusQuery(0, samples_after), StatusAnswer, target=member)
+
+
+def make_top_request(member: int, seconds: float, limit: int) -> ControlRequest[TopAnswer]:
+    query = TopQuery(0, round(seconds * 1000), limit)
+    request = ControlRequest(query, TopAnswer, target=member)
+    request.timeout = query.duration_ms * 1000 + TOP_GRACE_US
+    # A repetition would start the measurement again. Requests to a silent node are repeated after
+    # an eighth of this delay.
+    request.hedge_delay_us = 8 * request.timeout
+    return request
 
 
 def make_explain_request(table: str, key: Key, sort_key: Key) -> ControlRequest[ExplainAnswer]:

@@ -23,6 +23,7 @@ from kvorum.dynamodb.items.operations import (
     read_item,
     write_of,
 )
+from kvorum.dynamodb.key_reports import report_reads, report_writes
 from kvorum.dynamodb.leader_functions import encode
 from kvorum.dynamodb.schema.attribute_values import Item, checked_item
 from kvorum.dynamodb.schema.key_encoding import MISMATCH
@@ -143,6 +144,8 @@ def _reads_of(
     table = yield from call.api.catalog.find(call, name, AccessLevel.READ)
     storage_keys = [table.schema.key_of(key) for key in table_request.keys]
     table.check_scalars(nested)
+    if call.node.key_observers:
+        report_reads(call, table, table_request.keys)
     return bulk_get(call, table.id, storage_keys)
 
 
@@ -192,6 +195,8 @@ def batch_write_item(call: ApiCall) -> Steps[bytes]:
     answers: list[bytes | Failure] = []
     while len(answers) < len(item_writes):
         chunk = _next_writes(item_writes[len(answers) :])
+        if call.node.key_observers:
+            report_writes(call, chunk)
         done = yield from write_all(call, chunk)
         answers += done
         if any(isinstance(entry, Failure) and entry.status >= 500 for entry in done):

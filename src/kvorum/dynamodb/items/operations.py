@@ -21,6 +21,7 @@ from kvorum.dynamodb.expressions.placeholders import (
     check_placeholders,
 )
 from kvorum.dynamodb.expressions.updates import ItemUpdate
+from kvorum.dynamodb.key_reports import report_reads, report_writes
 from kvorum.dynamodb.leader_functions import (
     DELETE_ITEM,
     PUT_ITEM,
@@ -98,6 +99,8 @@ def get_item(call: ApiCall) -> Steps[bytes]:
     table = yield from call.api.catalog.find(call, request.table_name, AccessLevel.READ)
     storage_key = table.schema.key_of(request.key)
     table.check_scalars(nested)
+    if call.node.key_observers:
+        report_reads(call, table, [request.key])
     (stored,) = yield from call.send_all([call.get_request(table.id, storage_key)])
     if lock_of(stored) is not None:
         (stored,) = yield from resolve_locks(call, [stored])
@@ -177,6 +180,8 @@ def write_item(call: ApiCall, kind: type[request_types.Write]) -> Steps[bytes]:
     request, expressions = yield from call.compute(body, partial(_checked, kind, body))
     table = yield from call.api.catalog.find(call, request.table_name, AccessLevel.WRITE)
     write = yield from call.compute(body, partial(write_of, table, request, expressions))
+    if call.node.key_observers:
+        report_writes(call, [write])
     return (yield from write_one(call, write))
 
 

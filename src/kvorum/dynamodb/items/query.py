@@ -26,6 +26,7 @@ from kvorum.dynamodb.items.pagination import (
     position_in,
     storage_key_of_start,
 )
+from kvorum.dynamodb.key_reports import report_page
 from kvorum.dynamodb.schema import request_types
 from kvorum.dynamodb.schema.attribute_values import Item
 from kvorum.dynamodb.schema.key_encoding import HASH_BYTES_MAX, KeySchema, too_long
@@ -179,6 +180,8 @@ def query(call: ApiCall) -> Steps[bytes]:
         low, high = (low, position) if reverse else (position, high)
     is_truncated = max(len(first), len(end or b"")) >= SORT_KEY_PREFIX_BYTES
     keys = condition if is_truncated else None
+    if call.node.key_observers:
+        report_page(call, table, index, key_range.partition)
     page = PageBuilder(request, table, index, filter_condition, projection, keys)
     while low < high and not page.is_full:
         chunk_request = call.scan_request(source, low, high, reverse, page.wanted(WANTED_MAX))
@@ -260,6 +263,8 @@ def scan(call: ApiCall) -> Steps[bytes]:
         low = position
     elif start is not None:
         low = _scan_after(call, table, index, request, start, low, high)
+    if call.node.key_observers:
+        report_page(call, table, index, [])
     page = PageBuilder(request, table, index, filter_condition, projection)
     yield from _read_ring(call, page, low, high)
     return (yield from page.response(call))

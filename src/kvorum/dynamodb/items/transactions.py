@@ -30,6 +30,7 @@ from kvorum.dynamodb.items.operations import (
     read_item,
     write_of,
 )
+from kvorum.dynamodb.key_reports import report_reads, report_writes
 from kvorum.dynamodb.leader_functions import (
     CHECK_ITEM,
     DECIDE,
@@ -90,6 +91,8 @@ def transact_write_items(call: ApiCall) -> Steps[bytes]:
         request.return_item_collection_metrics,
     )
     writes = yield from _writes(call, checked, totals.options)
+    if call.node.key_observers:
+        report_writes(call, writes)
     token = request.client_request_token
     name = digest(token.encode()) if token is not None else call.next_put_id()
     table = yield from call.api.catalog.catalog_table_id(call)
@@ -407,6 +410,8 @@ def transact_get_items(call: ApiCall) -> Steps[bytes]:
         table.check_scalars(placeholders.nested)
         if (table.id, storage_key) in keys_read:
             raise invalid(DUPLICATE_ITEM)
+        if call.node.key_observers:
+            report_reads(call, table, [key])
         keys_read.append((table.id, storage_key))
         requests.append(call.get_request(table.id, storage_key))
         names.append(table.name)

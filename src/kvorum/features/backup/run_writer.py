@@ -30,6 +30,7 @@ from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature
 from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
+from kvorum.protocol.key_observers import report_key
 from kvorum.protocol.request_handlers import RequestHandler, RequiredRight, right_for_table
 from kvorum.protocol.requests.cross_region_write import replicate_to_regions
 from kvorum.protocol.requests.replica_set import ReplicaSet
@@ -112,6 +113,9 @@ class RunWriter(Task, Feature):
         if core.replica.on_run(body, replicas.epoch, generation) != OK:
             _decline(request, query)
             return cost
+        if core.key_observers:  # The client sends the records of a declined run again, as puts.
+            for partition_key, _, _ in query.rows:
+                report_key(core, table.name, partition_key, is_write=True)
         replication = _RunReplication(core, request, query.request, first, replicas, generation)
         self._open.append(replication)
         core.schedule_sweep()

@@ -37,6 +37,7 @@ from kvorum.wire.messages.consumers import ConsumerMessage
 from kvorum.wire.messages.dynamodb import DynamoAnswer, DynamoQuery
 from kvorum.wire.messages.gossip import AnyGossipMessage
 from kvorum.wire.messages.handoff import HandoffMessage
+from kvorum.wire.messages.hot_keys import TopAnswer, TopQuery
 from kvorum.wire.messages.lag import LagProbe, LagReport
 from kvorum.wire.messages.listing import (
     KeysAnswer,
@@ -139,4 +140,6 @@ Control = (
     | DynamoAnswer
     | ConsumerMessage
     | ActivityMessage
+    | TopQuery
+    | TopAnswer
 )

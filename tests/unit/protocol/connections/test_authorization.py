@@ -43,6 +43,7 @@ from kvorum.wire.messages.backup_log import FramesQuery, LogPosition, LogQuery
 from kvorum.wire.messages.changes import WaitQuery
 from kvorum.wire.messages.consumers import CandidatesQuery, ConsumerDrop, ConsumerList, ConsumerOpen
 from kvorum.wire.messages.dynamodb import DynamoQuery
+from kvorum.wire.messages.hot_keys import TopQuery
 from kvorum.wire.messages.listing import KeysQuery
 from kvorum.wire.messages.membership_changes import JoinQuery, MemberChange, RecoverQuery
 from kvorum.wire.messages.ranges import RangeQuery
@@ -105,6 +106,7 @@ REQUESTS_AND_USERS: list[tuple[Message, tuple[str, ...]]] = [
     (ActivityQuery(1, ID, [], 0), READ),
     (ConsumerList(1, ID, True), READ),
     (ConsumerList(1, NONE, True), WATCH),
+    (TopQuery(1, 1000, 10), OWN),
     (AsideQuery(1, NONE, 1), OWN),
     (AsideDiscard(1, []), OWN),
     (RollbackClear(1), OWN),
@@ -303,6 +305,8 @@ def test_every_admin_route_requires_the_expected_right() -> None:
             wanted = WATCHING
             if path in admin.DATA_PATHS:
                 wanted = T if method == "GET" else RequiredRight(AccessLevel.WRITE, EVERYTHING)
+            if path == "/api/top":
+                wanted = RequiredRight(AccessLevel.ADMIN, EVERYTHING)
             assert admin.required_right(method, path, {"key": "k", "table": "t"}) == wanted
     assert admin.required_right("GET", "/api/key", {"key": "k"}) == RequiredRight(
         AccessLevel.READ, "default"

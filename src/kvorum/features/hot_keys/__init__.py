@@ -1,0 +1,1 @@
+"""Finds the busiest keys and tables, for ``kvorum top`` and the admin page."""
