@@ -82,7 +82,7 @@ def status(
         "restart a node.",
     ] = None,
 ) -> int:
-    """Show the state of the cluster's nodes and regions, and any problems.
+    """Show the state of the cluster and any problems, or check whether a node can be restarted.
 
     Without --check, the exit code is 0 if at least one node responds.
 

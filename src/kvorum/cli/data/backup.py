@@ -77,7 +77,7 @@ def backup(
         "Keep running, and save every write, so that any second can be restored.",
     ] = False,
 ) -> None:
-    """Back up all tables and users to a folder, while the cluster keeps serving requests.
+    """Back up a running cluster to a folder or bucket: once, periodically or continuously.
 
     Backups are incremental: of the 65,536 ranges of keys, only those with a change are copied
     again. If a backup is interrupted, run the same command again to resume it.

@@ -91,7 +91,7 @@ def list_backups(
     location: Annotated[str, "SRC", "The backup folder or bucket.", {"check": directory}],
     key_file: KeyFile = None,
 ) -> None:
-    """List the backups in a folder, oldest first, with the time at which each one ended.
+    """List the backups in a folder or bucket, and the times that can be restored.
 
     For a continuous backup, the restorable periods follow, with the gaps between them, their
     causes, and the tables that they affect. You can pass a backup's name or any time in a

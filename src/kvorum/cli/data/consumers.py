@@ -30,7 +30,7 @@ def list_consumers(
     ] = None,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
-    """List the consumers that follow tables, and how many keys each has yet to receive.
+    """List the consumers and triggers, with the backlog of each.
 
     A consumer is created by follow() in Python, and by kvorum trigger or kvorum watch on a table
     that is not atomic. A trigger on an atomic or DynamoDB table is listed as trigger/NAME, with the

@@ -71,7 +71,7 @@ def restore(
         "and the restored tables have no time to live.",
     ] = False,
 ) -> None:
-    """Restore a backup into an empty cluster, or one of its tables into any cluster.
+    """Restore a backup or a point in time: into an empty cluster, or one table into any cluster.
 
     Records are restored with their siblings, tombstones and expiry times. A whole backup, which
     includes the users, needs an empty cluster, of any size and with any storage engine. A single

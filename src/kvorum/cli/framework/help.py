@@ -10,6 +10,7 @@ from kvorum.cli.framework.registry import COMMANDS, EXIT_CODES, NAMES, SUMMARY, 
 from kvorum.cli.framework.stdio import columns_of, takes_styles, write_line
 
 VERSION: Final = "--version"
+DETAILS: Final = "Run `kvorum COMMAND --help` for the details of a command."
 MAX_LINE_WIDTH: Final = 100  # The maximum width of help text. Longer lines would be hard to read.
 # The maximum width of the first column. A longer name gets a line of its own.
 MAX_NAME_WIDTH: Final = 26
@@ -19,13 +20,13 @@ Rows = Mapping[str, str]  # The description of each command, argument or option,
 
 
 def show_overview() -> None:
-    """Print the top-level help: the summary, exit codes, commands and options."""
+    """Print the top-level help: the summary, the commands by task, options and exit codes."""
     panels = {
         title: {name: command.summary for name, command in commands.items()}
         for title, commands in COMMANDS.items()
     }
     options = {VERSION: "Print the version and exit.", **_described([HELP])}
-    _show(usage_line(""), [SUMMARY, EXIT_CODES], {**panels, "Options": options})
+    _show(usage_line(""), [SUMMARY, DETAILS], {**panels, "Options": options}, EXIT_CODES)
 
 
 def show_help(name: str) -> None:
@@ -90,13 +91,17 @@ def _described(parameters: list[Parameter]) -> dict[str, str]:
     }
 
 
-def _show(usage: str, paragraphs: list[str], sections: Mapping[str, Rows]) -> None:
+def _show(
+    usage: str, paragraphs: list[str], sections: Mapping[str, Rows], footer: str = ""
+) -> None:
     styled = takes_styles(sys.stdout)
     columns = min(columns_of(sys.stdout), MAX_LINE_WIDTH)
     lines = [
         BOLD.format(line) if styled and line.rstrip(":") in sections else line
         for line in _lines(usage, paragraphs, sections, columns)
     ]
+    if footer:
+        lines += ["", *_wrap(footer, columns)]
     write_line(sys.stdout, "\n".join(lines))
 
 

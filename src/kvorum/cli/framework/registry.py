@@ -51,16 +51,12 @@ class Group(NamedTuple):
 
 # To add a command, write its function and list it here. The function declares its arguments in its
 # signature (see ``parser``), and prints through ``output.out``.
+# The help shows the commands in this order: by task, with the everyday tasks first.
 COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
-    "Clusters": {
+    "Run kvorum on this machine": {
         "up": Command(
             "kvorum.cli.local.up:up",
-            "Run a cluster on this machine until Ctrl-C, which stops all nodes cleanly.",
-            needs_posix=True,
-        ),
-        "demo": Command(
-            "kvorum.cli.local.demo:demo",
-            "Demonstrate a three-node cluster that keeps accepting writes while a node is killed.",
+            "Run a cluster on this machine until Ctrl-C, or resize the one that is running.",
             needs_posix=True,
         ),
         "dynamodb": Command(
@@ -69,12 +65,143 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
             "Local.",
             needs_posix=True,
         ),
+        "demo": Command(
+            "kvorum.cli.local.demo:demo",
+            "Demonstrate a three-node cluster that keeps accepting writes while a node is killed.",
+            needs_posix=True,
+        ),
+    },
+    "Read and write data": {
+        "get": Command(
+            "kvorum.cli.data.key_commands:get",
+            "Print the value of a key, or all of its siblings, one per line.",
+        ),
+        "put": Command(
+            "kvorum.cli.data.key_commands:put",
+            "Write a value, replacing the current value of the key and any siblings.",
+        ),
+        "delete": Command(
+            "kvorum.cli.data.key_commands:delete",
+            "Delete a key, or some elements of a set or map.",
+        ),
+        "add": Command(
+            "kvorum.cli.data.key_commands:add",
+            "Add elements to a set or map, or add an amount to a counter or number.",
+        ),
+        "touch": Command(
+            "kvorum.cli.data.key_commands:touch", "Change the expiry time of a key's value."
+        ),
+        "keys": Command(
+            "kvorum.cli.data.list_commands:keys", "List the keys of a table, one per line."
+        ),
+        "range": Command(
+            "kvorum.cli.data.list_commands:read_range",
+            "Print the records of a key in the order of their sort keys.",
+        ),
+        "table": Group(
+            {
+                "create": "kvorum.cli.data.tables:create",
+                "list": "kvorum.cli.data.tables:list_tables",
+                "show": "kvorum.cli.data.tables:show",
+                "set": "kvorum.cli.data.tables:set_table",
+                "drop": "kvorum.cli.data.tables:drop",
+            },
+            "Manage tables",
+        ),
+        "import": Command(
+            "kvorum.cli.importer.command:import_records",
+            "Import JSON, CSV or a DynamoDB export, replacing the existing values of the same"
+            " keys.",
+        ),
+        "export": Command(
+            "kvorum.cli.data.export:export",
+            "Write the records of a table to a file, as JSON lines or CSV.",
+        ),
+    },
+    "Monitor and diagnose": {
+        "status": Command(
+            "kvorum.cli.cluster.status:status",
+            "Show the state of the cluster and any problems, or check whether a node can be "
+            "restarted.",
+        ),
+        "top": Command("kvorum.cli.cluster.top:top", "Show the busiest keys and tables."),
+        "explain": Command(
+            "kvorum.cli.data.explain:explain",
+            "Show which nodes own a key, and which versions each of them stores.",
+        ),
+        "trace": Group(
+            {"get": "kvorum.cli.data.trace:trace_get", "put": "kvorum.cli.data.trace:trace_put"},
+            "Trace one request through the cluster",
+        ),
+    },
+    "React to changes": {
+        "watch": Command(
+            "kvorum.cli.data.watch:watch",
+            "Print the changes of a table as they happen, one per line, until Ctrl-C.",
+        ),
+        "trigger": Command(
+            "kvorum.cli.data.trigger:trigger",
+            "Call a function, a Lambda handler or a webhook for the changes of a table, until "
+            "Ctrl-C.",
+        ),
+        "consumer": Group(
+            {
+                "list": "kvorum.cli.data.consumers:list_consumers",
+                "drop": "kvorum.cli.data.consumers:drop",
+            },
+            "Manage consumers and triggers",
+        ),
+        "dead-letters": Group(
+            {
+                "list": "kvorum.cli.data.dead_letters:list_letters",
+                "retry": "kvorum.cli.data.dead_letters:retry",
+                "discard": "kvorum.cli.data.dead_letters:discard",
+            },
+            "Manage the changes that a trigger has failed to handle",
+        ),
+    },
+    "Back up and restore": {
+        "backup": Command(
+            "kvorum.cli.data.backup:backup",
+            "Back up a running cluster to a folder or bucket: once, periodically or continuously.",
+        ),
+        "backup list": Command(
+            "kvorum.cli.data.backup_inspection:list_backups",
+            "List the backups in a folder or bucket, and the times that can be restored.",
+        ),
+        "backup history": Command(
+            "kvorum.cli.data.backup_history:history",
+            "Show when records were written or deleted, and when tables were dropped.",
+        ),
+        "backup verify": Command(
+            "kvorum.cli.data.backup_inspection:verify",
+            "Check every record of a backup for damage. Exits with 1 if any record is damaged.",
+        ),
+        "backup keygen": Command(
+            "kvorum.cli.data.backup_location:keygen",
+            "Create a key file for encrypted backups.",
+        ),
+        "backup accept-loss": Command(
+            "kvorum.cli.data.backup_losses:accept_loss",
+            "Let --keep remove the last backup from before the cluster lost data.",
+        ),
+        "restore": Command(
+            "kvorum.cli.data.restore:restore",
+            "Restore a backup or a point in time: into an empty cluster, or one table into "
+            "any cluster.",
+        ),
+        "undo": Command(
+            "kvorum.cli.undo.command:undo",
+            "Revert the writes of a period in live tables, using a continuous backup.",
+        ),
+    },
+    "Set up a cluster": {
         "init": Command(
             "kvorum.cli.cluster.init:init", "Write the topology file for a new cluster."
         ),
         "serve": Command(
             "kvorum.cli.node.serve:serve",
-            "Run one node until SIGTERM or Ctrl-C stops it cleanly.",
+            "Run one node, or join it to a cluster, until SIGTERM or Ctrl-C stops it cleanly.",
             needs_posix=True,
         ),
         "compile": Command(
@@ -82,63 +209,9 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
             "Compile this installation, so that nodes and clients need about half the CPU time.",
             needs_posix=True,
         ),
-        "leave": Command(
-            "kvorum.cli.cluster.members:leave",
-            "Remove a running node or region from the cluster, without losing data.",
-        ),
-        "remove": Command(
-            "kvorum.cli.cluster.members:remove",
-            "Force-remove a dead node or region. Data that was stored only there is lost.",
-        ),
-        "set-node": Command(
-            "kvorum.cli.cluster.set_node:set_node", "Change the zone or the weight of a node."
-        ),
-        "plan": Command(
-            "kvorum.cli.cluster.members:plan",
-            "Preview how much data would move if nodes joined or left, without changing anything.",
-        ),
-        "topology": Command(
-            "kvorum.cli.cluster.members:topology",
-            "Show the cluster's nodes and voters, or recover from the loss of most voters.",
-        ),
-        "region": Group(
-            {
-                "list": "kvorum.cli.cluster.regions:list_regions",
-                "promote": "kvorum.cli.cluster.regions:promote",
-                "failover": "kvorum.cli.cluster.regions:failover",
-                "remove": "kvorum.cli.cluster.regions:remove",
-            },
-            "Manage regions",
-        ),
-        "bench-engine": Command(
-            "kvorum.cli.tools.bench_engine:bench_engine",
-            "Measure storage engines on this machine's disk.",
-            needs_posix=True,
-        ),
-        "migrate-engine": Command(
-            "kvorum.cli.node.offline_commands:migrate_engine",
-            "Move the data of a stopped node to another storage engine.",
-            needs_posix=True,
-        ),
-        "inspect": Command(
-            "kvorum.cli.node.offline_commands:inspect",
-            "Show the contents of a stopped node's data directory, without changing it.",
-            needs_posix=True,
-        ),
         "settings": Command(
             "kvorum.cli.node.settings:settings",
             "List the node settings with their current values, defaults and descriptions.",
-        ),
-        "simulate": Command(
-            "kvorum.cli.tools.simulate:simulate",
-            "Run simulated clusters with injected faults, and check that all guarantees hold.",
-            needs_posix=True,
-        ),
-        "evaluate": Command(
-            "kvorum.cli.tools.evaluate:evaluate",
-            "Repeat the experiments of the Dynamo paper, and write a report that compares the "
-            "results.",
-            needs_posix=True,
         ),
         "secure": Group(
             {
@@ -161,123 +234,46 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
             "Manage users and their permissions",
         ),
     },
-    "Working with a running cluster": {
-        "get": Command(
-            "kvorum.cli.data.key_commands:get",
-            "Print the value of a key, or all of its siblings, one per line.",
+    "Change nodes and regions": {
+        "plan": Command(
+            "kvorum.cli.cluster.members:plan",
+            "Preview how much data would move if nodes joined or left, without changing anything.",
         ),
-        "put": Command(
-            "kvorum.cli.data.key_commands:put",
-            "Write a value, replacing the current value of the key and any siblings.",
+        "leave": Command(
+            "kvorum.cli.cluster.members:leave",
+            "Remove a running node or region from the cluster, without losing data.",
         ),
-        "touch": Command(
-            "kvorum.cli.data.key_commands:touch", "Change the expiry time of a key's value."
+        "remove": Command(
+            "kvorum.cli.cluster.members:remove",
+            "Force-remove a dead node or region. Data that was stored only there is lost.",
         ),
-        "delete": Command(
-            "kvorum.cli.data.key_commands:delete",
-            "Delete a key, or some elements of a set or map.",
+        "set-node": Command(
+            "kvorum.cli.cluster.set_node:set_node", "Change the zone or the weight of a node."
         ),
-        "add": Command(
-            "kvorum.cli.data.key_commands:add",
-            "Add elements to a set or map, or add an amount to a counter or number.",
+        "topology": Command(
+            "kvorum.cli.cluster.members:topology",
+            "Show the cluster's nodes and voters, or recover from the loss of most voters.",
         ),
-        "keys": Command(
-            "kvorum.cli.data.list_commands:keys", "List the keys of a table, one per line."
-        ),
-        "range": Command(
-            "kvorum.cli.data.list_commands:read_range",
-            "Print the records of a key in the order of their sort keys.",
-        ),
-        "watch": Command(
-            "kvorum.cli.data.watch:watch",
-            "Print the changes of a table as they happen, one per line, until Ctrl-C.",
-        ),
-        "trigger": Command(
-            "kvorum.cli.data.trigger:trigger",
-            "Call a function, a Lambda handler or a webhook for the changes of a table, until "
-            "Ctrl-C.",
-        ),
-        "dead-letters": Group(
+        "region": Group(
             {
-                "list": "kvorum.cli.data.dead_letters:list_letters",
-                "retry": "kvorum.cli.data.dead_letters:retry",
-                "discard": "kvorum.cli.data.dead_letters:discard",
+                "list": "kvorum.cli.cluster.regions:list_regions",
+                "promote": "kvorum.cli.cluster.regions:promote",
+                "failover": "kvorum.cli.cluster.regions:failover",
+                "remove": "kvorum.cli.cluster.regions:remove",
             },
-            "Manage the changes that a trigger has failed to handle",
+            "Manage regions",
         ),
-        "export": Command(
-            "kvorum.cli.data.export:export",
-            "Write the records of a table to a file, as JSON lines or CSV.",
+    },
+    "Maintain a node's data": {
+        "inspect": Command(
+            "kvorum.cli.node.offline_commands:inspect",
+            "Show the contents of a stopped node's data directory, without changing it.",
+            needs_posix=True,
         ),
-        "import": Command(
-            "kvorum.cli.importer.command:import_records",
-            "Import records from JSON or CSV files, replacing the existing values of their keys.",
-        ),
-        "backup": Command(
-            "kvorum.cli.data.backup:backup",
-            "Back up all tables and users to a folder, while the cluster keeps serving requests.",
-        ),
-        "backup verify": Command(
-            "kvorum.cli.data.backup_inspection:verify",
-            "Check every record of a backup for damage. Exits with 1 if any record is damaged.",
-        ),
-        "backup list": Command(
-            "kvorum.cli.data.backup_inspection:list_backups",
-            "List the backups in a folder, oldest first, with the time at which each one ended.",
-        ),
-        "backup history": Command(
-            "kvorum.cli.data.backup_history:history",
-            "Show when records were written or deleted, and when tables were dropped.",
-        ),
-        "backup accept-loss": Command(
-            "kvorum.cli.data.backup_losses:accept_loss",
-            "Let --keep remove the last backup from before the cluster lost data.",
-        ),
-        "backup keygen": Command(
-            "kvorum.cli.data.backup_location:keygen",
-            "Create a key file for encrypted backups.",
-        ),
-        "restore": Command(
-            "kvorum.cli.data.restore:restore",
-            "Restore a backup into an empty cluster, or one of its tables into any cluster.",
-        ),
-        "undo": Command(
-            "kvorum.cli.undo.command:undo",
-            "Revert the writes of a period in live tables, using a continuous backup.",
-        ),
-        "status": Command(
-            "kvorum.cli.cluster.status:status",
-            "Show the state of the cluster's nodes and regions, and any problems.",
-        ),
-        "top": Command("kvorum.cli.cluster.top:top", "Show the busiest keys and tables."),
-        "explain": Command(
-            "kvorum.cli.data.explain:explain",
-            "Show which nodes own a key, and which versions each of them stores.",
-        ),
-        "bench": Command(
-            "kvorum.cli.tools.bench:bench",
-            "Measure throughput and latency under a load of gets and puts.",
-        ),
-        "table": Group(
-            {
-                "create": "kvorum.cli.data.tables:create",
-                "list": "kvorum.cli.data.tables:list_tables",
-                "show": "kvorum.cli.data.tables:show",
-                "set": "kvorum.cli.data.tables:set_table",
-                "drop": "kvorum.cli.data.tables:drop",
-            },
-            "Manage tables",
-        ),
-        "consumer": Group(
-            {
-                "list": "kvorum.cli.data.consumers:list_consumers",
-                "drop": "kvorum.cli.data.consumers:drop",
-            },
-            "Manage the consumers that follow tables",
-        ),
-        "clear-rollback": Command(
-            "kvorum.cli.cluster.clear_rollback:clear_rollback",
-            "Clear the warning that a node's disk was rolled back.",
+        "migrate-engine": Command(
+            "kvorum.cli.node.offline_commands:migrate_engine",
+            "Move the data of a stopped node to another storage engine.",
+            needs_posix=True,
         ),
         "aside": Group(
             {
@@ -288,9 +284,31 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
             },
             "Manage stale copies of records that nodes have set aside",
         ),
-        "trace": Group(
-            {"get": "kvorum.cli.data.trace:trace_get", "put": "kvorum.cli.data.trace:trace_put"},
-            "Trace one request through the cluster",
+        "clear-rollback": Command(
+            "kvorum.cli.cluster.clear_rollback:clear_rollback",
+            "Clear the warning that a node's disk was rolled back.",
+        ),
+    },
+    "Benchmark and test": {
+        "bench": Command(
+            "kvorum.cli.tools.bench:bench",
+            "Measure throughput and latency under a load of gets and puts.",
+        ),
+        "bench-engine": Command(
+            "kvorum.cli.tools.bench_engine:bench_engine",
+            "Measure storage engines on this machine's disk.",
+            needs_posix=True,
+        ),
+        "simulate": Command(
+            "kvorum.cli.tools.simulate:simulate",
+            "Run simulated clusters with injected faults, and check that all guarantees hold.",
+            needs_posix=True,
+        ),
+        "evaluate": Command(
+            "kvorum.cli.tools.evaluate:evaluate",
+            "Repeat the experiments of the Dynamo paper, and write a report that compares the "
+            "results.",
+            needs_posix=True,
         ),
     },
 }
@@ -336,5 +354,5 @@ SUGGESTIONS: Final = {
     "promote": "region promote", "table delete": "table drop", "table remove": "table drop",
     "table rm": "table drop", "table add": "table create", "table describe": "table show",
     "table info": "table show", "user create": "user add", "user delete": "user remove",
-    "user rm": "user remove", "user show": "user list",
+    "user rm": "user remove", "user show": "user list", "hotkeys": "top", "toppartitions": "top",
 }  # fmt: skip

@@ -98,7 +98,7 @@ def import_records(
     ] = False,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
-    """Import records from JSON or CSV files, replacing the existing values of their keys.
+    """Import JSON, CSV or a DynamoDB export, replacing the existing values of the same keys.
 
     The command reads the output of kvorum export, as well as JSON and CSV from other programs.
     Files may be compressed with gzip. Without --key, the columns or fields must be named key and

@@ -155,7 +155,7 @@ def up(
     config: SettingsFile = None,
     secure: Secure = False,
 ) -> None:
-    """Run a cluster on this machine until Ctrl-C, which stops all nodes cleanly.
+    """Run a cluster on this machine until Ctrl-C, or resize the one that is running.
 
     The data is kept, and the next kvorum up continues with it. If a node exits, the command reports
     this and the other nodes keep running. The exit code is 1 if a node failed, as opposed to being

@@ -166,7 +166,7 @@ def serve(
     parent_fd: ParentDescriptor = -1,
     ready_fd: ReadyDescriptor = -1,
 ) -> int:
-    """Run one node until SIGTERM or Ctrl-C stops it cleanly.
+    """Run one node, or join it to a cluster, until SIGTERM or Ctrl-C stops it cleanly.
 
     The node listens on its address in the topology. A node that already has data does not need
     --topology, because it continues with the newest topology that it has stored. Each setting can
