@@ -69,6 +69,7 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     background_share_idle_percent: int = 100
     reap_interval_ms: int = 1_000
     replace_after_s: int = 600
+    forget_after_s: int = 0
     consumer_notes_max: int = 256
 
     # Gossip and failure detection.
@@ -132,6 +133,11 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         "replace_after_s": (
             "Time that a node may be unreachable before its data is re-replicated to other "
             "nodes. If 0, this never happens automatically."
+        ),
+        "forget_after_s": (
+            "Time after which an unreachable node is removed from the cluster, provided that its "
+            "data is fully replicated again. Writes that were only on its disk are lost. If 0, "
+            "this never happens automatically. Set it on every node."
         ),
     },
     "Requests": {
@@ -293,6 +299,7 @@ _MAY_BE_ZERO: Final = (
     "hint_bytes_per_peer_max",
     "missed_keys_bytes_max",
     "replace_after_s",
+    "forget_after_s",
     "stop_drain_ms",
 )
 
@@ -338,6 +345,11 @@ def check_config(config: NodeConfig) -> None:
         raise _invalid("peer_dead_timeout_ms", "must be at least 3 times probe_interval_ms")
     if config.probe_interval_ms < 2 * config.probe_timeout_ms:
         raise _invalid("probe_interval_ms", "must be at least twice probe_timeout_ms")
+    if config.forget_after_s and not config.replace_after_s:
+        raise _invalid(
+            "forget_after_s",
+            "requires replace_after_s above 0, because a node's data must be re-replicated first",
+        )
     if config.gossip_bytes_max < GOSSIP_BYTES_MIN:
         raise _invalid("gossip_bytes_max", f"must be at least {GOSSIP_BYTES_MIN}")
     shares = (config.background_share_min_percent, config.background_share_max_percent)

@@ -11,6 +11,7 @@ NEED_FEATURES = (
     "after",
     "atomic",
     "follow",
+    "forgetting",
     "list",
     "log",
     "range",

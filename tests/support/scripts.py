@@ -6,6 +6,7 @@ ms, so the traces are the same on every machine. The commands are:
 
     cluster a b c  n=3 r=2 w=2 durability=one   Create the cluster. This must come first.
                    [hints=200]         Limit each node's hints to this many bytes.
+                   [forget=20]         Replace dead nodes after 2 s, and forget them after 20 s.
                    [away=c]            Do not start these nodes yet.
                    [regions=eu,us]     Put a in the first region, b in the second, and so on.
                    [joins=us]          New nodes join this region, which does not exist yet.
@@ -41,6 +42,7 @@ ms, so the traces are the same on every machine. The commands are:
     save a image                       Copy the disk with its inodes, like a machine image.
     occupancy a seats                  Find the partitions in which an atomic table has records.
     propose a                          Propose a topology in which a has a different weight.
+    members                            Print the members of the newest topology.
     show k                             Print each node's replica or hint for k.
     gossip                             Also trace membership gossip from here on.
     lag                                Also trace the probes of the lag monitors from here on.
@@ -229,6 +231,9 @@ class Stage:
             config = NodeConfig(
                 hint_bytes_max=hint_bytes, hint_bytes_per_peer_max=hint_bytes, replace_after_s=0
             )
+        if "forget" in options:
+            seconds = int(options["forget"])
+            config = structs.replace(config, replace_after_s=2, forget_after_s=seconds)
         self._tables["default"] = table
         if "atomic" in options:
             name = options["atomic"]
@@ -555,6 +560,10 @@ class Stage:
                 node.feature(Rebalancing).paxos.propose, successor_of(topology, node.me, members)
             )
         )
+
+    def _do_members(self, words: list[str], options: dict[str, str]) -> None:
+        names = [member.name for member in self.world.ring.topology.members]
+        self._lines.append(f"the members are {', '.join(names)}")
 
     def _do_full(self, words: list[str], options: dict[str, str]) -> None:
         self.world.machines[self._member(words[0])].disk.free_bytes = 0

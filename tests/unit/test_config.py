@@ -24,6 +24,7 @@ MAY_BE_ZERO = (
     *HINT_BYTES,
     "missed_keys_bytes_max",
     "replace_after_s",
+    "forget_after_s",
     "stop_drain_ms",
 )
 

@@ -188,6 +188,10 @@ def problems_of(answer: StatusAnswer | KvorumError, absent: Container[str] = ())
         problems.append(
             f"is handing over {counted(answer.partitions_kept, 'partition')} to new owners"
         )
+    problems += [
+        f"cannot forget the dead node {name}, because {obstacle}"
+        for name, obstacle in answer.forget_obstacles.items()
+    ]
     if answer.logs_behind:
         problems.append(raft_problem_text(answer))
     if answer.leaves_stale:

@@ -61,6 +61,9 @@ KEY_NOTE_SKIPPED: Final = b"\x00note-skipped"
 # The ``RollbackState`` (msgpack), once the node has found that its disk was rolled back.
 KEY_ROLLBACK: Final = b"\x00rollback"
 KEY_SCRUB: Final = b"\x00scrub"  # The Merkle leaf at which the scrub continues (u32).
+# The members that may have the last replica of a write, as a msgpack map from the member id to the
+# name of the node whose disk was lost (``features/rebalancing/disk_losses.py``).
+KEY_SURVIVORS: Final = b"\x00survivors"
 KEY_TOPOLOGY: Final = b"\x00topology"  # The most recently applied topology document.
 # A bitmap of the partitions whose reap generation (the counter of tombstone removal rounds) this
 # node has yet to learn from the other replicas.

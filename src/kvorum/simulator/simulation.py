@@ -21,6 +21,7 @@ from kvorum.model.cluster.topology import (
     topology_hash,
 )
 from kvorum.simulator.checks.expiry import ExpiryChecker
+from kvorum.simulator.checks.forgetting import check_forgotten_members
 from kvorum.simulator.checks.history import History
 from kvorum.simulator.checks.invariants import InvariantChecker
 from kvorum.simulator.checks.lag import LagChecker
@@ -242,6 +243,8 @@ class World:
                 for number, entry in enumerate(entries_of(topology, region)):
                     if entry.epoch > self.ring.epoch:
                         self._follow_entry(last.get(region), number, entry, topology.epoch)
+            if self.plan.config.forget_after_s:
+                check_forgotten_members(self, self.ring.topology, topology)
             gives_up = topology.removals != self.ring.topology.removals
             self.lost_regions.on_topology(self.ring.topology, topology)
             self.ring.apply_topology(topology)

@@ -103,6 +103,7 @@ from kvorum.wire.messages.gossip import (
     TopologyPush,
 )
 from kvorum.wire.messages.lag import LagProbe, LagReport, Step, TargetState
+from kvorum.wire.messages.membership_changes import ForgetQuery, ForgetResponse
 from kvorum.wire.messages.occupancy import OccupancyQuery, OccupancyResponse
 from kvorum.wire.messages.raft import RequestVote, RequestVoteResponse
 from kvorum.wire.messages.ranges import (
@@ -258,6 +259,7 @@ class TraceFormatter:
                 or self._lag(message)
                 or _candidates(message)
                 or _backup(message)
+                or _forgetting(message, self.host)
             )
             lines = [line] if line else []
         way = f"{self.host(end.host)} → {self.host(end.other.host)}"
@@ -481,6 +483,16 @@ def _anti_entropy(message: Control) -> str:
         case _:
             return ""
     return f"AntiEntropy: {text}"
+
+
+def _forgetting(message: Control, host: Host) -> str:
+    """Return the line for a message about forgetting a dead member, or an empty string."""
+    if isinstance(message, ForgetQuery):
+        return f"ForgetQuery: may {host(message.member)} be declared lost?"
+    if isinstance(message, ForgetResponse):
+        agreement = "yes" if message.is_overdue else "yes, but my period is not over"
+        return f"ForgetResponse: {message.objection or agreement}"
+    return ""
 
 
 def _bulk_read(message: Control) -> str:

@@ -38,7 +38,7 @@ FROM_MEMBERS = {
     "RequestVote", "RequestVoteResponse", "RaftWakeUp", "RaftTerms", "ChangesQuery",
     "ChangesAnswer", "OccupancyQuery", "OccupancyResponse",
     "LogSurveyQuery", "LogSurveyResponse", "ReplicaReadQuery", "ReplicaReadResponse",
-    "StampQuery", "Stamp",
+    "StampQuery", "Stamp", "ForgetQuery", "ForgetResponse",
     "SlownessNotice", "LagProbe", "LagReport", "LocalCandidatesQuery", "LocalCandidates",
     "ControlRefused",  # Received by a node that sent a request on behalf of one of its clients.
 }  # fmt: skip

@@ -16,6 +16,7 @@ from kvorum.simulator.plans.generate_continuous import draw_continuous
 from kvorum.simulator.plans.generate_dynamodb import draw_dynamodb
 from kvorum.simulator.plans.generate_feeds import draw_feeds
 from kvorum.simulator.plans.generate_follow import draw_follow
+from kvorum.simulator.plans.generate_forgetting import draw_forgetting
 from kvorum.simulator.plans.generate_listings import draw_listings
 from kvorum.simulator.plans.generate_multi_region import draw_regions
 from kvorum.simulator.plans.plan import Plan
@@ -30,6 +31,7 @@ from kvorum.simulator.run import (
     run_dynamodb,
     run_feeds,
     run_follow,
+    run_forgetting,
     run_listings,
     run_plan,
     run_regions,
@@ -95,6 +97,11 @@ Follow = Annotated[
     "Also simulate consumers that read a table's changes with follow(), and make them crash and "
     "hang. The simulated clusters have one or two regions.",
 ]
+Forgetting = Annotated[
+    bool,
+    "--forgetting",
+    "Keep nodes down for so long that the cluster forgets them (see the setting forget_after_s).",
+]
 Listings = Annotated[
     bool,
     "--listings",
@@ -110,6 +117,7 @@ VARIANTS = {
     " --continuous": (draw_continuous, run_continuous),
     " --dynamodb": (draw_dynamodb, run_dynamodb),
     " --feeds": (draw_feeds, run_feeds),
+    " --forgetting": (draw_forgetting, run_forgetting),
     " --listings": (draw_listings, run_listings),
 }
 
@@ -160,6 +168,7 @@ def simulate(
     feeds: Feeds = False,
     continuous: Continuous = False,
     dynamodb: DynamoDb = False,
+    forgetting: Forgetting = False,
 ) -> None:
     """Run simulated clusters with injected faults, and check that all guarantees hold.
 
@@ -174,6 +183,7 @@ def simulate(
             "--dynamodb": dynamodb,
             "--feeds": feeds,
             "--follow": follow,
+            "--forgetting": forgetting,
             "--listings": listings,
             "--regions": regions,
         },

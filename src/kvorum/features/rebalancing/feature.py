@@ -12,6 +12,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from kvorum.features.rebalancing.controller import RebalanceController
+from kvorum.features.rebalancing.disk_losses import DiskLosses
+from kvorum.features.rebalancing.forgetting import Forgetting
 from kvorum.features.rebalancing.paxos import TopologyPaxos
 from kvorum.features.rebalancing.topology_file_reload import EditedFile
 from kvorum.overrides import override
@@ -21,6 +23,8 @@ from kvorum.protocol.feature import Feature, MessageHandler
 from kvorum.protocol.request_handlers import RequestHandler
 from kvorum.wire.messages import Message, StatusAnswer
 from kvorum.wire.messages.membership_changes import (
+    ForgetQuery,
+    ForgetResponse,
     JoinQuery,
     MemberChange,
     MoveProgressQuery,
@@ -38,6 +42,8 @@ class Rebalancing(Feature):
         self.paxos = TopologyPaxos(core)
         self.edited_file = EditedFile(core, core.initial_topology)
         self.controller = RebalanceController(core, self.paxos, self.edited_file)
+        self.disk_losses = DiskLosses(core)
+        self.forgetting = Forgetting(core, self.controller, self.disk_losses)
 
     @override
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
@@ -51,6 +57,8 @@ class Rebalancing(Feature):
         controller = self.controller
         return {
             **dict.fromkeys((Prepare, Promise, Accept, Accepted), self.paxos.on_message),
+            ForgetQuery: self.forgetting.on_query,
+            ForgetResponse: self._core.queries.on_response,
             MoveProgressReport: controller.on_report,
             MoveProgressQuery: lambda member, query: MoveProgressReport(
                 controller.liveness_report()
@@ -61,7 +69,12 @@ class Rebalancing(Feature):
     def on_topology(self, changed: list[int]) -> None:
         self.paxos.on_topology()
         self.edited_file.on_topology()
+        self.disk_losses.on_topology()
         self.controller.on_topology(changed)
+
+    @override
+    def on_data_lost(self, partitions: list[int] | None) -> None:
+        self.disk_losses.on_own_loss()
 
     @override
     def on_message_handled(self) -> None:
@@ -70,6 +83,8 @@ class Rebalancing(Feature):
     @override
     def on_probe_interval(self) -> None:
         self.controller.schedule_dead_check()
+        self.disk_losses.release_survivors()
+        self.forgetting.check()
 
     @property
     @override
@@ -84,6 +99,7 @@ class Rebalancing(Feature):
             self._core.features_are_ready(number) for number in logs
         )
         status.partitions_kept = len(self.controller.draining_partitions())
+        status.forget_obstacles = self.forgetting.obstacles
 
     def _on_request(self, client: ClientChannel, request: Any) -> None:
         self.controller.on_request(client, request)

@@ -16,7 +16,7 @@ phases). From one epoch to the next, its assignment takes at most one of these s
 
 A node that is assigned to a partition is still assigned in the next epoch, at least as a draining
 node. The only exceptions are draining nodes that have reported that they are done, and members that
-an operator has declared lost. Voters refuse any topology that breaks these rules
+have been declared lost. Voters refuse any topology that breaks these rules
 (``transition_error``), whoever proposed it.
 
 The steps are based on the progress reports that members send to the planner.
@@ -123,6 +123,16 @@ class MoveTransitions:
                 return dead
         return 0
 
+    def _may_end_cutover(self, entry: PartitionEntry) -> bool:
+        """Return whether all old and new owners, except one dead one, know of the cutover."""
+        both = dict.fromkeys(entry.owners + entry.last_owners)
+        unaware = [node for node in both if not self._has_entered(entry, node)]
+        if unaware in ([], [entry.passed]):
+            return True
+        # A node that has died during the cutover would otherwise never be replaced. The new owners
+        # have its data, and the other old owners refuse its requests under the old assignment.
+        return len(unaware) == 1 and unaware[0] in self._dead and len(entry.last_owners) > 1
+
     def _has_entered(self, entry: PartitionEntry, member: int) -> bool:
         return self._epochs.get(member, 0) >= entry.epoch
 
@@ -147,10 +157,7 @@ class MoveTransitions:
     ) -> PartitionEntry:
         owners = entry.owners
         if entry.last_owners:
-            both = owners + entry.last_owners
-            if all(self._has_entered(entry, node) or node == entry.passed for node in both):
-                return _settled(entry, owners)
-            return entry
+            return _settled(entry, owners) if self._may_end_cutover(entry) else entry
         wanted = target.owners
         if all(owner in self._absent for owner in owners) and not _same(
             wanted, entry.next_owners or owners

@@ -70,6 +70,7 @@ Other modules check features that only some plans use:
   ``lag stays`` (``lag.py``).
 - Atomic tables: ``not atomic`` and ``split log`` (``workloads/atomic_table.py``), and ``feed``
   (``workloads/change_feed.py`` and ``feeds.py``).
+- Dead members: ``forgotten`` (``forgetting.py``).
 - Consumers: ``follow`` (``workloads/follow.py`` and ``lost_deliveries.py``).
 - Users: ``let in``, ``locked out``, ``impostor`` and ``users differ`` (``users.py``).
 - Reads: ``unseen`` (``read_your_writes.py``) and ``range differs`` (``ranges.py``).

@@ -88,6 +88,23 @@ class MemberChanged(Message, tag=107):
     epoch: int  # The version (epoch) of the topology that contains the change.
 
 
+class ForgetQuery(Message, tag=360):
+    """Asks whether a dead member may be declared lost (``features/rebalancing/forgetting.py``)."""
+
+    query: int
+    member: int
+    epoch: int  # The version of the topology in which the sender has checked the member's replicas.
+
+
+class ForgetResponse(Message, tag=361):
+    """The response to ``ForgetQuery``."""
+
+    query: int
+    # Why the member must stay, as a text to show after the sender's name. Empty if it agrees.
+    objection: str
+    is_overdue: bool  # The sender has considered the member dead for ``forget_after_s``.
+
+
 MembershipMessage = (
     MoveProgressReport
     | MoveProgressQuery
@@ -96,4 +113,6 @@ MembershipMessage = (
     | MemberChange
     | MemberChanged
     | RecoverQuery
+    | ForgetQuery
+    | ForgetResponse
 )

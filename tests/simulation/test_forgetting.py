@@ -1,0 +1,60 @@
+"""Forgetting dead members loses no write that was on two disks, under all kinds of faults."""
+
+from functools import partial
+
+import pytest
+
+from kvorum.config import NodeConfig
+from kvorum.features.rebalancing import disk_losses, forgetting
+from kvorum.simulator.plans.generate_forgetting import TABLES, draw_forgetting
+from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork
+from kvorum.simulator.run import run_plan
+from tests.simulation.mistakes.core import Mistake, Patch
+from tests.support.mistake_plans import assert_checker_catches
+from tests.support.seeds import first_seed
+
+pytestmark = pytest.mark.long
+
+
+def test_forgetting_loses_no_quorum_write_under_faults() -> None:
+    for seed in range(first_seed(), first_seed() + 3):
+        result = run_plan(draw_forgetting(seed))
+        assert not result.failures, "\n".join([*result.failures, f"draw_forgetting({seed})"])
+
+
+def draw_lost_quorum(second: PlannedFault, seed: int) -> Plan:
+    """Generate a plan in which only d and e store some writes. Then e dies, and d fails too."""
+    config = NodeConfig(replace_after_s=4, forget_after_s=4)
+    faults = [PlannedFault(3 * SECOND, "kill", node, duration=3 * SECOND) for node in (1, 2, 3)]
+    faults += [second, PlannedFault(second.at, "kill", 5, duration=40 * SECOND)]
+    work = tuple(PlannedWork(4 * SECOND, 1, "blind", "default", key, key) for key in range(20))
+    plan = Plan(seed, 5, 3, 8, TABLES[:1], config=config, clients=1, keys=20, duration=40 * SECOND)
+    plan.faults, plan.work = tuple(faults), work
+    return plan
+
+
+def overlooks_lost_disks(patch: Patch) -> None:
+    patch.setattr(disk_losses.DiskLosses, "_add", lambda *_: None)
+
+
+def forgets_members_by_the_clock_alone(patch: Patch) -> None:
+    patch.setattr(forgetting, "topology_obstacle", lambda *_: "")
+    patch.setattr(forgetting, "sharing_partitions", lambda *_: [])
+    patch.setattr(forgetting.Forgetting, "_objections", lambda *_: iter(()))
+
+
+@pytest.mark.parametrize(
+    ("mistake", "fault", "seconds", "checker"),
+    [
+        (overlooks_lost_disks, "wiped_disk", 1, "lost"),
+        (forgets_members_by_the_clock_alone, "kill", 40, "forgotten"),
+    ],
+)
+def test_checker_catches_a_member_that_is_forgotten_with_a_quorums_writes(
+    mistake: Mistake, fault: str, seconds: int, checker: str, monkeypatch: Patch
+) -> None:
+    draw = partial(draw_lost_quorum, PlannedFault(5 * SECOND, fault, 4, duration=seconds * SECOND))
+    result = run_plan(draw(1))
+    assert (result.failures, result.counts["members forgotten"]) == ([], 0)
+    mistake(monkeypatch)
+    assert_checker_catches(draw, checker)
