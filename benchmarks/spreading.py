@@ -152,7 +152,6 @@ class SpreadingWorld(GossipWorld):
         core: Any = SimpleNamespace(
             env=node,
             ring=SimpleNamespace(topology=self.topology),
-            peer_features=self.abilities,
         )
         tracker = TopologySync(core)
         self.following[node.me] = tracker

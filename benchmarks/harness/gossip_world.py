@@ -20,7 +20,7 @@ from kvorum.model.cluster.member_status import (
     MemberStatus,
     MemberStatusTable,
 )
-from kvorum.model.cluster.topology import TOPOLOGY_FORMAT, Member
+from kvorum.model.cluster.topology import Member
 from kvorum.model.tables import TableSettings
 from kvorum.model.users import AclRegister
 from kvorum.protocol.broadcast_queue import BroadcastQueue
@@ -81,7 +81,6 @@ class GossipNode(Environment):
         core: Any = SimpleNamespace(
             members=self.members,
             broadcasts=BroadcastQueue(self.members, world.config.gossip_bytes_max),
-            peer_features=world.abilities,
             env=self,
             peer_ids=others,
             me=me,
@@ -184,9 +183,6 @@ class GossipWorld:
     def __init__(self, count: int, seed: int, loss_permille: int = 0) -> None:
         self.count = count
         self.config = NodeConfig()
-        self.abilities = SimpleNamespace(
-            formats=dict.fromkeys(range(1, count + 1), TOPOLOGY_FORMAT)
-        )
         self._following = SimpleNamespace(newest=SimpleNamespace(epoch=1), epochs={})
         self.schedule = Schedule(seed, Trace(False))
         self.loss_permille = loss_permille

@@ -27,8 +27,6 @@ from kvorum.errors import (
     BadRequest,
     Conflict,
     KvorumError,
-    NoNodeReachable,
-    OutcomeUnknown,
     TooLarge,
 )
 from kvorum.model.tables import LONGEST_TTL_SECONDS
@@ -268,26 +266,10 @@ class KvorumCache(BaseCache):
     @recreating_table
     def clear(self) -> None:
         """Delete all entries of the table, whatever their prefix and version."""
-        # Compatibility with 4a426a3: its nodes list keys from their own replicas, which may not
-        # have the latest writes yet. Every node that responds is therefore asked in turn.
-        members = self._connection.client.learn_topology().members
-        cleared = [self._delete_keys_listed_by(member.id) for member in members]
-        if not any(cleared):
-            raise NoNodeReachable("the cache was not cleared, because no node listed its keys")
-
-    def _delete_keys_listed_by(self, member: int) -> bool:
-        """Delete the keys that one node lists. Returns False if that node does not respond."""
         client, table = self._connection
         listing = Listing(self._name, b"")
         while not listing.done:
-            request = listing.next_page()
-            request.target = member
-            try:
-                page = client.runtime.run(request)
-            except (NoNodeReachable, OutcomeUnknown):
-                return False
-            table.delete_many(listing.read_page(page))
-        return True
+            table.delete_many(listing.read_page(client.runtime.run(listing.next_page())))
 
     # Django implements these with one call for each key, and ``aincr`` with a get and a set, which
     # is not atomic. Its other async methods call the methods above.

@@ -32,7 +32,7 @@ from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
-OLD_RELEASE = Path(__file__).parents[1] / "compatibility" / "releases" / "0.1.0.dev0+0199deb"
+RELEASES = Path(__file__).parents[1] / "compatibility" / "releases"
 FAILOVER = "failover.md"
 RESTORE = "restore.md"
 UPGRADE = "upgrade.md"
@@ -79,15 +79,18 @@ def add_user(site: Site, rights: str) -> re.Match[str]:
 
 
 def test_rolling_upgrade_and_rollback_lose_no_write(tmp_path: Path) -> None:
-    extract(OLD_RELEASE / "source.tar.xz", tmp_path / "old")
+    extract(RELEASES / "0.2.0.dev0+4d77673" / "source.tar.xz", tmp_path / "old")
+    # Several builds share this version, so give the old one a version of its own.
+    module = tmp_path / "old" / "kvorum" / "__init__.py"
+    module.write_text(module.read_text().replace('"0.2.0.dev0"', '"0.2.0.dev0+old"'))
     with Site(tmp_path) as site:
 
         def upgraded_nodes() -> set[str]:
             with site.connect(EU) as client:
                 software = {name: client.status(name).software for name in "abc"}
-            return {name for name, text in software.items() if kvorum.__version__ in text}
+            return {name for name, text in software.items() if "+old" not in text}
 
-        site.install("0.1.0", tmp_path / "old")
+        site.install("old", tmp_path / "old")
         site.install("0.2.0")
         site.create_cluster(three_nodes("abc", 0))
         site.follow(UPGRADE, "Prepare", skipping=[2])  # Both releases are already installed.
@@ -99,6 +102,22 @@ def test_rolling_upgrade_and_rollback_lose_no_write(tmp_path: Path) -> None:
             assert upgraded_nodes() == set("abc")
             site.follow(UPGRADE, "Roll back", machines=[0])
             assert upgraded_nodes() == set("bc")
+
+
+def test_upgrade_that_stops_all_nodes_keeps_all_data(tmp_path: Path) -> None:
+    extract(RELEASES / "0.1.0.dev0+0199deb" / "source.tar.xz", tmp_path / "old")
+    with Site(tmp_path) as site:
+        site.install("old", tmp_path / "old")
+        site.install("0.2.0")
+        site.create_cluster(three_nodes("abc", 0))
+        # That release has no `status --check`, and refuses these commands until it is ready.
+        for command in ("table create seats --resolution atomic", "put 12A ann --table seats"):
+            site.run(f"until kvorum {command}; do ((SECONDS < {TIMEOUT_SECONDS})) || exit 1; done")
+        site.follow(UPGRADE, "Prepare", skipping=[2, 5])  # Step 5 is for rolling upgrades.
+        site.follow(UPGRADE, "Upgrade with all nodes stopped")
+        site.follow(UPGRADE, "Finish")
+        with site.connect(EU) as client:
+            assert client.table("seats")["12A"] == b"ann"
 
 
 def test_runbook_for_region_failover_and_failback_works(site: Site) -> None:

@@ -28,9 +28,7 @@ from kvorum.model.users import OWNER, key_of
 from kvorum.server.tls.certificates import ClusterFile, issue, new_cluster, read_cluster_file
 from kvorum.sessions import SessionTable
 from kvorum.wire.messages import ROLE_CONTROL, Reject, Welcome
-from kvorum.wire.messages.changes import WaitQuery
 from tests.support.clients import CLIENTS, connected
-from tests.support.older_nodes import withdraw_support
 from tests.support.processes.cluster import RunningCluster, shared_cluster
 from tests.support.processes.raw_client import RawClient, member_hello
 from tests.support.waiting import wait_until
@@ -120,8 +118,7 @@ def test_consumer_needs_to_read_its_table_and_write_the_table_of_positions(
         owner.drop_table("followed")
 
 
-@pytest.mark.parametrize("node_has_waits", [True, False])
-def test_liveness_probe_needs_no_permission(secure: RunningCluster, node_has_waits: bool) -> None:
+def test_liveness_probe_needs_no_permission(secure: RunningCluster) -> None:
     with secure.connect() as owner:
         owner.create_table("probed")
         login = connection_url_of(
@@ -129,8 +126,6 @@ def test_liveness_probe_needs_no_permission(secure: RunningCluster, node_has_wai
         )
         with kvorum.connect(login) as client:
             client.table("probed").set("alice", b"book")
-            if not node_has_waits:
-                withdraw_support(client, WaitQuery)
             time.sleep(
                 IDLE_AFTER_US / 1_000_000
             )  # The next write waits for the response to a probe.

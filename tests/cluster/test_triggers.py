@@ -244,16 +244,6 @@ def test_stream_with_two_shards_is_delivered_in_order_and_its_backlog_is_listed(
             assert versions == ["1", "2", "3"]
 
 
-def test_node_without_stream_operations_is_reported_as_too_old(client, dynamodb, monkeypatch):
-    create(dynamodb, "old", StreamSpecification=STREAM)
-    # The node refuses this unknown operation as an earlier release refuses the real one.
-    monkeypatch.setattr(
-        dynamodb_stream, "DynamoRequest", lambda name, request: DynamoRequest(name + "2", request)
-    )
-    with pytest.raises(kvorum.BadRequest, match="upgrade all nodes"):
-        run_trigger(client.table("dynamodb.old"), "t", print)
-
-
 @contextmanager
 def webhook(respond, tls=None, retry_after="0"):
     class Handler(BaseHTTPRequestHandler):

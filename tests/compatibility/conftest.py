@@ -1,14 +1,32 @@
 """Runs the compatibility tests once for every stored release."""
 
+from collections.abc import Callable
+from functools import cache
 from pathlib import Path
 
 import pytest
 
-from tests.compatibility.release_order import RELEASES
+from tests.compatibility.make import extract
+from tests.compatibility.release_order import SUPPORTED, UNSUPPORTED
 
 
-@pytest.fixture(scope="module", params=RELEASES, ids=lambda release: release.name)
+# pytest groups tests by the index of their parameter. The supported releases come first, so that
+# the tests that run only for them share their clusters with the other tests.
+@pytest.fixture(scope="module", params=SUPPORTED + UNSUPPORTED, ids=lambda release: release.name)
 def release(request: pytest.FixtureRequest) -> Path:
     """Provide the directory of a release, which ``make.py`` describes."""
     directory: Path = request.param
     return directory
+
+
+@pytest.fixture(scope="session")
+def source_of(tmp_path_factory: pytest.TempPathFactory) -> Callable[[Path], Path]:
+    """Provide a release's code for ``PYTHONPATH``. Tests share it, and thus its bytecode."""
+
+    @cache
+    def extracted(release: Path) -> Path:
+        folder = tmp_path_factory.mktemp("source")
+        extract(release / "source.tar.xz", folder)
+        return folder
+
+    return extracted

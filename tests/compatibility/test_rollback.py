@@ -2,6 +2,7 @@
 
 import os
 import shutil
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -9,13 +10,19 @@ import pytest
 from kvorum.config import NodeConfig
 from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, founding_view, make_topology
 from kvorum.server.disk.datadir import open_data
-from tests.compatibility.make import extract
-from tests.compatibility.release_order import FIRST_WITH_SUMMARY, is_at_least
+from tests.compatibility.release_order import (
+    FIRST_WITH_SUMMARY,
+    NAMES,
+    RELEASES,
+    SUPPORTED,
+    is_at_least,
+)
 from tests.support.processes.cluster import RunningCluster
 from tests.support.processes.ports import free_port_range
 from tests.support.waiting import wait_until
 
 RECORDS = 60
+LAST_WITHOUT_SUMMARY = RELEASES[NAMES.index(FIRST_WITH_SUMMARY) - 1]
 
 
 def put_and_kill(cluster: RunningCluster, keys: range, value: bytes) -> None:
@@ -27,11 +34,11 @@ def put_and_kill(cluster: RunningCluster, keys: range, value: bytes) -> None:
     cluster.kill("a")
 
 
+@pytest.mark.parametrize("release", [LAST_WITHOUT_SUMMARY, *SUPPORTED], ids=lambda path: path.name)
 def test_merkle_leaves_are_correct_after_a_release_has_changed_the_records(
-    release: Path, tmp_path: Path
+    release: Path, source_of: Callable[[Path], Path], tmp_path: Path
 ) -> None:
     """The stored summary is trusted afterwards only if the release has kept it up to date."""
-    extract(release / "source.tar.xz", tmp_path / "source")
     member = Member(1, "a", "127.0.0.1", free_port_range(1))
     topology = founding_view(make_topology((member,), 1, 16, os.urandom(ENTROPY_BYTES)))
     settings, folder = tmp_path / "settings.toml", tmp_path / "cluster"
@@ -51,7 +58,7 @@ def test_merkle_leaves_are_correct_after_a_release_has_changed_the_records(
         put_and_kill(cluster, range(RECORDS), b"current")
         assert has_summary(node.data)
         with pytest.MonkeyPatch.context() as environment:
-            environment.setenv("PYTHONPATH", str(tmp_path / "source"))
+            environment.setenv("PYTHONPATH", str(source_of(release)))
             node.start()
         put_and_kill(cluster, range(RECORDS // 2, 2 * RECORDS), b"release")
         assert has_summary(node.data) == is_at_least(release, FIRST_WITH_SUMMARY)

@@ -34,7 +34,7 @@ from tests.support.waiting import wait_until
 
 pytestmark = [requires("compiler"), pytest.mark.timeout(1800)]
 
-RELEASE = Path(__file__).parents[1] / "compatibility" / "releases" / "0.2.0.dev0+4a426a3"
+RELEASE = Path(__file__).parents[1] / "compatibility" / "releases" / "0.2.0.dev0+4d77673"
 KEYS = [f"key {number:02}" for number in range(40)]
 
 
@@ -226,22 +226,8 @@ def test_cluster_of_both_builds_serves_every_kind_of_request(unsent, tmp_path):
     assert not unsent
 
 
-def imitate_compiled_build(package):
-    """Give the release's source the wire format and the name that it has when it is compiled."""
-    for name, old, new in (
-        ("features/atomic/leader_scan.py", "Struct, array_like=True, gc=False", "Struct"),
-        ("build_info.py", "if ACTIVE.is_compiled", "if True"),
-    ):
-        text = (package / name).read_text()
-        assert text.count(old) == 1
-        (package / name).write_text(text.replace(old, new))
-
-
-@pytest.mark.parametrize("old_build", ["pure", "compiled"])
-def test_scans_work_on_every_node_during_a_rolling_upgrade(old_build, tmp_path):
+def test_scans_work_on_every_node_during_a_rolling_upgrade(tmp_path):
     extract(RELEASE / "source.tar.xz", tmp_path)
-    if old_build == "compiled":
-        imitate_compiled_build(tmp_path / "kvorum")
     builds = dict.fromkeys("abcd", tmp_path)
     with cluster_of(builds) as cluster:
         write_dynamodb(cluster.processes["a"], "items")

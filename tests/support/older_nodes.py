@@ -4,7 +4,7 @@ from copy import copy
 from typing import get_args
 
 from kvorum import Client
-from kvorum.wire.capabilities import announce, handled_tags
+from kvorum.wire.capabilities import announce
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.union import Control
 
@@ -14,4 +14,4 @@ def withdraw_support(client: Client, *kinds: type[Message]) -> None:
     for connection in client.runtime.routes.connections:
         if connection.welcome is not None:
             handled = set(filter(connection.handles, get_args(Control))) - set(kinds)
-            connection._handled_tags = handled_tags(announce(copy(connection.welcome), handled))
+            connection._handled_tags = announce(copy(connection.welcome), handled).handles

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping
 
 from kvorum.model.cluster.regions import region_name
 from kvorum.model.cluster.topology import Topology
-from kvorum.wire.messages import LAG_NOT_MEASURED, LAG_UNKNOWN, RegionStatus, StatusAnswer
+from kvorum.wire.messages import LAG_UNKNOWN, RegionStatus, StatusAnswer
 
 Answers = Mapping[str, StatusAnswer]  # The statuses of the nodes that responded, by name.
 
@@ -20,8 +20,7 @@ def lag_into(topology: Topology, answers: Answers, target: str) -> int:
         outgoing = [status.behind for status in _reports(topology, answers, source, target)]
         if outgoing:
             # Include every node's report, so that the result is "unknown" if any one node does not
-            # know the lag. In that case the remaining reports cannot be trusted, because nodes of
-            # older releases understate the lag.
+            # know the lag.
             lags += outgoing
         else:
             incoming = _reports(topology, answers, target, source)
@@ -40,16 +39,6 @@ def last_lag_into(topology: Topology, answers: Answers, target: str) -> int:
         incoming = _reports(topology, answers, target, source)
         lags.append(max((status.last_incoming_lag for status in incoming), default=LAG_UNKNOWN))
     return _largest(lags)
-
-
-# Compatibility with b936c2a: its nodes do not measure the replication lag.
-def nodes_without_lag_measurement(answers: Answers) -> list[str]:
-    """Return the nodes that run a release too old to measure the replication lag."""
-    return [
-        name
-        for name, answer in answers.items()
-        if any(region.last_incoming_lag == LAG_NOT_MEASURED for region in answer.regions)
-    ]
 
 
 def _others(topology: Topology, region: str) -> list[str]:

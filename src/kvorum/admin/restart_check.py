@@ -15,7 +15,7 @@ from kvorum.admin.fault_tolerance import Tables, impact_of_one_failure
 from kvorum.admin.json_views import counted, duration_text
 from kvorum.admin.rebalance_progress import moves_of, partitions_catching_up
 from kvorum.admin.region_status import STARTUP_GRACE_US
-from kvorum.admin.replication_lag import lag_into, nodes_without_lag_measurement
+from kvorum.admin.replication_lag import lag_into
 from kvorum.admin.status import error_text, raft_problem_text, resync_text, rollback_text
 from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.errors import KvorumError
@@ -54,23 +54,13 @@ def check_restart(topology: Topology, statuses: Statuses, tables: Tables) -> Res
             reasons += [f"node {name} {obstacle}" for obstacle in obstacles]
     reasons += _topology_obstacles(topology, statuses)
     reasons += _redundancy_obstacles(topology, tables)
+    reasons += _lag_obstacles(topology, statuses)
 
     notes = [
         f"node {name} {rollback_text(status)}"
         for name, status in answers.items()
         if status.rollback_detected
     ]
-    # Compatibility with b936c2a: its nodes do not measure the replication lag.
-    if older := nodes_without_lag_measurement(answers):
-        # Skip the check of the replication lag. The lag stays unknown until all nodes are upgraded,
-        # so waiting for it would block a rolling upgrade. The checks above still prove that each
-        # region has complete replicas.
-        notes.append(
-            "the replication lag between regions was not checked, because these nodes run a "
-            f"release that cannot measure it: {', '.join(older)}"
-        )
-    else:
-        reasons += _lag_obstacles(topology, statuses)
     return RestartCheck(not reasons, reasons, notes)
 
 

@@ -37,9 +37,8 @@ def clock_lead(client: Client, now: Clock, members: Sequence[int] = ()) -> timed
         client.runtime.run(ControlRequest(HashesQuery(0, []), HashesAnswer))
     ]
     ended = now()
-    # Compatibility with b936c2a: its nodes leave ``wall`` at 0.
-    times = [time_of(answer.wall) for answer in answers if answer.wall]
-    return median_high([min(max(time, began), ended) - time for time in times] or [timedelta()])
+    times = [time_of(answer.wall) for answer in answers]
+    return median_high([min(max(time, began), ended) - time for time in times])
 
 
 class JumpDetector:

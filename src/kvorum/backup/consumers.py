@@ -7,22 +7,15 @@ restored table lacks, so it is refused until its operator has emptied its copy a
 
 from collections.abc import Iterable
 
-from kvorum.backup.catalog import Catalog
 from kvorum.client.arguments import BYTES
 from kvorum.client.follow.requests import make_list_request
 from kvorum.client.follow.worker import Worker
 from kvorum.client.sync_client import Client
 from kvorum.model.consumers import ConsumerId, consumer_of, internal_table_id
-from kvorum.wire.messages.consumers import ConsumerList
-
-
-def read_consumers(client: Client, catalog: Catalog) -> dict[str, list[str]]:
-    """Return the names of all consumers, by the hexadecimal id of their table."""
-    # Compatibility with 4a426a3: the catalog lacks the consumers that only such nodes know.
-    return names_by_table(catalog.consumers + _consumers(client))
 
 
 def names_by_table(consumers: Iterable[ConsumerId]) -> dict[str, list[str]]:
+    """Return the names of the consumers, by the hexadecimal id of their table."""
     names: dict[str, list[str]] = {}
     for table_id, name in sorted({(each.table_id, each.name) for each in consumers}):
         names.setdefault(table_id.hex(), []).append(name)
@@ -39,20 +32,11 @@ def read_internal_table_ids(client: Client) -> set[bytes]:
 
 
 def _consumers(client: Client) -> list[ConsumerId]:
-    if not _supports_consumers(client):
-        return []
     entries = client.runtime.run(make_list_request(None, with_backlog=False)).consumers
     return [consumer for entry in entries if (consumer := consumer_of(entry.receipts_table))]
 
 
 def restore_consumers(client: Client, table: str, names: Iterable[str]) -> None:
     """Create the consumers of a restored table, so that they must start from the beginning."""
-    if _supports_consumers(client):
-        for name in names:
-            Worker(client.runtime, table, name, BYTES).mark_restored()
-
-
-# Compatibility with b936c2a: its nodes have no consumers.
-def _supports_consumers(client: Client) -> bool:
-    """Return False if a node is known to be too old. Such a cluster cannot have consumers."""
-    return client.runtime.all_nodes_handle(ConsumerList)
+    for name in names:
+        Worker(client.runtime, table, name, BYTES).mark_restored()

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from kvorum.backup.catalog import Catalog
 from kvorum.backup.clocks import CLOCK_TOLERANCE, clock_lead
-from kvorum.backup.consumers import read_consumers
+from kvorum.backup.consumers import names_by_table
 from kvorum.backup.continuous.overlay import ReadLeaf
 from kvorum.backup.continuous.periods import time_of
 from kvorum.backup.data_file import BackupRow, DataFile, LeafSnapshot
@@ -154,7 +154,7 @@ def copy_cluster(
             missing_regions=sorted(lacking) if has_regions else [],
             table_limits=catalog.saved_limits,
             users=users,
-            consumers=read_consumers(client, catalog),
+            consumers=names_by_table(catalog.consumers),
             no_snapshot_cause=cut.failure.value if cut and cut.failure else "",
             first_log_file=first_log_file,
             clock_lag_seconds=_clock_lag_seconds(client, now, sorted(catalog.members)),

@@ -4,8 +4,8 @@ A restored table has a new id, so its keys have new positions on the ring, and t
 backup's files is of no use. The records are therefore sorted (``restore_order.py``), grouped by
 their new partitions, and sent as runs (``features/backup/run_writer.py``).
 
-A record is sent as a put if its run was not stored for any reason, if it is too large for a run, if
-its table is atomic, or if a node runs an earlier release. Only puts are retried and report errors.
+A record is sent as a put if its run was not stored for any reason, if it is too large for a run, or
+if its table is atomic. Only puts are retried and report errors.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -82,14 +82,10 @@ class RecordWriter:
 
     def _write_largest(self, buffer: RestoreBuffer, with_runs: set[str]) -> None:
         for table, groups in buffer.take_largest().items():
-            if table in with_runs and self._supports_runs():
+            if table in with_runs:
                 self._write_runs(table, [run for group in groups for run in _runs(group)])
             else:
                 self._write_puts(table, [row for group in groups for row in group])
-
-    # Compatibility with 4a426a3: its compiled nodes crash on bulk restores, so they receive puts.
-    def _supports_runs(self) -> bool:
-        return self._client.runtime.all_nodes_handle(RestoreQuery)
 
     def _write_runs(self, table: str, runs: list[list[BackupRow]]) -> None:
         # A put is cheaper than a run of one record, and has no size limit of its own.

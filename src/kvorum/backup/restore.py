@@ -13,7 +13,6 @@ again because their temporary names are derived from the backup.
 
 from collections.abc import Callable, Iterator
 from hashlib import blake2b
-from time import time_ns
 from typing import Any, Final, NamedTuple, cast
 
 from kvorum.backup.consumers import restore_consumers
@@ -68,9 +67,7 @@ class Restore:
         self._backup = BackupState(backup) if isinstance(backup, Backup) else backup
         self._writer = RecordWriter(client, progress, on_read)
         self._expired = 0
-        node_wall = client.runtime.run(ControlRequest(HashesQuery(0, []), HashesAnswer)).wall
-        # Compatibility with b936c2a: its nodes do not report their time.
-        self._wall = node_wall or time_ns() // 1000
+        self._wall = client.runtime.run(ControlRequest(HashesQuery(0, []), HashesAnswer)).wall
         # The earlier and the new quorums of the tables that needed others, by name in the backup.
         self.changed_quorums: dict[str, tuple[Quorums, Quorums]] = {}
         # Users are restored only with the whole backup, not with a single table.
@@ -95,7 +92,7 @@ class Restore:
             # This empty table marks the restore as unfinished. It is dropped when the restore
             # completes.
             self._create_table(marker, {})
-        # Compatibility with b936c2a: its nodes do not serve the DynamoDB API on their native port.
+        # The simulated nodes of ``kvorum.testing`` do not serve the DynamoDB API.
         if not client.runtime.all_nodes_handle(DynamoQuery):
             restore_dynamodb = None
         if restore_dynamodb is not None:
@@ -280,16 +277,7 @@ class Restore:
                 self._client.set_table(name, limits=limits)
 
     def _rename(self, name: str, new_name: str) -> None:
-        response = self._client.runtime.run(
-            ControlRequest(TableSet(0, name, new_name=new_name), TableAnswer)
-        )
-        # Compatibility with 5079efa: its nodes ignore ``new_name``.
-        if response.tables[0].name != new_name:
-            raise CommandFailed(
-                f"all records were restored into table {name!r}, but the table cannot be given "
-                "its final name. The node that handled the request runs a version of kvorum "
-                "that cannot rename tables. Upgrade all nodes, and run the same command again"
-            )
+        self._client.runtime.run(ControlRequest(TableSet(0, name, new_name=new_name), TableAnswer))
 
     # Methods that restore records.
 

@@ -50,13 +50,9 @@ class SnapshotCut:
     def begin(self) -> None:
         """Take the starting point. Call this before the first record is copied."""
         first = self._poll()
-        without_log = {
-            member: cause
-            for member, cause in first.absent.items()
-            if cause in (GapCause.TOO_OLD, GapCause.NO_LOG)
-        }
+        without_log = [member for member, cause in first.absent.items() if cause is GapCause.NO_LOG]
         if are_too_many(first.topology, without_log):
-            self.failure = min(without_log.values())
+            self.failure = GapCause.NO_LOG
         else:
             self._base = begin_base(self._poll(), first_file=0)
 

@@ -12,8 +12,6 @@ from typing import Any, Final
 from kvorum.backup.catalog import Catalog
 from kvorum.client.ops.control_requests import (
     ControlRequest,
-    make_list_tables,
-    make_status_request,
     make_topology_request,
 )
 from kvorum.client.sync_client import Client
@@ -23,7 +21,7 @@ from kvorum.model.cluster.topology import FOUNDING_FORMAT, PartitionEntry, Topol
 from kvorum.model.merkle import LEAF_BYTES, LEAVES
 from kvorum.model.placement.legacy_fallbacks import entries_with_fallbacks
 from kvorum.retry import ProgressTimeout
-from kvorum.wire.messages.backup import HashesAnswer, HashesQuery, NodeCatalog
+from kvorum.wire.messages.backup import HashesAnswer, HashesQuery
 
 # Timeout for a hash request, which a node can serve without reading records.
 HASHES_TIMEOUT_US: Final = 3_000_000
@@ -106,7 +104,6 @@ class Surveyor:
         self._skipped_regions: set[str] = set()  # The regions that are no longer waited for.
         # For each unresponsive member, the client's time until which it is skipped.
         self._skip_until: dict[int, int] = {}
-        self._older_without_hints: set[int] = set()
         self._topology: Topology | None = None
         self._entries: dict[str, list[PartitionEntry]] = {}
 
@@ -173,9 +170,6 @@ class Surveyor:
                         wanted.setdefault(member, []).append(partition)
         for member, response in self._query(wanted, wanted.keys() - self.catalog.members).items():
             self._add_response(surveys, member, response)
-            if member in self._older_without_hints:
-                for partition in wanted[member]:
-                    surveys[partition].without_hints.add(member)
         min_w = self.catalog.min_w
         for survey in surveys.values():
             survey.min_w = min_w
@@ -232,22 +226,11 @@ class Surveyor:
                 self._ask({member: make_topology_request()})
             if response.catalog is not None:
                 self.catalog.add(member, response.catalog)
-        self._query_older(
-            [each for each in responses if each in catalogs and not responses[each].catalog]
-        )
         return {
             member: response
             for member, response in responses.items()
             if member in self.catalog.members and response.epoch <= self._client.topology.epoch
         }
-
-    def _query_older(self, members: list[int]) -> None:
-        # Compatibility with 4a426a3: its hash responses describe neither tables nor hints. Its
-        # hints cannot be copied, so a node that has any counts as unread.
-        statuses = self._ask({member: make_status_request(member) for member in members})
-        self._older_without_hints |= {member for member in statuses if not statuses[member].hints}
-        for member, listed in self._ask({each: make_list_tables() for each in statuses}).items():
-            self.catalog.add(member, NodeCatalog(listed.tables, listed.limits, []))
 
     def _ask(self, requests: dict[int, ControlRequest[Any]]) -> dict[int, Any]:
         """Send each request to its member (0 for any), and return the successful responses."""

@@ -20,7 +20,7 @@ from kvorum.backup.manifest import SavedUsers, readable_manifests
 from kvorum.backup.state import BackupState
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.sync_client import Client
-from kvorum.errors import TRANSIENT_ERRORS, BadRequest, KvorumError
+from kvorum.errors import TRANSIENT_ERRORS, KvorumError
 from kvorum.model.rate_limits import table_of
 from kvorum.model.users import UserRegistry, removal_of
 from kvorum.wire.messages.users import UserAnswer, UserChange, UserList
@@ -37,11 +37,10 @@ class RestoredUsers(NamedTuple):
     warnings: list[str]
 
 
-def read_users(client: Client, members: Sequence[int]) -> SavedUsers | None:
+def read_users(client: Client, members: Sequence[int]) -> SavedUsers:
     """Read the users from several members, and merge the results.
 
-    A single member is not enough, because it may have missed the revocation of a key. Returns None
-    if the nodes run an earlier release without TLS.
+    A single member is not enough, because it may have missed the revocation of a key.
     """
     targets = members or [member.id for member in client.topology.members]
     requests = [
@@ -54,13 +53,10 @@ def read_users(client: Client, members: Sequence[int]) -> SavedUsers | None:
     errors = [result for result in results if isinstance(result, KvorumError)]
     responses = [result for result in results if isinstance(result, UserAnswer)]
     for error in errors:
-        # Compatibility with b936c2a: without TLS, its nodes refuse to list users.
-        if not isinstance(error, (BadRequest, *TRANSIENT_ERRORS)):
+        if not isinstance(error, TRANSIENT_ERRORS):
             raise error
     if not responses:
-        if not any(isinstance(error, BadRequest) for error in errors):
-            raise errors[0]
-        return None
+        raise errors[0]
     registry = UserRegistry()
     for response in responses:
         for register in response.users:
@@ -69,7 +65,7 @@ def read_users(client: Client, members: Sequence[int]) -> SavedUsers | None:
                 registry.merge(register)
     return SavedUsers(
         registry.all(),
-        has_removed=any(response.is_everything for response in responses),
+        has_removed=True,
         secret_id=max(response.secret_id for response in responses),
     )
 
@@ -80,17 +76,7 @@ def restore_users(client: Client, backup: BackupState) -> RestoredUsers:
     source, saved = history[0] if history else (backup.path, None)
     registry = _with_later_revocations([users for _, users in history])
     registers = registry.all()
-    # Compatibility with b936c2a: its nodes can neither list nor restore all user records.
-    try:
-        current = client.runtime.run(ControlRequest(UserList(0, everything=True), UserAnswer))
-    except BadRequest:  # The node runs an earlier release without TLS.
-        current = UserAnswer(0, [])
-    if registers and not current.is_everything:
-        warning = (
-            "users were not restored, because the nodes run an earlier release. Upgrade the "
-            "nodes, and then run `kvorum restore` with --only-users"
-        )
-        return RestoredUsers([], [warning])
+    current = client.runtime.run(ControlRequest(UserList(0, everything=True), UserAnswer))
     unreached: tuple[int, ...] = ()
     remaining = iter(registers)
     while batch := list(islice(remaining, REGISTERS_PER_REQUEST)):

@@ -6,7 +6,7 @@ order, so all its progress is described by one position.
 
 If the page at that position fails or is declined, the client lists the next keys from the same
 position (``listing.py``), reads them with gets, and then tries pages again. This is how it deals
-with older nodes, unavailable owners and moving partitions, and how it finds the error to report.
+with unavailable owners and moving partitions, and how it finds the error to report.
 
 Like the classes in ``listing.py``, these do no I/O.
 """
@@ -360,7 +360,6 @@ def _may_request_pages(routes: Routes) -> bool:
         and not routes.undecided
         and any(
             connection.ready
-            # Compatibility with b936c2a: its nodes serve no record pages.
             and connection.handles(RecordPageQuery)
             and connection.member not in routes.remote_members
             for connection in routes.connections

@@ -88,7 +88,6 @@ class SlowPeers(Feature):
             # The times are random, because regular probes could keep missing regular pauses.
             for _ in range(PROBES_PER_INTERVAL):
                 core.timers.at(env.now + self._random.randrange(self._interval_us), link.probe)
-        # Compatibility with 4a426a3: its nodes do not support ``SlownessNotice``.
         if is_slow and core.peer_features.handles(member, SlownessNotice):
             env.send(member, SlownessNotice(NOTICE_INTERVALS * self._interval_us))
 

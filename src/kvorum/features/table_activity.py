@@ -239,7 +239,6 @@ class TableActivity(Feature):
                 forwarded = StampQuery(0, table_id, wait.stamps[peer], wait_ms)
                 on_result = partial(wait.on_result, peer)
                 if not (
-                    # Compatibility with 4a426a3: its nodes do not support ``StampQuery``.
                     core.peer_features.handles(peer, StampQuery)
                     and core.queries.ask(peer, forwarded, Stamp, timeout, on_result)
                 ):

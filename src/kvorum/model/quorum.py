@@ -38,8 +38,7 @@ DurabilityName = Literal["none", "one", "quorum", "all"]
 class Resolution(IntEnum):
     """How a table resolves concurrent writes.
 
-    The numeric values are part of the wire protocol. A member that does not support the resolution
-    of some table cannot take part in the cluster (see ``TableRegistry.unknown_to``).
+    The numeric values are part of the wire protocol.
     """
 
     SIBLINGS = 0  # All concurrent values are kept.
@@ -53,7 +52,7 @@ class Resolution(IntEnum):
 ResolutionName = Literal["siblings", "lww", "set", "map", "counter", "atomic"]
 # This bit of a mask of resolutions stands for the internal tables of consumers
 # (``model/consumers.py``). The next resolution must therefore have the value 7.
-# Compatibility with b936c2a: its nodes have no consumers, and do not set this bit.
+# Compatibility with 4d77673: its nodes refuse consumers unless all members set this bit.
 SUPPORTS_CONSUMERS: Final = 1 << 6
 # A bit mask of the conflict resolution modes that this release supports.
 KNOWN_RESOLUTIONS: Final = sum(1 << resolution for resolution in Resolution) | SUPPORTS_CONSUMERS

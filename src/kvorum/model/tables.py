@@ -32,7 +32,6 @@ from kvorum.errors import BadRequest
 from kvorum.model.consumers import INTERNAL_PREFIX, consumer_of
 from kvorum.model.key_hashing import TABLE_ID_BYTES, blake2b
 from kvorum.model.quorum import (
-    SUPPORTS_CONSUMERS,
     Durability,
     DurabilityName,
     RequestSettings,
@@ -392,21 +391,6 @@ class TableRegistry:
         """
         ids = self._by_name.get(name)
         return None if ids is None else self._live[ids[0]]
-
-    def unknown_to(self, resolutions: int) -> TableSettings | None:
-        """Return a table whose conflict resolution mode a peer does not support, or None.
-
-        ``resolutions`` is the bit mask of the modes that the peer supports. A peer cannot even
-        decode the settings of a table with another mode.
-        """
-        for settings in self._by_id.values():
-            # Compatibility with b9bf189: its nodes know only the modes in ``FIRST_RESOLUTIONS``.
-            if not resolutions >> settings.resolution & 1:
-                return settings
-            # Compatibility with b936c2a: its nodes do not accept the internal tables of consumers.
-            if is_internal(settings) and not resolutions & SUPPORTS_CONSUMERS:
-                return settings
-        return None
 
     def conflicts(self, name: str) -> tuple[TableSettings, ...]:
         """Return the tables that share this name, or an empty tuple if there is no conflict."""

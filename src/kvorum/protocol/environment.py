@@ -47,7 +47,6 @@ class ClientChannel(ABC):
         "closed",
         "forwards",
         "in_flight",
-        "older_software",
         "resolutions",
     )
 
@@ -63,10 +62,6 @@ class ClientChannel(ABC):
         self.awaited_bytes = 0
         # Bit mask of the conflict resolution modes that the client supports.
         self.resolutions = KNOWN_RESOLUTIONS
-        # The version and build of a forwarding node that does not announce ``Hello.array_scans``.
-        # This is empty for all other nodes and for clients.
-        # Compatibility with 4a426a3: its two builds encode scan results differently.
-        self.older_software = ""
 
     @abstractmethod
     def send(self, frame: bytes) -> None:

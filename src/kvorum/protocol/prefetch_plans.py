@@ -77,8 +77,7 @@ def _prefetch_body(core: Core, op: int, key: bytes, body: bytes, wait: Wait) -> 
     if op == batches.OP_RANGE and _is_replica(core, key):
         query = decode_chunk_query(body)
         core.replica.chunks.prefetch(key, query.end, query.reverse, wait, query.probe_at)
-    # Compatibility with b9bf189: only its nodes send ``OP_BULK``.
-    elif op in (batches.OP_RUN, batches.OP_BULK):
+    elif op == batches.OP_RUN:
         _prefetch_run(core, [key for key, _ in unpack_run(body)], wait)
     elif op == batches.OP_APPEND_ENTRIES:
         for kind in core.kinds.values():

@@ -74,7 +74,7 @@ class SharedState:
         # The known state of each member. Only the membership components modify it.
         self.members = MemberStatusTable(self.peer_ids, env.now)
         # The features that each member supports. Only the handshake code modifies them.
-        self.peer_features = PeerFeatures(env)
+        self.peer_features = PeerFeatures()
         self.broadcasts = BroadcastQueue(self.members, config.gossip_bytes_max)
         self.timers = Timers()
         self.queries = PeerQueries(env, self.timers, store.nonce)

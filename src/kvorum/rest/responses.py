@@ -367,8 +367,7 @@ def answer_put(frame: bytes, names: NodeNames, put_id: str) -> HttpResponse:
     context_at = acks_at + ACK_BYTES * ack_count
     context = frame[context_at:]
     fields = b"%bX-Kvorum-Put-Id: %b\r\nX-Kvorum-W: %d\r\n%b%b" % (
-        # Compatibility with 0199deb: its nodes return no context for an update of a set or map.
-        _context_line(context) if context else b"",
+        _context_line(context),
         put_id.encode(),
         w,
         names.ack_line(frame[acks_at:context_at]),

@@ -27,7 +27,6 @@ from kvorum.triggers.sources.dynamodb_stream import StreamPosition, iterator_req
 from kvorum.triggers.state.feed_position import FeedPayload
 from kvorum.triggers.state.migration import MIGRATED, legacy_feed_position, legacy_position_key
 from kvorum.triggers.state.records import CHECKPOINTS, sort_key_of
-from kvorum.wire.messages.changes import UNKNOWN_ROW
 
 # These two stand for any table and any trigger if the triggers cannot be listed.
 ANY_TABLE: Final = "*"
@@ -117,7 +116,7 @@ def _list_triggers(tables: list[TableDescription]) -> Steps[list[_Trigger]]:
                 current.append(_Trigger(names[key], name, key, sort_key))
         elif len(parts := key.split("/")) == 3 and (yield from _get(LEASES, key)).value != MIGRATED:
             legacy.append(_Trigger(parts[1], parts[2], key, ""))
-    # Compatibility with 4a426a3: its triggers on atomic tables have a lease only while they run.
+    # Compatibility with data of 4a426a3: a stopped trigger on an atomic table has no lease.
     if CONSUMERS in names.values():
         for key, _ in (yield from _list_keys(CONSUMERS, "")):
             if len(parts := key.split("/")) == 3 and parts[1] == "trigger":
@@ -154,9 +153,7 @@ def _count_feed(trigger: _Trigger) -> Steps[tuple[int, bool]]:
     """Return the number of changes after the saved position, and whether those are all."""
     position = yield from _feed_position(trigger)
     answer = yield from _run(make_changes_request(trigger.table, position, 0))
-    # Compatibility with b936c2a: its nodes do not report stopping before the end of a log.
-    is_from_older_node = any(row == UNKNOWN_ROW for row, _ in answer.all_details())
-    return len(answer.changes), not answer.unread and not is_from_older_node
+    return len(answer.changes), not answer.unread
 
 
 def _count_stream(trigger: _Trigger) -> Steps[int]:
@@ -178,7 +175,7 @@ def _count_shard(table: str, position: StreamPosition, shard: str) -> Steps[int]
         return len((yield from _call(table, "GetRecords", request))["Records"])
 
     if saved := position.shards[shard].iterator:
-        # Compatibility with 4a426a3: its nodes let a saved iterator expire.
+        # A saved iterator is invalid after a restore into another cluster.
         with suppress(BadRequest):
             return (yield from count_after(saved))
     start = yield from _call(table, "GetShardIterator", iterator_request(position, shard))

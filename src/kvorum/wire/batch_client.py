@@ -50,9 +50,7 @@ OP_HINT: Final = 3  # Keep the record in the body as a hint for an unreachable o
 # Merge all records in the body, which belong to one partition and are sorted by key.
 OP_RUN: Final = 4
 OP_RANGE: Final = 5  # Compare a range of records. The body is a ``RangeChunkQuery``.
-# Merge several records like ``OP_RUN``, but respond with the status ``DIFFERS``.
-# Compatibility with b9bf189: only its nodes send this operation.
-OP_BULK: Final = 6
+# Operation 6 is retired, and its number must not be reused.
 # Raft's AppendEntries for the partition's log (``features/atomic/raft/``).
 OP_APPEND_ENTRIES: Final = 7
 # A put from another region, which the receiver also replicates within its own region.
@@ -92,9 +90,7 @@ NO_RECORD_CATCHING_UP: Final = 13
 # The receiver's records in the requested key range differ from the sender's. The payload is a
 # ``RangeChunkResponse`` with the differences. If there are none, the status is ``OK``.
 RANGE_CHUNK: Final = 14
-# The records of an ``OP_BULK`` were stored, but may have been merged with other values.
-# Compatibility with b9bf189: only its nodes receive this status.
-DIFFERS: Final = 15
+# Status 15 is retired, and its number must not be reused.
 
 COUNT_MAX: Final = 65_535
 # No more records are added to a response frame once it has reached this size.
@@ -299,7 +295,6 @@ class Link:
         "on_demand",
         "peer",
         "queue_bytes_max",
-        "ranges",
         "response_times",
         "silent",
         "sync_times",
@@ -353,8 +348,6 @@ class Link:
         self.missed_puts = False
         # The peer has refused an operation because it has a newer topology.
         self.has_newer_topology = False
-        # Compatibility with 5079efa: its nodes do not announce ``ranges``.
-        self.ranges = False  # The peer supports ``OP_RANGE`` and ``OP_BULK``.
         # Batches that were sent before this time are left out of the latency statistics. One long
         # delay holds up all batches in flight, and should be counted only once.
         self._late_until = 0

@@ -1,66 +1,47 @@
-"""Which control messages a node handles, according to its ``Welcome``.
+"""Which releases can work together, and which control messages a node handles.
 
 A node announces the tags of its message handlers in ``Welcome.handles``, so a new message type
-needs no change here. Older releases use one flag for each capability instead. This module
-translates between the two forms, and no other code reads or sets those flags.
+needs no change here. It also sets the capability flags that earlier releases read. No other module
+uses those flags.
 """
 
 from collections.abc import Iterable
 from typing import Final, cast
 
-from kvorum.model.quorum import SUPPORTS_CONSUMERS
 from kvorum.wire.messages import Hello, Message, Welcome
 
-# Compatibility with 4a426a3: its nodes and clients know only the flags, and not ``handles``.
-# The tags below describe past releases, so they never change. They are given as numbers, because
-# importing all message classes would slow down the start of every client.
+# Completes a sentence whose subject is a node for which ``is_supported_node`` is false.
+UNSUPPORTED_RELEASE: Final = (
+    "runs a kvorum release older than build 4d77673, which is too old for this release. To "
+    "upgrade, stop all nodes, and then start them with the new release, which keeps their data. "
+    "Until then, use the old release for all nodes and clients (see docs/operate/upgrade.md)"
+)
 
-# The messages that every release handles, from clients and from members.
-_FIRST_REQUESTS: Final = (21, 23, 24, 26, 27, 28, 29, 31, 80, 84, 88, 90, 92)
-_FIRST_MEMBER_MESSAGES: Final = (
-    *range(12, 16), *range(40, 48), *range(50, 57), *range(60, 64), *range(70, 78), 86, 87
-)  # fmt: skip
-# The requests for backups, membership changes, users and change feeds were added without a flag.
-# Clients send them to any node, and a node that does not know them closes the connection.
-_UNANNOUNCED_REQUESTS: Final = (94, 96, 104, 106, 108, 130, 131, 152)
-# Compatibility with b936c2a: its nodes do not set ``SUPPORTS_CONSUMERS``, which announces these.
-_CONSUMER_MESSAGES: Final = (190, 191, 192, 194, 196, 197)
-# The message that each flag of ``Welcome`` announces.
+# The message that each flag of ``Welcome`` announces. The tags are given as numbers, because
+# importing all message classes would slow down the start of every client.
+# Compatibility with clients of 4a426a3: they read these flags instead of ``handles``.
 _FLAGS: Final = {
-    # Compatibility with 5079efa: its nodes set no flag.
     "ranges": 120,  # RangeQuery
-    # Compatibility with b9bf189: its nodes set none of the following flags.
     "waits": 150,  # WaitQuery
-    # Compatibility with 0199deb: its nodes set none of the following flags.
     "after": 160,  # AfterQuery
-    # Compatibility with b936c2a: its nodes set none of the following flags.
     "dynamodb": 180,  # DynamoQuery
     "reports_lag": 64,  # LagProbe
     "restore": 98,  # RestoreQuery
     "occupancy": 144,  # OccupancyQuery
-    "record_pages": 210,  # RecordPageQuery, but not PageCheckQuery, whose meaning has changed
+    "record_pages": 210,  # RecordPageQuery
 }
 
 
-def handled_tags(welcome: Welcome) -> bytes:
-    """Return the messages that a node is known to handle, for ``has_tag``.
+def is_supported_node(greeting: Hello | Welcome) -> bool:
+    """Return whether the node that sent a handshake message runs 4d77673 or a later release.
 
-    For an older node, this omits the messages between members that it does not announce, such as
-    Raft's. Their senders must not ask for them here.
+    Several releases share a version number, so this tests fields that 4d77673 was the first to set.
     """
-    if welcome.handles:
-        return welcome.handles
-    tags = {*_FIRST_REQUESTS, *_FIRST_MEMBER_MESSAGES, *_UNANNOUNCED_REQUESTS}
-    tags.update(tag for flag, tag in _FLAGS.items() if getattr(welcome, flag))
-    if welcome.resolutions & SUPPORTS_CONSUMERS:
-        tags.update(_CONSUMER_MESSAGES)
-    # Compatibility with 4a426a3: its compiled nodes announce bulk restores, but crash on them.
-    tags.discard(_FLAGS["restore"])
-    return _bitmap(tags)
+    return greeting.array_scans if isinstance(greeting, Hello) else bool(greeting.handles)
 
 
 def has_tag(bitmap: bytes, kind: type[Message]) -> bool:
-    """Return whether a result of ``handled_tags`` includes a type of message."""
+    """Return whether ``Welcome.handles`` includes a type of message."""
     return bool(int.from_bytes(bitmap, "little") >> _tag_of(kind) & 1)
 
 
@@ -70,6 +51,7 @@ def announce(welcome: Welcome, kinds: Iterable[type[Message]]) -> Welcome:
     welcome.handles = _bitmap(tags)
     for flag, tag in _FLAGS.items():
         setattr(welcome, flag, tag in tags)
+    # Compatibility with 4d77673: its nodes fall back to older formats without these flags.
     welcome.changes = welcome.any_row = True
     return welcome
 
@@ -78,18 +60,6 @@ def announce_as_member(hello: Hello) -> Hello:
     """Fill in the capabilities of a node that connects to another member."""
     hello.changes = hello.any_row = hello.array_scans = True
     return hello
-
-
-# Compatibility with 0199deb: its nodes require every Raft log to start at index 1.
-def accepts_any_first_index(greeting: Hello | Welcome) -> bool:
-    """Return whether a member accepts Raft logs that start at any index."""
-    return greeting.any_row
-
-
-# Compatibility with 4a426a3: its compiled nodes encode scan results as maps.
-def sends_array_scans(hello: Hello) -> bool:
-    """Return whether a member encodes scan results as arrays (``wire/scan_result.py``)."""
-    return hello.array_scans
 
 
 def _bitmap(tags: set[int]) -> bytes:

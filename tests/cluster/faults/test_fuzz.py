@@ -39,6 +39,7 @@ from kvorum.wire.messages import (
     Welcome,
 )
 from tests.golden.samples import RECORDS, samples
+from tests.support.fakes.announcements import announce_all
 from tests.support.fakes.fake_node import FakeNode
 from tests.support.fakes.http_node import request
 from tests.support.fakes.recording import RecordingHandler
@@ -367,7 +368,9 @@ class ImpostorMember(FakeNode):
         member = cluster.processes[ABSENT].member
         cluster_id = cluster.topology.cluster_id
         self._garbler = garbler
-        self._welcome = encode(Welcome(1, cluster_id, member.id, member.name, START, 0))
+        self._welcome = encode(
+            announce_all(Welcome(1, cluster_id, member.id, member.name, START, 0))
+        )
         self.answered = 0
         super().__init__(member.host, member.port)
 

@@ -12,11 +12,10 @@ import pytest
 from kvorum.features.atomic.raft.apply import StateMachine
 from kvorum.features.atomic.raft.log import RaftLog
 from kvorum.protocol.anti_entropy.sessions import AntiEntropy, AntiEntropySession
-from kvorum.protocol.members.handshake import Handshakes, PeerUnacceptable
 from kvorum.simulator.checks.lag import NORMAL_LAG_US
 from kvorum.simulator.faults.membership_changes import add_member
 from kvorum.simulator.plans.plan import SECOND
-from kvorum.wire.messages import LAG_UNKNOWN, RegionStatus, Welcome
+from kvorum.wire.messages import LAG_UNKNOWN, RegionStatus
 from tests.simulation.mistakes.core import Mistake, Patch
 from tests.simulation.mistakes.lag import (
     does_not_compare,
@@ -216,22 +215,6 @@ def test_lag_is_unknown_while_a_wiped_region_is_filled(monkeypatch: Patch) -> No
         assert region_seen_by(stage, "b").incoming_lag == LAG_UNKNOWN
     stage.world.lag.check_recovery()
     assert stage.world.failures == []
-
-
-def test_lag_is_unknown_while_a_member_runs_an_older_release(monkeypatch: Patch) -> None:
-    original = Handshakes.on_welcome
-
-    def on_welcome(
-        self: Handshakes, member: int, welcome: Welcome, asked_at: int
-    ) -> PeerUnacceptable | None:
-        if member == 3:
-            welcome.handles, welcome.reports_lag = b"", False
-        return original(self, member, welcome, asked_at)
-
-    monkeypatch.setattr(Handshakes, "on_welcome", on_welcome)
-    stage = Stage()
-    stage.play(SIX, "pass 10s")
-    assert {region_seen_by(stage, node).behind for node in "abcdef"} == {LAG_UNKNOWN}
 
 
 @pytest.mark.parametrize("node", ["a", "b"])

@@ -18,6 +18,7 @@ from kvorum.wire.client_frames import FOUND, get_ok_frame, pack_ack, put_ok_fram
 from kvorum.wire.codec import decode_control, encode
 from kvorum.wire.framing import CONTROL, HELLO, PUT, FrameReader
 from kvorum.wire.messages import ControlRefused, StoreStart, TopologyAnswer, TopologyQuery, Welcome
+from tests.support.fakes.announcements import announce_all
 from tests.support.fakes.scripted_session import DecodedRequest
 from tests.support.members import ENTROPY
 
@@ -135,9 +136,8 @@ class FakeNode:
     def _reply(self, payload: bytes) -> bytes | None:
         if payload[0] == HELLO:
             start = StoreStart(b"storeid1", 1, self.nonce)
-            return encode(
-                Welcome(1, self.topology.cluster_id, 1, "fake", start, 0, topology_epoch=1)
-            )
+            welcome = Welcome(1, self.topology.cluster_id, 1, "fake", start, 0, topology_epoch=1)
+            return encode(announce_all(welcome))
         if payload[0] == CONTROL:
             query = decode_control(payload)
             if isinstance(query, TopologyQuery):

@@ -38,7 +38,7 @@ class FakeComponents:
 
     # The topology.
 
-    def topology_since(self, epoch: int, member: int) -> TopologyPush:
+    def topology_since(self, epoch: int) -> TopologyPush:
         return TopologyPush(b"epoch %d" % self.newest.epoch)
 
     def learn_topology(self, document: bytes) -> None:
@@ -93,7 +93,7 @@ class OneMember:
         core: Any = SimpleNamespace(
             members=self.members,
             broadcasts=BroadcastQueue(self.members, self.config.gossip_bytes_max),
-            peer_features=PeerFeatures(self.env),
+            peer_features=PeerFeatures(),
             env=self.env,
             peer_ids=ids[1:],
             me=1,

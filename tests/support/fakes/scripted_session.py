@@ -6,6 +6,8 @@ the requests that were sent on them, and chooses the responses.
 
 from typing import Any
 
+from msgspec.structs import replace
+
 from kvorum.client.arguments import PutOptions
 from kvorum.client.core.connection_pool import IoAdapter
 from kvorum.client.core.session import ClientSession
@@ -41,6 +43,7 @@ from kvorum.wire.messages import (
 )
 from kvorum.wire.messages.union import Control
 from kvorum.wire.put_deadlines import lifetime_of
+from tests.support.fakes.announcements import announce_all
 from tests.support.members import some_topology
 
 CLUSTER_ID = b"cluster1"
@@ -141,8 +144,18 @@ class ScriptedIoAdapter(IoAdapter):
     def is_open(self, member: int) -> bool:
         return 7400 + member in self.ports.values()
 
-    def welcome(self, at: int, nonce: bytes = b"nonce", steady: int = 0, **changes: Any) -> None:
-        """Complete the handshake on the newest connection to member ``at``."""
+    def welcome(
+        self,
+        at: int,
+        nonce: bytes = b"nonce",
+        steady: int = 0,
+        without: type[Message] | None = None,
+        **changes: Any,
+    ) -> None:
+        """Complete the handshake on the newest connection to member ``at``.
+
+        The member handles all messages except ``without``.
+        """
         channel = self.channels(at)[-1]
         self.session.on_opened(channel)
         self.unread[channel].pop(0)
@@ -158,7 +171,8 @@ class ScriptedIoAdapter(IoAdapter):
             "retry_window": 60 * SECOND,
             "steady": steady,
         }
-        self.session.on_received(channel, encode(Welcome(**(fields | changes))))
+        welcome = replace(announce_all(Welcome(**fields), without), **changes)
+        self.session.on_received(channel, encode(welcome))
 
     def connect_all(self, **changes: Any) -> None:
         """Start the session, connect it to all nodes, and send it the topology."""

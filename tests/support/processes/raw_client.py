@@ -4,6 +4,7 @@ import socket
 from typing import Self
 
 from kvorum.model.cluster.topology import Topology
+from kvorum.wire.capabilities import announce_as_member
 from kvorum.wire.codec import decode_reply, encode
 from kvorum.wire.framing import FrameReader
 from kvorum.wire.messages import ROLE_CLIENT, Hello, Reject, StoreStart, Welcome
@@ -88,4 +89,5 @@ def member_hello(
     Use a member that is not running. Otherwise the node takes the sender for a clone of that
     member.
     """
-    return Hello(1, 1, role, topology.cluster_id, member, target, start, 0, "stranger", 1)
+    hello = Hello(1, 1, role, topology.cluster_id, member, target, start, 0, "stranger", 1)
+    return announce_as_member(hello)

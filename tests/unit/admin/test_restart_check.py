@@ -3,7 +3,6 @@
 import re
 from typing import Any
 
-import msgspec
 import pytest
 from msgspec.structs import replace
 
@@ -142,10 +141,3 @@ def test_unknown_or_large_replication_lag_makes_a_restart_unsafe(lag: int, expec
     statuses = healthy(TWO_REGIONS, regions=[RegionStatus("us", lag, 0, LAG_UNKNOWN, LAG_UNKNOWN)])
     [reason] = reasons(TWO_REGIONS, statuses)
     assert reason.startswith(f"the replication lag of region us {expected}")
-
-
-def test_rolling_upgrade_can_proceed_if_old_nodes_do_not_measure_lag() -> None:
-    older = msgspec.convert(["us", LAG_UNKNOWN, 0], RegionStatus)
-    result = check_restart(TWO_REGIONS, healthy(TWO_REGIONS, regions=[older]), [PLAIN])
-    assert result.safe
-    assert result.notes[0].endswith("cannot measure it: a")

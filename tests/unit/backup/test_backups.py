@@ -12,11 +12,12 @@ import pytest
 import kvorum
 from kvorum.backup import create, partition_copier, survey
 from kvorum.backup.catalog import Catalog
+from kvorum.backup.continuous.periods import GapCause
 from kvorum.backup.data_file import FRAME_BYTES, BackupDamaged, DataFile
 from kvorum.backup.files import MARKER
 from kvorum.backup.manifest import Manifest
 from kvorum.backup.repository import Backup, BackupRepository, check_backup, find_backup
-from kvorum.client.core.node_connection import NodeConnection
+from kvorum.backup.snapshot_cut import SnapshotCut
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.errors import BadRequest, CommandFailed, InUse, SettingsInvalid
 from kvorum.features.backup.reader import BackupReader
@@ -26,7 +27,6 @@ from kvorum.model.records.record import first_record
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record, record_of
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.testing import Cluster, clients
-from kvorum.wire.messages.backup_log import LogQuery
 from tests.support.records import dot, value
 
 KEYS = [b"%d" % number for number in range(40)]
@@ -158,7 +158,9 @@ def test_backup_copies_a_partition_again_if_it_changed_during_the_copy(
 ) -> None:
     """Without the nodes' logs, the backup reports a partition that keeps changing."""
     if not has_log:
-        monkeypatch.setattr(NodeConnection, "handles", lambda _, kind: kind is not LogQuery)
+        monkeypatch.setattr(
+            SnapshotCut, "begin", lambda cut: setattr(cut, "failure", GapCause.NO_LOG)
+        )
     table = cluster.client("b").table("default")
     left = iter(range(rounds))
 
@@ -172,7 +174,7 @@ def test_backup_copies_a_partition_again_if_it_changed_during_the_copy(
         setattr(client.runtime, name, partial(ask_and_write, getattr(client.runtime, name)))
     manifest = back_up(client, tmp_path)
     assert manifest.partitions_moving == (rounds > 1 and not has_log)
-    assert manifest.no_snapshot_cause == ("" if has_log else "node_too_old")
+    assert manifest.no_snapshot_cause == ("" if has_log else GapCause.NO_LOG.value)
     found = records_in(tmp_path)
     assert found.keys() == {*KEYS}
     assert (found == stored_records(cluster)) == (rounds == 1)

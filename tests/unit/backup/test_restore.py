@@ -3,13 +3,10 @@
 from contextlib import closing
 
 import pytest
-from msgspec.structs import replace
 
 from kvorum.backup.create import make_backup
-from kvorum.backup.record_writer import RecordWriter
 from kvorum.backup.repository import Backup
 from kvorum.backup.restore import Restore
-from kvorum.client.core.node_connection import NodeConnection
 from kvorum.errors import BadRequest, SettingsInvalid
 from kvorum.testing import Cluster
 from kvorum.wire.messages.dynamodb import DynamoQuery
@@ -55,20 +52,6 @@ def test_attempts_on_both_sides_of_a_network_partition_use_the_same_table(backup
         client = cluster.client()
         assert Restore(client, backup).run_table("default", "copy").records == 1
         assert [table.name for table in client.tables()] == ["copy", "default"]
-
-
-@pytest.mark.pure
-@pytest.mark.parametrize("is_older", [False, True])
-def test_bulk_restore_is_not_used_with_the_release_that_crashes_on_it(is_older, monkeypatch):
-    original = NodeConnection.welcomed
-
-    def as_older(connection, welcome, *arguments):
-        return original(connection, replace(welcome, handles=b""), *arguments)
-
-    if is_older:
-        monkeypatch.setattr(NodeConnection, "welcomed", as_older)
-    with Cluster() as cluster:
-        assert RecordWriter(cluster.client(), print)._supports_runs() is not is_older
 
 
 def test_dynamodb_storage_is_copied_if_the_nodes_cannot_load_items(tmp_path):

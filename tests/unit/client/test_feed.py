@@ -12,7 +12,6 @@ from itertools import islice
 import pytest
 
 import kvorum
-from kvorum.features.atomic import change_feed as feeds
 from kvorum.testing import Cluster
 
 
@@ -107,22 +106,6 @@ def test_next_feed_saves_the_position_of_a_garbage_collected_feed(cluster, jobs)
     gc.collect()
     assert cluster.steps == steps
     assert drain(jobs) == [2, 3, 4]
-
-
-def test_feed_from_older_nodes_may_repeat_changes_but_skips_none(jobs, monkeypatch):
-    read = feeds.ChangeFeeds.read
-
-    def read_without_details(*arguments):
-        answer = read(*arguments)
-        answer.details, answer.unread = [], []
-        return answer
-
-    monkeypatch.setattr(feeds.ChangeFeeds, "read", read_without_details)
-    fill(jobs)
-    with jobs.changes("worker") as feed:
-        list(islice(feed, 3))
-    assert drain(jobs) == [0, 1, 2, 3, 4]
-    assert drain(jobs) == []
 
 
 def test_consumers_with_the_same_name_each_receive_every_change(jobs):

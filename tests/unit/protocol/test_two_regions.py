@@ -280,8 +280,6 @@ def test_pending_probe_to_a_remote_region_does_not_cause_frequent_wakeups() -> N
 def fallback_node_without_owners() -> tuple[OneNode, bytes]:
     """Return a fallback node and a key whose owners in the node's region are all down."""
     harness = OneNode(topology=some_topology(8, 2, regions=("eu", "us"))).connect()
-    for link in (*harness.env.links.values(), *harness.env.large_links.values()):
-        link.ranges = True
     key = next(key for key in map(b"%d".__mod__, range(99)) if 1 in harness.fallbacks_of(key))
     for owner in harness.owners_of(key):
         harness.disconnect(owner)

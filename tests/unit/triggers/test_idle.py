@@ -52,7 +52,7 @@ def test_idle_trigger_searches_rarely_and_wakes_at_a_write(resolution, owner, me
             check_prompt_delivery(cluster, jobs, seen)
 
 
-def test_idle_trigger_polls_older_nodes(cluster, client, jobs, monkeypatch):
+def test_idle_trigger_polls_if_no_node_can_wait_for_a_write(cluster, client, jobs, monkeypatch):
     monkeypatch.setattr(NodeConnection, "handles", lambda _, kind: kind is not ActivityQuery)
     with idle_trigger(cluster, jobs) as seen:
         check_prompt_delivery(cluster, client.table("jobs"), seen)

@@ -6,12 +6,9 @@ import pytest
 
 from kvorum.wire import batch_client as module
 from kvorum.wire.batch_client import (
-    DIFFERS,
     HEAD_BYTES,
     LATER,
-    NOT_ASSIGNED,
     OK,
-    OP_BULK,
     OP_GET,
     OP_HEADER_BYTES,
     OP_PUT,
@@ -357,17 +354,6 @@ def batch_payload(*entries: bytes, count: int = -1, number: int = 1) -> bytes:
 
 def entry(op: int = OP_GET, key: bytes = KEY, length: int = 0) -> bytes:
     return pack_op_header(op, 0, len(key), length, 0, 0) + key
-
-
-def test_replica_answers_a_legacy_bulk_put_by_reporting_a_mismatch(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """The older node then treats this owner as unread, and leaves the rows to its client."""
-    responder = ScriptedHandler()
-    statuses = [OK, NOT_ASSIGNED]
-    monkeypatch.setattr(responder, "on_run", lambda *run: statuses.pop(0))
-    frame = BatchServer(responder, large=False).on_batch(batch_payload(*[entry(OP_BULK)] * 2))
-    assert list(frame[LENGTH_BYTES + HEAD_BYTES :][:2]) == [DIFFERS, NOT_ASSIGNED]
 
 
 BAD_BATCHES = {

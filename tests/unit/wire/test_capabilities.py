@@ -1,12 +1,10 @@
-"""Tests the translation between announced message tags and the flags of older releases."""
+"""Tests the message tags that a node announces, and the flags that older releases read."""
 
 from typing import Any, get_args
 
-import msgspec
 import pytest
 
-from kvorum.model.quorum import KNOWN_RESOLUTIONS
-from kvorum.wire.capabilities import announce, handled_tags, has_tag
+from kvorum.wire.capabilities import announce, has_tag
 from kvorum.wire.messages import ROLE_CLIENT, Hello, StoreStart, Welcome
 from kvorum.wire.messages.union import Control
 from tests.support.fakes.recording import OneNode
@@ -29,7 +27,7 @@ def welcome_with(**fields: Any) -> Welcome:
 
 
 def handled(welcome: Welcome) -> set[str]:
-    return {name for name, kind in KINDS.items() if has_tag(handled_tags(welcome), kind)}
+    return {name for name, kind in KINDS.items() if has_tag(welcome.handles, kind)}
 
 
 @pytest.mark.parametrize("flag", FLAGS)
@@ -37,29 +35,6 @@ def test_announcing_a_message_sets_its_tag_and_its_flag_only(flag: str) -> None:
     welcome = announce(welcome_with(), [KINDS[FLAGS[flag]]] * 2)
     assert handled(welcome) == {FLAGS[flag]}
     assert [name for name in FLAGS if getattr(welcome, name)] == [flag]
-
-
-@pytest.mark.parametrize("flag", FLAGS)
-def test_flag_of_an_older_node_implies_its_message_except_for_restores(flag: str) -> None:
-    added = handled(welcome_with(**{flag: True})) - handled(welcome_with())
-    assert added == {FLAGS[flag]} - {"RestoreQuery"}
-
-
-def test_consumer_bit_of_an_older_node_implies_the_consumer_messages() -> None:
-    assert handled(welcome_with(resolutions=KNOWN_RESOLUTIONS)) - handled(welcome_with()) == {
-        "ConsumerOpen", "ConsumerDrop", "ConsumerList", "CandidatesQuery", "LocalCandidatesQuery",
-        "LocalCandidates",
-    }  # fmt: skip
-
-
-def test_node_without_flags_is_sent_the_requests_that_never_had_a_flag() -> None:
-    requests = {kind.__name__ for kind in OneNode().node.request_handlers}
-    assert handled(welcome_with()) & requests == {
-        "TopologyQuery", "TableQuery", "TableList", "TableCreate", "TableSet", "TableDrop",
-        "StatusQuery", "ExplainQuery", "TraceQuery", "KeysQuery", "LocalQuery", "AsideQuery",
-        "AsideDiscard", "HashesQuery", "CopyQuery", "JoinQuery", "MemberChange", "RecoverQuery",
-        "UserList", "UserChange", "ChangesQuery",
-    }  # fmt: skip
 
 
 def test_node_announces_its_handlers_and_the_flags_that_older_releases_read() -> None:
@@ -71,4 +46,3 @@ def test_node_announces_its_handlers_and_the_flags_that_older_releases_read() ->
     # Only a server adds the DynamoDB API to its node.
     unset = [flag for flag in (*FLAGS, "changes", "any_row") if not getattr(welcome, flag)]
     assert unset == ["dynamodb"]
-    assert handled(msgspec.structs.replace(welcome, handles=b"")) < handled(welcome)

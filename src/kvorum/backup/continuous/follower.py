@@ -182,7 +182,7 @@ class LogFollower:
     ) -> None:
         for request in requests:
             if request.error is not None:
-                poll.absent[member] = cause_of(self._client, member, request.error)
+                poll.absent[member] = cause_of(request.error)
                 return
         answer, *reports = [request.outcome() for request in requests]
         if answer.end is None:
@@ -275,7 +275,7 @@ class LogFollower:
 
     def _on_frames(self, member: int, request: ControlRequest[FramesAnswer]) -> None:
         if request.error is not None:
-            cause = cause_of(self._client, member, request.error)
+            cause = cause_of(request.error)
             self._slow.add(member)
             for poll in self._open:
                 poll.exclude(member, cause)

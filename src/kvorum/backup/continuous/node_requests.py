@@ -26,14 +26,10 @@ def request_to(
     return request
 
 
-def cause_of(client: Client, member: int, error: BaseException) -> GapCause:
+def cause_of(error: BaseException) -> GapCause:
     """Return why a request for a member's log failed. Re-raise a lack of permission."""
     if isinstance(error, NotAllowed):
         raise error
-    # Compatibility with 4a426a3: its nodes cannot send their logs.
-    for connection in list(client.runtime.routes.connections):
-        if connection.member == member and connection.ready and not connection.handles(LogQuery):
-            return GapCause.TOO_OLD
     return GapCause.UNREACHABLE
 
 
@@ -55,18 +51,17 @@ def release_logs(
     return client.runtime.run_many(requests, True)
 
 
-def members_without_log(client: Client) -> dict[int, GapCause]:
+def members_without_log(client: Client) -> list[int]:
     """Return the reachable members that can never send a log. Nothing changes on the nodes."""
     members = [member.id for member in client.topology.members]
     results = release_logs(client, client.runtime.draw_id(), members)
-    causes = {}
+    without_log = []
     for member, result in zip(members, results, strict=True):
-        if isinstance(result, LogAnswer):
-            if result.state is LogState.NO_LOG:
-                causes[member] = GapCause.NO_LOG
-        elif cause_of(client, member, result) is GapCause.TOO_OLD:
-            causes[member] = GapCause.TOO_OLD
-    return causes
+        if isinstance(result, NotAllowed):
+            raise result
+        if isinstance(result, LogAnswer) and result.state is LogState.NO_LOG:
+            without_log.append(member)
+    return without_log
 
 
 def are_too_many(topology: Topology, missing: Collection[int]) -> bool:

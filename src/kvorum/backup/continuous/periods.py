@@ -33,6 +33,7 @@ class GapCause(StrEnum):
     """Why a time cannot be restored. The values are stored, and are part of ``--json``."""
 
     # The reasons why a node does not count. A gap shows the first that applies to any node.
+    # Compatibility with data of 4d77673: only its backups record this cause.
     TOO_OLD = "node_too_old"
     NO_LOG = "memory_engine"
     UNREACHABLE = "nodes_unreachable"

@@ -138,16 +138,15 @@ class ContinuousBackup:
 
     def _check_nodes(self) -> None:
         topology = self._client.learn_topology()
-        causes = members_without_log(self._client)
-        if not causes:
+        without_log = members_without_log(self._client)
+        if not without_log:
             return
-        cause = min(causes.values())
-        names = tuple(member.name for member in topology.members if member.id in causes)
-        if are_too_many(topology, causes):
-            fix = "Upgrade them" if cause is GapCause.TOO_OLD else "Use another storage engine"
+        cause = GapCause.NO_LOG
+        names = tuple(member.name for member in topology.members if member.id in without_log)
+        if are_too_many(topology, without_log):
             raise SettingsInvalid(
-                f"--continuous is not possible, because {cause.describe(names)}. {fix}, or make "
-                "periodic backups with --every instead"
+                f"--continuous is not possible, because {cause.describe(names)}. Use another "
+                "storage engine, or make periodic backups with --every instead"
             )
         self._events.on_nodes_without_log(cause, names)
 

@@ -54,9 +54,6 @@ RESEND_AFTER_US: Final = 8_000_000
 PROBLEMS_SHOWN: Final = 10
 # How many keys are remembered in order to count distinct records. They take about 150 MB.
 MAX_TRACKED_KEYS: Final = 2_000_000
-# Compatibility with 5079efa: part of the error with which its nodes reject an absolute expiry time.
-# Text as a code: the handshake cannot tell, because another node may have forwarded the put.
-ABSOLUTE_EXPIRY_REJECTED: Final = "a time to live of"
 RefusedRow = tuple[Row, KvorumError]
 
 
@@ -148,8 +145,6 @@ class RowWriter:
         # The error that stopped the reading of the file, if any.
         self._read_error: CommandFailed | None = None
         self._last_put: Request[Any] | None = None
-        # Compatibility with 5079efa: its nodes accept a time to live, but no absolute expiry time.
-        self._supports_absolute_expiry = True
         self.done = done
 
     def write(self, rows: Iterator[Row | BadRow]) -> bool:
@@ -248,7 +243,7 @@ class RowWriter:
         collected in ``siblings``.
         """
         for row in rows:
-            values, now = row.values, 0
+            values = row.values
             if len(values) > 1 or values[0].expiry:
                 now = time_ns() // 1000
                 values = [value for value in values if not value.expiry or value.expiry > now]
@@ -257,7 +252,7 @@ class RowWriter:
                 siblings.pop((row.key, row.sort_key), None)
             if len(values) == 1 and not self._has_counters:
                 single.append(row)
-                yield self._put(row, values[0], None, now)
+                yield self._put(row, values[0], None)
             elif values:
                 siblings[row.key, row.sort_key] = replace(row, values=values)
             else:
@@ -269,13 +264,12 @@ class RowWriter:
         Each key is read first, and all its values are written with the context of that read.
         """
         reads = self._client.runtime.run_many([self._get(row) for row in rows], True)
-        now = time_ns() // 1000
         puts = [
             [current]
             if isinstance(current, KvorumError)
             else [self._counter_adjustment(row, current.data)]
             if self._has_counters
-            else [self._put(row, value, current.context, now) for value in row.values]
+            else [self._put(row, value, current.context) for value in row.values]
             for row, current in zip(rows, reads, strict=True)
         ]
         responses = iter(self._client.runtime.run_many(chain.from_iterable(puts), True))
@@ -305,16 +299,8 @@ class RowWriter:
         except KvorumError as error:
             return error
 
-    def _put(
-        self, row: Row, value: RowValue, context: bytes | None, now: int
-    ) -> Request[Any] | KvorumError:
-        ttl = 0
-        if value.expiry:
-            ttl = (
-                ABSOLUTE_EXPIRY + value.expiry
-                if self._supports_absolute_expiry
-                else max(1, value.expiry - now)
-            )
+    def _put(self, row: Row, value: RowValue, context: bytes | None) -> Request[Any] | KvorumError:
+        ttl = ABSOLUTE_EXPIRY + value.expiry if value.expiry else 0
         try:
             if row.is_change:
                 # An update of a set or map is not retried, because applying it twice could undo a
@@ -342,14 +328,10 @@ class RowWriter:
     def _count_outcomes(self, rows: list[Row], responses: list[Any]) -> list[RefusedRow]:
         """Count the outcomes, and return the rows to retry. Raises on a fatal error."""
         refused: list[RefusedRow] = []
-        sent_absolute_expiry = self._supports_absolute_expiry
         for row, response in zip(rows, responses, strict=True):
             if not isinstance(response, KvorumError):
                 self._count(row)
             elif isinstance(response, TRANSIENT_ERRORS):
-                refused.append((row, response))
-            elif sent_absolute_expiry and ABSOLUTE_EXPIRY_REJECTED in str(response):
-                self._supports_absolute_expiry = False
                 refused.append((row, response))
             elif isinstance(response, BadRequest | TooLarge | TooManySiblings):
                 self._record_failure(row.line, str(response))

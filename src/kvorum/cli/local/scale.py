@@ -53,7 +53,7 @@ class ScaleRequest(msgspec.Struct):
     id: str = ""
     more: int = 0  # The number of nodes to start.
     # The region name for each new node.
-    # Compatibility with 0199deb: its requests leave this empty.
+    # Compatibility with clients of 0199deb: their requests leave this empty.
     regions: list[str] = []
     nodes: dict[str, dict[str, object]] = {}  # The nodes that have joined, by name.
     problems: list[str] = []  # The errors of the nodes that failed to join.

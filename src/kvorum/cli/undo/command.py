@@ -9,8 +9,6 @@ from tempfile import TemporaryFile, gettempdir
 from typing import Annotated, Final, NamedTuple
 
 from kvorum.backup.changes import Change, Scope, changes_between
-from kvorum.backup.continuous.node_requests import members_without_log
-from kvorum.backup.continuous.periods import GapCause
 from kvorum.backup.continuous.timeline import RestorePoint, Timeline
 from kvorum.backup.data_file import BackupDamaged
 from kvorum.backup.files import describe_error
@@ -155,7 +153,6 @@ def undo(
     with using(gettempdir(), CommandFailed):
         scratch = TemporaryFile(prefix="kvorum-undo-")  # noqa: SIM115 (closed by the next block)
     with scratch, closing(LaterWrites()) as later, connect_to(nodes) as client:
-        _check_releases(client)
         by_stored_name = live_tables(client, names)
         tables = list(by_stored_name.values())
         plan = Plan(scratch, tables, selection, later)
@@ -244,17 +241,6 @@ def _end_of_period(since: Moment, until: Moment | None, is_unattended: bool) -> 
             f"--until {local_text(end)}: must be later than --since {local_text(since.time)}"
         )
     return end
-
-
-def _check_releases(client: Client) -> None:
-    # Compatibility with 4a426a3: its nodes lack the operation SwapItem, and fail on a put of a
-    # whole record whose first value has already been replaced.
-    causes, members = members_without_log(client), client.topology.members
-    if old := [member.name for member in members if causes.get(member.id) is GapCause.TOO_OLD]:
-        raise SettingsInvalid(
-            f"some nodes run an earlier release, which cannot apply an undo ({', '.join(old)}). "
-            "Upgrade them, and run the command again"
-        )
 
 
 def _pause(client: Client) -> None:

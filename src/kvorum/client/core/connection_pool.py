@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from mypy_extensions import mypyc_attr
 
-from kvorum.client.core.node_connection import NodeConnection
+from kvorum.client.core.node_connection import NODE_TOO_OLD, NodeConnection
 from kvorum.client.core.observer import SessionObserver
 from kvorum.client.core.routing import Routes
 from kvorum.client.net.addresses import Address
@@ -22,9 +22,10 @@ from kvorum.client.ops.requests import Request
 from kvorum.model.cluster.lost_regions import is_active
 from kvorum.model.cluster.topology import CLUSTER_ID_BYTES, REGIONS_FORMAT
 from kvorum.model.quorum import KNOWN_RESOLUTIONS
+from kvorum.wire.capabilities import is_supported_node
 from kvorum.wire.codec import decode_reply, encode
 from kvorum.wire.framing import PROTOCOL_VERSION, PROTOCOL_VERSION_MIN
-from kvorum.wire.messages import ROLE_CLIENT, Hello, LocalQuery, Message, Reject, Welcome
+from kvorum.wire.messages import ROLE_CLIENT, Hello, Message, Reject, Welcome
 from kvorum.wire.messages.changes import WaitQuery
 
 if TYPE_CHECKING:
@@ -269,6 +270,8 @@ class ConnectionPool(ABC):
                 f"the node uses protocol version {reply.version}, which this client does not "
                 "support",
             )
+        elif not is_supported_node(reply):
+            self._drop(connection, NODE_TOO_OLD)
         elif connection.target not in (0, reply.member):
             self._drop(
                 connection,
@@ -394,9 +397,8 @@ class ConnectionPool(ABC):
     def _probe(self, connection: NodeConnection) -> None:
         """Send a liveness probe: a small request to which every node responds immediately.
 
-        The probe asks about a table that does not exist. That requires no permission in any
-        release, so the node does not audit it as a violation. A ``WaitQuery`` also does not count
-        against rate limits.
+        The probe asks about a table that does not exist. That requires no permission, so the node
+        does not audit it as a violation. A ``WaitQuery`` also does not count against rate limits.
         """
         now = self.io.now
         number = connection.next_number()
@@ -404,11 +406,7 @@ class ConnectionPool(ABC):
         connection.probed(number, now)
         connection.awaiting_since = connection.awaiting_since or now
         self.wake_by(connection.probe_deadline)
-        # Compatibility with b9bf189: its nodes do not support ``WaitQuery``.
-        if connection.handles(WaitQuery):
-            self._send_message(connection, WaitQuery(number, NO_TABLE, b"probe", b""))
-        else:
-            self._send_message(connection, LocalQuery(number, NO_TABLE, []))
+        self._send_message(connection, WaitQuery(number, NO_TABLE, b"probe", b""))
 
     def _note_silence(self, request: Request[Any], connection: NodeConnection, now: int) -> None:
         if connection.last_received_at <= request.sent_at and not connection.silent_since:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 from kvorum.client.net.addresses import Address
 from kvorum.client.ops.requests import Request
 from kvorum.model.latency_estimator import LatencyEstimator
-from kvorum.wire.capabilities import handled_tags, has_tag
+from kvorum.wire.capabilities import UNSUPPORTED_RELEASE, has_tag
 from kvorum.wire.framing import FrameReader
 from kvorum.wire.messages import Message, Welcome
 
@@ -39,6 +39,7 @@ UPLOAD_US_PER_BYTE: Final = 16
 # usually slow.
 ADAPTIVE_TIMEOUT_MAX_US: Final = 300_000
 LAST_NUMBER: Final = 0xFFFF_FFFF
+NODE_TOO_OLD: Final = f"the node {UNSUPPORTED_RELEASE}"  # A value of ``NodeConnection.cause``.
 
 
 class NodeConnection:
@@ -159,7 +160,7 @@ class NodeConnection:
         self.wanted = True  # Whether to reconnect after the connection is lost.
 
     def handles(self, kind: type[Message]) -> bool:
-        """Return whether the node handles a type of request, whatever its release."""
+        """Return whether the node handles a type of request."""
         return has_tag(self._handled_tags, kind)
 
     def is_overdue(self, now: int) -> bool:
@@ -225,7 +226,7 @@ class NodeConnection:
         self.frame_bytes_max = welcome.frame_bytes_max
         self.retry_window = welcome.retry_window
         self.welcome = welcome
-        self._handled_tags = handled_tags(welcome)
+        self._handled_tags = welcome.handles
         self.last_received_at = now
         round_trip = now - self.opened_at
         self.probe_timeout_us = min(max(PROBE_TIMEOUT_US, 4 * round_trip), PROBE_TIMEOUT_MAX_US)

@@ -4,7 +4,11 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from kvorum.client.core.node_connection import QUORUM_FAILURE_PENALTY_US, NodeConnection
+from kvorum.client.core.node_connection import (
+    NODE_TOO_OLD,
+    QUORUM_FAILURE_PENALTY_US,
+    NodeConnection,
+)
 from kvorum.client.core.own_writes import OwnWrites
 from kvorum.client.core.slow_nodes import SlowNodes
 from kvorum.client.net.addresses import Address
@@ -569,6 +573,8 @@ class Routes:
             parts = list(
                 dict.fromkeys(connection.cause for connection in silent if connection.rejected)
             )
+        elif too_old := [each.address for each in silent if each.cause == NODE_TOO_OLD]:
+            outcome, parts = f"cannot use {', '.join(map(str, too_old))}", [NODE_TOO_OLD]
         else:
             outcome = "no node answers"
             parts = [

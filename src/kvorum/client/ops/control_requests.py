@@ -62,7 +62,6 @@ from kvorum.wire.messages.membership_changes import (
     MemberChanged,
     RecoverQuery,
 )
-from kvorum.wire.messages.ranges import RangeQuery
 from kvorum.wire.messages.read_your_writes import AfterQuery
 from kvorum.wire.messages.rollbacks import RollbackClear, RollbackCleared
 from kvorum.wire.messages.stale_copies import (
@@ -135,7 +134,7 @@ class ControlRequest(Request[Answer]):
         query.request = number
         if self.table:
             query.table_id = self.table_id
-        return encode(query) if _understands(connection, query) else b""
+        return encode(query) if connection.handles(type(query)) else b""
 
     @override
     def read(self, payload: bytes, message: ClientAnswer | None) -> Answer:
@@ -144,20 +143,6 @@ class ControlRequest(Request[Answer]):
                 f"{type(message).__name__} is not a valid response to {type(self.query).__name__}"
             )
         return message
-
-
-def _understands(connection: NodeConnection, query: Any) -> bool:
-    """Return whether a node handles a request, and would not silently ignore one of its fields."""
-    if not connection.handles(type(query)):
-        return False
-    # Compatibility with 5079efa: its nodes ignore rate limits, which were added with range reads.
-    if isinstance(query, TableCreate | TableSet) and query.limits:
-        return connection.handles(RangeQuery)
-    # Compatibility with 0199deb: its nodes have no regions.
-    if isinstance(query, JoinQuery) and query.region:
-        welcome = connection.welcome
-        return welcome is not None and welcome.topology_format >= REGIONS_FORMAT
-    return True
 
 
 class GetAfter(ControlRequest[Any]):

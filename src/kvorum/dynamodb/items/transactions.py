@@ -54,7 +54,6 @@ from kvorum.dynamodb.store.consumed_capacity import CapacityTotals, consumed_cap
 from kvorum.dynamodb.store.index_maintenance import StorageKey
 from kvorum.dynamodb.store.pending_write import ItemWrite, PendingWrite
 from kvorum.dynamodb.store.writes import ContentionWait, release_after_response, run_writes
-from kvorum.features.atomic.feature import AtomicTables
 from kvorum.model.dynamodb_locks import (
     ABORTED,
     COMMITTED,
@@ -119,10 +118,6 @@ def transact_write_items(call: ApiCall) -> Steps[bytes]:
             raise
         failures = [one.answer if isinstance(one.answer, Failure) else None for one in pending]
         proposal = ABORTED if any(failures) else COMMITTED + contents
-        members, groups = list(call.node.ring.member_ids), call.node.feature(AtomicTables).groups
-        # Compatibility with 0199deb: its nodes use the old format of the commit record.
-        if not any(failures) and not groups.support_any_start_index(members):
-            proposal = yield from _legacy_commit_record(call, request)
         if (yield from _conclude(call, pending, table, decision, bool(older), proposal)):
             for entry in pending:
                 # A write has no response if a retry of the same API call committed the transaction
@@ -211,6 +206,7 @@ def _contents(items: bytes) -> bytes:
     return b" " + digest(items).hex().encode()
 
 
+# Compatibility with data of 0199deb: a transaction from before the upgrade may be retried.
 def _legacy_commit_record(call: ApiCall, request: TransactWriteItems) -> Steps[bytes]:
     """Return the commit record in the format of earlier releases, which did not
     sort the request.

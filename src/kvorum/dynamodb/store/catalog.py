@@ -29,7 +29,6 @@ from kvorum.dynamodb.store.lineage import (
     may_have_lost_writes_since,
 )
 from kvorum.dynamodb.store.log_reader import log_ends
-from kvorum.features.atomic.feature import AtomicTables
 from kvorum.model.tables import TableSettings
 from kvorum.model.users import MONITOR, AccessLevel
 from kvorum.protocol.node import Node
@@ -416,8 +415,7 @@ class Catalog:
             return None, None
         record = self.in_current_lineage(msgspec.json.decode(stored, type=TableRecord))
         cluster = self._node.ring.cluster_id.hex()
-        foreign = [stream for stream in record.streams if stream.cluster != cluster]
-        if not foreign or (not self._is_upgraded and not any(stream.cluster for stream in foreign)):
+        if all(stream.cluster == cluster for stream in record.streams):
             return stored, record
         try:
             yield from self._adopt_streams(call, stored, record, cluster)
@@ -462,31 +460,6 @@ class Catalog:
             cleanup_index=0,
             cleanup_position="",
         )
-
-    @property
-    def stream_cluster(self) -> str:
-        """The value of ``StreamRecord.cluster`` for a new stream.
-
-        It is empty while any node runs an earlier release. Such a node does not know the stored
-        order of changes (``shard_order.py``), or the sequence numbers and iterators that are based
-        on that order.
-        """
-        ring, groups = self._node.ring, self._node.feature(AtomicTables).groups
-        # Compatibility with 0199deb: its nodes do not know the stored order of changes.
-        return ring.cluster_id.hex() if groups.support_any_start_index([*ring.member_ids]) else ""
-
-    # Compatibility with 0199deb: its nodes do not support the current stream format.
-    @property
-    def _is_upgraded(self) -> bool:
-        """Whether all other nodes have announced that they support the current stream format.
-
-        Peers that are connected only on demand are assumed to support it (see
-        ``PeerFeatures.resolutions_of``).
-        """
-        node = self._node
-        on_demand, is_supported = node.env.on_demand, node.peer_features.any_first_index
-        others = [member for member in node.ring.member_ids if member != node.me]
-        return all(is_supported.get(member, member in on_demand) for member in others)
 
     def _adopt_streams(
         self, call: ApiCall, stored: bytes, record: TableRecord, cluster: str

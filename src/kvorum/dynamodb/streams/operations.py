@@ -297,7 +297,7 @@ def get_shard_iterator(call: ApiCall) -> Steps[bytes]:
 def _iterator_of(call: ApiCall, reader: ShardReader, name: str, label: str, shard: int) -> str:
     """Encode a reader's position as a shard iterator, which starts with the stream's ARN."""
     begin = name, label, shard, call.env.wall // 1_000_000, reader.passed
-    # Compatibility with 0199deb: its nodes can decode only the old iterator format.
+    # Compatibility with data of 0199deb: the stream of a table that it deleted has no stored order.
     if not reader.has_order:
         return urlsafe_b64encode(_pack(begin)).decode()
     position = reader.page, reader.is_fresh, reader.at_once, call.node.ring.cluster_id

@@ -47,7 +47,7 @@ def with_stream(
     if specification.stream_enabled:
         if enabled is not None:
             raise invalid(f"Table already has an enabled stream: TableName: {record.name}")
-        cluster = call.api.catalog.stream_cluster
+        cluster = call.node.ring.cluster_id.hex()
         streams.append(
             StreamRecord(now, specification.stream_view_type or "", ends, cluster=cluster)
         )

@@ -265,7 +265,7 @@ class ChangeFeeds:
         for response in responses.values():
             waiter.unread.update(dict.fromkeys(response.unread))
             waiter.changes += response.changes
-            waiter.details += response.all_details()
+            waiter.details += response.details
             if response.ahead and waiter.position_check is _PositionCheck.NOT_ASKED:
                 waiter.position_check = _PositionCheck.AWAITED
                 self._verify_position(waiter, response.ahead[0])

@@ -33,7 +33,7 @@ from kvorum.wire.client_frames import (
     unpack_get_ok,
 )
 from kvorum.wire.framing import GET_OK, LENGTH_BYTES
-from kvorum.wire.messages.changes import NOW, OLDEST, UNKNOWN_ROW, ChangesAnswer
+from kvorum.wire.messages.changes import NOW, OLDEST, ChangesAnswer
 from kvorum.wire.scan_result import decode_scan_result
 
 UNREACHABLE_INDEX: Final = 1 << 62  # An index that no log ever reaches.
@@ -77,10 +77,9 @@ def ask_leader(
 def _position_before(response: ChangesAnswer) -> list[int]:
     """Return the position just before the changes in a response."""
     position = response.position[:]
-    changes = list(zip(response.changes, response.all_details(), strict=True))
+    changes = list(zip(response.changes, response.details, strict=True))
     for (partition, *_), (index, _) in reversed(changes):
-        # Compatibility with b936c2a: its nodes send no log indexes.
-        position[partition] = 0 if index == UNKNOWN_ROW else index - 1
+        position[partition] = index - 1
     return position
 
 

@@ -140,9 +140,4 @@ def read_log(
 
 
 def _as_record(result: LeaderScanResult) -> bytes:
-    return lww_record(scan_value(encode_scan_result(result)))
-
-
-def scan_value(encoded_result: bytes) -> bytes:
-    """Return the value in which a get response carries the result of a scan."""
-    return pack_value(NO_DOT, 0, 0, NO_PUT_ID, False, b"", encoded_result)
+    return lww_record(pack_value(NO_DOT, 0, 0, NO_PUT_ID, False, b"", encode_scan_result(result)))

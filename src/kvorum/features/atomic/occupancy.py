@@ -11,7 +11,7 @@ so a stale replica cannot hide it. Whichever owner leads the partition, it would
 
 In every doubtful case the partition counts as occupied, and the scan reads it from its leader:
 
-- An owner is unreachable, responds too late, or runs an older release.
+- An owner is unreachable, responds too late, or has not completed a handshake yet.
 - An owner has a different topology than the asking node, or does not know the table.
 - An owner is catching up, is non-voting, or has not loaded its log since it started.
 - The primary role is moving to another region.
@@ -83,7 +83,6 @@ class OccupancyQueries:
 
     def _can_ask(self, member: int) -> bool:
         core = self._core
-        # Compatibility with b936c2a: its nodes do not support ``OccupancyQuery``.
         return core.peer_features.handles(member, OccupancyQuery) and core.env.reaches(member)
 
     def _combine(

@@ -45,7 +45,6 @@ from kvorum.features.atomic.mutations import (
     next_record_index,
     next_value,
 )
-from kvorum.features.atomic.older_scans import OlderNodeScan
 from kvorum.features.atomic.pending_writes import pending_writes
 from kvorum.features.atomic.raft.entry import (
     EXPIRED,
@@ -67,7 +66,6 @@ from kvorum.model.records.record import (
     EXPIRES,
     HEAD_BYTES,
     NO_PUT_ID,
-    Value,
     lww_record,
     pack_value,
     record_flags,
@@ -225,9 +223,6 @@ class AtomicRequests(TableKind):
         self, client: ClientChannel, payload: bytes, put: PutRequest | None = None
     ) -> None:
         """Admit a get or put that a client has sent or another node has forwarded."""
-        # Compatibility with 4a426a3: its nodes decode only the scan results of their own build.
-        if client.older_software and put is None and frame_flags(payload) & LEADER_SCAN:
-            client = OlderNodeScan(client)
         request = self._parse_get(client, payload) if put is None else self._parse_put(client, put)
         if request is None:
             return
@@ -646,27 +641,10 @@ class AtomicRequests(TableKind):
         value = next_value(put, record, dot, index, expiry, table.max_record_bytes - HEAD_BYTES)
         request.record = record
         if value:
-            if put.flags & WHOLE_RECORD:
-                self._check_restored(value, index, leader)
             request.may_be_written = True
             record = request.record = lww_record(value)
             self._append(leader, request.key, put.partition_key, record, put.put_id, 0)
         leader.wait_for_commit(request, value != b"")
-
-    # Compatibility with 0199deb: its nodes require a record's index to equal its log index.
-    def _check_restored(self, value: bytes, index: int, leader: RaftLeader) -> None:
-        """Refuse a restored record if a follower runs a release that cannot accept it.
-
-        A restored record can have a record index (version number) above the index of its log entry.
-        Early releases require the two indexes to be equal.
-        """
-        members = [follower.member for follower in leader.followers]
-        if Value(value).clock > index and not self.groups.support_any_start_index(members):
-            raise NotWritten(
-                OVERLOADED,
-                "an owner runs an older version of kvorum, which cannot store this record of an "
-                "atomic table; upgrade all nodes before the restore",
-            )
 
     def _append(
         self,

@@ -56,7 +56,6 @@ class LastRestorable:
         self._merge(RestorablePeriod(period.earliest, period.latest, self._now))
 
     def send_report(self, member: int) -> None:
-        # Compatibility with 4a426a3: its nodes do not support ``RestorableNews``.
         if self.period and self._core.peer_features.handles(member, RestorableNews):
             self._core.env.send(member, RestorableNews(self.period))
 

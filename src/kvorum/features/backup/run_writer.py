@@ -159,8 +159,6 @@ class RunWriter(Task, Feature):
         if (
             replicas.sets
             or replicas.alive() != replicas.owner_mask
-            # Compatibility with 5079efa: its nodes lack ``ranges``, and cannot receive runs.
-            or not all(owner.link.ranges for owner in replicas.other_owners)
             or (lacks_disk and table.durability != Durability.NONE)
         ):
             return None

@@ -7,7 +7,7 @@ import msgspec
 
 from kvorum.errors import BadRequest
 from kvorum.model.consumers import ConsumerId, consumer_of, internal_table_id
-from kvorum.model.quorum import SUPPORTS_CONSUMERS, Durability, Resolution
+from kvorum.model.quorum import Durability, Resolution
 from kvorum.model.tables import TableSettings
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.shared_state import SharedState
@@ -15,8 +15,7 @@ from kvorum.protocol.tables.table_service import Tables
 from kvorum.wire.messages import Message
 
 CONSUMERS_MAX: Final = 32  # The limit for one table. Each consumer adds work to every put.
-# Compatibility with b936c2a: a dropped internal table gets an ordinary name, so that nodes of that
-# release accept its settings.
+# A dropped internal table gets an ordinary name, so that it no longer identifies a consumer.
 DROPPED_NAME: Final = "dropped-consumer"
 
 
@@ -80,7 +79,6 @@ class Catalog:
     ) -> None:
         """Create a consumer's tables on all members, and then respond. Raises ``Refused``."""
         shared = self._shared
-        self._check_members()
         if len(self.consumers(consumer.table_id)) >= CONSUMERS_MAX:
             raise BadRequest(
                 f"the table already has {CONSUMERS_MAX} consumers, which is the limit; drop one "
@@ -107,20 +105,6 @@ class Catalog:
             durability=Durability.QUORUM,
         )
         self._change(client, [receipts, lease], respond)
-
-    # Compatibility with b936c2a: its nodes have no consumers.
-    def _check_members(self) -> None:
-        """Raise ``BadRequest`` unless all members are known to support consumers."""
-        shared = self._shared
-        for member in shared.ring.topology.members:
-            announced = shared.peer_features.resolutions_of(member.id)
-            if member.id != shared.me and not announced & SUPPORTS_CONSUMERS:
-                why = (
-                    "runs an older kvorum that does not support follow(); upgrade that node first"
-                    if announced
-                    else "has not reported yet whether it supports follow(); start that node first"
-                )
-                raise BadRequest(f"cannot create a consumer: node {member.name} {why}")
 
     def drop(
         self, client: ClientChannel, consumer: ConsumerId, respond: Callable[[], Message]

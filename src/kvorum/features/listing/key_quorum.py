@@ -53,8 +53,6 @@ class Segment:
         self.r = len(owners) // 2 + 1 if quorum.is_atomic else min(quorum.r, len(owners))
         self.tried: set[int] = set()
         self.results: dict[int, ScannedRange] = {}
-        # Compatibility with 4a426a3: the owners whose results lack pending writes.
-        self.older: set[int] = set()
 
     def add(self, member: int, result: ScannedRange) -> None:
         self.results[member] = result
@@ -76,10 +74,7 @@ class Segment:
     @property
     def missing(self) -> int:
         """The number of further owners that a full quorum needs."""
-        owners = self.owners
-        if self.older and self.quorum.is_atomic:
-            owners = [owner for owner in owners if owner not in self.older]
-        return self.r - self._count(owners, Standing.COMPLETE)
+        return self.r - self._count(self.owners, Standing.COMPLETE)
 
     def next_members(self, excluded: dict[int, str]) -> list[int]:
         """Return the members to ask next, or an empty list if the outcome is decided."""
@@ -103,8 +98,6 @@ class Segment:
         if quorum.is_atomic:
             if intact == len(owners):
                 return 0
-            if self._count(owners, Standing.COMPLETE) >= self.r:
-                return MAY_MISS
         elif intact == len(owners) and (has_remote or not self.remote):
             return 0  # Catching up could only bring writes from the replicas that were read.
         elif intact >= self.r and has_history:

@@ -12,7 +12,6 @@ from typing import Final
 from kvorum.features.listing.key_quorum import Quorum, Segment
 from kvorum.features.listing.key_scans import KeyScans
 from kvorum.features.listing.local_replica import partition_at
-from kvorum.features.listing.older_nodes import ask_older_node, is_older
 from kvorum.model.cluster.regions import entries_of, primary_region_of
 from kvorum.protocol.core import Core
 from kvorum.protocol.internal_errors import OpenRequest
@@ -53,10 +52,9 @@ class KeySurvey:
 
     def start(self, partitions: int) -> None:
         """Survey up to this many partitions, from the query's position on."""
-        core, ring, quorum = self._core, self._core.ring, self._quorum
+        ring, quorum = self._core.ring, self._quorum
         first = partition_at(ring, self._query.start)
         rank = cache(self._rank)
-        older: set[int] = set()
         numbers = range(first, min(first + partitions, ring.partitions))
         for members, group in groupby(numbers, lambda one: sorted(ring.all_owners(one), key=rank)):
             run = list(group)
@@ -66,19 +64,15 @@ class KeySurvey:
             start = max(self._query.start, ring.partition_range(run[0])[0])
             end = ring.partition_range(run[-1])[1]
             segment = Segment(quorum, range(run[0], run[-1] + 1), start, end, owners, remote)
-            # Compatibility with 4a426a3: an older node scans only one segment for each query.
-            if not older.isdisjoint(owners[: segment.r]):
-                break
-            older.update(one for one in owners[: segment.r] if is_older(core, one))
             self.segments.append(segment)
         self._next_round()
 
-    def _rank(self, member: int) -> tuple[bool, bool, bool, bool, int]:
-        """Prefer this node, then responsive nodes of this release, then the next higher id."""
+    def _rank(self, member: int) -> tuple[bool, bool, bool, int]:
+        """Prefer this node, then responsive nodes, then the next higher id."""
         core = self._core
         link = core.env.links.get(member)
         is_slow = not core.env.reaches(member) or (link is not None and link.silent)
-        return member != core.me, is_slow, is_older(core, member), member < core.me, member
+        return member != core.me, is_slow, member < core.me, member
 
     def _next_round(self) -> None:
         if not self._request.is_awaited:
@@ -105,14 +99,7 @@ class KeySurvey:
         on_result = partial(self._on_result, member, segments)
         if member == core.me:
             self._scans.start(scan, on_result, self._request)
-            return
-        # Compatibility with 4a426a3: its nodes do not support ``KeyScanQuery``.
-        if is_older(core, member):
-            segments[0].older.add(member)
-            is_sent = ask_older_node(core, member, scan, OWNER_TIMEOUT_US, on_result)
-        else:
-            is_sent = core.queries.ask(member, scan, KeyScanResponse, OWNER_TIMEOUT_US, on_result)
-        if not is_sent:
+        elif not core.queries.ask(member, scan, KeyScanResponse, OWNER_TIMEOUT_US, on_result):
             on_result(NoResponse.DISCONNECTED)
 
     def _on_result(

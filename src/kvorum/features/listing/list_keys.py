@@ -73,7 +73,7 @@ class KeyListing(Feature):
         return {
             KeyScanQuery: self.scans.on_query,
             KeyScanResponse: self._core.queries.on_response,
-            # Compatibility with 4a426a3: its nodes use these two messages instead.
+            # Compatibility with 4d77673: its nodes may use these two messages instead.
             LocalKeysQuery: partial(serve_older_node, self._core, self.scans),
             LocalKeysResponse: self._core.queries.on_response,
         }

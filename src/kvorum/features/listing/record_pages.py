@@ -264,8 +264,6 @@ class RecordPages(Task, Feature):
             for owner in others
             if owner.is_responsive
             and owner.member not in refused_by
-            # Compatibility with 4a426a3: its nodes announce no tags. They cannot check a page,
-            # because they do not name the keys that it lacks.
             and core.peer_features.handles(owner.member, PageCheckQuery)
         ]
         # Within a zone, each owner prefers the one with the next higher id, so that all owners

@@ -91,7 +91,7 @@ class RangePage:
     """A client's range query, and the rows that have been collected for its response."""
 
     __slots__ = (
-        "end", "examined", "flags", "generation", "has_connected", "has_older_leader", "may_retry",
+        "end", "examined", "flags", "generation", "has_connected", "may_retry",
         "prefix", "probe_at", "query", "ranges", "received_at", "request", "rows", "size", "start",
     )  # fmt: skip
 
@@ -121,9 +121,6 @@ class RangePage:
         # Whether to try once more if too few owners are available. This is set if the node's own
         # replica is new, because new owners refuse reads until they have heard from each other.
         self.may_retry = False
-        # Compatibility with 4a426a3: its leaders cannot return whole records, so the page of an
-        # atomic table is read from ``r`` owners.
-        self.has_older_leader = False
         # If the next chunk is a probe, the wall time at which it looks for live records, or else 0.
         self.probe_at = 0
 
@@ -228,10 +225,6 @@ class LeaderChunkRead:
 
     def _add_rows(self, result: GetResult) -> None:
         page, chunk = self._page, decode_scan_result(result.values[0].data)
-        # Compatibility with 4a426a3: its leaders cannot return whole records.
-        if not chunk.has_records:
-            page.has_older_leader = True
-            return
         if page.query.reverse:
             page.end = chunk.start
         else:
@@ -347,15 +340,7 @@ class RangeChunkCoordinator(RestartableRead):
 
     @override
     def send_read(self, link: Link) -> bool:
-        replicas = self.replicas
-        # The peer is not known to support range reads. Either it is not connected, or it runs an
-        # older release, which would close the connection on receiving a range read.
-        if not link.ranges:
-            # Compatibility with 5079efa: only its nodes are connected but lack range reads.
-            if link.alive:
-                self.refused |= replicas.bits[link.peer]
-            return False
-        entry = pack_range(self._first, self._encoded_query, replicas.epoch, self.generation)
+        entry = pack_range(self._first, self._encoded_query, self.replicas.epoch, self.generation)
         return link.send_op(entry, self)
 
     @override
@@ -367,12 +352,9 @@ class RangeChunkCoordinator(RestartableRead):
         if large_link.alive and not large_link.silent:
             link = large_link
         if link.on_demand and not link.connected:
-            # Connect first, because only the handshake shows whether the peer supports range reads.
+            # Connect first, because ``send_op`` fails without a connection.
             link.wait(handler, self.env.now)
             return True
-        # Compatibility with 5079efa: its nodes have no range reads.
-        if not link.ranges:
-            return False
         return link.send_op(
             pack_range(self._first, self._encoded_query, epoch, self.generation), handler
         )
@@ -490,9 +472,6 @@ class RangeChunkCoordinator(RestartableRead):
             self.core.timers.at(self.env.now + PEER_WAIT_US, self.page.retry)
             return
         text = self.refusal_text(why)
-        # Compatibility with 5079efa: its nodes have no range reads.
-        if not all(owner.link.ranges for owner in self.replicas.other_owners if owner.link.alive):
-            text += "; some owners run an older version of kvorum that does not support range reads"
         with self.page.request:
             self.page.ranges.refuse(self.page, QuorumNotMet(text))
             self.repair_replicas()
@@ -664,7 +643,7 @@ class RangeReads(Feature):
         except Refused as error:
             self.refuse(page, error)
             return
-        if table.resolution is Resolution.ATOMIC and not page.has_older_leader:
+        if table.resolution is Resolution.ATOMIC:
             LeaderChunkRead(core, page, RequestSettings(table)).start()
             return
         partition = core.ring.partition_of_engine_key(page.start)

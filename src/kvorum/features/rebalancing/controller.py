@@ -30,9 +30,10 @@ from kvorum.features.rebalancing.primary_region_change import is_promoting
 from kvorum.features.rebalancing.progress_reporter import ProgressReporter
 from kvorum.features.rebalancing.topology_file_reload import EditedFile
 from kvorum.model.cluster.regions import region_from_text
-from kvorum.model.cluster.topology import TOPOLOGY_FORMAT, Member, Topology, Word, encode_topology
+from kvorum.model.cluster.topology import Member, Topology, Word, encode_topology
 from kvorum.model.cluster.topology_history import with_note
 from kvorum.model.keyspace import KEY_TOPOLOGY
+from kvorum.model.quorum import SUPPORTS_CONSUMERS
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel, begin_request
 from kvorum.protocol.replicas.partition_state import ReplicaRole, is_agreed
@@ -259,8 +260,7 @@ class RebalanceController:
         core = self._core
         if member == core.me:
             self.reports[member] = word
-        elif core.peer_features.formats.get(member, TOPOLOGY_FORMAT) >= TOPOLOGY_FORMAT:
-            # Compatibility with 5079efa: its nodes do not understand progress reports.
+        else:
             core.env.send(member, MoveProgressReport(word))
 
     def on_report(self, member: int, message: MoveProgressReport) -> None:
@@ -282,22 +282,11 @@ class RebalanceController:
         voters and not just a majority. The second topology is therefore proposed as soon as all
         voters are connected, before one of them can die.
         """
-        if self.planner != self._core.me or self.outdated():
+        if self.planner != self._core.me:
             return False
         if is_agreed(self._core.ring.topology):
             return True
         return self._replace_after_us > 0 and all(voter in self.reports for voter in self.voters)
-
-    # Compatibility with 0199deb: its nodes cannot read topology format 3, which has regions.
-    def outdated(self, wanted: int = TOPOLOGY_FORMAT) -> str:
-        """Return the names of the members whose release cannot read this topology format."""
-        core = self._core
-        formats = core.peer_features.formats
-        return ", ".join(
-            member.name
-            for member in core.ring.topology.members
-            if member.id != core.me and formats.get(member.id, wanted) < wanted
-        )
 
     # Changes that clients request.
 
@@ -333,10 +322,14 @@ class RebalanceController:
         """Raise ``BadRequest`` if a joining node's release or clock is incompatible.
 
         The joining node sends the request with its own client library, so the features announced on
-        the connection show which release the node runs.
+        the connection reveal most unsupported releases. The others are refused by the handshake
+        between members, before they receive any data.
         """
-        if problem := self._core.handshakes.unreadable_table(client.resolutions):
-            raise BadRequest(f"{message.name} {problem}")
+        if not client.resolutions & SUPPORTS_CONSUMERS:
+            raise BadRequest(
+                f"{message.name} runs a kvorum release that is too old for this cluster; install "
+                "the release that the other nodes run, and start the node again"
+            )
         skew_max = self._core.config.max_clock_skew_ms * 1000
         ahead = message.wall - self._core.env.wall
         # Tolerate a larger difference if the joining node's clock appears to be behind, because the
@@ -409,14 +402,13 @@ class RebalanceController:
             try:
                 self._check_edit(edit)
                 successor = edit.proposal(topology, core.me)
-                self._check_format(successor)
             except Refused as error:
                 self._edits.remove(edit)
                 edit.finish(error)
                 continue
             self.paxos.propose(successor)
             return
-        if self.edited_file.moved and not self.outdated():
+        if self.edited_file.moved:
             moved = self.edited_file.successor()
             if moved is not None:
                 self.paxos.propose(moved)
@@ -437,18 +429,6 @@ class RebalanceController:
             # ``QuorumNotMet``, after which it retries automatically. An operator gets
             # ``BadRequest``, which is shown at once.
             raise QuorumNotMet(text) if isinstance(edit, JoinChange) else BadRequest(text)
-        # Compatibility with 5079efa: its nodes read only topology format 1, which has no moves.
-        if self.outdated():
-            raise BadRequest(f"{self.outdated()} runs an older version of kvorum: upgrade it first")
-
-    # Compatibility with 0199deb: its nodes have no regions.
-    def _check_format(self, successor: Topology) -> None:
-        """Raise ``BadRequest`` if some member could not read the proposed topology."""
-        if older := self.outdated(successor.format):
-            raise BadRequest(
-                f"{older} runs an older version of kvorum that does not support regions: "
-                "upgrade it first"
-            )
 
     def _declare_regions_lost(self, client: ClientChannel, request: RecoverQuery) -> None:
         """Declare regions lost: by a vote if enough voters remain, and otherwise without one."""

@@ -102,8 +102,6 @@ def was_never_member(topology: Topology, before: Topology, member: int) -> bool:
     return member >= topology.next_member if current_name is None else current_name != name
 
 
-# Compatibility with 4a426a3: its nodes and clients have no error code or status field for a fenced
-# node.
 # Text as a code: the prefix ``GIVEN_UP`` is part of the protocol, and must not be reworded.
 def is_fencing_refusal(text: str) -> bool:
     """Return whether a node's reason for refusing requests is that its region was declared lost."""

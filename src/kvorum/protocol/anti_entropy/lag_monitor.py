@@ -95,13 +95,8 @@ class LagMonitor:
         for member in self._region_of:
             if member == shared.me:
                 self.on_report(member, self._probe_locally(member, self._probe_for(member)))
-            # Compatibility with b936c2a: its nodes do not support ``LagProbe``.
-            elif shared.peer_features.handles(member, LagProbe):
+            else:
                 env.send(member, self._probe_for(member))
-            elif member in env.on_demand and (link := env.link_to(member)) is not None:
-                # Connect first, because only the handshake shows whether the member supports lag
-                # probes.
-                link.request_connection()
         self._schedule()
 
     def _probe_for(self, member: int) -> LagProbe:

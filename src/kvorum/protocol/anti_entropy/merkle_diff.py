@@ -386,10 +386,6 @@ class MerkleDiff:
         # How far the comparison has progressed. A partition is finished if the method ``position``
         # returns a lower value than this for it.
         self.reached = 0
-        # Whether the peer can compare a large Merkle leaf in parts (``SubrangesQuery``).
-        self._supports_subranges = False
-        # Whether the peer can send records in bulk in response to a key query.
-        self._supports_bulk = False
         # Maximum number of records that the peer may send in bulk for the last query.
         self._bulk_records_max = 0
         self.repaired = 0  # Number of records delivered in either direction.
@@ -432,10 +428,8 @@ class MerkleDiff:
         self.progress_at = self._reader.env.now
         if isinstance(response, BlocksResponse | LeavesResponse):
             self._round_trip_us = self.progress_at - self._queried_at
-        elif isinstance(response, RecordsResponse) and self._supports_bulk:
-            self._reader.charge_received(response.sent, self._bulk_records_max, RUN_RECEIVED)
         elif isinstance(response, RecordsResponse):
-            self._reader.charge_received(response.sent)
+            self._reader.charge_received(response.sent, self._bulk_records_max, RUN_RECEIVED)
 
     def _mark_uncertain(self, leaf: int) -> None:
         """Record that the leaf's partition could not be compared completely."""
@@ -493,11 +487,6 @@ class MerkleDiff:
             )
             factor = min(wanted_factor, response.size_factor, SIZE_FACTOR_MAX)
             self._size_factor = max(factor, 1)
-            # Compatibility with 5079efa: its nodes support neither bulk transfers nor subranges.
-            self._supports_bulk, self._supports_subranges = (
-                response.supports_bulk,
-                response.supports_subranges,
-            )
             differing = sorted({*response.differing}.intersection(queried))
             unequal = {*differing, *response.unknown}.intersection(queried)
             reader.missed.forget_blocks(self.member, [b for b in queried if b not in unequal])
@@ -562,7 +551,7 @@ class MerkleDiff:
         suspects: dict[int, int] = {}
         for first in [block << shift for block in blocks]:
             end = first + (1 << shift)
-            if self.thorough and self._supports_bulk and reader.is_empty(first, end):
+            if self.thorough and reader.is_empty(first, end):
                 suspects.update(dict.fromkeys(range(first, end), 0))
             else:
                 leaves += range(first, end)
@@ -628,7 +617,7 @@ class MerkleDiff:
         large_leaf = -1
         # This node's hash of each leaf when the leaf was last found to differ.
         compared = {leaf: reader.trees.leaves[leaf] for leaf in leaves}
-        leaves_max = BULK_LEAVES_SENT_MAX if self._supports_bulk else KEYS_MAX
+        leaves_max = BULK_LEAVES_SENT_MAX
         is_bulk = False  # Whether the peer sent many records in response to the last query.
         while True:
             while len(ranges) > 1 and start >= ranges[-1][1]:
@@ -640,7 +629,7 @@ class MerkleDiff:
             if not leaves:
                 return
             self._reach(leaves[0])
-            if self._supports_subranges and leaves[0] == large_leaf and len(ranges) == 1:
+            if leaves[0] == large_leaf and len(ranges) == 1:
                 ranges = yield from self._find_ranges(large_leaf, start)
                 continue
             queried = leaves[:leaves_max]
@@ -653,7 +642,7 @@ class MerkleDiff:
                 del queried[bisect_left(queried, leaf_of(end) + (end > leaf_start(leaf_of(end)))) :]
             hashes = [entry_hash(key, stored) for key, stored in rows]
             keys = [key for key, _ in rows]
-            self._bulk_records_max = self._affordable_records() if self._supports_bulk else 0
+            self._bulk_records_max = self._affordable_records()
             query = RecordsQuery(
                 self.number, queried, start, end, keys, pack_hashes(hashes), self._bulk_records_max
             )
@@ -668,9 +657,8 @@ class MerkleDiff:
                 # otherwise repeat the same query forever.
                 raise InvalidDiffResponse
             start = response.end
-            is_bulk = self._supports_bulk and response.sent >= BULK_RECORDS_MIN
-            if self._supports_bulk:
-                leaves_max = _next_leaves_max(queried, response.end, is_bulk and start < end)
+            is_bulk = response.sent >= BULK_RECORDS_MIN
+            leaves_max = _next_leaves_max(queried, response.end, is_bulk and start < end)
             yield from self._send(response, 2 * KEYS_MAX * self._size_factor)
             if (
                 self.thorough

@@ -31,7 +31,6 @@ from kvorum.protocol.connections.fair_queue import Backlog, FairQueue
 from kvorum.protocol.connections.session import ConnectionSession, SessionConnection
 from kvorum.protocol.prefetch_queues import FrameGate
 from kvorum.wire.batch_server import BatchServer
-from kvorum.wire.capabilities import sends_array_scans
 from kvorum.wire.client_frames import (
     FLAGS_OFFSET,
     REQUEST_NUMBER_OFFSET,
@@ -436,9 +435,6 @@ class InboundSession(ConnectionSession):
             connection.forwards = self.is_member
             connection.resolutions = hello.resolutions
             self._backlog.wait_max_us = time_to_start(max(hello.timeout_us, 0))
-            # Compatibility with 4a426a3: its nodes do not announce ``array_scans``.
-            if self.is_member and not sends_array_scans(hello):
-                connection.older_software = hello.software
             self.reader.payload_bytes_max = config.client_frame_bytes_max
             sessions.client_count += 1
             return

@@ -162,7 +162,7 @@ class ControlSession(OutboundSession):
         if welcome.topology_epoch < topology_sync.newest.epoch:
             # If the member has an older topology, send this node's newer one, because the member
             # might not know any node from which to fetch it.
-            newer = topology_sync.topology_since(welcome.topology_epoch, self.target)
+            newer = topology_sync.topology_since(welcome.topology_epoch)
             self.connection.send(encode(newer))
 
     @override

@@ -51,12 +51,8 @@ class DiskMarks:
 
     def on_control_open(self, member: int) -> None:
         """Make a member a witness, now that its earlier mark of this node has been checked."""
-        shared = self._shared
-        # Compatibility with 4a426a3: its nodes do not support ``DiskProgress``.
-        if not shared.store.volatile and shared.peer_features.handles(member, DiskProgress):
+        if not self._shared.store.volatile:
             self._announced[member] = -1
-        else:
-            self._announced.pop(member, None)
 
     def announce(self) -> None:
         """Send this node's mark to the witnesses whose marks are the most outdated."""

@@ -23,7 +23,6 @@ from kvorum.model.cluster.member_status import (
     MemberStatus,
     is_newer_status,
 )
-from kvorum.model.cluster.topology import TOPOLOGY_FORMAT
 from kvorum.protocol.core import Core
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.gossip import (
@@ -212,10 +211,6 @@ class Gossip:
     def _ask_for_topology(self, member: int) -> bool:
         """Ask a member for its newer topology. Returns False if there is no connection."""
         core = self._core
-        if core.peer_features.formats.get(member, 0) < TOPOLOGY_FORMAT:
-            # Compatibility with 5079efa: its nodes do not support topology diffs, so exchange the
-            # full state.
-            return self.pull(member)
         return core.env.send(member, TopologyPull(core.topology_sync.newest.epoch))
 
     def fetch_topology(self, member: int) -> bool:
@@ -247,7 +242,7 @@ class Gossip:
             everything.tables, everything.users = self._core.tables.everything()
         response = PushPullResponse(request.number, everything)
         if request.gossip.topology_epoch < everything.topology_epoch:
-            newer = self._core.topology_sync.topology_since(request.gossip.topology_epoch, member)
+            newer = self._core.topology_sync.topology_since(request.gossip.topology_epoch)
             if isinstance(newer, TopologyPush):
                 response.document = newer.document
             else:
@@ -266,9 +261,7 @@ class Gossip:
         if response.document:
             topology_sync.learn_topology(response.document)
         if response.gossip.topology_epoch < topology_sync.newest.epoch:
-            core.env.send(
-                member, topology_sync.topology_since(response.gossip.topology_epoch, member)
-            )
+            core.env.send(member, topology_sync.topology_since(response.gossip.topology_epoch))
         if response.gossip.tables_version != core.tables.version:
             core.tables.send_all(member)
         return topology_sync.learn_change(response.change) if response.change else None

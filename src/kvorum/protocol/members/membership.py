@@ -79,7 +79,7 @@ class Membership:
             case TopologyDelta():
                 return self._core.topology_sync.learn_change(message)
             case TopologyPull():
-                return self._core.topology_sync.topology_since(message.epoch, member)
+                return self._core.topology_sync.topology_since(message.epoch)
             case _:
                 assert isinstance(message, TopologyPush)
                 self._core.topology_sync.learn_topology(message.document)

@@ -58,7 +58,7 @@ class Checkpoint(msgspec.Struct, array_like=True):
     # The partitions that must be scanned for more removable records, each with the wall time at
     # which the scan is due.
     due: list[tuple[int, int]] = msgspec.field(default_factory=list)
-    # Compatibility with 0199deb: after a rollback, it reads these table sizes, not ``table_stats``.
+    # Compatibility with data of 0199deb: its checkpoints have this field, which is now ignored.
     sizes: list[tuple[bytes, int, int]] | None = None
     # The statistics of each table, or None if they are unknown.
     table_stats: list[EncodedTableStats] | None = None

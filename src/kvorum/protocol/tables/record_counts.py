@@ -73,7 +73,7 @@ class RecordCounter:
         reports: dict[int, list[tuple[bytes, int, int]]] = {}
         has_estimates = False
         for member, result in results.items():
-            # A member reports no sizes if it runs an older release or is still counting.
+            # A member reports no sizes if it is still counting.
             if isinstance(result, TablesUpdated) and result.sizes is not None:
                 reports[member] = result.sizes
                 has_estimates |= result.is_estimate

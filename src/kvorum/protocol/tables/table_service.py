@@ -19,7 +19,7 @@ from kvorum.errors import BadRequest, Overloaded, QuorumNotMet, Refused, Unknown
 from kvorum.model.cluster.regions import primary_region_of, region_name
 from kvorum.model.key_hashing import blake2b
 from kvorum.model.keyspace import SPACE_SWEPT, SPACE_TABLES, SPACE_USERS
-from kvorum.model.quorum import FIRST_RESOLUTIONS, Durability, Resolution
+from kvorum.model.quorum import Durability, Resolution
 from kvorum.model.rate_limits import limit_error, limit_text, subject_of
 from kvorum.model.tables import (
     DEFAULT_TABLE,
@@ -400,23 +400,9 @@ class Tables:
         return None if any(map(shared.env.reaches, primary_members)) else region_name(primary)
 
     def _resolution_error(self, resolution: Resolution) -> BadRequest | None:
-        """Return an error unless all members are known to support a conflict resolution mode.
-
-        A member without that support would treat the table's values as plain values.
-        """
+        """Return an error if this node runs without the feature that a resolution needs."""
         if isinstance(self._shared.kinds.get(resolution), UnsupportedKind):
             return BadRequest(UNSUPPORTED_KIND)
-        # Compatibility with b9bf189: its nodes know only the modes in ``FIRST_RESOLUTIONS``.
-        for member in self._shared.ring.topology.members:
-            known = self._shared.peer_features.resolutions_of(member.id)
-            if member.id != self._shared.me and not (known | FIRST_RESOLUTIONS) >> resolution & 1:
-                kind = resolution.name.lower()
-                why = (
-                    "runs an older kvorum that does not support it; upgrade that node first"
-                    if known
-                    else "has not reported yet whether it supports it; start that node first"
-                )
-                return BadRequest(f"cannot use resolution {kind!r}: node {member.name} {why}")
         return None
 
     def _as_atomic(self, settings: TableSettings, create: TableCreate) -> TableSettings:
@@ -522,8 +508,7 @@ class Tables:
         if current.name == DEFAULT_TABLE:
             text = f"the built-in table {DEFAULT_TABLE!r} cannot be dropped"
             raise BadRequest(text)
-        # Compatibility with b9bf189: reset the dropped table's conflict resolution mode. Nodes of
-        # that release might not know the mode, and could then not decode the table's settings.
+        # Reset the conflict resolution mode, so that a dropped table needs no optional feature.
         settings = msgspec.structs.replace(
             current,
             dropped=True,

@@ -2,7 +2,7 @@
 
 Every gossip message contains the newest epoch that its sender knows. If two members differ, the one
 with the newer topology sends it. A member with a recent topology receives only a diff
-(``diff.py``), unless it runs an older release. All other members receive the complete document.
+(``diff.py``). All other members receive the complete document.
 ``protocol/reconfiguration.py`` then applies the new topology. If the topology declares this node's
 region lost, the node is fenced instead (``fencing.py``).
 
@@ -83,11 +83,9 @@ class TopologySync:
         self._changes: dict[int, TopologyDelta] = {}
         self._random = core.env.random_of("topology")
 
-    def topology_since(self, epoch: int, member: int) -> TopologyPush | TopologyDelta:
+    def topology_since(self, epoch: int) -> TopologyPush | TopologyDelta:
         """Return a message that updates a member from ``epoch`` to the newest topology."""
-        # Compatibility with 5079efa: its nodes read only format 1, and do not support diffs.
-        formats = (self.newest.format, self._core.peer_features.formats.get(member, 0))
-        if epoch not in self._members or min(formats) < TOPOLOGY_FORMAT:
+        if epoch not in self._members or self.newest.format < TOPOLOGY_FORMAT:
             return TopologyPush(encode_topology(self.newest))
         change = self._changes.get(epoch)
         if change is None:
@@ -138,7 +136,7 @@ class TopologySync:
             if peer not in env.on_demand and epochs.get(peer, newest) < newest
         ]
         for member in self._random.sample(outdated, min(PUSH_FANOUT, len(outdated))):
-            env.send(member, self.topology_since(epochs[member], member))
+            env.send(member, self.topology_since(epochs[member]))
 
     def _adopt(self, topology: Topology) -> None:
         """Adopt a topology if it is newer, and remember the previous members for
@@ -186,4 +184,4 @@ class TopologySync:
         on_demand = self._core.env.on_demand
         for member in members:
             if member not in on_demand:
-                self._core.env.send(member, self.topology_since(before, member))
+                self._core.env.send(member, self.topology_since(before))

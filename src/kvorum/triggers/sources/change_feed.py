@@ -6,7 +6,7 @@ from typing import Any, Final
 from kvorum.client.arguments import BYTES, Codec
 from kvorum.client.changes import Batch, make_changes_request
 from kvorum.client.sync_client import Client
-from kvorum.errors import BadRequest, QuorumNotMet, UnknownTable
+from kvorum.errors import QuorumNotMet, UnknownTable
 from kvorum.model.tables import CONSUMERS, LEASES
 from kvorum.overrides import override
 from kvorum.triggers.event import Event
@@ -17,7 +17,7 @@ from kvorum.triggers.sources.source import EVERY_CHANGE, Start
 from kvorum.triggers.state.feed_position import FeedPosition
 from kvorum.triggers.state.migration import legacy_feed_position, legacy_position_key
 from kvorum.triggers.state.records import StateRecords
-from kvorum.wire.messages.changes import DELETE_ADVICE, NOW, OLDEST, POSITION_PLACEHOLDER
+from kvorum.wire.messages.changes import NOW, OLDEST
 
 # All atomic tables share the logs, so the position also advances while the table is idle.
 IDLE_SAVE_INTERVAL_US: Final = 60_000_000
@@ -107,12 +107,7 @@ class ChangeFeedSource(LeasedSource):
         request = make_changes_request(self.table, self._batch.end, wait_us)
         request.hedge_delay_us = wait_us + HEDGE_DELAY_US
         request.timeout = wait_us + self.client.runtime.timeout_us
-        try:
-            answer = self.client.runtime.run(request)
-        except BadRequest as error:
-            # Compatibility with 4a426a3: its nodes suggest deleting a key that triggers do not use.
-            advice = f", {DELETE_ADVICE} {POSITION_PLACEHOLDER}"
-            raise type(error)(str(error).removesuffix(advice)) from None
+        answer = self.client.runtime.run(request)
         self.source_table.check_id(request.table_id)
         self._batch = self._batch.followed_by(answer, BYTES)
         return not answer.unread

@@ -61,7 +61,7 @@ def iterator_request(position: StreamPosition, shard: str) -> dict[str, Any]:
 
 
 class _IteratorExpired(Exception):
-    """A shard iterator was not used for 15 minutes, for example while the target was down."""
+    """A shard iterator is no longer valid, because it comes from another cluster."""
 
 
 class DynamoDBStreamSource(LeasedSource):
@@ -84,15 +84,7 @@ class DynamoDBStreamSource(LeasedSource):
         self._watch = IdleWatch(client, table.id, IDLE_SEARCH_INTERVAL_US)
 
     def _call(self, operation: str, **request: Any) -> dict[str, Any]:
-        try:
-            answer = self.client.runtime.run(DynamoRequest(operation, request))
-        except BadRequest as error:
-            # A node refuses only operations that it lacks. Their errors come as responses.
-            # Compatibility with b936c2a: its nodes do not support ``DynamoQuery``.
-            raise BadRequest(
-                f"a node is too old to serve DynamoDB streams to a trigger ({error}); upgrade all "
-                "nodes"
-            ) from None
+        answer = self.client.runtime.run(DynamoRequest(operation, request))
         document: dict[str, Any] = msgspec.json.decode(answer.body)
         if answer.status == 200:
             return document
@@ -140,8 +132,8 @@ class DynamoDBStreamSource(LeasedSource):
         position = self._open(StreamPosition(self._enabled_stream(), {}))
         if not at_latest:
             return
-        # Compatibility with 4a426a3: its nodes let a saved iterator expire, so the start is also
-        # found by its time. That is taken from a node, because the client's clock may be wrong.
+        # A shard without a valid iterator starts at this time. The time is taken from a node,
+        # because the client's clock may be wrong.
         position.starts_at_us = self.client.runtime.run(make_list_request(LEASES, False)).wall
         for shard in self._iterators:
             position.shards[shard].iterator = self._call(
@@ -239,7 +231,7 @@ class DynamoDBStreamSource(LeasedSource):
 
     def _new_iterator(self, position: StreamPosition, shard: str) -> str:
         progress = position.shards[shard]
-        # Compatibility with 4a426a3: its nodes silently skip changes that the stream no longer has.
+        # Compatibility with data of 4a426a3: its positions have no iterator that reveals a gap.
         if progress.complete_until and time.time() - progress.complete_until > RETENTION_SECONDS:
             raise BadRequest(
                 "the trigger is more than a day behind, so some unhandled changes may already "

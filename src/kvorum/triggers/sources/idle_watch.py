@@ -52,9 +52,7 @@ class IdleWatch:
     @property
     def can_wait(self) -> bool:
         """Whether the nodes will report the next write."""
-        runtime = self._client.runtime
-        # Compatibility with 4a426a3: its nodes can only be polled.
-        return runtime.all_nodes_handle(ActivityQuery) and runtime.now() >= self._polls_until
+        return self._client.runtime.now() >= self._polls_until
 
     def _wait(self, wait_us: int) -> ActivityAnswer | None:
         """Wait for a write. Returns None if the source has to poll instead."""

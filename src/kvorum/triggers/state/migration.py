@@ -23,7 +23,7 @@ from kvorum.triggers.event import Event
 from kvorum.triggers.source_table import SourceTable
 from kvorum.triggers.state.records import LegacyLetterRecords
 
-# Compatibility with 4a426a3: this record takes the place of the old lease during a rolling upgrade.
+# Compatibility with clients of 4a426a3: this record takes the place of a trigger's old lease.
 # A standby of that release would otherwise become active too, and start from the oldest change.
 MIGRATED_SECONDS: Final = 7 * 86_400
 MIGRATED: Final = LeaseRecord(

@@ -65,7 +65,7 @@ class HashesAnswer(Message, tag=95):
     hashes: bytes  # The hash of each leaf of these partitions, as eight little-endian bytes.
     # Those of the listed partitions in which the node might lack acknowledged writes.
     behind: list[int]
-    wall: int = 0  # The node's clock in microseconds since 1970; 0 from earlier releases.
+    wall: int = 0  # The node's clock in microseconds since 1970.
     # The remaining fields are set only if the query has the id of a backup.
     epoch: int = 0  # The version of the node's topology.
     # Whether writes from before the backup may still be only in the node's Raft logs.

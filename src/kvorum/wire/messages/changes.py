@@ -16,9 +16,6 @@ NO_ANSWER: Final = -2
 OLDEST: Final = -3  # A special log index: start at the oldest log entry that is still on disk.
 # A special log index: the node no longer has the log entries after the requested position.
 GONE: Final = -4
-# Compatibility with b936c2a: the log index of a change that was read by one of its nodes, which do
-# not report indexes.
-UNKNOWN_ROW: Final = 0
 
 # A placeholder in the error messages for clients that do not know ``CHANGES_LOST``. They replace it
 # with the key under which the consumer's position is stored, and with that key's table.
@@ -63,13 +60,6 @@ class ChangesAnswer(Message, tag=153):
     unread: list[int] = []
     # The partitions in which another owner may know a later ``NOW`` or an earlier ``OLDEST``.
     uncertain: list[int] = []
-
-    # Compatibility with b936c2a: its nodes send no ``details``.
-    def all_details(self) -> list[tuple[int, bytes]]:
-        """Return ``details``, or placeholders if the response is from an older node."""
-        if len(self.details) == len(self.changes):
-            return self.details
-        return [(UNKNOWN_ROW, b"")] * len(self.changes)
 
 
 class WaitQuery(Message, tag=150):

@@ -13,7 +13,7 @@ import msgspec
 from kvorum.wire.messages import Message
 
 PAGE_KEYS_MAX: Final = 1000
-# Compatibility with 4a426a3: the error text with which a replica refuses a ``LocalKeysQuery``
+# Compatibility with 4d77673: the error text with which a replica refuses a ``LocalKeysQuery``
 # because it may have missed writes. Nodes compare this string, so it must not change.
 CATCHING_UP: Final = "catching up"
 KeyPair = tuple[bytes, bytes]  # Partition key and sort key.
@@ -96,7 +96,7 @@ class KeyScanResponse(Message, tag=226):
     text: str = ""  # If nothing could be scanned, this is the reason.
 
 
-# Compatibility with 4a426a3: its nodes use this message and its response.
+# Compatibility with 4d77673: its nodes send this to a member before their first handshake with it.
 class LocalKeysQuery(Message, tag=86):
     """Member to member: the form of ``KeyScanQuery`` for older nodes, with a single range."""
 

@@ -67,5 +67,5 @@ class PageCheckResponse(Message, tag=213):
     # example because it is catching up.
     unmatched: list[int] | None
     # The keys for which the receiver has a value that the page lacks, or an unapplied Raft log
-    # entry. This is None in a refusal, and from older nodes.
+    # entry. This is None in a refusal.
     others: list[KeyPair] | None = None

@@ -14,9 +14,7 @@ from kvorum.backup.continuous.periods import GapCause, local_text
 from kvorum.backup.continuous.timeline import Timeline
 from kvorum.backup.create import make_backup
 from kvorum.backup.repository import backups_in
-from kvorum.client.core.node_connection import NodeConnection
 from kvorum.testing import Cluster
-from kvorum.wire.messages.backup_log import LogQuery
 from tests.support.command_line import kvorum
 from tests.support.continuous_backup import SECOND, START, SteppedService
 
@@ -147,29 +145,14 @@ def test_continuous_backup_refuses_unclear_options(tmp_path, option):
 
 
 @pytest.mark.pure
-@pytest.mark.parametrize("cause", [GapCause.NO_LOG, GapCause.TOO_OLD])
 def test_nodes_without_a_log_allow_only_backups_that_are_not_snapshots(
-    cluster, tmp_path, monkeypatch, cause
+    cluster, tmp_path, monkeypatch
 ):
     monkeypatch.setattr("signal.signal", lambda *_: None)
-    monkeypatch.setattr(
-        NodeConnection, "handles", lambda _, kind: kind is not LogQuery or cause is GapCause.NO_LOG
-    )
+    cause = GapCause.NO_LOG
     folder = tmp_path / "new"
     result = kvorum("backup", str(folder), "--continuous")
     assert (result.code, cause.describe(("a", "b", "c")) in result.err) == (2, True)
     assert not folder.exists()
     result = kvorum("backup", str(folder))
     assert (result.code, cause.describe() in result.err) == (0, True)
-
-
-@pytest.mark.pure
-def test_older_node_counts_as_missing_and_is_named_in_a_gap(tmp_path, monkeypatch):
-    monkeypatch.setattr(
-        NodeConnection, "handles", lambda node, kind: kind is not LogQuery or node.member != 3
-    )
-    with Cluster() as cluster, closing(SteppedService(cluster, tmp_path)) as backup:
-        backup.mark()
-        cluster.kill("b", at_once=True)
-        backup.run(10)
-    assert [gap[2:] for gap in backup.timeline().gaps()] == [(GapCause.TOO_OLD, ("b", "c"))]

@@ -14,7 +14,6 @@ from kvorum.cli.importer.row_mapping import Row, RowValue
 from kvorum.cli.importer.writer import GROUP_ROWS, STEP_BYTES, WINDOW, ImportProgress, RowWriter
 from kvorum.client.sync_client import Client
 from kvorum.errors import (
-    BadRequest,
     CommandFailed,
     KvorumError,
     NoNodeReachable,
@@ -147,18 +146,12 @@ def test_retried_row_does_not_overwrite_a_later_row_with_the_same_key(
     assert client.accepted == [(b"a", b"last"), (b"b", b"v")]
 
 
-def test_import_preserves_expiry_times_even_on_older_nodes() -> None:
+def test_import_preserves_expiry_times() -> None:
     moment = time_ns() // 1000 + 3_600_000_001
     row = Row(7, b"a", b"", [RowValue(b"v", "", moment)])
     client = FailingClient()
     assert make_writer(client).write(iter([row]))
     assert client.ttls == [ABSOLUTE_EXPIRY + moment]
-    older = BadRequest(f"a time to live of {ABSOLUTE_EXPIRY + moment} us; at most 1")
-    client = FailingClient(older, older)
-    assert make_writer(client).write(iter([row, Row(8, b"b", b"", row.values)]))
-    assert len(client.ttls) == 2
-    for ttl in client.ttls:
-        assert 0 < ttl <= 3_600_000_001, "a node that is too old for a moment has a time to live"
 
 
 def test_batch_size_is_bounded_and_the_last_duplicate_key_wins(

@@ -8,10 +8,8 @@ import pytest
 
 from kvorum.backup.undo import reverter
 from kvorum.cli.undo import command
-from kvorum.client.core.node_connection import NodeConnection
 from kvorum.errors import CommandFailed
 from kvorum.testing import Cluster
-from kvorum.wire.messages.backup_log import LogQuery
 from tests.support.command_line import connect_commands_to, kvorum
 
 
@@ -162,16 +160,6 @@ def test_backup_of_another_cluster_is_refused(client, incident, monkeypatch):
         connect_commands_to(other, monkeypatch)
         result = incident.run("-t", "default", "--yes")
     assert (result.code, client.topology.cluster_id.hex() in result.err) == (2, True)
-
-
-@pytest.mark.pure
-def test_node_of_an_earlier_release_is_named_before_any_write(orders, incident, monkeypatch):
-    monkeypatch.setattr(
-        NodeConnection, "handles", lambda node, kind: kind is not LogQuery or node.member != 3
-    )
-    result = incident.run("-t", "orders", "--yes")
-    assert (result.code, "(c)" in result.err) == (2, True)
-    assert orders.get("k").value == b"bad"
 
 
 def test_backup_without_a_log_is_refused(orders, incident, tmp_path):

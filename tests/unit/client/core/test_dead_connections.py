@@ -8,7 +8,8 @@ from kvorum.client.core.node_connection import IDLE_AFTER_US, PROBE_TIMEOUT_US, 
 from kvorum.client.ops.control_requests import make_status_request
 from kvorum.client.ops.requests import FIRST_ATTEMPT_TIMEOUT_US, Put
 from kvorum.errors import NoNodeReachable
-from kvorum.wire.messages import LocalQuery, StatusQuery, TableAnswer
+from kvorum.wire.messages import StatusQuery, TableAnswer
+from kvorum.wire.messages.changes import WaitQuery
 from tests.support.fakes.scripted_session import ScriptedIoAdapter, error_of, everywhere
 
 # The time after which an unanswered probe closes a connection that has little data in flight.
@@ -31,7 +32,7 @@ def put_after_idle_period(world: ScriptedIoAdapter) -> Put:
 def test_client_probes_an_idle_connection_before_sending_a_put(alone: ScriptedIoAdapter) -> None:
     first, second = put_after_idle_period(alone), alone.put()
     (probe,) = alone.questions(1)
-    assert isinstance(probe, LocalQuery)
+    assert isinstance(probe, WaitQuery)
     assert alone.asked(1) == []
     alone.reply(1, TableAnswer(probe.request, []))
     for request in alone.asked(1):

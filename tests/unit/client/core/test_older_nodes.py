@@ -1,20 +1,21 @@
-"""Features that older nodes do not support: range reads, rate limits and read-your-writes."""
+"""Nodes that lack a request, and nodes of a release that the client does not support."""
 
 from kvorum.client.arguments import BYTES
 from kvorum.client.listing import RangeWalk, range_query
 from kvorum.client.ops.control_requests import make_create_table, make_get_after
-from kvorum.errors import QuorumNotMet
+from kvorum.errors import NoNodeReachable, QuorumNotMet
 from kvorum.wire.client_frames import FOUND, get_ok_frame
 from kvorum.wire.codec import encode
 from kvorum.wire.messages.ranges import RangeAnswer, RangeQuery
 from kvorum.wire.messages.read_your_writes import AfterQuery
 from tests.support.fakes.scripted_session import SECOND, ScriptedIoAdapter
+from tests.support.mentions import assert_mentions
 
 
 def test_range_read_is_sent_only_to_nodes_that_support_it() -> None:
     adapter = ScriptedIoAdapter()
     adapter.session.start()
-    adapter.welcome(1)
+    adapter.welcome(1, without=RangeQuery)
     adapter.tell_topology(1)
     query = range_query("alice", None, None, False, None, None)
     walk = RangeWalk("default", query, None, BYTES)
@@ -24,7 +25,7 @@ def test_range_read_is_sent_only_to_nodes_that_support_it() -> None:
     assert isinstance(refused.error, QuorumNotMet)
     assert "older version" in str(refused.error)
     assert adapter.questions(1) == [], "what the node does not know would end the connection"
-    adapter.welcome(2, ranges=True)
+    adapter.welcome(2)
     page = walk.next_page()
     adapter.session.submit(page)
     (query,) = adapter.questions(2)
@@ -34,22 +35,10 @@ def test_range_read_is_sent_only_to_nodes_that_support_it() -> None:
     assert walk.done
 
 
-def test_rate_limit_is_not_sent_to_a_node_that_would_ignore_it() -> None:
-    adapter = ScriptedIoAdapter()
-    adapter.session.start()
-    adapter.welcome(1)
-    adapter.tell_topology(1)
-    limited = make_create_table("t", {}, {"requests": 5})
-    adapter.session.submit(limited)
-    adapter.pass_time(5 * SECOND)
-    assert isinstance(limited.error, QuorumNotMet)
-    assert adapter.questions(1) == []
-
-
 def test_read_your_writes_get_is_sent_only_to_nodes_that_support_it() -> None:
     adapter = ScriptedIoAdapter()
     adapter.session.start()
-    adapter.welcome(1)
+    adapter.welcome(1, without=AfterQuery)
     adapter.tell_topology(1)
     refused = make_get_after("default", "alice", b"", b"context", None, None)
     adapter.session.submit(refused)
@@ -57,7 +46,7 @@ def test_read_your_writes_get_is_sent_only_to_nodes_that_support_it() -> None:
     assert isinstance(refused.error, QuorumNotMet)
     assert "older version" in str(refused.error)
     assert adapter.questions(1) == [], "it might have been answered as any get"
-    adapter.welcome(2, after=True)
+    adapter.welcome(2)
     read = make_get_after("default", "alice", b"", b"context", 2, False)
     adapter.session.submit(read)
     (query,) = adapter.questions(2)
@@ -70,3 +59,16 @@ def test_read_your_writes_get_is_sent_only_to_nodes_that_support_it() -> None:
     )
     adapter.deliver(2, get_ok_frame(query.request, FOUND, 2, b"\2\0", b"context", 0, b""))
     assert read.outcome().known
+
+
+def test_node_of_an_unsupported_release_is_sent_nothing() -> None:
+    adapter = ScriptedIoAdapter()
+    adapter.session.start()
+    request = make_create_table("t", {}, {})
+    adapter.session.submit(request)
+    for member in (1, 2, 3):
+        adapter.welcome(member, handles=b"")
+    assert isinstance(request.error, NoNodeReachable)
+    assert_mentions(str(request.error), "127.0.0.1:7401", "4d77673", "stop all nodes")
+    assert not adapter.is_open(1)
+    assert not any(adapter.unread.values())

@@ -11,7 +11,6 @@ import kvorum
 from kvorum import JSON, TEXT, BadRequest, Client, QuorumNotMet, UnknownTable
 from kvorum.client.follow.worker import Worker
 from kvorum.features.follow.feature import Consumers
-from kvorum.model.quorum import KNOWN_RESOLUTIONS, SUPPORTS_CONSUMERS
 from kvorum.testing import Cluster
 
 
@@ -310,21 +309,6 @@ def test_bad_input_is_refused_by_the_call(client: Client) -> None:
         client.table("items").follow("copy", lease_seconds=0)
     with pytest.raises(BadRequest, match="has no consumer 'copy'"):
         client.drop_consumer("items", "copy")
-
-
-def test_older_nodes_and_consumers_exclude_each_other(cluster: Cluster, client: Client) -> None:
-    older = KNOWN_RESOLUTIONS & ~SUPPORTS_CONSUMERS
-    for node in nodes(cluster):
-        node.peer_features.resolutions.update(dict.fromkeys(node.peer_ids, older))
-    with pytest.raises(BadRequest, match=r"node . .*older kvorum.*upgrade"):
-        client.table("items").follow("copy")
-    for node in nodes(cluster):
-        node.peer_features.resolutions.update(dict.fromkeys(node.peer_ids, KNOWN_RESOLUTIONS))
-    client.table("items").follow("copy").close()
-    handshakes = nodes(cluster)[0].handshakes
-    assert "the consumer 'copy' uses; upgrade it" in str(handshakes.unreadable_table(older))
-    client.drop_consumer("items", "copy")
-    assert handshakes.unreadable_table(older) is None
 
 
 def test_asyncio_consumer_receives_a_write_while_it_waits(client: Client) -> None:

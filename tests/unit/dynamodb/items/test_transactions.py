@@ -115,15 +115,12 @@ def reordered(document: Any) -> Any:
     return [reordered(member) for member in document] if isinstance(document, list) else document
 
 
-@pytest.mark.parametrize("older", [None, 0, 1], ids=["shuffled", "older first", "older then"])
+@pytest.mark.parametrize("older", [None, 0], ids=["shuffled", "committed by an old release"])
 def test_idempotency_token_matches_regardless_of_json_key_order(
     older: int | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = DynamoNode()
     create_bank(node.boto3())
-    # Simulate a node of an older version, which handles one of the two attempts.
-    if older is not None:
-        node.one.node.peer_features.any_first_index[node.one.node.me] = False
     sets = {"tags": {"SS": ["b", "a"]}, "sizes": {"NS": ["10", "9.0"]}}
     more = sets | {"m": {"M": {"x": {"N": "1"}, "a": {"S": ""}}}}
     items = [balance_update(0, -30), {"Put": {"TableName": "bank", "Item": account(9) | more}}]

@@ -10,12 +10,12 @@ import pytest
 from msgspec.structs import replace
 
 from kvorum.dynamodb.api_call import ApiCall
-from kvorum.dynamodb.store.catalog import Catalog, TableRecord
+from kvorum.dynamodb.store.catalog import TableRecord
 from kvorum.dynamodb.streams.records import parse_sequence_number
 from kvorum.dynamodb.streams.shard_order import ShardOrder, StoredPage
+from kvorum.dynamodb.tables import deleted_tables
 from kvorum.features.atomic.mutations import is_alive
 from kvorum.features.atomic.raft import leader
-from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.model.key_hashing import SPACE_RECORDS
 from kvorum.model.keyspace import SPACE_LOG
 from kvorum.model.records.stored_record import record_of
@@ -288,33 +288,24 @@ def orders_in(table: StreamedTable) -> list[bytes]:
     return [key for key, stored in rows if b"order " in stored and is_alive(record_of(stored))]
 
 
-def test_mixed_version_cluster_uses_legacy_iterators_and_sequence_numbers(
-    monkeypatch: pytest.MonkeyPatch,
+def test_stream_of_a_table_that_an_earlier_release_deleted_stays_readable(
+    table: StreamedTable, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with monkeypatch.context() as patch:
-        patch.setattr(RaftGroups, "support_any_start_index", lambda *_: False)
-        patch.setattr(Catalog, "_is_upgraded", False)
-        table = StreamedTable()
-        for number in range(20):
-            table.put(number)
-        (latest,) = table.iterators("LATEST")
-        (first,) = table.iterators()
-        packed = urlsafe_b64decode(first)
-        assert len(msgspec.msgpack.decode(packed)) == 5
-        numbers = numbers_of(table, first, Limit=3)
-        assert numbers == sorted(set(numbers))
-        assert len(numbers) == 20
-        assert (
-            max(parse_sequence_number(sequence)[1] for sequence in numbers)
-            < table.node.one.ring.partitions
-        )
-        assert numbers_of(table, iterator_after(table, numbers[7])) == numbers[8:]
-        table.put(30)
-        assert event_names_and_keys(table.follow([latest])) == [("INSERT", "30")]
+    for number in range(20):
+        table.put(number)
+    table.node.boto3().delete_table(TableName="things")
     table.node.pass_time(2_000_000)
-    table.put(31)
-    assert event_names_and_keys(table.follow([latest])) == [("INSERT", "30"), ("INSERT", "31")]
-    everything = numbers_of(table, table.iterators()[0])
-    assert everything[:20] == numbers
-    assert everything == sorted(set(everything))
-    assert len(everything) == 22
+    decode = deleted_tables._decode
+
+    def without_cluster(stored: bytes) -> Any:
+        deleted = decode(stored)
+        streams = [replace(stream, cluster="") for stream in deleted.record.streams]
+        return replace(deleted, record=replace(deleted.record, streams=streams))
+
+    monkeypatch.setattr(deleted_tables, "_decode", without_cluster)
+    (first,) = table.iterators()
+    assert len(msgspec.msgpack.decode(urlsafe_b64decode(first))) == 5
+    numbers = numbers_of(table, first, Limit=3)
+    assert numbers == sorted(set(numbers))
+    assert len(numbers) == 20
+    assert numbers_of(table, iterator_after(table, numbers[7])) == numbers[8:]

@@ -163,12 +163,10 @@ def test_invalid_or_oversized_run_is_declined(rows: Rows) -> None:
 def test_run_is_declined_for_unknown_and_atomic_tables() -> None:
     harness = connected()
     assert_declined(harness, table=b"unknown!")
-    harness.node.peer_features.resolutions.update(dict.fromkeys(harness.others, -1))
     assert_declined(harness, table=harness.create("seats", resolution="atomic"))
 
 
 def test_run_is_declined_unless_all_owners_can_store_it() -> None:
-    assert_declined(OneNode().connect())  # The peers run a release that does not support runs.
     assert_declined(connected(durable=False))  # The table requires a disk.
     harness = connected()
     harness.disconnect(3)

@@ -15,7 +15,16 @@ from kvorum.protocol.replicas.scanner import ROWS_MAX
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.client_frames import TOMBSTONE
 from kvorum.wire.messages import ControlRefused
-from kvorum.wire.messages.listing import KeysAnswer, KeysQuery, LocalKeysQuery, LocalKeysResponse
+from kvorum.wire.messages.listing import (
+    KeysAnswer,
+    KeyScanQuery,
+    KeyScanResponse,
+    KeysQuery,
+    LocalKeysQuery,
+    LocalKeysResponse,
+    ScannedRange,
+    Standing,
+)
 from tests.support.fakes import recording
 from tests.support.fakes.recording import OneNode
 from tests.support.fakes.wired_nodes import Cluster
@@ -154,9 +163,9 @@ def test_page_reports_a_partition_without_available_owners() -> None:
     assert harness.ring.partition_of_engine_key(response.start.ljust(3, b"\0")) == first_other
 
 
-def last_peer_query(harness: OneNode) -> LocalKeysQuery:
+def last_peer_query(harness: OneNode) -> KeyScanQuery:
     return next(
-        message for _, message in reversed(harness.env.sent) if isinstance(message, LocalKeysQuery)
+        message for _, message in reversed(harness.env.sent) if isinstance(message, KeyScanQuery)
     )
 
 
@@ -172,14 +181,11 @@ def test_response_to_a_query_from_before_restart_is_ignored(
     harness.question(query())
     harness.advance(1_000_000)
     request = last_peer_query(harness)
-    assert request.end == old_request.end
-    harness.node.on_control(
-        2, LocalKeysResponse(old_request.request, [(b"old", b"")], old_request.end, "")
-    )
+    assert request.ranges == old_request.ranges
+    old = ScannedRange(request.ranges[0][1], Standing.COMPLETE, [(b"old", b"")], [], [])
+    harness.node.on_control(2, KeyScanResponse(old_request.request, [old], request.epoch))
     assert harness.client.payloads == []
-    harness.node.on_control(
-        2, LocalKeysResponse(request.request, [(b"new", b"")], request.start, "full")
-    )
+    harness.node.on_control(2, KeyScanResponse(request.request, [], request.epoch, "full"))
     response = harness.client.message(KeysAnswer)
     assert response.keys == []
 

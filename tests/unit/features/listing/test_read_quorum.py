@@ -88,7 +88,7 @@ def test_key_is_listed_if_a_sort_key_after_the_missed_deletes_is_live(cluster, w
 
 
 @both_listings
-@pytest.mark.parametrize("variant", ["plain", "small pages", "older peers", "prefix"])
+@pytest.mark.parametrize("variant", ["plain", "small pages", "no handshakes yet", "prefix"])
 def test_listing_has_the_writes_and_deletes_that_one_owner_has_missed(
     cluster, listed, variant, monkeypatch
 ):
@@ -106,7 +106,7 @@ def test_listing_has_the_writes_and_deletes_that_one_owner_has_missed(
     if variant == "small pages":
         monkeypatch.setattr("kvorum.client.listing.PAGE_KEYS", 3)
         monkeypatch.setattr(record_pages, "OTHER_BYTES_MAX", 20)
-    elif variant == "older peers":
+    elif variant == "no handshakes yet":
         monkeypatch.setattr(PeerFeatures, "handles", lambda *_: False)
     prefix = b"key-1" if variant == "prefix" else b""
     assert listed(table, prefix=prefix) == [key for key in KEYS[5:] if key.startswith(prefix)]

@@ -176,8 +176,6 @@ def test_replica_returns_only_rows_whose_hashes_differ() -> None:
 
 def test_range_read_latency_is_reported_for_throttling_background_work() -> None:
     harness = OneNode().connect()
-    for member in harness.others:
-        harness.env.links[member].ranges = True
     harness.question(query(r=3))
     harness.advance(7_000)
     for member in harness.others:
@@ -247,15 +245,6 @@ def test_fallback_nodes_answer_range_queries_from_hints_when_owners_are_down() -
     assert refused.code == QUORUM_NOT_MET
 
 
-def test_peers_without_range_support_are_not_contacted() -> None:
-    harness = OneNode().connect()
-    for link in harness.env.links.values():
-        link.ranges = False
-    refused = harness.answer_to(query(r=2), ControlRefused)
-    assert "older version" in refused.text
-    assert all(not harness.asked(member) for member in harness.others)
-
-
 def test_page_ends_early_when_owners_time_out() -> None:
     cluster = Cluster()
     for name in names(ROWS_MAX + 1):
@@ -283,14 +272,6 @@ def test_page_ends_early_when_owners_time_out() -> None:
 ROW = first_record(a_value(dot(8, 1), b"row"))
 
 
-def connect_range_peers(harness: OneNode) -> OneNode:
-    """Connect the node to peers that support range reads."""
-    harness.connect()
-    for link in (*harness.env.links.values(), *harness.env.large_links.values()):
-        link.ranges = True
-    return harness
-
-
 class PendingRangeRead:
     """A range read from "c" that waits for one or both peers.
 
@@ -298,7 +279,7 @@ class PendingRangeRead:
     """
 
     def __init__(self, r: int = 2) -> None:
-        self.harness = connect_range_peers(OneNode())
+        self.harness = OneNode().connect()
         self.harness.put(KEY, b"mine", durability=0, w=1, sort_key=b"m")
         for member in (2, 3):
             self.harness.accepts(member)

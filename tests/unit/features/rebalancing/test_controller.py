@@ -10,10 +10,9 @@ from kvorum.config import NodeConfig
 from kvorum.features.rebalancing import next_topology, progress_reporter
 from kvorum.features.rebalancing.feature import Rebalancing
 from kvorum.features.rebalancing.transitions import RECOVERY_EPOCH_JUMP
-from kvorum.model.cluster.topology import Topology, Word, decode_topology
+from kvorum.model.cluster.topology import Topology, decode_topology
 from kvorum.model.placement.validate import PlanInvalid
-from kvorum.model.quorum import FIRST_RESOLUTIONS, Resolution
-from kvorum.model.tables import TableSettings
+from kvorum.model.quorum import FIRST_RESOLUTIONS
 from kvorum.wire.messages import ROLE_CONTROL, ControlRefused, Reject
 from kvorum.wire.messages.membership_changes import (
     JoinAnswer,
@@ -262,30 +261,11 @@ def test_invalid_join_or_member_change_is_rejected_immediately() -> None:
     harness = OneNode(count=4)
     ahead = JoinQuery(1, "z", "127.0.0.1", 7500, wall=harness.env.wall + 100 * SECOND)
     assert_mentions(rejection_text(harness, ahead), "clock of z", "100 s ahead", "of a")
-    harness.node.tables.learn([TableSettings("carts", b"a table!", 1, 1, Resolution.MAP)])
     # A joining node sends its request through a client of its own release.
     harness.client.resolutions = FIRST_RESOLUTIONS
     older = JoinQuery(1, "z", "127.0.0.1", 7500)
-    assert_mentions(rejection_text(harness, older), "z", "older", "resolution map", "'carts'")
+    assert_mentions(rejection_text(harness, older), "z", "too old")
     assert "no member 'z'" in rejection_text(harness, MemberChange(1, "z", "stay"))
-    harness.node.peer_features.formats[2] = 1
-    assert "b runs an older version" in rejection_text(harness, MemberChange(1, "d", "leave"))
-
-
-def test_no_moves_are_planned_while_a_member_runs_an_older_version() -> None:
-    cluster = Cluster(count=4)
-    agree_on_first_topology(cluster)
-    for harness in cluster.nodes.values():
-        harness.node.peer_features.formats[1] = 1
-    before = topology_at(cluster).epoch
-    cluster[1].node.peer_features.formats[2] = 1
-    assert not cluster[1].node.feature(Rebalancing).controller.may_plan()
-    cluster[1].node.feature(Rebalancing).controller._planner.on_timer()
-    cluster[2].env.sent.clear()
-    cluster[2].node.feature(Rebalancing).controller.send_report(1, Word(before))
-    assert cluster[2].env.sent == [], "an older version cannot decode the report"
-    cluster.settle()
-    assert topology_at(cluster).epoch == before
 
 
 def test_invalid_rebalancing_plan_is_not_executed(monkeypatch: pytest.MonkeyPatch) -> None:

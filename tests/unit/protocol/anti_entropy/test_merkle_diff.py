@@ -184,7 +184,7 @@ def test_merkle_diff_sends_the_requested_records_and_waits_for_their_acks() -> N
 
 
 def test_diff_sends_one_query_of_bounded_size_at_a_time() -> None:
-    scenario = DiffScenario(EVERYTHING, thorough=True)
+    scenario = DiffScenario(EVERYTHING)
     queried_blocks: list[int] = []
     leaves: list[int] = []
     query = scenario.next_query()
@@ -329,7 +329,7 @@ def test_diff_never_sends_hints_or_metadata_even_if_peer_requests_them(key: byte
 
 
 def test_diff_ignores_leaves_whose_hash_is_missing_from_response() -> None:
-    scenario = DiffScenario(thorough=True)
+    scenario = DiffScenario(thorough=True).hold(key_in(LEAF))
     scenario.expect_blocks_query()
     scenario.respond_blocks([1]).expect_leaves_query()
     scenario.diff.on_response(LeavesResponse(7, [LEAF, LEAF + 1], pack_hashes([1]) + b"\0" * 7, []))
@@ -347,7 +347,7 @@ def test_unsolicited_subrange_response_fails_the_diff() -> None:
 def test_diff_ignores_subranges_that_it_did_not_query() -> None:
     scenario = DiffScenario().hold(*[key_in(LEAF, number) for number in range(5 * KEYS_MAX)])
     scenario.expect_blocks_query()
-    scenario.diff.on_response(BlocksResponse(7, [1], [], supports_subranges=True))
+    scenario.diff.on_response(BlocksResponse(7, [1], []))
     for _ in range(2):
         scenario.expect_leaves_query()
         scenario.respond_leaves({LEAF: 1})

@@ -4,13 +4,13 @@ import pytest
 
 from kvorum.config import NodeConfig
 from kvorum.model.merkle import leaf_of, spans_of
-from kvorum.protocol.anti_entropy.merkle_diff import BLOCK_SHIFT, KEYS_MAX, pack_hashes
+from kvorum.protocol.anti_entropy.merkle_diff import BLOCK_SHIFT, pack_hashes
 from kvorum.protocol.anti_entropy.sessions import (
     DIFF_TIMEOUT_US,
     EARLY_ROUND_DELAY_US,
     AntiEntropySession,
 )
-from kvorum.protocol.background_scheduler import RECORD_RECEIVED, RUN_RECEIVED
+from kvorum.protocol.background_scheduler import RUN_RECEIVED
 from kvorum.wire.messages import NOT_COMPARED, UNEQUAL
 from kvorum.wire.messages.anti_entropy import (
     AntiEntropyDigest,
@@ -222,16 +222,12 @@ def test_anti_entropy_backs_off_while_a_peer_is_unreachable() -> None:
 
 
 @pytest.mark.parametrize(
-    ("fills", "sent", "units"),
-    [
-        (True, 50, 50 * RUN_RECEIVED), (False, 50, 50 * RECORD_RECEIVED),
-        (True, -(1 << 60), 0), (False, -(1 << 60), 0),
-        (False, 1 << 60, 2 * KEYS_MAX * RECORD_RECEIVED),
-    ],
-    ids=["in runs", "one by one", "negative count", "negative count from older peer", "too many"],
-)  # fmt: skip
+    ("sent", "charged"),
+    [(50, 50), (-(1 << 60), 0), (1 << 60, None)],
+    ids=["plausible", "negative", "too many"],
+)
 def test_implausible_record_count_from_a_peer_has_a_bounded_background_cost(
-    fills: bool, sent: int, units: int
+    sent: int, charged: int | None
 ) -> None:
     scenario = SessionScenario().begin()
     leaf = leaf_of(scenario.harness.hold())
@@ -241,7 +237,7 @@ def test_implausible_record_count_from_a_peer_has_a_bounded_background_cost(
             case [BlocksQuery() as query]:
                 block = leaf >> BLOCK_SHIFT
                 differing = [block] if block in query.blocks else []
-                queries = scenario.receive(BlocksResponse(query.number, differing, [], fills))
+                queries = scenario.receive(BlocksResponse(query.number, differing, []))
             case [LeavesQuery() as query]:
                 differing = [leaf] if leaf in query.leaves else []
                 values = pack_hashes([1] * len(differing))
@@ -256,4 +252,5 @@ def test_implausible_record_count_from_a_peer_has_a_bounded_background_cost(
     scenario.harness.node.on_control(
         2, RecordsResponse(key_query.number, key_query.end, [], sent, 0)
     )
-    assert background._charged - before == units
+    records = key_query.bulk_records_max if charged is None else charged
+    assert background._charged - before == records * RUN_RECEIVED

@@ -4,8 +4,6 @@ import msgspec
 import pytest
 
 from kvorum.config import NodeConfig
-from kvorum.model.quorum import Resolution
-from kvorum.model.tables import TableSettings
 from kvorum.protocol.clock_monitor import ROUND_TRIP_MAX_US
 from kvorum.protocol.members.handshake import DUPLICATE_TIMEOUT_US, PeerUnacceptable
 from kvorum.wire.framing import PROTOCOL_VERSION
@@ -77,20 +75,15 @@ def test_invalid_handshake_request_is_rejected_with_an_explanation(
     assert harness.env.events == ["handshake_refused"]
 
 
-def test_handshake_error_identifies_the_table_that_an_older_member_cannot_support() -> None:
-    """Otherwise the member would repeatedly fail to decode the table's settings,
-    with no hint why.
-    """
+def test_node_of_an_unsupported_release_is_refused_in_both_directions() -> None:
     harness, two = OneNode(), OneNode(2)
     welcome = welcomed(two, harness.node.handshakes.hello(2, "control"))
-    table = TableSettings("newest", b"a table!", 1, 1, Resolution.LWW)
-    harness.node.registry.merge(table)
-    response = harness.node.handshakes.on_hello(hello_from_member_2(resolutions=0b1))
+    response = harness.node.handshakes.on_hello(hello_from_member_2(array_scans=False))
     assert isinstance(response, Reject)
-    terms = ("older", "resolution lww", "'newest'", "upgrade")
+    terms = ("4d77673", "stop all nodes", "upgrade.md")
     assert response.code == "version"
-    assert_mentions(response.text, "caller", *terms)
-    older = msgspec.structs.replace(welcome, resolutions=0b1)
+    assert_mentions(response.text, "node b", *terms)
+    older = msgspec.structs.replace(welcome, handles=b"")
     assert_mentions(str(welcome_error(harness, 2, older)), "that address", *terms)
     assert welcome_error(harness, 2, welcome) is None
 

@@ -7,8 +7,6 @@ import pytest
 
 from kvorum.features.rebalancing.transitions import recovered, successor_of
 from kvorum.model.cluster.topology import (
-    FOUNDING_FORMAT,
-    TOPOLOGY_FORMAT,
     Member,
     Topology,
     TopologyInvalid,
@@ -70,10 +68,8 @@ def test_topology_diff_with_wrong_base_or_invalid_partition_is_rejected() -> Non
 # Sending diffs between nodes.
 
 
-def node_at(topology: Topology, supports_diffs: bool = True) -> OneNode:
-    harness = OneNode(topology=topology, adopts=False)
-    harness.node.peer_features.formats[2] = TOPOLOGY_FORMAT if supports_diffs else FOUNDING_FORMAT
-    return harness
+def node_at(topology: Topology) -> OneNode:
+    return OneNode(topology=topology, adopts=False)
 
 
 def test_full_topology_is_sent_only_to_members_that_cannot_use_a_diff() -> None:
@@ -81,20 +77,19 @@ def test_full_topology_is_sent_only_to_members_that_cannot_use_a_diff() -> None:
     epochs = [first]
     for _ in range(DIFF_BASES_MAX + 1):
         epochs.append(next_epoch(epochs[-1]))
-    new, old = node_at(first), node_at(first, supports_diffs=False)
-    for harness in (new, old):
-        harness.learn(*epochs[1:])
+    new = node_at(first)
+    new.learn(*epochs[1:])
     late, latest = epochs[1].epoch, epochs[-1].epoch
-    assert isinstance(new.node.topology_sync.topology_since(late, 2), TopologyDelta)
-    for harness, epoch in ((new, late - 1), (new, 0), (old, late)):
-        assert harness.node.topology_sync.topology_since(epoch, 2) == TopologyPush(
+    assert isinstance(new.node.topology_sync.topology_since(late), TopologyDelta)
+    for epoch in (late - 1, 0):
+        assert new.node.topology_sync.topology_since(epoch) == TopologyPush(
             encode_topology(epochs[-1])
         )
     request = PushPull(1, msgspec.structs.replace(news_of(2), topology_epoch=latest - 1))
-    responses = [harness.node.on_control(2, request) for harness in (new, old)]
-    assert all(isinstance(response, PushPullResponse) for response in responses)
-    assert [bool(response.change) for response in responses] == [True, False]
-    assert [bool(response.document) for response in responses] == [False, True]
+    response = new.node.on_control(2, request)
+    assert isinstance(response, PushPullResponse)
+    assert response.change
+    assert not response.document
 
 
 def test_node_without_the_base_of_a_diff_requests_the_missing_topology() -> None:
@@ -103,14 +98,14 @@ def test_node_without_the_base_of_a_diff_requests_the_missing_topology() -> None
     sender, outdated, forked = node_at(joined), node_at(joined), node_at(joined)
     sender.learn(filled, turned, settled, last)
     forked.learn(with_entry(joined, 7, owners=(4, 1, 2), fallbacks=()))
-    change = sender.node.topology_sync.topology_since(settled.epoch, 2)
+    change = sender.node.topology_sync.topology_since(settled.epoch)
     wanted = outdated.node.on_control(2, change)
     assert wanted == TopologyPull(joined.epoch)
     response = sender.node.on_control(2, wanted)
     assert isinstance(response, TopologyDelta)
     assert outdated.node.on_control(2, response) is None
 
-    since = sender.node.topology_sync.topology_since(filled.epoch, 2)
+    since = sender.node.topology_sync.topology_since(filled.epoch)
     wanted = forked.node.on_control(2, PushPullResponse(1, news_of(2), b"", since))
     assert wanted == TopologyPull(0), "the node has a different topology for that epoch"
     response = sender.node.on_control(2, wanted)
@@ -123,13 +118,10 @@ def test_node_without_the_base_of_a_diff_requests_the_missing_topology() -> None
 
 def test_node_fetches_the_topology_when_gossip_mentions_a_newer_epoch() -> None:
     _, joined, filled, *_ = some_epochs()
-    for supports_diffs, request_type in ((True, TopologyPull), (False, PushPull)):
-        harness = node_at(joined, supports_diffs)
-        harness.env.sent.clear()
-        news = msgspec.structs.replace(
-            news_of(2),
-            topology_epoch=filled.epoch,
-            tables_version=harness.node.tables.version,
-        )
-        harness.node.on_control(2, Probe(1, 0, news))
-        assert [type(message) for _, message in harness.env.sent] == [request_type]
+    harness = node_at(joined)
+    harness.env.sent.clear()
+    news = msgspec.structs.replace(
+        news_of(2), topology_epoch=filled.epoch, tables_version=harness.node.tables.version
+    )
+    harness.node.on_control(2, Probe(1, 0, news))
+    assert [type(message) for _, message in harness.env.sent] == [TopologyPull]

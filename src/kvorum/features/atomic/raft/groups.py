@@ -122,7 +122,6 @@ class RaftGroups:
         "_on_leader",
         "_on_leader_known_to",
         "_partitions",
-        "_peer_features",
         "_random",
         "_remote_logs",
         "_store",
@@ -186,7 +185,6 @@ class RaftGroups:
         self._catch_up = catch_up
         self._handshakes = handshakes
         self._awaited_witnesses = awaited_witnesses  # See ``Rollbacks.awaited``.
-        self._peer_features = peer_features
         self._clocks = clocks
         self._on_leader = on_leader
         self._on_leader_known_to = on_leader_known_to
@@ -324,14 +322,6 @@ class RaftGroups:
         """
         now = self.env.wall + self._clocks.offset
         return min(max(now, 1), START_INDEX_MAX)
-
-    # Compatibility with 0199deb: its nodes do not announce ``any_row``.
-    def support_any_start_index(self, members: list[int]) -> bool:
-        """Return whether all members accept a log that starts at any index.
-
-        Early releases require every log to start at index 1.
-        """
-        return all(self._peer_features.any_first_index.get(member, True) for member in members)
 
     def epoch_of(self, partition: int) -> int:
         """Return the topology version (epoch) in which a Raft group's members last changed."""

@@ -384,10 +384,7 @@ class RaftLeader:
         log, groups = self.log, self.groups
         log.in_sync_epoch = groups.epoch_of(log.partition)
         put_id = NO_PUT_ID if log.last_term else FIRST_ENTRY_ID
-        # Compatibility with 0199deb: its nodes require every log to start at index 1.
-        if not log.last_index and groups.support_any_start_index(
-            [follower.member for follower in self.followers]
-        ):
+        if not log.last_index:
             log.start_after(groups.start_index)
         else:
             log.save()

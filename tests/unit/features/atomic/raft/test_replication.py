@@ -464,13 +464,6 @@ def test_unknown_trailing_fields_in_persistent_state_are_ignored() -> None:
     assert (reloaded.term, reloaded.last_index, reloaded.max_record_index) == (log.term, 2, 7)
 
 
-def test_new_log_starts_at_index_1_if_follower_runs_early_release() -> None:
-    harness, log = follower()
-    harness.node.peer_features.any_first_index[3] = False
-    win_election(harness, log)
-    assert log.last_index == 1
-
-
 def test_follower_can_still_vote_when_a_new_log_starts_at_a_high_index() -> None:
     harness, log = follower()
     assert receive_new_log(harness, 2, WALL) == OK
@@ -599,23 +592,6 @@ def test_replica_with_unreadable_log_neither_campaigns_nor_accepts_entries(
     assert (log.is_readable, log.is_voting, log.term) == (True, is_voting, term)
     assert log.last_index
     assert decode_stored(put(harness, b"ben"), b"").index == log.last_index
-
-
-def test_restoring_a_high_record_version_requires_all_replicas_to_be_upgraded() -> None:
-    harness, log = follower()
-    harness.node.tables.learn([SEATS])
-    harness.node.peer_features.any_first_index[3] = False
-    win_election(harness, log)
-    keys = [b"%d" % each for each in range(1000)]
-    key = next(
-        each
-        for each in keys
-        if harness.ring.partition_of_engine_key(harness.key(each, SEATS.id)) == PARTITION
-    )
-    record = lww_record(pack_value(bytes(16), WALL, 0, NO_PUT_ID, False, b"", b"ann"))
-    harness.put(key, record, table=SEATS.id, flags=TOMBSTONE | WHOLE_RECORD, sloppy=DEFAULT)
-    assert "upgrade all nodes before the restore" in harness.client.refused().text
-    assert log.last_index == 1
 
 
 def test_request_waiting_for_leader_is_forwarded_when_partition_moves() -> None:

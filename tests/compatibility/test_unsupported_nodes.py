@@ -1,0 +1,79 @@
+"""Nodes that are too old for a rolling upgrade are refused, and are upgraded all at once."""
+
+import os
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from unittest.mock import patch
+
+import pytest
+
+import kvorum
+from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, founding_view, make_topology
+from tests.compatibility.release_order import UNSUPPORTED
+from tests.support.mentions import assert_mentions
+from tests.support.processes.cluster import RunningCluster
+from tests.support.processes.ports import free_port_range
+from tests.support.waiting import wait_until
+
+ADVICE = "stop all nodes"
+# Waits until both nodes respond, writes one key to both, and prints the value of the key "first".
+OLD_PROGRAM = """
+import sys, time, kvorum
+key, address = sys.argv[1:]
+deadline = time.monotonic() + 120
+while True:
+    try:
+        with kvorum.connect([address]) as client:
+            table = client.table("default")
+            table.put(key, key.encode(), context=table.get(key, r=2).context, w=2)
+            print(table.get("first", r=2).values[0].decode())
+        break
+    except kvorum.KvorumError:
+        if time.monotonic() > deadline:
+            raise
+        time.sleep(0.1)
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("release", UNSUPPORTED, ids=lambda release: release.name)
+def test_rolling_upgrade_is_refused_without_harm_and_stopping_all_nodes_works(
+    release: Path, source_of: Callable[[Path], Path], tmp_path: Path
+) -> None:
+    port = free_port_range(2)
+    members = (Member(1, "a", "127.0.0.1", port), Member(2, "b", "127.0.0.1", port + 1))
+    topology = founding_view(make_topology(members, 2, 16, os.urandom(ENTROPY_BYTES)))
+    with RunningCluster(topology, tmp_path, "lmdb", []) as cluster:
+        a, b = cluster.processes.values()
+
+        def start_old_nodes_and_write(names: str, key: str) -> None:
+            with patch.dict(os.environ, PYTHONPATH=str(source_of(release))):
+                for name in names:
+                    cluster.processes[name].start()
+                command = [sys.executable, "-c", OLD_PROGRAM, key, a.address]
+                assert subprocess.check_output(command, text=True) == "first\n"
+
+        start_old_nodes_and_write("ab", "first")
+        with pytest.raises(kvorum.NoNodeReachable) as refusal:
+            kvorum.connect(a.address, timeout_seconds=60)
+        assert_mentions(str(refusal.value), a.address, "4d77673", ADVICE)
+
+        # The operator upgrades only one node, reads either log, and returns to the old release.
+        assert b.stop() == 0
+        b.start()
+        wait_until(
+            lambda: all(ADVICE in node.log.read_text() for node in (a, b)),
+            "a node has not logged the upgrade path",
+        )
+        assert b.stop() == 0
+        start_old_nodes_and_write("b", "second")
+
+        assert (a.stop(), b.stop()) == (0, 0)
+        cluster.start()
+        cluster.wait_until_ready(whole=True)
+        with cluster.connect(timeout_seconds=60) as client:
+            for name in "ab":
+                copies = client.local_get_many("default", ["first", "second"], node=name)
+                assert [set(copy.values) for copy in copies] == [{b"first"}, {b"second"}]
