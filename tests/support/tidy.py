@@ -20,6 +20,8 @@ FUNCTION_STATEMENTS_MAX = 55
 
 # The commits of the releases, oldest first (see ``docs/internals/releases.md``).
 RELEASE_COMMITS = ("5079efa", "b9bf189", "0199deb", "b936c2a", "4a426a3", "4d77673")
+# The releases whose nodes can run in one cluster with current nodes.
+SUPPORTED_COMMITS = RELEASE_COMMITS[RELEASE_COMMITS.index("4d77673") :]
 
 # Code that must behave identically in every process, regardless of PYTHONHASHSEED.
 DETERMINISTIC = (
@@ -195,13 +197,15 @@ def _sentence_assertions(path: str, text: str, tree: ast.Module) -> Iterator[tup
 def _compatibility_markers(path: str, text: str, tree: ast.Module) -> Iterator[tuple[int, str]]:
     if not path.startswith("src/"):
         return
-    valid = tuple(f"# Compatibility with {commit}: " for commit in RELEASE_COMMITS)
+    lasting = [f"{kind} of {commit}" for kind in ("data", "clients") for commit in RELEASE_COMMITS]
+    valid = tuple(f"# Compatibility with {subject}: " for subject in (*SUPPORTED_COMMITS, *lasting))
     for marker in re.finditer(r"# *compatibility with\b.*", text, re.IGNORECASE):
         if not marker[0].startswith(valid):
             yield (
                 text.count("\n", 0, marker.start()) + 1,
-                "a marker must name a release: write `# Compatibility with COMMIT: reason`, "
-                f"with one of {', '.join(RELEASE_COMMITS)}",
+                "a marker must name a release: write `# Compatibility with COMMIT: reason` for "
+                f"the nodes of {' or '.join(SUPPORTED_COMMITS)}. Older nodes are unsupported, so "
+                "code for earlier releases must serve `data of COMMIT` or `clients of COMMIT`",
             )
 
 
