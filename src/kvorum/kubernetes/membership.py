@@ -7,6 +7,7 @@ change that was based on an outdated replica count.
 from collections.abc import Container
 from typing import Literal
 
+from kvorum.admin.leave_capacity import check_disk_space
 from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest
 from kvorum.kubernetes.api import Api
@@ -50,6 +51,8 @@ def reconcile(api: Api, client: Client, pods: StatefulSet, events: Events) -> No
         return
     for name, action in needed_changes(topology, pods):
         try:
+            if action == "leave":
+                check_disk_space(client.learn_topology(), client.statuses(), name)
             client.change_member(name, action)
         except BadRequest as error:
             events.report("ScalingRefused", f"{name} cannot {action}: {error}", is_warning=True)

@@ -1,12 +1,19 @@
 """The members follow the replica count, whatever their states were before."""
 
+from unittest.mock import create_autospec
+
 import pytest
 from msgspec.structs import replace
 
-from kvorum.kubernetes.membership import lacks_quorum, needed_changes
+from kvorum.client.sync_client import Client
+from kvorum.kubernetes.api import Api
+from kvorum.kubernetes.events import Events
+from kvorum.kubernetes.membership import lacks_quorum, needed_changes, reconcile
 from kvorum.kubernetes.stateful_set import StatefulSet, address_of
-from kvorum.model.cluster.topology import Member, Topology
+from kvorum.model.cluster.topology import Member, Topology, make_topology
+from tests.support.disk_statuses import statuses_with
 from tests.support.members import some_topology
+from tests.support.mentions import assert_mentions
 
 
 def with_states(*states: str, first: int = 0) -> Topology:
@@ -49,3 +56,14 @@ def test_quorum_is_missing_without_two_owners_of_a_partition() -> None:
     topology = some_topology(5)
     assert not lacks_quorum(topology, [5])
     assert lacks_quorum(topology, topology.partitions[0].owners[:2])
+
+
+def test_scale_down_stops_at_the_first_node_whose_data_does_not_fit() -> None:
+    topology = make_topology(with_states(*[""] * 5).members, 3, 64, bytes(24))
+    after = replace(topology, members=with_states("", "", "", "", "leaving").members)
+    client, events = create_autospec(Client), create_autospec(Events)
+    client.learn_topology.side_effect = lambda: after if client.change_member.called else topology
+    client.statuses.return_value = statuses_with(topology, 48, 52)
+    reconcile(create_autospec(Api), client, StatefulSet("db", "shop", 3), events)
+    client.change_member.assert_called_once_with("db-4", "leave")
+    assert_mentions(" ".join(events.report.call_args.args), "ScalingRefused", "db-3", "disks")

@@ -11,6 +11,7 @@ import msgspec
 
 from kvorum.admin.fault_tolerance import margin_without
 from kvorum.admin.json_views import instant_text
+from kvorum.admin.leave_capacity import check_disk_space
 from kvorum.admin.rebalance_progress import (
     average_per_replica,
     evaluate_topology,
@@ -86,6 +87,11 @@ def leave(
     no_wait: Annotated[
         bool, "--no-wait", "Return at once instead of waiting until the removal is complete."
     ] = False,
+    ignore_disk_space: Annotated[
+        bool,
+        "--ignore-disk-space",
+        "Proceed even if the node's data would fill the disks of the remaining nodes.",
+    ] = False,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
     """Remove a running node or region from the cluster, without losing data.
@@ -100,7 +106,10 @@ def leave(
         if region:
             refuse_region_leave(client.learn_topology(), region, undo)
         else:
-            refuse_leave(client.learn_topology(), target, undo, fewer_copies)
+            topology = client.learn_topology()
+            refuse_leave(topology, target, undo, fewer_copies)
+            if not undo and not ignore_disk_space:
+                check_disk_space(topology, client.statuses(), target)
             if not undo:
                 _warn_of_too_few_nodes(client, target)
         epoch = client.change_member(

@@ -1,11 +1,16 @@
 """The checks that the membership commands make before they contact the cluster."""
 
+from contextlib import nullcontext
+from unittest.mock import create_autospec
+
 import pytest
 from msgspec.structs import replace
 
-from kvorum.cli.cluster.members import refuse_leave
+from kvorum.cli.cluster.members import leave, refuse_leave
+from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest
 from kvorum.model.cluster.topology import Topology
+from tests.support.disk_statuses import statuses_with
 from tests.support.members import some_topology
 
 
@@ -26,3 +31,17 @@ def test_removing_the_last_durable_node_requires_the_fewer_copies_flag() -> None
     refuse_leave(topology, other, undo=False, fewer_copies=False)
     for disks in (("12ab", "34cd", "~56ef"), ("~12ab", "~34cd"), ("", "")):
         refuse_leave(on_disks(*disks), name, undo=False, fewer_copies=False)
+
+
+def test_leave_that_would_fill_the_other_disks_needs_a_flag(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    client = create_autospec(Client)
+    client.learn_topology.return_value = topology = some_topology(4)
+    client.statuses.return_value = statuses_with(topology, 60, 40)
+    monkeypatch.setattr(f"{leave.__module__}.connect_to", lambda *_, **__: nullcontext(client))
+    with pytest.raises(BadRequest, match="--ignore-disk-space"):
+        leave("d", no_wait=True)
+    client.change_member.assert_not_called()
+    leave("d", no_wait=True, ignore_disk_space=True)
+    client.change_member.assert_called_once()

@@ -1,0 +1,86 @@
+"""Estimates whether the remaining disks can hold the data of a node that leaves.
+
+A node's capacity is the size of its storage engine plus the free space on its disk. Other files
+therefore do not count as use, and a small cluster can shrink on a disk that is nearly full.
+"""
+
+from collections import Counter
+from typing import Final
+
+from msgspec.structs import replace
+
+from kvorum.admin.rebalance_progress import present_placement
+from kvorum.client.inspection_results import Statuses, answers_in
+from kvorum.errors import BadRequest
+from kvorum.features.rebalancing.transitions import gone_members
+from kvorum.model.cluster.regions import views_of
+from kvorum.model.cluster.topology import Topology
+from kvorum.model.placement.rebalance import rebalance
+from kvorum.wire.messages import StatusAnswer
+
+# The rest is needed for new writes, logs and compaction, and for errors of the estimate.
+DISK_USE_MAX: Final = 0.7
+
+
+def check_disk_space(topology: Topology, statuses: Statuses, name: str) -> None:
+    """Raise ``BadRequest`` if the leave of ``name``, and those in progress, would fill a disk."""
+    use = disk_use_without(topology, statuses, name)
+    if full := [f"{node} to {share:.0%}" for node, share in use.items() if share > DISK_USE_MAX]:
+        raise BadRequest(
+            f"the other disks cannot hold the data of {name}: it would fill {', '.join(full)} "
+            f"(the limit is {DISK_USE_MAX:.0%}). Keep the node, add another one or enlarge the "
+            f"disks. To accept the risk, run `kvorum leave {name} --ignore-disk-space`"
+        )
+
+
+def disk_use_without(topology: Topology, statuses: Statuses, name: str) -> dict[str, float]:
+    """Return the share of its capacity that each node would use after it has received replicas.
+
+    Nodes that receive nothing, do not respond or do not know their free space are omitted.
+    """
+    region = next((view for view in views_of(topology) if view.named(name)), None)
+    if region is None:
+        return {}
+    answers = {node: status for node, status in answers_in(statuses).items() if region.named(node)}
+    replicas = sum(map(_stored_replicas, answers.values()))
+    if not replicas or not any(status.records for status in answers.values()):
+        return {}
+    replica_bytes = sum(map(_stored_bytes, answers.values())) / replicas
+    planned = _planned_replicas(region, name, answers)
+    use = {}
+    for node, status in answers.items():
+        incoming = planned[status.member] - _stored_replicas(status)
+        # A node reports 0 both if its disk is full, and if it cannot measure the free space.
+        knows_space = status.disk_free_bytes or not (status.writable or status.volatile)
+        if incoming > 0 and knows_space:
+            capacity = max(status.used_bytes + status.disk_free_bytes, 1)
+            use[node] = (_stored_bytes(status) + incoming * replica_bytes) / capacity
+    return use
+
+
+def _planned_replicas(
+    region: Topology, name: str, answers: dict[str, StatusAnswer]
+) -> Counter[int]:
+    """Return how many replicas each member of a region owns after the leave."""
+    members = tuple(
+        replace(member, state="leaving") if member.name == name else member
+        for member in region.members
+    )
+    if all(member.state for member in members):
+        return Counter()  # The region leaves with its last node, and the others have its data.
+    # An unreachable node may be dead, so do not rely on its disk.
+    unreachable = [member.id for member in members if member.name not in answers]
+    gone = gone_members(replace(region, members=members), unreachable)
+    if any(member.state and member.id not in gone for member in members):
+        # The leave will wait for the unreachable nodes, so they will take their share.
+        gone = [member.id for member in members if member.state]
+    planned = rebalance(members, region.n, present_placement(region), gone)
+    return Counter(owner for placed in planned for owner in placed.owners)
+
+
+def _stored_replicas(status: StatusAnswer) -> int:
+    return status.partitions_owned + status.partitions_filled
+
+
+def _stored_bytes(status: StatusAnswer) -> int:
+    return status.used_bytes - status.reusable_bytes
