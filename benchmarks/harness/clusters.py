@@ -166,6 +166,8 @@ def kvorum_cluster(
     topology = folder / "topology.json"
     command = [sys.executable, "-m", "kvorum"]
     if restart is None:
+        # The default for fewer nodes differs between the releases that are compared.
+        init_options = [f"--n={min(count, NODES)}", *init_options]
         subprocess.run(
             [*command, "init", topology, *_node_options(names, ports, regions), *init_options],
             check=True,

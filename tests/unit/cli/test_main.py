@@ -288,9 +288,9 @@ def test_up_command_refuses_to_create_a_cluster_over_existing_data(tmp_path: Pat
 @pytest.mark.parametrize(
     ("node", "options", "expected"),
     [
-        ("a=127.0.0.1:7401", ["--r", "2"], "--r 2: .* 1 and n=1"),
-        ("a=127.0.0.1:7401", ["--w", "3"], "--w 3: .* 1 and n=1"),
-        ("a=127.0.0.1:7401", ["--r", "0"], "--r 0: .* 1 and n=1"),
+        ("a=127.0.0.1:7401", ["--n", "1", "--r", "2"], "--r 2: .* 1 and n=1"),
+        ("a=127.0.0.1:7401", ["--w", "4"], "--w 4: .* 1 and n=3"),
+        ("a=127.0.0.1:7401", ["--r", "0"], "--r 0: .* 1 and n=3"),
         *((node, [], "settings") for node in (
             "a", "a=127.0.0.1", "a=127.0.0.1:x", "A b=127.0.0.1:1", "a=h:1,weight=0",
         )),
@@ -313,7 +313,7 @@ def test_init_command_overwrites_a_file_only_with_the_force_flag(tmp_path: Path)
     assert (code, "--force" in output, file.read_text()) == (2, True, "precious")
     assert kvorum(*init, "--force").code == 0
     topology = decode_topology(file.read_bytes())
-    assert (topology.n, topology.default_r) == (1, 1)
+    assert (topology.n, topology.default_r) == (3, 2)
 
 
 def test_up_command_rejects_options_that_contradict_the_existing_cluster(tmp_path: Path) -> None:

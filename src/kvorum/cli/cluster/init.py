@@ -39,13 +39,13 @@ def init(
         "A node of the cluster. Repeat the option for each node.",
     ],
     n: Annotated[
-        int | None,
+        int,
         "--n N",
         (
-            "The replication factor: the number of replicas of each record. Defaults to 3, or to "
-            "the number of nodes if that is smaller."
+            "The replication factor: the number of replicas of each record. It cannot be changed "
+            "later. With fewer nodes, each node that joins adds a replica."
         ),
-    ] = None,
+    ] = DEFAULT_N,
     partitions: Annotated[
         int,
         "--partitions N",
@@ -83,7 +83,6 @@ def init(
     """
     members = tuple(member_from_text(text, index) for index, text in enumerate(node, 1))
     _check_regions(node, members)
-    n = min(DEFAULT_N, len(members)) if n is None else n
     for option, quorum in (("--r", r), ("--w", w)):
         if quorum is not None and not 1 <= quorum <= n:
             raise SettingsInvalid(
@@ -173,6 +172,11 @@ def show(file: Path, topology: Topology, report: PlacementReport) -> None:
         f"partitions; balance {report.efficiency:.2f} (1.00 is a perfectly even load), or at "
         f"worst {report.after_loss:.2f} if one node fails"
     )
+    if (replicas := min(len(entry.owners) for entry in topology.partitions)) < topology.n:
+        out.note(
+            f"there are nodes for only {replicas} of {topology.n} replicas"
+            f"{' in some regions' if has_regions else ''}; nodes that join later add the others"
+        )
     if text := uneven_zones_warning(topology.members):
         out.note(text)
     if report.zone_violations:

@@ -23,6 +23,7 @@ from kvorum.model.cluster.topology import (
     check_topology,
     encode_topology,
 )
+from kvorum.model.cluster.topology_history import past_sizes
 from kvorum.overrides import override
 from kvorum.protocol.environment import ClientChannel, refused
 from kvorum.wire.codec import encode
@@ -107,7 +108,7 @@ def check_replica_count(topology: Topology, request: MemberChange) -> None:
     ]
     staying = [member for member in others if not member.state]
     leaving = [member for member in others if member.state == "leaving"]
-    if request.fewer_copies or not staying or len(staying) >= topology.n:
+    if request.fewer_copies or not staying or len(staying) >= _members_needed(topology):
         return
     text = (
         f"with only {_names(staying)} left, there would be fewer than n={topology.n} replicas of "
@@ -121,6 +122,18 @@ def check_replica_count(topology: Topology, request: MemberChange) -> None:
             f"{text}each key, because {_names(leaving)} would leave too. Keep {last} (kvorum "
             f"leave {last} --undo), or allow it with --fewer-copies"
         )
+
+
+def _members_needed(topology: Topology) -> int:
+    """Return how many members must stay in a region. This is ``n``, except in a small cluster.
+
+    A cluster that was created with fewer members may return to that size, so that its nodes can be
+    replaced by a join and a leave. Replacing all nodes at once doubles the size, so a cluster that
+    was ever larger has grown on purpose.
+    """
+    sizes = past_sizes(topology)
+    is_small = len(topology.regions) == 1 and max(sizes) <= 2 * sizes[0]
+    return min(topology.n, sizes[0]) if is_small else topology.n
 
 
 class JoinChange(RequestedChange[JoinQuery]):

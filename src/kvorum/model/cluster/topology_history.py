@@ -57,6 +57,22 @@ def last_state(topology: Topology, name: str) -> str:
     return next((states[change] for change in reversed(changes) if change in states), "")
 
 
+def past_sizes(topology: Topology) -> list[int]:
+    """Return the numbers of staying members throughout the history, oldest first."""
+    # Text as a code: the history has no other record of joins and leaves.
+    staying = {member.name for member in topology.staying}
+    sizes = [len(staying)]
+    changes = [change for note in topology.history for change in note.why.split("; ")]
+    for change in reversed(changes):
+        name, _, event = change.partition(" ")
+        if event.startswith("joins at ") or event == STATES[""]:
+            staying.discard(name)
+        elif event in STATES.values():
+            staying.add(name)
+        sizes.append(len(staying))
+    return sizes[::-1]
+
+
 def is_step(note: EpochNote) -> bool:
     """Return whether a history entry describes only an intermediate step of a change.
 

@@ -169,4 +169,4 @@ def test_init_command_requires_a_region_for_all_nodes_or_for_none(tmp_path: Path
     assert code == 2
     assert_mentions(output, "node b", "no region")
     code, output, _ = kvorum("init", file, f"{a},region=eu", f"{b},region=us")
-    assert (code, "n=2 in each region, 1024 partitions" in output) == (0, True)
+    assert (code, "n=3 in each region, 1024 partitions" in output) == (0, True)

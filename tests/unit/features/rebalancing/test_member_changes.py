@@ -11,6 +11,7 @@ from kvorum.features.rebalancing.member_changes import (
 )
 from kvorum.features.rebalancing.transitions import RECOVERY_EPOCH_JUMP, transition_error
 from kvorum.model.cluster.topology import Topology, decode_topology
+from kvorum.model.cluster.topology_history import with_note
 from kvorum.wire.messages.membership_changes import (
     JoinAnswer,
     JoinQuery,
@@ -161,3 +162,28 @@ def test_leaving_a_region_and_undoing_it_both_apply_to_all_its_members() -> None
         of_region("home", "leave").apply(leaving, 1)
     with pytest.raises(BadRequest, match=r"only d, f .* n=3"):
         change("b", "leave").apply(topology, 1)
+
+
+def after_steps(founders: int, steps: str) -> Topology:
+    """Return the topology after joins (+x) and leaves (-x), with its history."""
+    topology = some_topology(founders, n=3)
+    for sign, name in map(tuple, steps.split()):
+        edit = join(name, 7500 + ord(name)) if sign == "+" else change(name, "leave")
+        topology = with_note(topology, edit.apply(topology, 1), 0)
+    return topology
+
+
+@pytest.mark.parametrize(
+    ("founders", "steps"), [(1, "+x -a"), (2, "+x -a +y -b"), (2, "+x +y -a -b")]
+)
+def test_nodes_of_a_cluster_that_was_created_small_can_be_replaced(
+    founders: int, steps: str
+) -> None:
+    assert len(after_steps(founders, steps).staying) == founders
+
+
+@pytest.mark.parametrize(("founders", "steps"), [(2, ""), (2, "+x -b"), (1, "+x +y"), (3, "+x -b")])
+def test_leave_that_is_no_replacement_must_keep_n_replicas(founders: int, steps: str) -> None:
+    topology = after_steps(founders, steps)
+    with pytest.raises(BadRequest, match="--fewer-copies"):
+        change("a", "leave").apply(topology, 1)
