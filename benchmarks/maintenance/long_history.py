@@ -87,7 +87,7 @@ def documents(numbers: range) -> Iterator[list[tuple[bytes, bytes]]]:
 def _one_node(programs: Programs) -> AbstractContextManager[Cluster]:
     data, options = (
         Path(tempfile.mkdtemp(dir=programs.folder)),
-        ("--partitions", str(programs.partitions), "--n", "1"),
+        ("--partitions", str(programs.partitions)),
     )
     return kvorum_cluster(
         "lmdb", None, data, 1, "--dynamodb", programs.source, init_options=options
