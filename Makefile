@@ -70,10 +70,13 @@ build: $(RUNS)
 	@ls dist/*.whl
 
 # Code that the simulation and the scripted tests reach counts as covered, as with unit tests.
+# Only model/ and protocol/ have a required minimum.
 coverage: setup
 	$(BIN)/coverage erase
-	$(BIN)/coverage run -m pytest -n 2 -k "not many_seeds" tests/unit tests/property tests/scripts tests/simulation
+	$(BIN)/coverage run -m pytest -n 2 -k "not many_seeds" tests/unit tests/property tests/scripts tests/simulation \
+		tests/conformance/test_engines.py tests/conformance/test_engine_faults.py
 	$(BIN)/coverage combine --quiet
+	$(BIN)/coverage report --include='src/kvorum/features/*,src/kvorum/storage/*'
 	$(BIN)/coverage report --include='src/kvorum/model/*,src/kvorum/protocol/*' --fail-under=95
 
 system-packages:
