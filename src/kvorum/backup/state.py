@@ -97,7 +97,10 @@ class BackupState:
             self._cached |= new
 
     def _load_commit_records(self, table_ids: Set[bytes]) -> bool:
-        """Prepare ``_unlocked``, and return True, if any of the tables has DynamoDB items."""
+        """Return whether any of the tables has DynamoDB items, and if so, cache the commit records.
+
+        A commit record says whether the transaction that has locked an item was committed.
+        """
         has_items = bool(table_ids & self._dynamodb.items)
         if has_items:
             self.cache(self._dynamodb.catalogs)

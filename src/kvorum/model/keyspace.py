@@ -12,8 +12,7 @@ a bitmap, partition p is bit p mod 8 of byte p / 8. A reap generation is a u64 (
 
 from typing import Final
 
-# Key spaces.
-SPACE_META: Final = b"\x00"  # The node's own state, under the keys below.
+# Key spaces. The keys of the node's own state, which are listed below, begin with a zero byte.
 SPACE_RECORDS: Final = b"\x01"
 SPACE_HINTS: Final = b"\x02"
 BEYOND_HINTS: Final = b"\x03"  # The first key after all hints.

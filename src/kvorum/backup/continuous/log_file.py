@@ -141,9 +141,9 @@ class SavedPoint(msgspec.Struct):
     began_us: int
     ended_us: int
     until_us: int  # The point serves the times from ``ended_us`` to this time.
-    # The catalog is stored only if it or the base has changed. Otherwise it is the last catalog
-    # before this point in the file with this number.
-    catalog_file: int
+    catalog_file: int  # The number of the log file that stores this point's catalog.
+    # The tables and users. This is None if neither they nor the base backup have changed since the
+    # previous point. The last earlier catalog in ``catalog_file`` then applies.
     catalog: SavedCatalog | None
 
 

@@ -163,9 +163,10 @@ class TransactionWindow:
             self._overlay.add([version])
 
     def add_visible_transactions(self) -> bool:
-        """Add the locks and the commit record of each committed transaction that is visible.
+        """Complete the committed transactions of which the restored state shows only a part.
 
-        Returns whether anything was added.
+        A transaction is visible if the state has its commit record, or an item that it has written
+        and unlocked. Its missing locks and commit record are added. Returns whether there were any.
         """
         has_changed = False
         query = "SELECT DISTINCT decision FROM versions WHERE decision IS NOT NULL"

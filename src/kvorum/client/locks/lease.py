@@ -116,7 +116,8 @@ class Lease:
             return self._acquire_with_retries(timeout_us)
         except BaseException:
             if self._may_be_stored:
-                # End the renewals if they have begun. Otherwise the caller may try again.
+                # If the lease was already acquired, mark it as released, which stops its renewals.
+                # If it was not, this object stays usable for another attempt.
                 self._is_released = self.token != 0
                 self._renewal.clean_up(self._abandon)
             raise

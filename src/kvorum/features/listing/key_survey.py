@@ -22,7 +22,10 @@ OWNER_TIMEOUT_US: Final = 3_000_000  # How long to wait for an owner's response.
 
 
 class KeySurvey:
-    """One survey. Afterwards, ``segments`` has at least one segment, and all are decided."""
+    """Asks the owners of consecutive ranges of the ring (segments) for one page of keys.
+
+    When ``on_done`` is called, ``segments`` is not empty, and none of them awaits another response.
+    """
 
     def __init__(
         self,

@@ -63,7 +63,7 @@ class NumberedWrite:
 
 
 class RestorePointChecker:
-    """The history of the numbered writes, and the checks of restored records against it."""
+    """Records the clients' writes, and checks that each restore point has the right ones."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
