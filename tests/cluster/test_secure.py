@@ -325,6 +325,7 @@ def test_data_and_admin_ports_require_https_and_credentials(
         ask(f"https://{node.http}/tables/{name}", basic, "PUT") for name in ("default", "def")
     ]
     assert created == [200, 403], "one is there already"
+    assert ask(f"https://{node.admin}/api/top", basic) == 403
     assert ask(f"https://{node.admin}/metrics", basic) == 403
     assert ask(f"https://{node.admin}/health/live", {}) == 200
 

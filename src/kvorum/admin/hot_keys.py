@@ -8,7 +8,7 @@ from typing import Any, Final
 import msgspec
 
 from kvorum.client.ops.control_requests import make_top_request, make_topology_request
-from kvorum.errors import KvorumError
+from kvorum.errors import KvorumError, NoNodeReachable
 from kvorum.http.openapi_schemas import Bytes, bytes_document
 from kvorum.model.cluster.topology import Topology
 from kvorum.text_encoding import cut_text
@@ -61,7 +61,7 @@ class Measurement:
         self._seconds = seconds
         self._limit = limit
         self.requests: list[Any] = [
-            make_top_request(member.id, seconds, limit * CANDIDATES_FACTOR)
+            make_top_request(member.id, seconds, max(limit, KEYS_DEFAULT) * CANDIDATES_FACTOR)
             for member in topology.members
         ]
         self.requests.append(make_topology_request())  # Finds the members that have joined.
@@ -77,6 +77,8 @@ class Measurement:
         for name, request in zip(self._names, self.requests, strict=False):
             try:
                 answers[name] = request.outcome()
+            except NoNodeReachable:
+                missing[name] = "it is unreachable or not responding"
             except KvorumError as error:
                 missing[name] = str(error)
         return top_document(answers, missing, self._seconds, self._limit)

@@ -2,6 +2,7 @@
 
 import json
 from collections import Counter
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given
@@ -247,6 +248,23 @@ def test_command_prints_keys_as_text_and_warns_of_missing_nodes(cluster, monkeyp
     expected = [["default", label, "14.3%", "0.5", "0.0", "0.0"] for label in labels.values()]
     assert (code, sorted(rows)) == (0, sorted(expected))
     assert_mentions(err, "3 of 4 nodes", "node d")
+
+
+def test_live_command_reports_until_interrupted(cluster, monkeypatch):
+    connect_commands_to(cluster, monkeypatch)
+    monkeypatch.setattr(top_command, "sleep", Mock(side_effect=[None, KeyboardInterrupt]))
+    code, out, _ = kvorum("top", "--json")
+    assert (code, [json.loads(line)["requests"] for line in out.splitlines()]) == (0, [0, 0])
+
+
+@pytest.mark.long
+def test_restored_records_are_counted_once(cluster, monkeypatch, tmp_path):
+    connect_commands_to(cluster, monkeypatch)
+    cluster.client().table("default").set_many({str(number): b"v" for number in range(200)})
+    assert kvorum("backup", str(tmp_path)).code == 0
+    finish = start(cluster, 10)
+    assert kvorum("restore", str(tmp_path), "--table", "default", "--as", "copy").code == 0
+    assert sum(table.writes for table in finish().tables) == 200
 
 
 def test_command_fails_if_no_node_reports(cluster, monkeypatch):

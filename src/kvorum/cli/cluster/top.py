@@ -21,7 +21,9 @@ from kvorum.errors import CommandFailed, NotAllowed
 from kvorum.wire.messages.hot_keys import MEASUREMENT_SECONDS_MAX
 
 RATE_COLUMNS: Final = (">share", ">reads/s", ">writes/s")
-LIVE_TABLES_MAX: Final = 5  # Leaves room for the keys on a terminal with 24 lines.
+# These limits keep the busiest key from scrolling off the screen of the live display.
+LIVE_TABLES_MAX: Final = 5
+LIVE_KEY_CHARACTERS_MAX: Final = 60
 
 
 def top(
@@ -56,7 +58,7 @@ def top(
     if not report.reported:
         reasons = "".join(f"\n  {name}: {reason}" for name, reason in report.missing.items())
         raise CommandFailed(f"no node reported its requests:{reasons}")
-    _show(report, len(report.tables))
+    _show(report, is_live=False)
 
 
 def _show_live(client: Client, limit: int) -> None:
@@ -64,7 +66,7 @@ def _show_live(client: Client, limit: int) -> None:
         ends_at = monotonic() + LIVE_SECONDS
         report = _measure(client, LIVE_SECONDS, limit)
         out.clear_screen()
-        _show(report, LIVE_TABLES_MAX)
+        _show(report, is_live=True)
         sleep(max(0.0, ends_at - monotonic()))  # All nodes may have refused at once.
 
 
@@ -80,11 +82,12 @@ def _measure(client: Client, seconds: float, limit: int) -> Top:
     return report
 
 
-def _show(report: Top, tables_max: int) -> None:
+def _show(report: Top, is_live: bool) -> None:
     out.json(report)
     out.note(Styled(f"{strftime('%H:%M:%S')}  {_headline(report)}", BOLD))
     if report.tables:
-        rows = [[table.table, *_rates(report, table)] for table in report.tables[:tables_max]]
+        tables = report.tables[:LIVE_TABLES_MAX] if is_live else report.tables
+        rows = [[table.table, *_rates(report, table)] for table in tables]
         out.table(["table", *RATE_COLUMNS], rows)
         if len(rows) < len(report.tables):
             out.note(f"and {len(report.tables) - len(rows)} more; --seconds lists all tables")
@@ -93,7 +96,7 @@ def _show(report: Top, tables_max: int) -> None:
         out.table(
             ["table", "key", *RATE_COLUMNS, ">error/s"],
             [
-                [key.table, key.label, *_rates(report, key), _bound(report, key.error)]
+                [key.table, _label(key, is_live), *_rates(report, key), _bound(report, key.error)]
                 for key in report.keys
             ],
         )
@@ -111,6 +114,11 @@ def _headline(report: Top) -> str:
         return "no node reported its requests"
     nodes = f"{len(report.reported)} of {len(report.reported) + len(report.missing)} nodes"
     return f"{report.requests / report.seconds:,.1f} requests/s for {report.seconds:g} s on {nodes}"
+
+
+def _label(key: BusyKey, is_live: bool) -> str:
+    is_too_long = is_live and len(key.label) > LIVE_KEY_CHARACTERS_MAX
+    return f"{key.label[:LIVE_KEY_CHARACTERS_MAX]}..." if is_too_long else key.label
 
 
 def _rates(report: Top, row: BusyTable | BusyKey) -> list[str]:
