@@ -10,14 +10,12 @@ import pytest
 
 from kvorum.backup.catalog import Catalog
 from kvorum.backup.survey import Surveyor
-from kvorum.features.backup.reader import BackupReader
 from kvorum.model.quorum import Durability
 from kvorum.simulator.plans.generate_backup import draw_backup
 from kvorum.simulator.plans.plan import SECOND, Plan, TablePlan
 from kvorum.simulator.run import Run, run_backup
 from kvorum.simulator.simulation import checker_of
 from kvorum.simulator.workloads.key_value import WorkloadOperation
-from kvorum.wire.messages.backup import HashesQuery
 from tests.simulation.mistakes import backup as mistakes
 from tests.support.seeds import assert_seeds_pass
 
@@ -154,28 +152,6 @@ def test_checker_catches_a_backup_that_overlooks_the_write(scene, scenario, mist
     mistake(monkeypatch)
     scene.back_up()
     assert scene.failed_checkers == {"backup"}
-
-
-@pytest.mark.parametrize(
-    ("scenario", "outcome"),
-    [
-        (write_only_in_hints, "incomplete"),
-        (record_damaged_on_the_preferred_owner, "complete"),
-        (table_unknown_to_node_a, "complete"),
-    ],
-)
-def test_backup_of_nodes_that_report_only_hashes(scene, scenario, outcome, monkeypatch):
-    """Nodes of earlier releases report neither hints, nor damage, nor tables with their hashes."""
-    hashes = BackupReader._hashes
-    monkeypatch.setattr(
-        BackupReader,
-        "_hashes",
-        lambda reader, query: hashes(reader, HashesQuery(query.request, query.partitions)),
-    )
-    monkeypatch.setattr(BackupReader, "_damaged", lambda reader, space: set())
-    scenario(scene)
-    assert scene.back_up() == outcome
-    assert scene.world.failures == []
 
 
 def test_record_that_is_damaged_on_all_owners_makes_backups_incomplete(scene):

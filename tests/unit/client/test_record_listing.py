@@ -134,7 +134,7 @@ def test_invalid_read_option_is_refused(cluster, options):
         list(cluster.client().table("default").items(**options))
 
 
-def test_client_lists_keys_if_the_nodes_are_older(cluster, rounds):
+def test_client_lists_keys_if_no_node_serves_record_pages(cluster, rounds):
     client = cluster.client()
     table = client.table("default")
     table.get_many(VALUES)  # Connect to all nodes.

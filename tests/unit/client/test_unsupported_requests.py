@@ -5,17 +5,15 @@ import pytest
 import kvorum
 from kvorum.testing import Cluster
 from kvorum.wire.messages import TableCreate
-from kvorum.wire.messages.ranges import RangeQuery
 from tests.support.older_nodes import withdraw_support
 
 
-@pytest.mark.parametrize(("kind", "limits"), [(TableCreate, None), (RangeQuery, {"requests": 5})])
-def test_request_that_the_node_would_not_understand_is_refused_unsent(kind, limits):
+def test_request_that_the_node_would_not_understand_is_refused_unsent():
     with Cluster(nodes=1) as cluster:
         client = cluster.client(timeout_seconds=1)
-        assert client.runtime.all_nodes_handle(kind)
-        withdraw_support(client, kind)
-        assert not client.runtime.all_nodes_handle(kind)
+        assert client.runtime.all_nodes_handle(TableCreate)
+        withdraw_support(client, TableCreate)
+        assert not client.runtime.all_nodes_handle(TableCreate)
         with pytest.raises(kvorum.QuorumNotMet, match=cluster.address("a")):
-            client.create_table("carts", limits=limits)
+            client.create_table("carts")
         assert [table.name for table in client.tables()] == ["default"]

@@ -97,7 +97,7 @@ def test_damaged_record_keeps_its_partition_occupied() -> None:
     assert seats.find().occupied == [partition]
 
 
-@pytest.mark.parametrize("problem", ["down", "older release"])
+@pytest.mark.parametrize("problem", ["down", "not announced"])
 def test_partitions_of_a_member_that_cannot_be_asked_are_occupied(problem: str) -> None:
     seats = Seats(5, 2)
     if problem == "down":

@@ -112,7 +112,7 @@ def test_page_ends_where_the_owners_change_and_other_nodes_decline() -> None:
         assert all(set(ring.owners(p)) == set(ring.owners(partition)) for p in covered)
 
 
-@pytest.mark.parametrize("problem", ["catching up", "down", "older release", "newer topology"])
+@pytest.mark.parametrize("problem", ["catching up", "down", "not announced", "newer topology"])
 def test_another_owner_replaces_one_that_cannot_check_a_page(problem: str) -> None:
     cluster = filled()
     partitions = cluster[2].node.partitions
@@ -120,7 +120,7 @@ def test_another_owner_replaces_one_that_cannot_check_a_page(problem: str) -> No
         partitions.behind[-1] = 1
     elif problem == "down":
         cluster.stop(2)
-    elif problem == "older release":
+    elif problem == "not announced":
         learn_peer(cluster[1].node, 2, without=PageCheckQuery)
     else:
         partitions.epochs[0] = cluster[1].node.ring.epoch + 1

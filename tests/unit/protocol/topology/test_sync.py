@@ -6,7 +6,7 @@ import pytest
 from kvorum.model.cluster.topology import Topology, encode_topology
 from kvorum.model.keyspace import KEY_TOPOLOGY
 from kvorum.protocol.topology.sync import PUSH_FANOUT, newest_topology
-from kvorum.wire.messages.gossip import TopologyPush
+from kvorum.wire.messages.gossip import TopologyDelta
 from tests.support.fakes.recording import OneNode
 from tests.support.fakes.wired_nodes import Cluster
 from tests.support.members import next_epoch, some_topology, with_entry
@@ -162,6 +162,8 @@ def test_new_topology_is_relayed_only_if_the_cluster_is_not_fully_connected() ->
         topology_sync.epochs.update(dict.fromkeys(range(2, 9), 1))
         topology_sync.epochs[8] = 2
         topology_sync.learn_topology(encode_topology(next_epoch(harness.topology)))
-        recipients = [member for member, sent in harness.env.sent if isinstance(sent, TopologyPush)]
+        recipients = [
+            member for member, sent in harness.env.sent if isinstance(sent, TopologyDelta)
+        ]
         assert len({*recipients}) == (PUSH_FANOUT if on_demand else 0)
         assert not {8, 9} & {*recipients}, "8 has the topology, and 9 is not a neighbor"
