@@ -33,10 +33,6 @@ def test_all_named_storage_keys_are_defined_in_one_module() -> None:
 
 
 def test_every_key_space_is_documented() -> None:
-    spaces = [
-        value[0]
-        for name, value in vars(stored_keys).items()
-        if name.startswith("SPACE_") and len(value) == 1
-    ]
+    spaces = [value[0] for name, value in vars(stored_keys).items() if name.startswith("SPACE_")]
     table = STORAGE[STORAGE.index("| Space |") : STORAGE.index("## Engine")]
     assert re.findall(r"^\| (\d) \|", table, re.M) == [str(space) for space in sorted({*spaces})]
