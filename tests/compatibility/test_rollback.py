@@ -10,6 +10,7 @@ import pytest
 from kvorum.config import NodeConfig
 from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, founding_view, make_topology
 from kvorum.server.disk.datadir import open_data
+from tests.compatibility.old_writer import write_keys
 from tests.compatibility.release_order import (
     FIRST_WITH_SUMMARY,
     NAMES,
@@ -25,15 +26,12 @@ RECORDS = 60
 LAST_WITHOUT_SUMMARY = RELEASES[NAMES.index(FIRST_WITH_SUMMARY) - 1]
 
 
-def put_and_kill(cluster: RunningCluster, keys: range, value: bytes) -> None:
-    cluster.wait_until_ready(whole=True)
-    with cluster.connect() as client:
-        table = client.table("default")
-        for key in keys:
-            table.put(f"key {key}", value * 200, context=table.get(f"key {key}").context)
+def put_and_kill(cluster: RunningCluster, keys: range, value: str) -> None:
+    write_keys(cluster.addresses[0], 1, [f"key {key}" for key in keys], value * 200)
     cluster.kill("a")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("release", [LAST_WITHOUT_SUMMARY, *SUPPORTED], ids=lambda path: path.name)
 def test_merkle_leaves_are_correct_after_a_release_has_changed_the_records(
     release: Path, source_of: Callable[[Path], Path], tmp_path: Path
@@ -55,12 +53,12 @@ def test_merkle_leaves_are_correct_after_a_release_has_changed_the_records(
     with RunningCluster(topology, folder, "lmdb", ["--config", str(settings)]) as cluster:
         node = cluster.processes["a"]
         node.start()
-        put_and_kill(cluster, range(RECORDS), b"current")
+        put_and_kill(cluster, range(RECORDS), "current")
         assert has_summary(node.data)
         with pytest.MonkeyPatch.context() as environment:
             environment.setenv("PYTHONPATH", str(source_of(release)))
             node.start()
-        put_and_kill(cluster, range(RECORDS // 2, 2 * RECORDS), b"release")
+            put_and_kill(cluster, range(RECORDS // 2, 2 * RECORDS), "release")
         assert has_summary(node.data) == is_at_least(release, FIRST_WITH_SUMMARY)
         node.start()
         cluster.wait_until_ready(whole=True)

@@ -1,8 +1,6 @@
 """Nodes that are too old for a rolling upgrade are refused, and are upgraded all at once."""
 
 import os
-import subprocess
-import sys
 from collections.abc import Callable
 from pathlib import Path
 from unittest.mock import patch
@@ -11,6 +9,7 @@ import pytest
 
 import kvorum
 from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, founding_view, make_topology
+from tests.compatibility.old_writer import write_keys
 from tests.compatibility.release_order import UNSUPPORTED
 from tests.support.mentions import assert_mentions
 from tests.support.processes.cluster import RunningCluster
@@ -18,23 +17,6 @@ from tests.support.processes.ports import free_port_range
 from tests.support.waiting import wait_until
 
 ADVICE = "stop all nodes"
-# Waits until both nodes respond, writes one key to both, and prints the value of the key "first".
-OLD_PROGRAM = """
-import sys, time, kvorum
-key, address = sys.argv[1:]
-deadline = time.monotonic() + 120
-while True:
-    try:
-        with kvorum.connect([address]) as client:
-            table = client.table("default")
-            table.put(key, key.encode(), context=table.get(key, r=2).context, w=2)
-            print(table.get("first", r=2).values[0].decode())
-        break
-    except kvorum.KvorumError:
-        if time.monotonic() > deadline:
-            raise
-        time.sleep(0.1)
-"""
 
 
 @pytest.mark.long
@@ -52,8 +34,7 @@ def test_rolling_upgrade_is_refused_without_harm_and_stopping_all_nodes_works(
             with patch.dict(os.environ, PYTHONPATH=str(source_of(release))):
                 for name in names:
                     cluster.processes[name].start()
-                command = [sys.executable, "-c", OLD_PROGRAM, key, a.address]
-                assert subprocess.check_output(command, text=True) == "first\n"
+                write_keys(a.address, 2, [key], key)
 
         start_old_nodes_and_write("ab", "first")
         with pytest.raises(kvorum.NoNodeReachable) as refusal:
