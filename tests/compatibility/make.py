@@ -210,7 +210,7 @@ def written_by(writer: Callable[[Path], Any]) -> tuple[Any, bytes]:
 
 
 def main(target: Path) -> int:
-    if target.exists():
+    if (target / "interface.json").exists():
         sys.stdout.write(f"{target} is kept already, and is not made again\n")
         return 1
     source = Path(kvorum.__file__).parent
@@ -235,7 +235,7 @@ def main(target: Path) -> int:
         "consumers.json": json.dumps(consumers, indent=1).encode() + b"\n",
         "regions.tar.xz": regions,
     }
-    target.mkdir(parents=True)
+    target.mkdir(parents=True, exist_ok=True)  # It may already contain ``program.py``.
     for name, content in files.items():
         (target / name).write_bytes(content)
         sys.stdout.write(f"{name}: {len(content)} bytes\n")

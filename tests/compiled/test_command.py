@@ -18,6 +18,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from kvorum import __version__
 from kvorum.compiler import installing
 from kvorum.errors import CommandFailed
 from tests.support.processes.installations import Environment, copy_working_tree
@@ -73,6 +74,9 @@ def fake_compiler(folder: Path, script: str, monkeypatch) -> None:
 def source(tmp_path_factory):
     folder = copy_working_tree(tmp_path_factory.mktemp("source"))
     append(folder / "src/kvorum/compiler/modules.py", SHORT_LIST)
+    # Only a development version changes with the source, so use one even in a release.
+    module = folder / "src/kvorum/__init__.py"
+    module.write_text(module.read_text().replace(f'"{__version__}"', '"9.0.0.dev0"'))
     return folder
 
 
