@@ -99,7 +99,10 @@ START_INDEX_MAX: Final = 1 << 52
 # A Raft log that exceeds this many bytes is compacted, even if an unavailable replica has not
 # received the affected entries yet.
 LOG_BYTES_MAX: Final = 16 << 20
-LOGS_PER_CHECK: Final = 64  # The number of logs that are checked in one event loop iteration.
+LOGS_PER_CHECK: Final = 32  # The number of logs that are checked in one event loop iteration.
+# A batch also ends after this many elections. Each costs all replicas several messages and writes,
+# and a join needs one for every partition that moves. Elections for requests are not limited.
+ELECTIONS_PER_CHECK: Final = 4
 # The periodic check of the Raft logs pauses this long after each batch of logs.
 CHECK_PAUSE_US: Final = 5_000
 
@@ -116,6 +119,7 @@ class RaftGroups:
         "_handshaken",
         "_handshakes",
         "_heartbeat_requested_at",
+        "_just_moved",
         "_known_terms",
         "_logs",
         "_next_election_at",
@@ -197,6 +201,9 @@ class RaftGroups:
         self.active_logs: dict[int, None] = {}
         # The partitions that the current periodic check has not reached yet.
         self._check_queue: deque[int] = deque()
+        # The moving partitions whose logs were not checked since their assignments changed. The
+        # first check leaves the election to the preferred leader, so that owners do not compete.
+        self._just_moved: set[int] = set()
         # The persistent state of logs that have not been opened yet, by partition.
         self._stored_states: dict[int, bytes] = {}
         # Every partition that has a log on this node, with the log's term when it was loaded.
@@ -765,6 +772,8 @@ class RaftGroups:
                 self.step_down(log)
                 log.leader_id = NO_LEADER_ID
                 self._reset_election_timeout(partition)
+                if not self.ring.is_settled(partition):
+                    self._just_moved.add(partition)
         terms.pop(self.me, None)
         for member, member_terms in terms.items():
             self.env.send(member, RaftTerms(member_terms))
@@ -838,10 +847,14 @@ class RaftGroups:
                 self.open(partition)
 
     def _check_next_batch(self) -> None:
+        counters = self.env.counters
+        limit = counters.log_claims + ELECTIONS_PER_CHECK
         for _ in range(min(LOGS_PER_CHECK, len(self._check_queue))):
             partition = self._check_queue.popleft()
             if partition in self.active_logs:
                 self._check_log(partition)
+            if counters.log_claims >= limit:
+                break
         if self._check_queue:
             self._timers.at(self.env.now + CHECK_PAUSE_US, self._check_next_batch)
 
@@ -852,6 +865,8 @@ class RaftGroups:
         if self._partitions.get(partition).state not in WRITABLE_STATES or not log.is_readable:
             return
         self._try_become_voting(log)
+        has_just_moved = partition in self._just_moved
+        self._just_moved.discard(partition)
         leader = log.leadership
         if leader is not None and log.role is Role.LEADER:
             self.state_machine.apply(log, leader.commit_index)
@@ -859,7 +874,8 @@ class RaftGroups:
         elif self._needs_leader(log):
             leader_id = self.reachable_leader(log)
             if leader_id == NO_LEADER_ID:
-                self.campaign(log)
+                if not has_just_moved or self.primary_region.preferred_leader(partition) == self.me:
+                    self.campaign(log)
             elif not log.is_voting:
                 # Ask the leader for a heartbeat, because an idle leader sends no messages to a
                 # replica that the leader considers up to date.

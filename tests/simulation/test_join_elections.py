@@ -1,0 +1,27 @@
+"""A join spreads its Raft elections over time, so that they do not delay requests."""
+
+import pytest
+
+from kvorum.simulator.faults.membership_changes import add_member
+from kvorum.testing import Cluster, cluster
+
+PARTITIONS = 128
+
+
+@pytest.mark.long
+def test_join_starts_few_elections_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(cluster, "PARTITIONS_PER_NODE", PARTITIONS // 4)
+    with Cluster() as nodes, nodes.client() as client:
+        client.create_table("seats", resolution="atomic")
+        client.table("seats").put_many((f"seat {number}", b"taken") for number in range(300))
+        world, bursts = nodes._world, []
+        add_member(world)
+        for _ in range(15_000):
+            before = {process: process.env.counters.log_claims for process in world.running}
+            world.schedule.run_until(world.schedule.now + 1_000)
+            bursts += [one.env.counters.log_claims - count for one, count in before.items()]
+        assert world.ring.is_stable
+        assert len(world.ring.partitions_of(4)) == PARTITIONS * 3 // 4
+    assert 0 < max(bursts) <= 8
+    # A move has three steps, and each may need one election.
+    assert sum(bursts) <= 3 * len(world.ring.partitions_of(4))
