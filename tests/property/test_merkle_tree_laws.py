@@ -1,5 +1,8 @@
 """Laws of the Merkle trees that anti-entropy compares."""
 
+from random import Random
+
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
@@ -217,3 +220,11 @@ class Scanning(RuleBasedStateMachine):
 
 
 TestScanning = Scanning.TestCase
+
+
+@pytest.mark.parametrize("count", [0, 3, 30_000])
+def test_estimate_of_nonempty_leaves_is_close(count: int) -> None:
+    trees = MerkleTrees()
+    for leaf in Random(1).sample(range(LEAVES), count):
+        trees.signed[leaf] = -1
+    assert trees.estimate_nonempty() == pytest.approx(count, rel=0.05)

@@ -103,6 +103,7 @@ class Planner:
         # The partitions that might not have their final owners yet. Each examined partition goes to
         # the end of the queue.
         self._queue: OrderedDict[int, None] = OrderedDict()
+        self._assignments = len(core.ring.topology.partitions)  # The number in all regions.
         # The generator that is computing the next topology, or None. The computation is spread over
         # many event loop iterations.
         self._round: Iterator[None] | None = None
@@ -126,8 +127,9 @@ class Planner:
             # are the indexes at which each region begins.
             firsts = range(0, total, ring.partitions)
             changed = [first + number for first in firsts for number in ring.affected]
-        for number in [queued for queued in queue if queued >= total]:
-            del queue[number]  # The assignment belonged to a region that has been removed.
+        for number in range(total, self._assignments):
+            queue.pop(number, None)  # The assignment belonged to a region that has been removed.
+        self._assignments = total
         queue.update(dict.fromkeys(changed))
         if self._was_full:
             self._core.timers.at(self._core.env.now + NEXT_ROUND_PAUSE_US, self.on_timer)
@@ -185,7 +187,7 @@ class Planner:
         if targets.refused:
             self._core.env.report("plan_refused", reason=str(targets.refused))
         self._targets = targets
-        self._queue.update(dict.fromkeys(targets.open))
+        self._queue.update({number: None for number in targets.open if number < self._assignments})
 
     def _make_epoch(self, dead: tuple[int, ...]) -> Iterator[None]:
         """Examine the queued partitions, a few per iteration, and propose their next steps."""

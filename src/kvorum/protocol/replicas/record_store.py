@@ -29,7 +29,7 @@ from typing import Final
 from mypy_extensions import i64
 
 from kvorum.model.key_hashing import SPACE_HINTS, partition_range, table_id_of
-from kvorum.model.merkle import LEAVES, MerkleTrees
+from kvorum.model.merkle import MerkleTrees
 from kvorum.model.records.hint import stored_record_of_hint
 from kvorum.model.records.liveness import NEVER, is_live, live_until, may_be_deleted
 from kvorum.model.records.merge import without_data
@@ -229,8 +229,8 @@ class RecordStore:
             self.trees.clear(first, end)
             for by_partition in (self.unreaped, self.many_actors, self.due, self.data_due):
                 by_partition.pop(partition, None)
-        if leaves:  # Counting all leaves takes about a millisecond, so it is done only once.
-            self.table_stats.drop(leaves, leaves + self.trees.count_nonempty(0, LEAVES))
+        if leaves:
+            self.table_stats.drop(leaves, leaves + self.trees.estimate_nonempty())
 
     def remove_candidate(self, notes: dict[int, dict[bytes, None]], key: bytes) -> None:
         """Remove a key from the candidates for tombstone removal.
