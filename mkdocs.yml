@@ -38,6 +38,7 @@ nav:
       - Production checklist: operate/production.md
       - Running a cluster: operate/cluster.md
       - Kubernetes: operate/kubernetes.md
+      - Autoscaling: operate/autoscaling.md
       - Security: operate/security.md
       - Regions: operate/regions.md
       - Backups: operate/backup.md

@@ -202,6 +202,15 @@ groups:
           action: "Rebalancing is waiting for an owner that is unreachable. Run kvorum status, and start or replace that node."
           runbook: docs/operate/alerts.md#kvorumkeepscopies
 
+      - alert: KvorumScalingHeld
+        expr: max without (instance, pod) (kvorum_load_ratio_held) == 1
+        for: 6h
+        labels: {severity: warning}
+        annotations:
+          summary: "The load ratio has been held at 1 for 6 hours, so an autoscaler would not add nodes"
+          action: "Run kvorum status, and read the reason in the line that begins with load."
+          runbook: docs/operate/alerts.md#kvorumscalingheld
+
       - alert: KvorumDamagedRecords
         expr: increase(kvorum_quarantined_total[1h]) > 0
         labels: {severity: warning}

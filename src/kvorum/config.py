@@ -65,12 +65,16 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     # Background work, which slows down when the 99th percentile of request latency nears the limit.
     background_latency_limit_ms: int = 20
     background_share_min_percent: int = 5
+    background_share_moves_percent: int = 30
     background_share_max_percent: int = 40
     background_share_idle_percent: int = 100
     reap_interval_ms: int = 1_000
     replace_after_s: int = 600
     forget_after_s: int = 0
     consumer_notes_max: int = 256
+
+    # Autoscaling.
+    busy_target_percent: int = 60
 
     # Gossip and failure detection.
     indirect_probes: int = 3
@@ -211,6 +215,14 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         ),
         "background_share_min_percent": (
             "Minimum share of the node's time for background work, such as anti-entropy."
+        ),
+        "background_share_moves_percent": (
+            "Minimum share of the node's time for background work while partitions move in a busy "
+            "cluster. It is limited to `background_share_max_percent`."
+        ),
+        "busy_target_percent": (
+            "Share of a core that requests should use on each node. Above it, `kvorum status` and "
+            "the metric `kvorum_load_ratio` ask for more nodes."
         ),
         "background_share_max_percent": (
             "Maximum share of the node's time for background work while the node serves requests."
@@ -358,6 +370,8 @@ def check_config(config: NodeConfig) -> None:
             "background_share_max_percent",
             "must be at most 90, and at least background_share_min_percent",
         )
+    if config.busy_target_percent > 90:
+        raise _invalid("busy_target_percent", "must be at most 90, so that a node can exceed it")
     if config.background_share_idle_percent > 100:
         raise _invalid("background_share_idle_percent", "must be at most 100")
 

@@ -17,6 +17,8 @@ from kvorum.build_info import BUILD
 from kvorum.client.follow.results import describe_consumers
 from kvorum.counters import DURATION_BOUNDS, MEANINGS, OperationCounts
 from kvorum.features.follow.feature import Consumers
+from kvorum.features.load.feature import LoadMonitor
+from kvorum.features.load.sizing import FULL, Sizing
 from kvorum.model.tables import is_internal
 from kvorum.protocol.background_scheduler import FULL_SHARE
 from kvorum.protocol.inspection.status import summary_of
@@ -285,6 +287,7 @@ class Scrape(NamedTuple):
     engine: EngineStats | None
     consumers: list[Consumer]
     triggers: list[Consumer]  # The triggers on atomic and DynamoDB tables.
+    sizing: Sizing
 
 
 # Pairs of label values and a value. A histogram's value is a pair of buckets and sum.
@@ -469,6 +472,29 @@ COMPUTED: Final = (
         (),
         "Unix time at which the node's certificate expires; 0 without TLS",
         _unlabeled(lambda seen: seen.node.security.ends if seen.node.security else 0),
+    ),
+    MetricDefinition(
+        "busy_ratio",
+        "gauge",
+        (),
+        "share of a core that the event loop has used in the last 30 seconds, without background "
+        "work",
+        _unlabeled(lambda seen: seen.status.load.busy / FULL if seen.status.load else None),
+    ),
+    MetricDefinition(
+        "load_ratio",
+        "gauge",
+        (),
+        "number of nodes that this region needs for its requests and data, divided by the number "
+        "that are running; an autoscaler should keep it at 1",
+        _unlabeled(lambda seen: seen.sizing.ratio),
+    ),
+    MetricDefinition(
+        "load_ratio_held",
+        "gauge",
+        (),
+        "1 while the load ratio is held at 1 whatever the load, for example during rebalancing",
+        _unlabeled(lambda seen: int(seen.sizing.is_held)),
     ),
     MetricDefinition(
         "background_share_ratio",
@@ -728,7 +754,9 @@ def begin_scrape(node: RunningNode, triggers: list[Consumer]) -> Scrape:
     engine: EngineStats | None = None
     with suppress(EngineFailed):
         engine = node.opened.engine.stats()
-    return Scrape(node, summary_of(node.driver.node), engine, _local_consumers(node), triggers)
+    core = node.driver.node
+    sizing = core.feature(LoadMonitor).sizing()
+    return Scrape(node, summary_of(core), engine, _local_consumers(node), triggers, sizing)
 
 
 def histogram_of(durations: list[int]) -> tuple[list[tuple[str, float]], float]:

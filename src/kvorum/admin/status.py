@@ -8,6 +8,7 @@ from typing import Annotated, Any, Final, Literal
 import msgspec
 
 from kvorum.admin.backup_status import Restorable, restorable_of
+from kvorum.admin.capacity import Capacity, capacities_of
 from kvorum.admin.json_views import counted, duration_text
 from kvorum.admin.rebalance_progress import (
     Moves,
@@ -35,7 +36,7 @@ from kvorum.wire.messages import (
 # A hint that is still undelivered after this many microseconds is reported as a fault.
 HINTS_OVERDUE_US: Final = 600_000_000
 # The fields of a status that its JSON view omits.
-NOT_SHOWN: Final = ("restorable", "request", "member", "name", "samples", "whole")
+NOT_SHOWN: Final = ("restorable", "request", "member", "name", "samples", "whole", "load")
 
 
 def coverage_of(topology: Topology, statuses: Statuses) -> list[int]:
@@ -364,6 +365,7 @@ class Status(msgspec.Struct, forbid_unknown_fields=True):
     moves: Moves
     nodes: dict[str, Annotated[Any, either(SilentNode, SpeakingNode)]]
     restorable: Restorable | None  # None if there is no continuous backup.
+    capacity: list[Capacity]  # One item for each region.
 
 
 def status_document(topology: Topology, statuses: Statuses) -> Status:
@@ -378,6 +380,7 @@ def status_document(topology: Topology, statuses: Statuses) -> Status:
         regions=regions_of(topology, statuses),
         moves=moves_of(topology, statuses),
         restorable=restorable_of(statuses),
+        capacity=capacities_of(topology, statuses),
         nodes={
             member.name: _node_document(member, statuses[member.name], cut_off.get(member.name, ()))
             for member in topology.members

@@ -4,6 +4,7 @@ from collections.abc import Callable, Collection, Iterator
 from typing import Final
 
 from kvorum.cli.node.child_processes import LocalCluster
+from kvorum.evaluate.daily_cycle import evaluate_daily_cycle
 from kvorum.evaluate.divergent_versions import evaluate_versions
 from kvorum.evaluate.latency import NODES, evaluate_buffer, evaluate_coordination, evaluate_day
 from kvorum.evaluate.load_balance import evaluate_load_balance, evaluate_strategies
@@ -19,6 +20,7 @@ MEASURED: Final[dict[str, tuple[Callable[[list[str], float], Section], ...]]] = 
 SIMULATED: Final[dict[str, tuple[Callable[[int, float], Section], ...]]] = {
     "6.2": (evaluate_load_balance, evaluate_strategies),
     "6.3": (evaluate_versions,),
+    "autoscaling": (evaluate_daily_cycle,),
 }
 GROWTH: Final = "growth"
 NAMES: Final = tuple(sorted([*MEASURED, *SIMULATED, GROWTH]))

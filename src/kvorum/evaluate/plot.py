@@ -22,6 +22,7 @@ class Panel(NamedTuple):
     title: str
     lines: Mapping[str, Sequence[tuple[float, float]]]
     marks: Mapping[str, float] = {}  # y values of dashed horizontal lines, by label
+    has_dots: bool = True  # whether each point is marked
 
 
 class Axis(NamedTuple):
@@ -115,7 +116,10 @@ def _panel(
         ]
         path = "L".join(f"{x:.1f} {y:.1f}" for x, y in points)
         parts.append(f'<path d="M{path}" fill="none" stroke="{colour}" stroke-width="2"/>')
-        parts += [f'<circle cx="{x:.1f}" cy="{y:.1f}" r="3" fill="{colour}"/>' for x, y in points]
+        if panel.has_dots:
+            parts += [
+                f'<circle cx="{x:.1f}" cy="{y:.1f}" r="3" fill="{colour}"/>' for x, y in points
+            ]
     for name, value in panel.marks.items():
         y = TOP + HEIGHT * (1 - y_axis.position(value))
         parts.append(f'<path d="M{left} {y:.1f}h{width}" stroke="#333" stroke-dasharray="5 4"/>')

@@ -14,6 +14,7 @@ from kvorum.features.follow.feature import Consumers
 from kvorum.features.hot_keys.feature import HotKeys
 from kvorum.features.listing.list_keys import KeyListing
 from kvorum.features.listing.record_pages import RecordPages
+from kvorum.features.load.feature import LoadMonitor
 from kvorum.features.ranges.range_read import RangeReads
 from kvorum.features.ranges.watch import KeyWatches
 from kvorum.features.read_your_writes import ReadYourWrites
@@ -41,6 +42,7 @@ FEATURES: Final[tuple[FeatureType, ...]] = (
     Consumers,
     TriggerCleanup,
     TableActivity,
+    LoadMonitor,
     SlowPeers,
     HotKeys,
 )

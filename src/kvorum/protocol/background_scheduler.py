@@ -24,6 +24,11 @@ neither as a coordinator nor as a replica, the node is *idle*. The share then ri
 ``background_share_idle_percent``, and steps are larger. The first request ends this at once, and
 waits for at most one such step.
 
+**Urgent work.** In a saturated cluster, latency stays above the target however small the share is,
+and only the completion of a join can lower it. ``features/load/`` then raises the minimum share to
+``background_share_moves_percent``. Steps grow too, because a saturated node has long iterations,
+and one short step in each would not add up to that share.
+
 **Charges.** Background work also causes work outside its own steps, such as storing the records
 that this node has requested. That work is charged to the budget too. Otherwise two nodes that each
 send as much as their budget allows would overload the node that receives.
@@ -46,6 +51,7 @@ IDLE_STEP_UNITS_MAX: Final = 4_000  # The same limit while the node serves no re
 # The limits of the measured CPU time of a step, with and without requests.
 STEP_US_MAX: Final = 1_000
 IDLE_STEP_US_MAX: Final = 2_000
+URGENT_STEP_US_MAX: Final = 10_000
 # The assumed cost of a unit, until a task has been measured, and the range that is believed. A
 # task that seems dearer has a fixed cost for each call, which smaller steps would only multiply.
 UNIT_NS_FIRST: Final = 4_000
@@ -119,7 +125,8 @@ class BackgroundScheduler:
         self._shared = shared
         env, config = shared.env, shared.config
         self._target = config.background_latency_limit_ms * 1000 // 2
-        self._floor = config.background_share_min_percent * FULL_SHARE // 100
+        self._usual_floor = config.background_share_min_percent * FULL_SHARE // 100
+        self._floor = self._usual_floor
         self._share_max = config.background_share_max_percent * FULL_SHARE // 100
         self._idle_share = max(
             config.background_share_idle_percent * FULL_SHARE // 100, self._share_max
@@ -160,13 +167,24 @@ class BackgroundScheduler:
                 self._restart_measurement(now)
             self._arm(now)
 
+    def set_urgent(self, is_urgent: bool) -> None:
+        """Raise the minimum share for the sake of moving partitions, or restore it."""
+        percent = self._shared.config.background_share_moves_percent if is_urgent else 0
+        self._floor = max(min(percent * FULL_SHARE // 100, self._share_max), self._usual_floor)
+        self.share = max(self.share, self._floor)
+
+    @property
+    def used(self) -> int:
+        """The total time that background work has taken or caused, in microseconds."""
+        return self.spent + self._charged
+
     def _restart_measurement(self, now: int) -> None:
         """Discard the latencies that were measured before the current background work began."""
         latencies = self._shared.env.latencies
         self.share = self._floor if latencies else self._share_max
         latencies.clear()
         self._adjusted_at = self._gathered_since = now
-        self._used_at_adjustment = self.spent + self._charged
+        self._used_at_adjustment = self.used
         self._served_at_adjustment = self._served()
 
     def _served(self) -> int:
@@ -228,6 +246,8 @@ class BackgroundScheduler:
         left_us = IDLE_STEP_US_MAX if self.share > self._share_max else STEP_US_MAX
         # No call starts in the second half of a step, because a call can take longer than planned.
         reserve_us = left_us // 2
+        if self._floor > self._usual_floor:
+            left_us = max(left_us, min(self._tokens, URGENT_STEP_US_MAX))
         for _ in range(STEPS_PER_ITERATION_MAX):
             if self._tokens <= 0 or left_us < reserve_us or not active:
                 return
@@ -277,7 +297,7 @@ class BackgroundScheduler:
         """Adjust the share of time for background work to the latencies of recent requests."""
         self.share = min(self.share, self._share_max)
         earned = (now - self._adjusted_at) * self.share // FULL_SHARE
-        used = self.spent + self._charged
+        used = self.used
         used_since = used - self._used_at_adjustment
         self._adjusted_at = now
         self._used_at_adjustment = used

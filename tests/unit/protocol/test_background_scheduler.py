@@ -261,3 +261,22 @@ def test_measured_time_limits_the_steps_and_the_share_even_after_a_late_iteratio
     scenario.env.now += 100_000
     scenario.run(SECOND, LOW_LATENCY_US)
     assert max(scenario.slices) <= 1_100
+
+
+def test_urgent_work_gets_its_share_although_iterations_are_long(monkeypatch):
+    scenario, task = SchedulerScenario(), FixedWork(10**9, step_cost=200)
+    monkeypatch.setattr(scenario.env, "cpu_time", lambda: 10**9 - task.left)
+    scenario.background.wake(task)
+
+    def share_when_saturated() -> float:
+        before = scenario.background.spent
+        for _ in range(1000):
+            scenario.env.latencies += [10 * LATENCY_LIMIT_US] * 10
+            scenario.env.now += 15_000
+            scenario.timers.fire(scenario.env.now)
+        return (scenario.background.spent - before) / (15 * SECOND)
+
+    scenario.background.set_urgent(True)
+    assert 0.27 < share_when_saturated() < 0.33
+    scenario.background.set_urgent(False)
+    assert share_when_saturated() < 0.06

@@ -39,6 +39,7 @@ FROM_MEMBERS = {
     "ChangesAnswer", "OccupancyQuery", "OccupancyResponse",
     "LogSurveyQuery", "LogSurveyResponse", "ReplicaReadQuery", "ReplicaReadResponse",
     "StampQuery", "Stamp", "ForgetQuery", "ForgetResponse",
+    "LoadQuery", "LoadResponse",
     "SlownessNotice", "LagProbe", "LagReport", "LocalCandidatesQuery", "LocalCandidates",
     "ControlRefused",  # Received by a node that sent a request on behalf of one of its clients.
 }  # fmt: skip

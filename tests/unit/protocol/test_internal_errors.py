@@ -208,6 +208,7 @@ OPERATIONS_WITH_FALLBACK = [
 ]
 TRIGGER_CLEANUP = "features.trigger_cleanup:TriggerCleanup._delete"
 FATAL = [
+    ("features.load.feature:LoadMonitor.on_probe_interval", delete, ZeroDivisionError),
     ("features.slow_peers:SlowPeers.on_probe_interval", delete, ZeroDivisionError),
     ("features.tombstones.reap_rounds:ReapRounds.work_for", delete, ZeroDivisionError),
     ("features.atomic.raft.groups:RaftGroups.check_logs", read_changes, ZeroDivisionError),

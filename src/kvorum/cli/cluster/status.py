@@ -9,6 +9,7 @@ from msgspec import to_builtins
 
 from kvorum.admin.availability import atomic_outages
 from kvorum.admin.backup_status import Restorable, restorable_of
+from kvorum.admin.capacity import capacities_of
 from kvorum.admin.consumer_status import (
     Consumer,
     activity_text,
@@ -180,6 +181,7 @@ def _show_status(nodes: str, counters: bool, members: bool) -> None:
     out.line(_tables_text(tables))
     _show_consumers(consumers)
     show_disk_space(statuses)
+    _show_capacity(topology, statuses)
     _show_software(statuses)
     if backup := _backup_text(statuses, time()):
         out.line(backup)
@@ -199,6 +201,13 @@ def _show_status(nodes: str, counters: bool, members: bool) -> None:
         _show_members(statuses)
     if counters:
         _show_counters(statuses)
+
+
+def _show_capacity(topology: Topology, statuses: Statuses) -> None:
+    for capacity in capacities_of(topology, statuses):
+        where = f" of region {capacity.region}" if len(topology.regions) > 1 else ""
+        text = f"load{where}: {capacity.advice}"
+        out.line(Styled(text, YELLOW) if capacity.nodes_needed > capacity.nodes else text)
 
 
 def _show_slow_nodes(statuses: Statuses) -> None:

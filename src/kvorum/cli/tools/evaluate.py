@@ -19,7 +19,7 @@ def evaluate(
         Path, "--output FILE", "The HTML report to write, with all tables and charts."
     ] = Path("evaluation.html"),
     only: Annotated[
-        list[Literal["6.1", "6.2", "6.3", "6.4", "growth"]] | None,
+        list[Literal["6.1", "6.2", "6.3", "6.4", "autoscaling", "growth"]] | None,
         "--only",
         "Run only the experiments of this section of the report. Can be repeated.",
     ] = None,

@@ -47,6 +47,7 @@ from kvorum.wire.messages.listing import (
     LocalKeysQuery,
     LocalKeysResponse,
 )
+from kvorum.wire.messages.load import LoadQuery, LoadResponse
 from kvorum.wire.messages.membership_changes import MembershipMessage
 from kvorum.wire.messages.occupancy import OccupancyQuery, OccupancyResponse
 from kvorum.wire.messages.paxos import PaxosMessage
@@ -125,6 +126,8 @@ Control = (
     | WaitQuery
     | WaitAnswer
     | RaftMessage
+    | LoadQuery
+    | LoadResponse
     | SlownessNotice
     | OccupancyQuery
     | OccupancyResponse

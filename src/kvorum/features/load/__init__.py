@@ -1,0 +1,1 @@
+"""Measuring the load, and deciding how many nodes it needs."""
