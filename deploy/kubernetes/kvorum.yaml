@@ -83,6 +83,7 @@ spec:
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
             - name: KVORUM_NODES
               value: kvorum-0.kvorum:7401,kvorum-1.kvorum:7401,kvorum-2.kvorum:7401
+            - {name: KVORUM_FORGET_AFTER_S, value: "86400"}
           volumeMounts:
             - {name: data, mountPath: /var/lib/kvorum}
             - {name: files, mountPath: /etc/kvorum}

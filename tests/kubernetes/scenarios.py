@@ -1,10 +1,18 @@
 """Scenarios that take too long for CI. pytest runs this file only if it is named explicitly."""
 
+import os
+import re
 import shutil
+import signal
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from datetime import UTC, datetime
+from threading import Event
 
 import pytest
 
+import kvorum
 from tests.support.kubernetes import api
 from tests.support.kubernetes.application import Application
 from tests.support.kubernetes.installation import DEPLOY, Installation
@@ -13,8 +21,32 @@ from tests.support.kubernetes.sandbox import claimed_folder
 pytestmark = [pytest.mark.long, pytest.mark.timeout(3600)]
 
 
-def test_scaling_upgrade_and_drain_need_no_administrator(cluster: Installation) -> None:
-    cluster.install("partitions=64,backup.enabled=true")
+@contextmanager
+def heavy_reads(url: str) -> Iterator[None]:
+    stopped, keys = Event(), [f"native-{number}" for number in range(300)]
+
+    def read() -> None:
+        with kvorum.connect(url) as client:
+            while not stopped.is_set():
+                client.table("app").get_many(keys)
+
+    with ThreadPoolExecutor(1) as thread:
+        reader = thread.submit(read)
+        try:
+            yield
+        finally:
+            stopped.set()
+        reader.result()
+
+
+def test_autoscaling_upgrade_and_drain_need_no_administrator(cluster: Installation) -> None:
+    # Six nodes on a small machine cannot reach the default target, and the default delays are long.
+    cluster.install(
+        "partitions=64,backup.enabled=true,settings.busy_target_percent=8",
+        "autoscaling.enabled=true,autoscaling.maxReplicas=6,autoscaling.scaleUp.afterSeconds=20",
+        "autoscaling.scaleDown.enabled=true,autoscaling.scaleDown.afterSeconds=30",
+        "autoscaling.scaleDown.periodSeconds=15",
+    )
     cluster.wait_until_settled(3)
 
     def is_restorable(moment: datetime) -> bool:
@@ -26,31 +58,52 @@ def test_scaling_upgrade_and_drain_need_no_administrator(cluster: Installation) 
     cluster.wait_for("continuous backup", lambda: is_restorable(installed))
     began = datetime.now(UTC)
     with Application(cluster) as application:
-        cluster.scale(6)
-        cluster.wait_until_settled(6)
-        cluster.scale(3)
+        with heavy_reads(application.url):
+            cluster.wait_until_settled(6)
         cluster.wait_until_settled(3)
-        cluster.upgrade("resources.requests.memory=2Gi")
+        cluster.upgrade("settings.busy_target_percent=50")
         cluster.wait_until_settled(3)
 
-        # A backup has a gap while its own pod is being moved, so drain another machine.
+        # A backup has a gap while its own pod is being moved, so drain another machine first.
         [backup] = api.call(f"{cluster.path}/pods?labelSelector=app=kvorum-backup")["items"]
         machines = {pod["spec"]["nodeName"] for pod in cluster.pods().values()}
         drained = min(machines - {backup["spec"]["nodeName"]})
         cluster.add_machine(f"{drained}-new", cluster.zones[drained])
         cluster.kubectl("drain", drained, "--delete-emptydir-data")
         cluster.wait_until_settled(3)
-    ended = datetime.now(UTC)
-    cluster.wait_for("backup of the last write", lambda: is_restorable(ended))
-    periods = cluster.backup_periods(claimed_folder(cluster.namespace, "kvorum-backup") / "backup")
-    cluster.note(str(periods))
+        ended = datetime.now(UTC)
+        cluster.wait_for("backup of the drain", lambda: is_restorable(ended))
+
+        drained = backup["spec"]["nodeName"]
+        cluster.add_machine(f"{drained}-new", cluster.zones[drained])
+        cluster.kubectl("drain", drained, "--delete-emptydir-data")
+        cluster.wait_until_settled(3)
+    stopped = datetime.now(UTC)
+    cluster.wait_for("backup of the last write", lambda: is_restorable(stopped))
+    folder = claimed_folder(cluster.namespace, "kvorum-backup") / "backup"
+    periods, rescales = cluster.backup_periods(folder), cluster.events("SuccessfulRescale")
+    cluster.note(f"{periods}\n{rescales}")
     assert not application.failures
+    assert re.findall(r"New size: (\d+); reason: [^\n]*metric", rescales) == ["6", "3"]
     assert any(
         datetime.fromisoformat(period["from"]) <= began
         and ended <= datetime.fromisoformat(period["to"])
         for entry in periods
         if (period := entry.get("period"))
     ), periods
+
+
+def test_pod_that_disappears_is_forgotten_and_can_return(cluster: Installation) -> None:
+    cluster.install("replicas=4,settings.replace_after_s=10,settings.forget_after_s=20")
+    cluster.wait_until_settled(4)
+    with Application(cluster):
+        os.killpg(cluster.supervisor_pid("kvorum-3"), signal.SIGSTOP)
+        cluster.scale(3)
+        cluster.kubectl("delete", "pod", "kvorum-3", "--force", "--grace-period=0")
+        cluster.wait_until_settled(3)
+        cluster.upgrade("replicas=5", "--force-conflicts")
+        cluster.wait_until_settled(5)
+    assert "kvorum-3" in cluster.events("DataSetAside")
 
 
 def test_lost_volume_or_secret_never_creates_a_second_cluster(cluster: Installation) -> None:

@@ -53,7 +53,11 @@ def change_at_random(cluster: Installation, replicas: int, seed: int) -> int:
 def test_random_changes_end_with_members_that_match_the_pods(
     cluster: Installation, first_seed: int
 ) -> None:
-    cluster.install("settings.stop_drain_ms=0", *SHARED_CORES)
+    # A pod that is scaled away while it restarts leaves a dead member, which must be forgotten.
+    cluster.install(
+        "settings.replace_after_s=30,settings.forget_after_s=40,settings.stop_drain_ms=0",
+        *SHARED_CORES,
+    )
     cluster.wait_until_settled(replicas := 3)
     with Application(cluster, pause_seconds=2):
         for seed in SEEDS[first_seed:][:SEQUENCES_PER_CLUSTER]:

@@ -6,6 +6,7 @@ import subprocess
 import pytest
 import yaml
 
+from kvorum.evaluate.daily_cycle import SCALE_DOWN, SCALE_UP
 from tests.support.kubernetes.installation import CHART
 from tests.support.requirements import KUBERNETES_PROGRAMS, requires
 
@@ -33,6 +34,9 @@ def specs(values: str) -> dict[str, dict]:
         ("engine=memory", "engine"),
         ("storage.size=20GB", "size"),
         ("users.shop.writes={carts}", "writes"),
+        ("autoscaling.minReplicas=2", "minReplicas"),
+        ("autoscaling.enabled=true,autoscaling.minReplicas=20", "maxReplicas"),
+        ("autoscaling.enabled=true,partitions=64", "partitions"),
     ],
 )
 def test_wrong_value_is_rejected(values: str, named: str) -> None:
@@ -41,10 +45,21 @@ def test_wrong_value_is_rejected(values: str, named: str) -> None:
     assert named in result.stderr
 
 
-def test_pod_monitor_has_credentials() -> None:
-    rendered = specs("monitoring.podMonitor.enabled=true")
+def test_autoscaler_owns_the_replica_count_and_does_not_shrink_by_default() -> None:
+    rendered = specs("autoscaling.enabled=true,monitoring.podMonitor.enabled=true")
+    assert "replicas" not in rendered["StatefulSet"]
+    behavior = rendered["HorizontalPodAutoscaler"]["behavior"]
+    assert behavior["scaleDown"]["selectPolicy"] == "Disabled"
     [endpoint] = rendered["PodMonitor"]["podMetricsEndpoints"]
     assert endpoint["basicAuth"]["password"]["name"] == "shop-kvorum-user-prometheus"
+
+
+def test_daily_cycle_is_simulated_with_the_defaults_of_the_chart() -> None:
+    behavior = specs("autoscaling.enabled=true")["HorizontalPodAutoscaler"]["behavior"]
+    for direction, simulated in (("scaleUp", SCALE_UP), ("scaleDown", SCALE_DOWN)):
+        [policy] = behavior[direction]["policies"]
+        window = behavior[direction]["stabilizationWindowSeconds"]
+        assert (window, policy["value"], policy["periodSeconds"]) == simulated
 
 
 def test_node_requires_tls_and_cannot_read_the_key_of_the_ca() -> None:

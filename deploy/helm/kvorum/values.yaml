@@ -7,7 +7,7 @@ image:
   pullSecrets: [] # The names of Secrets.
 
 # The number of nodes. An upgrade applies it only if you have changed it, so that the result of
-# `kubectl scale` is kept.
+# `kubectl scale` is kept. It is ignored with autoscaling.
 replicas: 3
 # A power of two, which applies only to a new cluster. Allow ten partitions for each future node.
 partitions: 1024
@@ -22,7 +22,8 @@ resources: # A node uses up to one core. A CPU limit would add pauses to its req
   requests: {cpu: 1, memory: 1Gi}
 
 # Any settings from docs/reference/settings.md.
-settings: {}
+settings:
+  forget_after_s: 86400
 
 tls:
   # required, optional (plaintext is accepted too) or disabled. Unless TLS is required, anybody who
@@ -62,6 +63,20 @@ monitoring:
     enabled: false
     interval: 15s
     labels: {} # The labels by which your Prometheus selects PodMonitors.
+
+autoscaling: # Needs kvorum_load_ratio in the custom metrics API.
+  enabled: false
+  minReplicas: 3
+  maxReplicas: 12 # With three zones, both limits should be multiples of three.
+  scaleUp:
+    afterSeconds: 300 # How long the load must stay above its target.
+    pods: 3 # The largest step.
+    periodSeconds: 60 # The shortest time between two such steps.
+  scaleDown:
+    enabled: false
+    afterSeconds: 1800
+    pods: 3 # With three zones, a smaller step would leave them uneven.
+    periodSeconds: 600
 
 podAnnotations: {}
 nodeSelector: {}

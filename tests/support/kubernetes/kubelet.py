@@ -1,11 +1,11 @@
-"""Stands in for the kubelets of all machines, a volume provisioner and DNS."""
+"""Stands in for the kubelets of all machines, a volume provisioner, DNS and a metrics adapter."""
 
 import logging
 from contextlib import suppress
 from itertools import count
 from threading import Thread
 
-from tests.support.kubernetes import api
+from tests.support.kubernetes import api, custom_metrics
 from tests.support.kubernetes.dns import DnsServer
 from tests.support.kubernetes.pod import Pod
 
@@ -51,4 +51,5 @@ if __name__ == "__main__":
         ("/apis/discovery.k8s.io/v1/endpointslices", dns.on_endpoints),
     ):
         Thread(target=api.watch, args=watched).start()
+    Thread(target=custom_metrics.serve).start()
     dns.serve()

@@ -53,7 +53,7 @@ spec:
             - kvorum.kubernetes
             - bootstrap
             - {{ $name }}
-            - --replicas={{ .Values.replicas }}
+            - --replicas={{ ternary .Values.autoscaling.minReplicas .Values.replicas .Values.autoscaling.enabled }}
             - --partitions={{ .Values.partitions }}
             - {{ print "--users=" (include "kvorum.users" .) | quote }}
             {{- range $setting, $_ := .Values.settings }}

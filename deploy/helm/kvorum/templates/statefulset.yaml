@@ -23,10 +23,10 @@ metadata:
     kvorum/tls: {{ .Values.tls.mode }}
 spec:
   serviceName: {{ $name }}
-  {{- if and $live (eq (get $previous "kvorum/replicas") (toString .Values.replicas)) }}
+  {{- if and $live (or .Values.autoscaling.enabled (eq (get $previous "kvorum/replicas") (toString .Values.replicas))) }}
   # Keep the current size. Removing this field would reset it to 1.
   replicas: {{ $live.spec.replicas }}
-  {{- else }}
+  {{- else if not .Values.autoscaling.enabled }}
   replicas: {{ .Values.replicas }}
   {{- end }}
   podManagementPolicy: Parallel # Adding or removing nodes together moves less data.
