@@ -13,6 +13,8 @@ NOT_FOLLOWED = {
     "backup-storage.md: Run the service under systemd": "The tests cannot start systemd.",
     "backup-storage.md: When the location is full": "test_bucket_environment.py prunes one.",
     "kubernetes.md: Install": "tests/kubernetes installs the chart on a real control plane.",
+    "kubernetes.md: Autoscaling": "tests/kubernetes/scenarios.py runs the real autoscaler.",
+    "autoscaling.md: Cloud auto-scaling groups": "The tests have no cloud provider.",
     "cluster.md: Install": "tests/compiled/test_installed.py installs and compiles kvorum.",
     "monitor.md: Prometheus": "test_prometheus.py runs Prometheus with the page's configuration.",
 }

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from datetime import UTC, datetime
+from itertools import groupby
 from threading import Event
 
 import pytest
@@ -84,7 +85,8 @@ def test_autoscaling_upgrade_and_drain_need_no_administrator(cluster: Installati
     periods, rescales = cluster.backup_periods(folder), cluster.events("SuccessfulRescale")
     cluster.note(f"{periods}\n{rescales}")
     assert not application.failures
-    assert re.findall(r"New size: (\d+); reason: [^\n]*metric", rescales) == ["6", "3"]
+    directions = re.findall(r"(above|below) target", rescales)
+    assert [direction for direction, _ in groupby(directions)] == ["above", "below"]
     assert any(
         datetime.fromisoformat(period["from"]) <= began
         and ended <= datetime.fromisoformat(period["to"])

@@ -88,6 +88,12 @@ def test_join_holds_the_ratio_and_is_urgent_only_under_load(monkeypatch, rate, n
     assert not any(calls[-8:])
 
 
+def test_region_does_not_shrink_while_a_node_refuses_requests():
+    traffic = Traffic(members=4)
+    traffic.world.process(2).node.env.counters.overloads += 1
+    assert traffic.run(40, rate=1)[-2:] == [(4, 4, "overloaded"), (4, 3, "cpu")]
+
+
 def test_dead_member_holds_the_ratio_only_until_it_is_replaced():
     traffic = Traffic(members=4)
     traffic.world.machines[4].kill()

@@ -63,6 +63,9 @@ def _advice(sizing: Sizing, loads: dict[str, NodeLoad]) -> str:
         return f"add {change}{', or enlarge the disks' if sizing.reason is Reason.DISK else ''}"
     if sizing.needed < sizing.nodes:
         return f"{change} could leave, if this is the peak load"
+    if sizing.reason is Reason.OVERLOADED:
+        names = ", ".join(name for name, load in loads.items() if load.is_overloaded)
+        return f"requests are refused nevertheless on {names}; check the disk and any CPU limit"
     if full := ", ".join(name for name, load in loads.items() if load.disk > DISK_TARGET):
         return f"disk use is above the target only on {full}; check the zones and weights"
     busy = ", ".join(name for name, load in loads.items() if load.busy > load.busy_target)

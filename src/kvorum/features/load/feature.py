@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
-from kvorum.features.load.busy_meter import BusyMeter
+from kvorum.features.load.busy_meter import WINDOW_US, BusyMeter
 from kvorum.features.load.key_sampler import KeySampler
 from kvorum.features.load.sizing import FULL, Sizing, is_rebalancing, size_region
 from kvorum.overrides import override
@@ -40,7 +40,8 @@ class LoadMonitor(Feature):
         self._meter = BusyMeter(core.env.now)
         self._sampler = KeySampler(core)
         self._peers: dict[int, NodeLoad] = {}
-        self._query_at = self._scraped_until = core.env.now
+        self._query_at = self._scraped_until = self._overloaded_until = core.env.now
+        self._overloads = 0
 
     def sizing(self) -> Sizing:
         """Return the region's sizing for a scrape, without waiting for any peer."""
@@ -84,6 +85,8 @@ class LoadMonitor(Feature):
         self._meter.record(now, cpu_us - core.background.used)
         if core.catch_up.count:
             self._meter.disturb(now)
+        if core.env.counters.overloads > self._overloads:
+            self._overloads, self._overloaded_until = core.env.counters.overloads, now + WINDOW_US
         self._sampler.advance(is_wanted=2 * self._meter.busy >= self._busy_target)
         is_moving = not core.ring.is_stable and is_rebalancing(core.ring.view, self._down())
         if not is_moving and now >= self._scraped_until:
@@ -127,6 +130,7 @@ class LoadMonitor(Feature):
             self._busy_target,
             self._disk_use(),
             *self._sampler.rates(),
+            self._core.env.now < self._overloaded_until,
         )
 
     def _disk_use(self) -> int:

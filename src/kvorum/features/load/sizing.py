@@ -35,6 +35,7 @@ class Reason(StrEnum):
     REBALANCING = "rebalancing"
     MEASURING = "measuring"
     HOT_KEY = "hot_key"
+    OVERLOADED = "overloaded"
 
 
 class Sizing(NamedTuple):
@@ -104,6 +105,9 @@ def _size_by_load(nodes: int, loads: list[NodeLoad], fewest: int, step: int) -> 
     is_any_busy = any(load.busy > load.busy_target for load in loads)
     if is_any_busy and hot_share >= HOT_SHARE_MIN:
         return Sizing(nodes, nodes, Reason.HOT_KEY)
+    # A node that waits for its disk or for a core uses little CPU time, but has none to spare.
+    if any(load.is_overloaded for load in loads):
+        return Sizing(nodes, nodes, Reason.OVERLOADED)
     reason = Reason.DISK if disk > cpu else Reason.CPU
     if is_any_busy or any(load.disk > DISK_TARGET for load in loads):
         return Sizing(nodes, nodes, reason)

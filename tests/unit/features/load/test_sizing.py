@@ -45,6 +45,8 @@ def statuses_with(topology, loads):
         ([replace(IDLE, disk=300)] * 6, 3, 6, "disk", "no change"),
         ([replace(IDLE, disk=700)] + [IDLE] * 5, 1, 6, "disk", "only on a"),
         ([BUSY] + [IDLE] * 5, 1, 6, "cpu", "only on a"),
+        ([replace(IDLE, is_overloaded=True)] + [IDLE] * 5, 1, 6, "overloaded", "on a;"),
+        ([replace(BUSY, is_overloaded=True)] * 3, 1, 5, "cpu", "add 2 nodes"),
         ([HOT] * 3, 1, 3, "hot_key", "kvorum top"),
         ([HOT] + [IDLE] * 5, 1, 6, "hot_key", "keeps a busy"),
         ([HOT] + [BUSY] * 5, 1, 8, "cpu", "add 2 nodes"),
