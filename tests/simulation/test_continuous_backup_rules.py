@@ -9,7 +9,7 @@ from unittest.mock import patch
 
 import pytest
 
-from kvorum.backup.continuous import service
+from kvorum.backup.continuous import jobs, service
 from kvorum.config import NodeConfig
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.quorum import Durability
@@ -63,7 +63,7 @@ class Scene:
             self.service.step()
 
     def make_base(self, before=lambda: None, after=lambda: None):
-        copy_cluster = service.copy_cluster
+        copy_cluster = jobs.copy_cluster
 
         def copy(*arguments, **options):
             before()
@@ -73,7 +73,7 @@ class Scene:
 
         self.poll(2)
         with (
-            patch.object(service, "copy_cluster", side_effect=copy) as copying,
+            patch.object(jobs, "copy_cluster", side_effect=copy) as copying,
             patch.object(service.BaseSchedule, "is_due", return_value=True),
         ):
             while not copying.called:

@@ -6,7 +6,7 @@ ordinary backup, so it needs no log files, and earlier releases can restore it.
 
 from collections.abc import Iterator
 from contextlib import closing
-from itertools import zip_longest
+from itertools import chain, zip_longest
 from typing import Final
 
 import msgspec
@@ -37,9 +37,7 @@ class SnapshotCut:
     def __init__(self, client: Client, now: Clock) -> None:
         self._client = client
         self._reader = client.runtime.draw_id()
-        self._follower = LogFollower(
-            client, self, now, self._reader, LEASE_SECONDS, HASHES_TIMEOUT_US
-        )
+        self._follower = LogFollower(client, now, self._reader, LEASE_SECONDS, HASHES_TIMEOUT_US)
         self._batches = Scratch("CREATE TABLE batches (batch)")
         self._latest: Poll | None = None
         self._base: Base | None = None
@@ -62,14 +60,17 @@ class SnapshotCut:
             self._poll()
 
     def _poll(self) -> Poll:
-        self._follower.poll()
-        self._follower.fetch()
+        for fetched in chain(self._follower.poll(), self._follower.fetch()):
+            if isinstance(fetched, Batch):
+                self._add_batch(fetched)
+            else:
+                self._add_poll(fetched)
         self._follower.saved = dict(self._follower.cursors)
         self._poll_at = self._client.runtime.now() + POLL_PAUSE_US
         assert self._latest is not None
         return self._latest
 
-    def on_batch(self, batch: Batch) -> None:
+    def _add_batch(self, batch: Batch) -> None:
         if self.failure is None:
             try:
                 packed = msgspec.msgpack.encode(batch)
@@ -77,7 +78,7 @@ class SnapshotCut:
             except ScratchFailed:
                 self.failure = GapCause.NO_SPACE
 
-    def on_poll(self, poll: Poll) -> None:
+    def _add_poll(self, poll: Poll) -> None:
         if self._base is not None:
             observe(self._base, poll, self._latest)
         self._latest = poll

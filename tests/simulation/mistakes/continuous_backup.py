@@ -1,12 +1,16 @@
-"""Each function removes a rule of ``backup/continuous/rules.py``, or the node's part of it."""
+"""Each function breaks a rule of docs/internals/backups.md, in the service or in the node."""
+
+from msgspec.structs import replace
 
 from kvorum.backup import newest_state
-from kvorum.backup.continuous import disk_watch, rules
+from kvorum.backup.continuous import batch_builder, disk_watch, log_saver, rules
 from kvorum.backup.continuous.periods import microseconds_of
+from kvorum.backup.continuous.service import ContinuousBackup
 from kvorum.backup.state import BackupState
 from kvorum.features.atomic.raft.log_drain import LogDrain
 from kvorum.model.records.record import highest_clock
 from kvorum.storage.store import Store
+from kvorum.storage.wal_records import Logged, decode_frames
 
 
 def cuts_at_timestamps(patch):
@@ -24,7 +28,13 @@ def cuts_at_timestamps(patch):
 
 
 def replays_from_the_end_of_the_base(patch):
-    patch.setattr(rules, "starting_point", lambda before, after: after)
+    add_base = ContinuousBackup._add_base
+
+    def add_with_late_start(service, backup):
+        service._new_base.id = replace(service._new_base.id, start=service._latest.number)
+        add_base(service, backup)
+
+    patch.setattr(ContinuousBackup, "_add_base", add_with_late_start)
 
 
 def uses_a_base_that_ended_after_the_point(patch):
@@ -32,7 +42,10 @@ def uses_a_base_that_ended_after_the_point(patch):
 
 
 def drops_logged_hints(patch):
-    patch.setattr(rules, "record_of_hint", lambda stored: None)
+    def without_hints(frames, salt):
+        return [row for row in decode_frames(frames, salt) if row[0] is not Logged.HINT]
+
+    patch.setattr(batch_builder, "decode_frames", without_hints)
 
 
 def node_does_not_drain(patch):
@@ -68,7 +81,13 @@ def does_not_cover_the_next_point(patch):
 
 
 def reports_unsaved_points(patch):
-    patch.setattr(rules, "reportable", lambda saved, including_unsaved: including_unsaved)
+    add_poll = ContinuousBackup._add_poll
+
+    def add_as_if_saved(service, poll):
+        add_poll(service, poll)
+        service._saver._spans = log_saver._extended(service._saver._spans, service._log.spans)
+
+    patch.setattr(ContinuousBackup, "_add_poll", add_as_if_saved)
 
 
 def needs_no_new_members(patch):

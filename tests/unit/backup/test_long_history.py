@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from kvorum.backup.changes import Scope, changes_between
-from kvorum.backup.continuous import base_schedule, log_merger, service
+from kvorum.backup.continuous import base_schedule, jobs, log_merger, service
 from kvorum.backup.continuous.log_file import log_name
 from kvorum.backup.continuous.log_merger import merge_log
 from kvorum.backup.continuous.log_reader import LogFiles
@@ -262,7 +262,7 @@ def test_jump_of_the_services_clock_is_reported_and_removes_nothing(serve, days)
 
 
 def test_jump_of_all_clocks_delays_pruning_until_a_restart(serve, monkeypatch, tmp_path):
-    monkeypatch.setattr(service, "clock_lead", lambda client, now: timedelta())
+    monkeypatch.setattr(jobs, "clock_lead", lambda client, now: timedelta())
     backup, jumps = serve(keep=35 * DAY, base_us=5_000_000), []
     backup.on_clock_jump = jumps.append
     expected = write_versions(backup, 3)

@@ -4,7 +4,6 @@ from typing import Final
 
 from xxhash import xxh3_128_digest
 
-from kvorum.backup.continuous import rules
 from kvorum.backup.continuous.log_file import Batch
 from kvorum.backup.continuous.logged_catalog import LoggedCatalog
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET
@@ -37,6 +36,7 @@ class BatchBuilder:
         batch, catalog, ordinary = Batch(after, point, [], []), self._catalog, Logged.RECORD
         # This loop runs for every write of every replica, so it decodes stored records itself.
         for kind, key, stored in decode_frames(page.frames, page.salt):
+            # Rule 3: a hint is saved like a record, because it counts toward a write's quorum.
             rows, seen = batch.records, seen_records
             if kind is not ordinary:
                 if kind is Logged.CATALOG:
@@ -44,8 +44,6 @@ class BatchBuilder:
                     continue
                 if kind is Logged.REAP_NOTE:
                     rows, seen = batch.reap_notes, seen_notes
-                elif rules.record_of_hint(stored) is None:
-                    continue
             digest = xxh3_128_digest(key + stored[HEAD_BYTES:])
             if digest in seen:
                 continue

@@ -5,8 +5,9 @@ up and are completed in order, so that the burst delays restore points instead o
 """
 
 from collections import deque
+from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
@@ -59,12 +60,8 @@ class Poll(NamedTuple):
     responses: tuple[tuple[int, LogAnswer], ...] = ()
 
 
-class LogSink(Protocol):
-    """Receives all batches of a poll, and then the poll itself."""
-
-    def on_batch(self, batch: Batch) -> None: ...
-
-    def on_poll(self, poll: Poll) -> None: ...
+# All batches of a poll, then the poll itself, then the batches of the next poll, and so on.
+Fetched: TypeAlias = Iterator[Batch | Poll]
 
 
 @dataclass
@@ -88,25 +85,26 @@ class _OpenPoll:
 
 
 class LogFollower:
-    """Follows the logs of all nodes for one reader."""
+    """Follows the logs of all nodes for one reader.
+
+    ``poll`` and ``fetch`` are generators, which the caller must run to their end.
+    """
 
     def __init__(
         self,
         client: Client,
-        sink: LogSink,
         now: Clock,
         reader: bytes,
         lease_seconds: int,
         timeout_us: int,
     ) -> None:
         self._client = client
-        self._sink = sink
         self._now = now
         self.reader = reader
         self._lease_seconds = lease_seconds
         self._timeout_us = timeout_us
         self.next_number = 1
-        self.cursors: dict[int, Cursor] = {}  # Always consistent with what the sink has received.
+        self.cursors: dict[int, Cursor] = {}  # Always consistent with what has been yielded.
         self.saved: dict[int, Cursor] = {}  # The nodes may discard their logs up to these cursors.
         self.disks: dict[int, DiskMark] = {}  # The nodes compare their disks with these marks.
         self._newcomers = Newcomers()
@@ -133,7 +131,7 @@ class LogFollower:
 
     # Polling.
 
-    def poll(self) -> None:
+    def poll(self) -> Fetched:
         """Ask all members for the ends of their logs. Earlier polls are fetched in the meantime."""
         client = self._client
         began_at = client.runtime.now()
@@ -143,7 +141,7 @@ class LogFollower:
         reconnect_now(client, self._newcomers.starting(poll.number))
         self._ask_remaining(poll, waiting)
         while waiting:
-            self._advance([request for each in waiting.values() for request in each])
+            yield from self._advance([request for each in waiting.values() for request in each])
             for member, each in list(waiting.items()):
                 if all(request.done for request in each):
                     self._add_response(poll, member, waiting.pop(member))
@@ -207,16 +205,16 @@ class LogFollower:
 
     # Fetching.
 
-    def fetch(self, until: int | None = None) -> None:
+    def fetch(self, until: int | None = None) -> Fetched:
         """Fetch until all polls are complete, or until a time on the client's clock."""
         while self._open:
-            self._advance([])
+            yield from self._advance([])
             if until is not None and self._client.runtime.now() >= until:
                 return
 
-    def _advance(self, polling: list[ControlRequest[Any]]) -> None:
+    def _advance(self, polling: list[ControlRequest[Any]]) -> Fetched:
         """Wait for the next response, and process all frames that have arrived."""
-        self._complete_polls()
+        yield from self._complete_polls()
         # Another thread can finish a request at any time, so count before looking at the requests.
         unfinished = self._call.open
         fetches = list(self._fetches.values())
@@ -227,11 +225,11 @@ class LogFollower:
             self._client.runtime.wait(self._call, awaited + fetches)
         for member, request in list(self._fetches.items()):
             if request.done:
-                self._on_frames(member, self._fetches.pop(member))
-        self._complete_polls()
+                yield from self._on_frames(member, self._fetches.pop(member))
+        yield from self._complete_polls()
 
-    def _complete_polls(self) -> None:
-        """Request the frames that the oldest poll lacks, and pass on the polls that lack none."""
+    def _complete_polls(self) -> Fetched:
+        """Request the frames that the oldest poll lacks, and yield the polls that lack none."""
         while self._open:
             poll = self._open[0]
             behind = [member for member in poll.answers if not self._catch_up(member, poll)]
@@ -240,7 +238,7 @@ class LogFollower:
             for member in behind:
                 poll.exclude(member, GapCause.LAGGING)
             self._stragglers, self._completed_at = behind, self._client.runtime.now()
-            self._complete(self._open.popleft())
+            yield self._complete(self._open.popleft())
 
     def _catch_up(self, member: int, poll: _OpenPoll) -> bool:
         """Return whether a member's log is fetched up to a poll. If not, request more of it."""
@@ -273,7 +271,7 @@ class LogFollower:
         since = poll.ended_at if is_known else max(poll.ended_at, self._completed_at)
         return now - since > STRAGGLER_TIMEOUT_US
 
-    def _on_frames(self, member: int, request: ControlRequest[FramesAnswer]) -> None:
+    def _on_frames(self, member: int, request: ControlRequest[FramesAnswer]) -> Fetched:
         if request.error is not None:
             cause = cause_of(request.error)
             self._slow.add(member)
@@ -293,36 +291,34 @@ class LogFollower:
             return
         self.cursors[member] = replace(cursor, position=page.next)
         if batch.records or batch.reap_notes:
-            self._sink.on_batch(batch)
+            yield batch
 
     def _on_break(self, member: int) -> None:
         """Start a member's log afresh at its next position."""
         del self.cursors[member]
         self._with_catalog.discard(member)
 
-    def _complete(self, poll: _OpenPoll) -> None:
+    def _complete(self, poll: _OpenPoll) -> Poll:
         for member in list(poll.answers):
             if member in poll.catalogs:
                 self._catalog.add_report(*poll.catalogs[member])
                 self._with_catalog.add(member)
             elif member not in self._with_catalog:
                 poll.exclude(member, GapCause.LOG_BROKEN)
-        self._sink.on_poll(
-            Poll(
-                poll.number,
-                # The duration is measured on the monotonic clock, because the wall clock can jump.
-                poll.ended_us - (poll.ended_at - poll.began_at),
-                poll.ended_us,
-                poll.topology,
-                self._catalog.saved(),
-                self._catalog.take_lowest_w(),
-                self._catalog.lacks_settings,
-                poll.answers,
-                {member: self.cursors[member].unbroken_since for member in poll.answers},
-                poll.absent,
-                poll.earlier_topology,
-                self._newcomers.starting(self.next_number),
-                tuple(self._newcomers.started_after.items()),
-                tuple(poll.responses),
-            )
+        return Poll(
+            poll.number,
+            # The duration is measured on the monotonic clock, because the wall clock can jump.
+            poll.ended_us - (poll.ended_at - poll.began_at),
+            poll.ended_us,
+            poll.topology,
+            self._catalog.saved(),
+            self._catalog.take_lowest_w(),
+            self._catalog.lacks_settings,
+            poll.answers,
+            {member: self.cursors[member].unbroken_since for member in poll.answers},
+            poll.absent,
+            poll.earlier_topology,
+            self._newcomers.starting(self.next_number),
+            tuple(self._newcomers.started_after.items()),
+            tuple(poll.responses),
         )

@@ -7,7 +7,6 @@ from functools import partial
 from typing import Final
 
 from kvorum.backoff import Backoff
-from kvorum.backup.continuous import rules
 from kvorum.backup.continuous.events import ServiceEvents
 from kvorum.backup.continuous.jobs import start_job
 from kvorum.backup.continuous.log_builder import PackedFile
@@ -117,7 +116,7 @@ class LogSaver:
         """Forget the times that can no longer be restored, for example after pruning."""
         self._spans = _extended(timeline.spans, self._spans) if timeline.spans else []
 
-    def report(self, unsaved: list[Span], wait: bool = False) -> None:
+    def report(self, wait: bool = False) -> None:
         """Report the restorable times, if a file has been saved since the last report."""
         if not self.is_busy:
             self.wait()
@@ -125,7 +124,7 @@ class LogSaver:
             if not (wait or self._reporting.done()):
                 return
             self._reporting.result()
-        spans = rules.reportable(self._spans, _extended(self._spans, unsaved))
+        spans = self._spans  # Rule 8: a point is reported only when it and the next are saved.
         if spans != self._reported_spans:
             self._reported_spans = spans
             latest = self.reported = latest_second(spans)

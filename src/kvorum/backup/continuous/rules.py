@@ -1,11 +1,12 @@
-"""The eight rules that make a restore point correct. docs/internals/backups.md explains them.
+"""The conditions that make a restore point correct. docs/internals/backups.md explains the rules.
 
-Callers write ``rules.name(...)``, so that a test can remove a rule and see the simulator notice.
+Three rules need no condition. ``coverage.begin_base`` sets the starting point (rule 2),
+``BatchBuilder`` keeps hints (rule 3), and ``LogSaver`` reports only saved points (rule 8).
 """
 
 from typing import TYPE_CHECKING
 
-from kvorum.backup.continuous.log_file import SINCE_ORIGIN, Base, Batch, Span
+from kvorum.backup.continuous.log_file import SINCE_ORIGIN, Base, Batch
 from kvorum.backup.continuous.transactions import TransactionWindow
 from kvorum.features.rebalancing.transitions import next_member_id
 from kvorum.wire.messages.backup_log import LogAnswer
@@ -19,19 +20,9 @@ def is_in_cut(batch: Batch, point: int) -> bool:
     return batch.point <= point
 
 
-def starting_point(before_base: "Poll", after_base: "Poll") -> "Poll":
-    """Rule 2: replay starts before the base began, because the base can miss any later write."""
-    return before_base
-
-
 def base_precedes(base: Base, point: "Poll") -> bool:
     """Rule 2: the base ended before the point began, so the base has no later write."""
     return base.first_point <= point.number
-
-
-def record_of_hint(stored: bytes) -> bytes | None:
-    """Rule 3: a hint is saved like a record, because it counts toward a write's quorum."""
-    return stored
 
 
 def is_drained(answer: LogAnswer, partition: int) -> bool:
@@ -86,8 +77,3 @@ def complete_transactions(window: TransactionWindow) -> None:
 def points_to_cover(point: "Poll", following: "Poll") -> list["Poll"]:
     """Rule 7: transactions are completed from the next point, so rule 5 applies to it too."""
     return [point, following]
-
-
-def reportable(saved: list[Span], including_unsaved: list[Span]) -> list[Span]:
-    """Rule 8: a point is reported only when it and the next point are saved."""
-    return saved

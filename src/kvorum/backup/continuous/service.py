@@ -1,42 +1,43 @@
-"""The continuous backup service: it polls the nodes, saves their logs, and makes base backups."""
+"""The continuous backup service: it polls the nodes, saves their logs, and makes base backups.
 
-from collections.abc import Iterator
+``ContinuousBackup.step`` is one iteration of the service, and the methods below it follow in the
+order in which they run. The service passes the data from each of its components to the next:
+
+    LogFollower    fetches the nodes' logs, as batches of records and completed polls
+    PointJudge     decides whether a poll is a restore point
+    LogBuilder     packs the batches and points into a log file
+    LogSaver       writes the file, and reports the restorable times to the cluster
+    LocationJobs   makes base backups, prunes, and merges log files
+"""
+
 from concurrent.futures import Future
-from contextlib import contextmanager
 from datetime import datetime, timedelta
 from functools import partial
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from kvorum.backup.clocks import CLOCK_TOLERANCE, JumpDetector, clock_lead
-from kvorum.backup.continuous import rules
-from kvorum.backup.continuous.base_schedule import BaseSchedule, has_outgrown
+from kvorum.backup.continuous.base_schedule import BaseSchedule
 from kvorum.backup.continuous.coverage import Coverage, begin_base, observe
 from kvorum.backup.continuous.events import ServiceEvents
-from kvorum.backup.continuous.follower import LogFollower, Poll
-from kvorum.backup.continuous.jobs import start_job
+from kvorum.backup.continuous.follower import Fetched, LogFollower, Poll
+from kvorum.backup.continuous.jobs import Listing, LocationJobs, start_job
 from kvorum.backup.continuous.log_builder import LogBuilder
 from kvorum.backup.continuous.log_file import Base, BaseId, Batch, Checkpoint
-from kvorum.backup.continuous.log_merger import MERGED_FILES_MIN, merge_log
+from kvorum.backup.continuous.log_merger import MERGED_FILES_MIN
 from kvorum.backup.continuous.log_reader import LogFiles
 from kvorum.backup.continuous.log_saver import LogSaver
-from kvorum.backup.continuous.losses import open_losses
 from kvorum.backup.continuous.node_requests import are_too_many, members_without_log
 from kvorum.backup.continuous.periods import MICROSECOND, GapCause
 from kvorum.backup.continuous.point_judge import PointJudge
 from kvorum.backup.continuous.timeline import Timeline
 from kvorum.backup.continuous.verification import unusable_bases
-from kvorum.backup.create import NewBackup, copy_cluster, notify_nodes
+from kvorum.backup.create import NewBackup
 from kvorum.backup.data_file import BackupDamaged
-from kvorum.backup.files import describe_error
 from kvorum.backup.location import BackupPath
-from kvorum.backup.manifest import read_manifest
 from kvorum.backup.repository import BackupRepository, Clock, now_in_utc
-from kvorum.backup.retention import prune
-from kvorum.backup.service_claim import ServiceClaim
 from kvorum.client.sync_client import Client
-from kvorum.errors import CommandFailed, KvorumError, SettingsInvalid
+from kvorum.errors import SettingsInvalid
 
 # The nodes keep their logs for this long after the last poll, within their size limit.
 LEASE_SECONDS: Final = 3_600
@@ -45,7 +46,6 @@ FILE_BYTES: Final = 1 << 20  # A log file is saved early once it has this size.
 # While the previous file is being saved, a file grows to this size before the polls have to wait.
 FILE_BYTES_MAX: Final = 16 << 20
 UPKEEP_INTERVAL: Final = timedelta(hours=1)
-REPORTED_JUMP: Final = timedelta(hours=1)  # A smaller jump hardly delays pruning.
 STOP_TIMEOUT_US: Final = 5_000_000
 
 
@@ -57,12 +57,6 @@ class Intervals(NamedTuple):
     base_us: int | None = None  # By default, the size of the log decides (``base_schedule.py``).
     # The newest log files are not merged, because readers and a restarted service begin with them.
     recent_files: int = 64
-
-
-class _Listing(NamedTuple):
-    timeline: Timeline
-    unusable: dict[BaseId, BackupDamaged]
-    outgrown: BaseId | None
 
 
 class ContinuousBackup:
@@ -86,16 +80,15 @@ class ContinuousBackup:
         """
         self._client = client
         self._location = location
-        self._software = software
         self._keep = keep
         self._now = now
         self._intervals = intervals or Intervals()
         self._events = events or ServiceEvents()
-        self._allow_incomplete = allow_incomplete
         self._use_threads = use_threads
         self._check_nodes()
-        self._jumps = JumpDetector(client, now)
-        self._claim = ServiceClaim(location, self._prune)
+        self._jobs = LocationJobs(
+            client, location, software, keep, now, self._events, allow_incomplete
+        )
         try:
             self._open_repository().close()  # This checks that the location is for this cluster.
             timeline = Timeline(location)
@@ -105,25 +98,23 @@ class ContinuousBackup:
             bases = [base.id for base in checkpoint.bases]
             self._drop_bases(unusable_bases(location, timeline, bases, self._log.number - 1))
         except BaseException:
-            self._claim.close()
+            self._jobs.claim.close()
             raise
-        self._follower = LogFollower(
-            client, self, now, checkpoint.reader, LEASE_SECONDS, POLL_TIMEOUT_US
-        )
+        self._follower = LogFollower(client, now, checkpoint.reader, LEASE_SECONDS, POLL_TIMEOUT_US)
         self._follower.resume(checkpoint)
         self._judge = PointJudge(self._coverage, self._log, checkpoint)
         self._saver = LogSaver(
-            client, timeline, self._claim, self._events, self._prune, use_threads
+            client, timeline, self._jobs.claim, self._events, self._jobs.prune, use_threads
         )
         self._schedule = BaseSchedule(self._intervals.base_us, 2 * self._intervals.poll_us, keep)
         self._latest: Poll | None = None
         # The first log files that can have batches of the latest poll, and of the next poll.
         self._latest_file = self._next_file = self._log.number
-        self._new_base: tuple[Base, Poll] | None = None  # With its starting point.
+        self._new_base: Base | None = None  # The base that is being copied.
         # At most one of these jobs runs at a time, because both need the location's lock.
         self._base_job: Future[NewBackup | None] | None = None
-        self._upkeep_job: Future[_Listing | None] | None = None
-        self._merge_job: Future[None] | None = None
+        self._upkeep_job: Future[Listing | None] | None = None
+        self._merge_job: Future[int] | None = None
         # The first log file that has not been considered for merging.
         self._unmerged = min((base.first_file for base in bases), default=self._log.number)
         self._poll_at = self._upkeep_at = client.runtime.now()
@@ -134,7 +125,7 @@ class ContinuousBackup:
         """The latest restorable time that the service has reported to the cluster."""
         return self._saver.reported
 
-    # Starting and stopping.
+    # Starting.
 
     def _check_nodes(self) -> None:
         topology = self._client.learn_topology()
@@ -165,29 +156,6 @@ class ContinuousBackup:
                 return header.checkpoint
         return Checkpoint(self._client.runtime.draw_id(), disks=timeline.disks)
 
-    @property
-    def is_stopping(self) -> bool:
-        return not self._saver.retries
-
-    def request_stop(self) -> None:
-        """Stop waiting for a location that fails. A signal handler may call this."""
-        self._saver.retries = False
-
-    def stop(self) -> None:
-        """Save a last restore point. Raises ``CommandFailed`` if the location fails."""
-        self.request_stop()
-        for _ in range(2):  # A point needs the following point.
-            self._follower.poll()
-        self._follower.fetch(self._client.runtime.now() + STOP_TIMEOUT_US)
-        self._judge.judge_waiting()
-        self._save()
-        self._saver.wait()
-        self._saver.report([], wait=True)
-
-    def close(self) -> None:
-        """Release the location. The nodes keep their logs, so that a restart needs no new base."""
-        self._claim.close()
-
     # Following the logs.
 
     def step(self) -> None:
@@ -202,35 +170,38 @@ class ContinuousBackup:
         self._poll_at = self._client.runtime.now() + self._intervals.poll_us
         self._follower.saved = self._saver.cursors or self._follower.saved
         self._follower.disks = self._judge.watch.marks
-        self._follower.poll()
-        self._follower.fetch(self._poll_at)
+        self._add_to_log(self._follower.poll())
+        self._add_to_log(self._follower.fetch(self._poll_at))
         if self._client.runtime.now() >= self._save_at and not self._saver.is_busy:
             self._save()
-        self._saver.report(self._log.spans)
+        self._saver.report()
 
-    def on_batch(self, batch: Batch) -> None:
+    def _add_to_log(self, fetched: Fetched) -> None:
+        for item in fetched:
+            if isinstance(item, Batch):
+                self._add_batch(item)
+            else:
+                self._add_poll(item)
+
+    def _add_batch(self, batch: Batch) -> None:
         self._log.add_batch(batch)
         if self._log.size >= (FILE_BYTES_MAX if self._saver.is_busy else FILE_BYTES):
             self._save()
 
-    def on_poll(self, poll: Poll) -> None:
+    def _add_poll(self, poll: Poll) -> None:
         previous, self._latest = self._latest, poll
         self._latest_file, self._next_file = self._next_file, self._log.number
         for base in self._coverage.bases:
             observe(base, poll, previous)
         if self._new_base is not None:
-            observe(self._new_base[0], poll, previous)
-        was_in_gap, losses = self._is_in_gap, self._judge.recorded_losses
+            observe(self._new_base, poll, previous)
+        was_in_gap, losses = self._judge.is_in_gap, self._judge.recorded_losses
         self._judge.on_poll(poll)
         is_loss = self._judge.recorded_losses > losses
         if is_loss:
             self._follower.forget_catalog()
-        if is_loss or (was_in_gap and not self._is_in_gap):
+        if is_loss or (was_in_gap and not self._judge.is_in_gap):
             self._save_at = 0  # Make a loss of data or the end of a gap known at once.
-
-    @property
-    def _is_in_gap(self) -> bool:
-        return self._judge.is_in_gap
 
     def _save(self) -> None:
         follower = self._follower
@@ -249,15 +220,31 @@ class ContinuousBackup:
 
     def _start_due_job(self) -> None:
         now, poll = self._client.runtime.now(), self._latest
-        if self._jumps.has_jumped() or now >= self._upkeep_at:
+        if self._jobs.jumps.has_jumped() or now >= self._upkeep_at:
             bases = [base.id for base in self._coverage.bases]
-            upkeep = partial(self._upkeep, bases, self._saver.last_file)
+            upkeep = partial(self._jobs.upkeep, bases, self._saver.last_file)
             interval = min(UPKEEP_INTERVAL, self._keep or UPKEEP_INTERVAL)
             self._upkeep_at = now + max(interval // MICROSECOND, self._intervals.save_us)
             self._upkeep_job = start_job(upkeep, self._use_threads)
-        elif poll and self._schedule.is_due(self._coverage.bases, poll, self._is_in_gap, now):
-            self._new_base = begin_base(poll, self._latest_file), poll
-            self._base_job = start_job(partial(self._copy, self._latest_file), self._use_threads)
+        elif poll and self._schedule.is_due(self._coverage.bases, poll, self._judge.is_in_gap, now):
+            # Rule 2: replay starts before the base begins, because it can miss any later write.
+            self._new_base = begin_base(poll, self._latest_file)
+            copy = partial(
+                self._jobs.make_base,
+                self._latest_file,
+                self._schedule.longest_us,
+                self._poll_during_base,
+            )
+            self._base_job = start_job(copy, self._use_threads)
+
+    def _poll_during_base(self, percent: int, records: int) -> None:
+        """Without threads, as in the simulator, keep polling between the pages of a base."""
+        if not self._use_threads and self._client.runtime.now() >= self._poll_at:
+            self._poll()
+            # Leave time for the base, even if every poll waits for an unresponsive node.
+            self._poll_at = max(
+                self._poll_at, self._client.runtime.now() + self._intervals.poll_us // 4
+            )
 
     def _collect_jobs(self) -> None:
         if self._base_job is not None and self._base_job.done():
@@ -278,17 +265,16 @@ class ContinuousBackup:
         if self._merge_job is not None:
             if not self._merge_job.done():
                 return
-            self._merge_job.result()
+            self._unmerged = self._merge_job.result()
         last = self._saver.last_file - self._intervals.recent_files
         if last - self._unmerged >= MERGED_FILES_MIN:
-            self._merge_job = start_job(partial(self._merge, last), self._use_threads)
+            merge = partial(self._jobs.merge, self._unmerged, last)
+            self._merge_job = start_job(merge, self._use_threads)
 
     def _add_base(self, backup: NewBackup) -> None:
-        assert self._new_base is not None
-        assert self._latest is not None
-        base, before = self._new_base
-        start = rules.starting_point(before, self._latest)
-        base.id = replace(base.id, name=backup.path.name, start=start.number)
+        base = self._new_base
+        assert base is not None
+        base.id = replace(base.id, name=backup.path.name)
         base.unread, base.first_point = backup.unread, self._follower.next_number
         self._coverage.bases.append(base)
 
@@ -300,83 +286,28 @@ class ContinuousBackup:
                 BackupDamaged(f"{error}; further points use another base backup")
             )
 
-    # The following methods run as jobs.
+    # Stopping.
 
-    @contextmanager
-    def _reporting_failure(self) -> Iterator[None]:
-        """Report an error instead of raising it, so that the service keeps following the logs."""
-        try:
-            yield
-        except OSError as error:
-            self._events.on_failure(CommandFailed(describe_error(error, self._location)))
-        except KvorumError as error:
-            if not self.is_stopping:  # Closing the client makes a running job fail.
-                self._events.on_failure(error)
+    @property
+    def is_stopping(self) -> bool:
+        return self._jobs.is_stopping
 
-    def _copy(self, first_file: int) -> NewBackup | None:
-        backup = None
-        with self._reporting_failure():
-            self._claim.check()
-            backup = copy_cluster(
-                self._client,
-                self._location,
-                self._software,
-                self._allow_incomplete,
-                self._on_progress,
-                self._now,
-                first_log_file=first_file,
-            )
-            self._events.on_base(backup.path, backup.manifest)
-            every = timedelta(microseconds=self._schedule.longest_us)
-            notify_nodes(self._client, backup.manifest, every)
-        return backup
+    def request_stop(self) -> None:
+        """Stop waiting for a location that fails. A signal handler may call this."""
+        self._jobs.is_stopping = True
+        self._saver.retries = False
 
-    def _on_progress(self, percent: int, records: int) -> None:
-        if not self._use_threads and self._client.runtime.now() >= self._poll_at:
-            self._poll()
-            # Leave time for the base, even if every poll waits for an unresponsive node.
-            self._poll_at = max(
-                self._poll_at, self._client.runtime.now() + self._intervals.poll_us // 4
-            )
+    def stop(self) -> None:
+        """Save a last restore point. Raises ``CommandFailed`` if the location fails."""
+        self.request_stop()
+        for _ in range(2):  # A point needs the following point.
+            self._add_to_log(self._follower.poll())
+        self._add_to_log(self._follower.fetch(self._client.runtime.now() + STOP_TIMEOUT_US))
+        self._judge.judge_waiting()
+        self._save()
+        self._saver.wait()
+        self._saver.report(wait=True)
 
-    def _upkeep(self, bases: list[BaseId], last_file: int) -> _Listing | None:
-        """Prune, and list the files that remain. Those up to ``last_file`` have been saved."""
-        with self._reporting_failure():
-            self._claim.check()
-            self._prune()
-        listing = None
-        with self._reporting_failure():
-            timeline = Timeline(self._location)
-            for loss in open_losses(timeline):
-                self._events.on_data_loss(loss)
-            unusable = unusable_bases(self._location, timeline, bases, last_file)
-            outgrown = None
-            if bases and (newest := bases[-1]) not in unusable:
-                log = [file for file in timeline.listed if file.last >= newest.first_file]
-                if has_outgrown(log, read_manifest(self._location / newest.name).bytes):
-                    outgrown = newest
-            listing = _Listing(timeline, unusable, outgrown)
-        return listing
-
-    def _merge(self, last_file: int) -> None:
-        with self._reporting_failure():
-            self._claim.check()
-            merge_log(LogFiles(self._location), self._unmerged, last_file)
-            self._unmerged = last_file + 1
-
-    def _prune(self) -> None:
-        """Check the clock, and remove what has expired by every clock."""
-        with self._reporting_failure():
-            # The time is read only once, because the clock can jump again after the check.
-            now, jump = self._jumps.read()
-            lead = clock_lead(self._client, self._now)
-            if abs(lead) > CLOCK_TOLERANCE:
-                self._events.on_wrong_clock(lead)
-            elif self._keep is not None and jump > REPORTED_JUMP:
-                self._events.on_clock_jump(jump)
-            if self._keep is not None:
-                cluster = self._client.topology.cluster_id.hex()
-                if removed := prune(
-                    self._location, cluster, self._keep, lambda: now, max(lead, jump)
-                ):
-                    self._events.on_pruned(removed)
+    def close(self) -> None:
+        """Release the location. The nodes keep their logs, so that a restart needs no new base."""
+        self._jobs.claim.close()
