@@ -188,6 +188,7 @@ class Access:
         if (
             can_read
             and need.level == AccessLevel.ADMIN
+            and "*" not in need.tables
             and self._tables.by_name(need.tables) is None
         ):
             advice = f"kvorum table create {tables}; or {advice}"

@@ -216,6 +216,14 @@ def test_denied_table_creation_suggests_commands_for_an_administrator() -> None:
     assert "kvorum table create" not in text
 
 
+def test_denied_cluster_request_does_not_suggest_creating_a_table() -> None:
+    harness, access = secure_node()
+    harness.node.tables.learn([], [AclRegister("reader", EVERYTHING, 1, level=AccessLevel.READ)])
+    [text] = permission_errors(harness, access, Caller("reader", 1), encode(TopQuery(1, 1000, 10)))
+    assert_mentions(text, "kvorum user set reader --admin '*'")
+    assert "kvorum table create" not in text
+
+
 def test_throttled_user_is_told_when_to_retry() -> None:
     harness, access = secure_node()
     harness.node.tables.learn(
