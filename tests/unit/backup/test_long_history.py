@@ -237,7 +237,8 @@ def test_base_is_repeated_only_for_a_reason(cluster, serve, monkeypatch, tmp_pat
     backup.run(14)
     assert len(backups_in(tmp_path)) == 1
     if reason == "large log":
-        table.set("large", Random(1).randbytes(100_000))
+        # A second key makes the new base larger than this write, which its log can begin with.
+        table.set("another", Random(1).randbytes(100_000), w=3)
     elif reason == "many files":
         monkeypatch.setattr(base_schedule, "LOG_FILES_MAX", 15)
     elif reason == "raised quorum":
