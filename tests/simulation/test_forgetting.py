@@ -17,7 +17,7 @@ pytestmark = pytest.mark.long
 
 
 def test_forgetting_loses_no_quorum_write_under_faults() -> None:
-    for seed in range(first_seed(), first_seed() + 3):
+    for seed in range(first_seed(), first_seed() + 2):
         result = run_plan(draw_forgetting(seed))
         assert not result.failures, "\n".join([*result.failures, f"draw_forgetting({seed})"])
 

@@ -125,8 +125,13 @@ class RebalanceController:
             self._core.timers.at(self._wakes_at, self.on_timer)
 
     def schedule_dead_check(self) -> None:
-        """If any member is down, schedule a check for dead members that must be replaced."""
-        if self._core.members.gone:
+        """If any member is down, schedule a check for dead members that must be replaced.
+
+        This node may itself have been removed as dead. The others then respond only to reject it.
+        """
+        if self._has_left:
+            self.wake()
+        elif self._core.members.gone:
             self.wake(min(DEAD_CHECK_INTERVAL_US, self._replace_after_us or DEAD_CHECK_INTERVAL_US))
 
     def on_topology(self, changed: list[int]) -> None:
@@ -624,10 +629,14 @@ class RebalanceController:
 
     @property
     def _has_left(self) -> bool:
-        """Whether a majority of the voters has rejected this node as a former member.
+        """Whether most voters, or most other members, have rejected this node as a former member.
 
         Such a node must stop. Otherwise it would serve stale data to any client that still has its
         address, and retry its connections for ever. Its data directory is left as it is.
         """
         rejected_by = self._core.handshakes.left_behind_by
-        return 2 * sum(voter in rejected_by for voter in self.voters) > len(self.voters)
+        # The voters that this node knows may have left the cluster too.
+        return bool(rejected_by) and any(
+            2 * sum(member in rejected_by for member in group) > len(group)
+            for group in (self.voters, self._core.peer_ids)
+        )

@@ -96,6 +96,20 @@ def test_removed_member_stops_and_keeps_its_data_when_most_voters_reject_it(
     assert removed.store.get(removed.key()) == record
 
 
+@pytest.mark.parametrize("rejecting", [(1, 2), (3, 4, 5)])
+def test_idle_member_stops_when_most_voters_or_members_reject_it(
+    rejecting: tuple[int, ...],
+) -> None:
+    removed = OneNode(6, count=6, config=NodeConfig(replace_after_s=0))
+    removed.advance(SECOND)
+    assert removed.node.feature(Rebalancing).controller.is_idle
+    for member in rejecting:
+        removed.node.on_reject(member, Reject("left", "you have left"))
+    for _ in range(3):
+        removed.advance(SECOND)
+    assert removed.env.stopped
+
+
 def test_member_removed_while_down_stops_when_most_voters_reject_it() -> None:
     voter, removed = OneNode(1, count=4), OneNode(4, count=4)
     members = removed.topology.members

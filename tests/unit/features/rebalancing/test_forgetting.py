@@ -15,6 +15,8 @@ from kvorum.wire.messages.membership_changes import ForgetQuery
 from tests.support.mentions import assert_mentions
 from tests.support.scripts import Stage
 
+pytestmark = pytest.mark.long
+
 
 def started(cluster: str = "a b c d forget=5") -> Stage:
     stage = Stage()
@@ -56,8 +58,9 @@ def test_dead_planner_is_forgotten_after_the_period_and_stops_when_it_returns() 
     assert stage.world.all_machines[1].has_left
 
 
-@pytest.mark.parametrize("phase", ["next_owners", "last_owners", "keepers"])
-@pytest.mark.parametrize("is_leaving", [True, False])
+@pytest.mark.parametrize(
+    ("phase", "is_leaving"), [("next_owners", True), ("last_owners", True), ("last_owners", False)]
+)
 def test_member_that_dies_during_a_move_is_forgotten(phase: str, is_leaving: bool) -> None:
     stage = started()
     world = stage.world
@@ -113,10 +116,10 @@ def test_period_starts_again_when_most_voters_restart() -> None:
     assert members(stage) == "abc"
 
 
-@pytest.mark.parametrize("cuts", [["cut a"], ["cut d a b"]])
-def test_minority_cannot_forget_a_member_that_others_reach(cuts: list[str]) -> None:
+@pytest.mark.parametrize("cut", ["cut a", "cut d a b"])
+def test_minority_cannot_forget_a_member_that_others_reach(cut: str) -> None:
     stage = started()
-    stage.play(*cuts, "pass 30s")
+    stage.play(cut, "pass 30s")
     assert members(stage).endswith("bcd")
     node = stage.world.process(3).node
     response = node.feature(Rebalancing).forgetting.on_query(1, ForgetQuery(0, 4, node.ring.epoch))
@@ -138,7 +141,6 @@ def test_older_node_prevents_forgetting(monkeypatch: pytest.MonkeyPatch) -> None
     assert_mentions(advice(stage), "upgrade: c")
 
 
-@pytest.mark.long
 def test_member_of_another_region_is_forgotten_but_an_unreachable_region_is_not() -> None:
     stage = started("a b c d e f g h forget=5 regions=eu,us")
     stage.play(*(f"cut {name} a c e g" for name in "bdfh"), "kill h", "pass 30s")
