@@ -19,7 +19,7 @@ from kvorum.backup.continuous.periods import GapCause
 from kvorum.backup.continuous.service import Intervals
 from kvorum.backup.continuous.timeline import NotRestorable, Timeline
 from kvorum.backup.continuous.transactions import TransactionTables
-from kvorum.backup.continuous.verification import check_log_of
+from kvorum.backup.continuous.verification import check_log_of, unusable_bases
 from kvorum.backup.create import make_backup
 from kvorum.backup.data_file import DataFile
 from kvorum.backup.repository import backups_in
@@ -119,6 +119,16 @@ def test_older_log_is_listed_and_verified_only_when_it_is_needed(serve, tmp_path
     file.write_bytes(file.read_bytes()[:-1])
     result = kvorum(*verify, "--at", late.isoformat())
     assert (result.code, file.name in result.err) == (1, True)
+
+
+def test_base_that_is_retired_during_the_upkeep_is_not_reported_as_damaged(serve, tmp_path):
+    write_versions(serve(base_us=12_000_000))
+    timeline = Timeline(tmp_path)
+    retired = next(span.verdict.base for span in timeline.spans if span.verdict.base)
+    assert retired.name not in timeline.bases_in_use
+    assert not unusable_bases(tmp_path, timeline, [retired], timeline.last_file)
+    (tmp_path / log_name(timeline.last_file - 1)).unlink()
+    assert unusable_bases(tmp_path, Timeline(tmp_path), [retired], timeline.last_file)
 
 
 def test_changes_of_one_key_read_one_leaf_and_each_log_file_once(cluster, serve, monkeypatch):

@@ -117,13 +117,17 @@ class Timeline:
                 self.damaged.append(str(error))
         return None
 
+    def _last_needed(self, base: BaseId) -> int:
+        """Return the number of the last file in a base's log."""
+        if base.name in self.bases_in_use:
+            return self.last_file
+        own = [span.last_file for span in self._recorded if span.verdict.base == base]
+        return max(own, default=self.last_file)
+
     def _first_missing(self, base: BaseId) -> int:
         """Return the number of the first file that the listing of a base's log does not have."""
         if base not in self._first_missing_file:
-            last = self.last_file
-            if base.name not in self.bases_in_use:
-                own = [span.last_file for span in self._recorded if span.verdict.base == base]
-                last = max(own, default=last)
+            last = self._last_needed(base)
             missing = _end_of_run(self.listed, base.first_file)
             if missing <= last:
                 # This part has not been listed yet, or its files were being merged at the time.
@@ -156,6 +160,9 @@ class Timeline:
         if base.name not in self._manifests:
             return BackupDamaged(f"{self._location / base.name}: this base backup is missing")
         missing = self._first_missing(base)
+        if missing <= last_file and missing > self._last_needed(base):
+            # The base has been retired, so the listing of its log ended before this file.
+            missing = _end_of_run(self.files.stored(missing, last_file), missing)
         return self.files.damage(missing, "is missing") if missing <= last_file else None
 
     def _usable_parts(self, span: Span) -> Iterator[Span]:
