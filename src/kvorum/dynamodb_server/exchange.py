@@ -13,6 +13,7 @@ from kvorum.dynamodb.api_call import LARGE_WORK_BYTES, ApiCall, Operation
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.runtime import DEFAULT_REGION, ApiClient, Steps
 from kvorum.dynamodb_server.sigv4 import signature_of
+from kvorum.errors import Overloaded
 from kvorum.http.connection import HttpConnection
 from kvorum.http.errors import HttpProblem
 from kvorum.http.exchange import STATUS_LINES, HttpExchange, HttpResponse
@@ -91,7 +92,10 @@ class DynamoExchange(HttpExchange, ApiClient):
         hashed = (yield from call.in_thread(digest)) if is_large else digest()
         now = self.connection.driver.env.wall / 1_000_000
         login, is_by = signature_of(self._headers, hashed, now)
-        call.caller = access.authenticate(login, is_by, self.connection.peer_name())
+        try:
+            call.caller = access.authenticate(login, is_by, self.connection.peer_name())
+        except Overloaded as error:
+            raise Failure("ServiceUnavailable", str(error)) from None
         if call.caller is None:
             raise Failure("UnrecognizedClientException", f"{INVALID_TOKEN}: {WRONG_LOGIN}")
         if early := access.count(call.caller):

@@ -4,6 +4,7 @@ from binascii import Error as Base64Invalid
 from binascii import a2b_base64
 from typing import TYPE_CHECKING
 
+from kvorum.errors import Overloaded
 from kvorum.http.errors import HttpProblem
 from kvorum.http.headers import Headers
 from kvorum.protocol.connections.authorization import WRONG_LOGIN, Access, Caller
@@ -44,7 +45,10 @@ def admit(
     except Base64Invalid:
         login = b""
     name, _, key = login.decode("utf-8", "replace").partition(":")
-    caller = access.log_in(name, key, connection.peer_name())
+    try:
+        caller = access.log_in(name, key, connection.peer_name())
+    except Overloaded as error:
+        raise HttpProblem("overloaded", str(error)) from None
     if caller is None:
         raise HttpProblem("login_required", WRONG_LOGIN)
     check(access, caller, need)

@@ -13,7 +13,7 @@ import hmac
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
-from kvorum.errors import NOT_ALLOWED, NotAllowed, Refused, Throttled
+from kvorum.errors import NOT_ALLOWED, NotAllowed, Overloaded, Refused, Throttled
 from kvorum.model.consumers import consumer_of
 from kvorum.model.rate_limits import LIMITS
 from kvorum.model.tables import CONSUMERS
@@ -61,6 +61,10 @@ NO_LOGIN: Final = (
 WRONG_LOGIN: Final = (
     "invalid credentials: the key is wrong or was revoked, or the user was removed. An "
     "administrator can create a new key with `kvorum user key NAME --new`"
+)
+USERS_UNKNOWN: Final = (
+    "this node has not received the list of users from the other nodes yet; retry, or use "
+    "another node"
 )
 
 
@@ -123,7 +127,8 @@ class Access:
     def log_in(self, name: str, key: str, peer: str) -> Caller | None:
         """Authenticate a user by name and access key.
 
-        On failure, log the client's address ``peer`` and return None.
+        On failure, log the client's address ``peer`` and return None. Raises ``Overloaded`` as
+        ``authenticate`` does.
         """
         presented = key.encode()
         return self.authenticate(
@@ -135,6 +140,9 @@ class Access:
 
         ``proves`` is called with each key that the user could have, and returns whether the client
         has shown that it knows that key.
+
+        Raises ``Overloaded`` if the key is genuine, but may have been issued without this node
+        knowing yet. Clients retry that error, whereas they give up on invalid credentials.
         """
         user, serial = parse_key_name(name)
         caller: Caller | None = None
@@ -143,6 +151,11 @@ class Access:
                 caller = Caller(user, serial, number)
         if caller is not None and self._is_valid(caller):
             return caller
+        tables = self._node.tables
+        if caller is not None and not (tables.are_known and tables.has_synced):
+            known = self._users.known(user)
+            if known is None or serial > known.last:
+                raise Overloaded(USERS_UNKNOWN)
         env = self._node.env
         env.counters.logins_refused += 1
         # Do not log the user name, because a client might have sent its access key in that field by

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import mypyc_attr
 
-from kvorum.errors import NOT_OWNER, OVERLOADED
+from kvorum.errors import NOT_OWNER, OVERLOADED, Overloaded
 from kvorum.model.quorum import Resolution
 from kvorum.model.users import OWNER
 from kvorum.overrides import override
@@ -395,7 +395,10 @@ class InboundSession(ConnectionSession):
         if not hello.user:
             is_free = self.connection.proven_name() is None or not access.is_required
             return None if is_free else Reject("login", NO_LOGIN)
-        self.caller = access.log_in(hello.user, hello.key, self.connection.peer_name())
+        try:
+            self.caller = access.log_in(hello.user, hello.key, self.connection.peer_name())
+        except Overloaded as error:
+            return Reject("busy", str(error))
         return None if self.caller is not None else Reject("login", WRONG_LOGIN)
 
     def count_responses(self, frames: list[bytes]) -> None:

@@ -565,6 +565,28 @@ def test_responses_count_toward_the_byte_rate_limit_of_the_user() -> None:
         assert (code == THROTTLED) == is_limited
 
 
+def test_node_without_the_user_list_rejects_genuine_keys_only_temporarily() -> None:
+    harness = OneNode(adopts=False)
+    sessions = InboundSessions(harness.node, harness.config)
+    sessions.access = Access(harness.node, (b"secret",), is_required=True)
+    tables = harness.node.tables
+    tables.learn([], [AclRegister("old", "", 1, 2, 2)])
+    tables.end_initial_sync()  # The wait for the other members has timed out.
+
+    def rejection(user: str, secret: bytes = b"secret") -> str:
+        connection, key = FakeConnection(), key_of(secret, *parse_key_name(user))
+        connection.session = InboundSession(sessions, connection)
+        connection.session.begin()
+        hello = Hello(1, 1, ROLE_CLIENT, TOPOLOGY.cluster_id, user=user, key=key)
+        connection.session.handle_frames([encode(hello)[LENGTH_BYTES:]])
+        return decode_reply(connection.take()[0]).code
+
+    assert rejection("shop.1") == rejection("old.3") == "busy"
+    assert rejection("shop.1", b"forged") == rejection("old.1") == "login"
+    tables.on_synced_with(2)
+    assert rejection("shop.1") == "login"
+
+
 def test_newly_started_node_defers_logins_until_it_has_synced_users() -> None:
     """In a cluster of five, the node needs the user lists of two different members."""
     harness = OneNode(count=5, adopts=False)
