@@ -1,6 +1,7 @@
 """Nodes that are too old for a rolling upgrade are refused, and are upgraded all at once."""
 
 import os
+import subprocess
 from collections.abc import Callable
 from pathlib import Path
 from unittest.mock import patch
@@ -12,7 +13,7 @@ from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, founding_view, 
 from tests.compatibility.old_writer import write_keys
 from tests.compatibility.release_order import UNSUPPORTED
 from tests.support.mentions import assert_mentions
-from tests.support.processes.cluster import RunningCluster
+from tests.support.processes.cluster import KVORUM, RunningCluster
 from tests.support.processes.ports import free_port_range
 from tests.support.waiting import wait_until
 
@@ -24,7 +25,7 @@ ADVICE = "stop all nodes"
 def test_rolling_upgrade_is_refused_without_harm_and_stopping_all_nodes_works(
     release: Path, source_of: Callable[[Path], Path], tmp_path: Path
 ) -> None:
-    port = free_port_range(2)
+    port = free_port_range(3)
     members = (Member(1, "a", "127.0.0.1", port), Member(2, "b", "127.0.0.1", port + 1))
     topology = founding_view(make_topology(members, 2, 16, os.urandom(ENTROPY_BYTES)))
     with RunningCluster(topology, tmp_path, "lmdb", []) as cluster:
@@ -40,6 +41,10 @@ def test_rolling_upgrade_is_refused_without_harm_and_stopping_all_nodes_works(
         with pytest.raises(kvorum.NoNodeReachable) as refusal:
             kvorum.connect(a.address, timeout_seconds=60)
         assert_mentions(str(refusal.value), a.address, "4d77673", ADVICE)
+        join = ["--join", a.address, "--listen", f"127.0.0.1:{port + 2}", "--engine", "memory"]
+        command = [*KVORUM, "serve", "--name", "c", *join]
+        joined = subprocess.run(command, capture_output=True, text=True, check=False)
+        assert (joined.returncode, ADVICE in joined.stderr) == (2, True), joined.stderr
 
         # The operator upgrades only one node, reads either log, and returns to the old release.
         assert b.stop() == 0

@@ -11,7 +11,7 @@ from kvorum.client.net.addresses import COPY_ADVICE
 from kvorum.client.net.addresses import DEFAULT_NODES as DEFAULT_NODES
 from kvorum.client.net.credentials import SECURE_VARIABLE, is_connection_url, read_connection_config
 from kvorum.client.sync_client import Client
-from kvorum.errors import BadRequest, NoNodeReachable, SettingsInvalid
+from kvorum.errors import BadRequest, NodeTooOld, NoNodeReachable, SettingsInvalid
 from kvorum.model.quorum import DurabilityName
 from kvorum.model.rate_limits import RATE_MAX
 from kvorum.model.tables import DEFAULT_TABLE
@@ -207,7 +207,7 @@ def connect_to(
             out.note(f"{ZONE_VARIABLE}: {problem}")
         return client
     except NoNodeReachable as error:
-        if not is_connection_url(nodes) or login.ca:
+        if not is_connection_url(nodes) or login.ca or isinstance(error, NodeTooOld):
             raise
         raise NoNodeReachable(
             f"{error}; a connection URL must end with ?ca=...: {COPY_ADVICE}"

@@ -11,6 +11,7 @@ from kvorum.errors import (
     CommandFailed,
     InUse,
     KvorumError,
+    NodeTooOld,
     NoNodeReachable,
     NotNow,
     OutcomeUnknown,
@@ -98,7 +99,8 @@ def report(error: KvorumError, as_json: bool) -> int:
     if isinstance(error, OutcomeUnknown):
         text += "; the operation may or may not have been applied, so check before you repeat it"
     # A node's refusal, which the client may quote, can already point to the status command.
-    if isinstance(error, NoNodeReachable) and "kvorum status" not in text:
+    has_advice = isinstance(error, NodeTooOld) or "kvorum status" in text
+    if isinstance(error, NoNodeReachable) and not has_advice:
         text += f". {_REACHED_ADVICE if _Progress.has_reached_cluster else _NO_CLUSTER_ADVICE}"
     label = _LABELS_BY_EXIT_CODE[code]
     if isinstance(error, CommandFailed | NodeFailed | NotNow):

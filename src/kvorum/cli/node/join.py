@@ -19,7 +19,7 @@ from kvorum.cli.node.settings import read_address, read_topology, write_atomical
 from kvorum.client.net.addresses import Address
 from kvorum.client.net.credentials import read_connection_config
 from kvorum.client.sync_client import Client
-from kvorum.errors import BadRequest, KvorumError, NoNodeReachable, SettingsInvalid
+from kvorum.errors import BadRequest, KvorumError, NodeTooOld, NoNodeReachable, SettingsInvalid
 from kvorum.model.cluster.host_checks import advertised_host_error
 from kvorum.model.cluster.regions import HOME, region_from_text, region_name
 from kvorum.model.cluster.topology import (
@@ -93,10 +93,14 @@ def joined_topology(
 
     def enter() -> tuple[bytes, str]:
         file = str(secure or "")
-        # Ignore KVORUM_REGION, because it may name the region that this node is about to create.
-        with connect_to(
-            join, secure=file, timeout_seconds=CHANGE_TIMEOUT_SECONDS, region=""
-        ) as client:
+        try:
+            # Ignore KVORUM_REGION, because it may name the region that this node will create.
+            client = connect_to(
+                join, secure=file, timeout_seconds=CHANGE_TIMEOUT_SECONDS, region=""
+            )
+        except NodeTooOld as error:
+            raise SettingsInvalid(f"cannot join: {error}") from None
+        with client:
             if owner is not None:
                 return _announce_address(name, listen, owner, client)
             return _join_as_new_member(name, listen, join_options, client)

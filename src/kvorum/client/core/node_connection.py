@@ -159,6 +159,11 @@ class NodeConnection:
         self.rejected = False  # Whether TLS or authentication failed, as opposed to the network.
         self.wanted = True  # Whether to reconnect after the connection is lost.
 
+    @property
+    def is_too_old(self) -> bool:
+        """Whether the last handshake showed that the node runs an unsupported release."""
+        return not self.ready and self.cause == NODE_TOO_OLD
+
     def handles(self, kind: type[Message]) -> bool:
         """Return whether the node handles a type of request."""
         return has_tag(self._handled_tags, kind)

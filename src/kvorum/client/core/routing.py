@@ -13,7 +13,7 @@ from kvorum.client.core.own_writes import OwnWrites
 from kvorum.client.core.slow_nodes import SlowNodes
 from kvorum.client.net.addresses import Address
 from kvorum.client.ops.requests import Request
-from kvorum.errors import BadRequest, NoNodeReachable, NotAllowed, Refused
+from kvorum.errors import BadRequest, NodeTooOld, NoNodeReachable, NotAllowed, Refused
 from kvorum.model.cluster.lost_regions import is_newer, lineage_id, lineage_text
 from kvorum.model.cluster.regions import entries_of, region_from_text, region_name
 from kvorum.model.cluster.topology import CLUSTER_ID_BYTES, Member, Topology
@@ -573,7 +573,7 @@ class Routes:
             parts = list(
                 dict.fromkeys(connection.cause for connection in silent if connection.rejected)
             )
-        elif too_old := [each.address for each in silent if each.cause == NODE_TOO_OLD]:
+        elif too_old := [each.address for each in silent if each.is_too_old]:
             outcome, parts = f"cannot use {', '.join(map(str, too_old))}", [NODE_TOO_OLD]
         else:
             outcome = "no node answers"
@@ -586,6 +586,8 @@ class Routes:
         """Return the exception type for a request that no node has served."""
         if any(connection.rejected for connection in self.candidates(request)):
             return NotAllowed
+        if any(each.is_too_old for each in self.candidates(request)):
+            return NodeTooOld
         return NoNodeReachable
 
 
