@@ -106,7 +106,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Requests wait up to {{ $value | humanizeDuration }} in the event loop of {{ $labels.instance }}"
-          action: "The node needs more CPU time than it gets. Move other work off its machine, or add nodes."
+          action: "The node needs more CPU time than it gets. Look for a hot key with kvorum top, move other work off its machine, or add nodes."
           runbook: docs/operate/alerts.md#kvorumloopbusy
 
       - alert: KvorumOverloaded
@@ -115,7 +115,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is refusing requests because it is overloaded"
-          action: "Clients retry only some of these requests. Look for a slow disk or a slow peer, and reduce the load or add nodes."
+          action: "Clients retry only some of these requests. Look for a slow disk, a slow peer or a hot key (kvorum top), and reduce the load or add nodes."
           runbook: docs/operate/alerts.md#kvorumoverloaded
 
       - alert: KvorumDiskFillsUp
