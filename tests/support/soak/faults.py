@@ -70,6 +70,7 @@ class Faults:
             faults.insert(self._random.randint(0, len(faults)), fault)
         for fault in faults:
             time.sleep(self._pause_seconds)
+            self._journal.raise_if_aborted()
             fault()
             self._cluster.wait_until_ready(whole=True)
             self.counts[fault.__name__] += 1

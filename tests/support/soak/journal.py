@@ -63,13 +63,16 @@ class Journal:
         self.report(subject, [problem])
         self.is_aborted = True
 
+    def raise_if_aborted(self) -> None:
+        assert not self.is_aborted, "stopped because of the violation above"
+
     def wait_until_solved(
         self, problems: Callable[[], list[str]], timeout_seconds: float = TIMEOUT_SECONDS
     ) -> None:
         """Wait until there are no problems. Raises ``AssertionError`` with those that remain."""
         watch = Stopwatch()
         while remaining := problems():
-            assert not self.is_aborted, "stopped because of the violation above"
+            self.raise_if_aborted()
             assert not watch.is_past(timeout_seconds), "; ".join(remaining)
             time.sleep(0.2)
 

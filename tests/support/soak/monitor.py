@@ -89,6 +89,7 @@ class Monitor:
         if tracebacks := self._errors.take():
             self._journal.report("a node", [tracebacks])
         for name, service in self._services.items():
+            self._journal.report(name, service.alarms())
             if service.exit_code is not None:
                 self._journal.abort(name, f"exited with code {service.exit_code}")
 

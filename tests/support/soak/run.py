@@ -104,6 +104,7 @@ class Soak:
             stack.enter_context(monitor)
             with load:
                 self._inject_faults(cluster, monitor)
+            self._journal.raise_if_aborted()
             self._journal.say("reading all tables")
             wait_for(
                 "the delivery of all hints",

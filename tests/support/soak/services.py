@@ -1,5 +1,6 @@
 """Runs the backup service and the triggers of a soak run."""
 
+import re
 import subprocess
 from pathlib import Path
 from typing import Self
@@ -8,6 +9,9 @@ from kvorum.errors import TRANSIENT_ERRORS
 from tests.support.processes.cluster import KVORUM
 from tests.support.soak.journal import TIMEOUT_SECONDS
 from tests.support.waiting import wait_for
+
+# No fault of the run justifies these messages, unlike those about timeouts and gaps.
+ALARM = re.compile("Traceback|is missing|damaged|lost data")
 
 
 class Service:
@@ -40,6 +44,9 @@ class Service:
             assert self.exit_code in codes, self._log.read_text()
             self._start()
         return False
+
+    def alarms(self) -> list[str]:
+        return [line for line in self._log.read_text().splitlines() if ALARM.search(line)]
 
     def __enter__(self) -> Self:
         self._start()

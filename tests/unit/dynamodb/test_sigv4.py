@@ -2,17 +2,23 @@
 
 import json
 import time
+from base64 import b64encode
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
+from kvorum.http.basic_auth import admit
+from kvorum.http.errors import HttpProblem
 from kvorum.model.users import MONITOR, AccessLevel, AclRegister, key_of
 from kvorum.protocol.connections.authorization import Access
+from kvorum.protocol.request_handlers import NO_RIGHT
 from tests.support.fakes.dynamodb import DynamoNode, table
 from tests.support.fakes.http_node import FakeTransport
+from tests.support.fakes.recording import OneNode
 
 SECRET = b"secret"
 TABLE = table("carts", "id")
@@ -72,6 +78,18 @@ def test_signed_requests_are_authorized_by_user_permissions(node: SecureNode) ->
     assert b"AccessDenied" in node.signed("bob.1", "ListTables", {}).body
     node.one.node.tables.learn([], [AclRegister("bob", MONITOR, 1, level=AccessLevel.READ)])
     assert node.signed("bob.1", "ListTables", {}).body == b'{"TableNames":["carts"]}'
+
+
+def test_node_without_the_user_list_responds_with_503_on_both_apis(node: SecureNode) -> None:
+    access = Access(OneNode(adopts=False).node, (SECRET,), is_required=True)
+    node.driver.accepted.access = access
+    node.open_port()
+    assert node.signed("ann.1", "ListTables", {}).status == 503
+    assert node.signed("ann.1", "ListTables", {}, key="wrong").status == 400
+    header = b"Basic " + b64encode(f"ann.1:{key_of(SECRET, 'ann', 1)}".encode())
+    with pytest.raises(HttpProblem) as refused:
+        admit(access, Mock(), {b"authorization": header}, NO_RIGHT)
+    assert refused.value.code == "overloaded"
 
 
 def test_request_without_a_valid_signature_is_rejected(node: SecureNode) -> None:
