@@ -90,3 +90,13 @@ def test_planned_work_leaves_no_gap(work, monkeypatch):
         work(scene, monkeypatch)
         assert not scene.failed_checkers(), scene.world.failures
         assert Timeline(scene.backup.location).gaps() == []
+
+
+def test_forgetting_a_dead_member_leaves_no_gap():
+    with closing(Scene()) as scene:
+        scene.begin(partitions=8, replace_after_s=2, forget_after_s=4)
+        keep_writing(scene)
+        scene.world.machines[5].kill()
+        poll_until_settled(scene, 4)
+        assert not scene.failed_checkers(), scene.world.failures
+        assert Timeline(scene.backup.location).gaps() == []
