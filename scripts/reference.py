@@ -101,8 +101,8 @@ name in capitals, for example `KVORUM_REQUEST_TIMEOUT_MS=2000`.
 `kvorum settings --config FILE` shows the values that a node would use. Like the node itself, it
 rejects unknown settings and invalid values, and reports the allowed range.
 
-Sizes are in bytes. Durations are in milliseconds, or in seconds if the name ends in `_s`. When a
-limit is reached, the node refuses requests immediately. Defaults are shown in parentheses.
+Sizes are in bytes. Durations are in milliseconds, or in seconds if the name ends in `_s`. Defaults
+are shown in parentheses.
 """
 
 
@@ -172,7 +172,7 @@ Each node serves Prometheus metrics at `GET /metrics` on its administration port
 (`kvorum serve --admin`). [Monitoring](../operate/monitor.md) explains which ones to watch first.
 
 A node counts only its own work since it started, so sum a counter over all nodes to get the total
-for the cluster. A request is counted by the node that coordinates it. Labels are shown in braces.
+for the cluster. Labels are shown in braces.
 
 Nodes also export the standard `process_*` (CPU, memory, open files) and `python_gc_*` metrics of
 the Prometheus client library.
