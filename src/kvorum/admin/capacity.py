@@ -1,13 +1,14 @@
 """Says whether a cluster needs more or fewer nodes, by the same rule as ``kvorum_load_ratio``."""
 
 from statistics import fmean
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
 
 from kvorum.admin.json_views import counted
 from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.features.load.sizing import DISK_TARGET, FULL, Reason, Sizing, size_region
+from kvorum.http.openapi_schemas import documented
 from kvorum.model.cluster.regions import region_name, views_of
 from kvorum.model.cluster.topology import Topology
 from kvorum.wire.messages import NodeLoad
@@ -27,7 +28,7 @@ class Capacity(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     nodes: int  # The nodes that respond.
     nodes_needed: int
     load_ratio: float
-    reason: Reason
+    reason: Annotated[str, documented(enum=[reason.value for reason in Reason])]
     advice: str
 
 
