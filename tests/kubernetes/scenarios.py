@@ -16,7 +16,7 @@ import pytest
 import kvorum
 from tests.support.kubernetes import api
 from tests.support.kubernetes.application import Application
-from tests.support.kubernetes.installation import DEPLOY, Installation
+from tests.support.kubernetes.installation import DEPLOY, SHARED_CORES, Installation
 from tests.support.kubernetes.sandbox import claimed_folder
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(3600)]
@@ -43,10 +43,11 @@ def heavy_reads(url: str) -> Iterator[None]:
 def test_autoscaling_upgrade_and_drain_need_no_administrator(cluster: Installation) -> None:
     # Six nodes on a small machine cannot reach the default target, and the default delays are long.
     cluster.install(
-        "partitions=64,backup.enabled=true,settings.busy_target_percent=8",
+        "partitions=64,backup.enabled=true,settings.busy_target_percent=5",
         "autoscaling.enabled=true,autoscaling.maxReplicas=6,autoscaling.scaleUp.afterSeconds=20",
         "autoscaling.scaleDown.enabled=true,autoscaling.scaleDown.afterSeconds=30",
         "autoscaling.scaleDown.periodSeconds=15",
+        *SHARED_CORES,
     )
     cluster.wait_until_settled(3)
 
@@ -58,7 +59,7 @@ def test_autoscaling_upgrade_and_drain_need_no_administrator(cluster: Installati
     installed = datetime.now(UTC)
     cluster.wait_for("continuous backup", lambda: is_restorable(installed))
     began = datetime.now(UTC)
-    with Application(cluster) as application:
+    with Application(cluster, pause_seconds=1) as application:
         with heavy_reads(application.url):
             cluster.wait_until_settled(6)
         cluster.wait_until_settled(3)

@@ -11,19 +11,12 @@ import pytest
 import kvorum
 from tests.support.kubernetes import api
 from tests.support.kubernetes.application import Application
-from tests.support.kubernetes.installation import DEPLOY, STATEFUL_SET, Installation
+from tests.support.kubernetes.installation import DEPLOY, SHARED_CORES, STATEFUL_SET, Installation
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1800)]
 SEEDS = range(int(os.environ.get("KVORUM_TEST_SEQUENCES", "1")))
 # Later sequences meet the volumes that earlier ones have left behind.
 SEQUENCES_PER_CLUSTER = 5
-# Many nodes share a few cores. With the defaults, they would keep suspecting each other, and would
-# slow down their moves to protect the latency of clients.
-SHARED_CORES = (
-    "settings.probe_interval_ms=3000,settings.probe_timeout_ms=1500",
-    "settings.peer_dead_timeout_ms=20000,settings.reap_interval_ms=10000",
-    "settings.background_share_min_percent=40",
-)
 KEYS = [f"key-{number}" for number in range(50)]
 
 

@@ -16,6 +16,13 @@ CHART = DEPLOY / "helm" / "kvorum"
 # The pods are not children of the test, so the time that they wait for a CPU cannot be subtracted.
 TIMEOUT_SECONDS = 600
 STATEFUL_SET = "statefulset/kvorum"
+# Many nodes share a few cores. With the defaults, they would keep suspecting each other, and would
+# slow down their moves to protect the latency of clients.
+SHARED_CORES = (
+    "settings.probe_interval_ms=3000,settings.probe_timeout_ms=1500",
+    "settings.peer_dead_timeout_ms=20000,settings.reap_interval_ms=10000",
+    "settings.background_share_min_percent=40",
+)
 
 
 class Installation:
