@@ -24,6 +24,8 @@ BACKUP, STREAM_TRIGGER, COPY_TRIGGER = "backup", "stream-trigger", "copy-trigger
 NODE = f"node {SURVIVOR}"
 SAMPLE_SECONDS = 5
 SAMPLES_PER_REPORT = 6
+# The exit of a service fails the run. It is restarted, so that the run can find further faults.
+STARTS_MAX = 10
 
 
 class Monitor:
@@ -91,7 +93,12 @@ class Monitor:
         for name, service in self._services.items():
             self._journal.report(name, service.alarms())
             if service.exit_code is not None:
-                self._journal.abort(name, f"exited with code {service.exit_code}")
+                problem = f"process {service.pid} exited with code {service.exit_code}"
+                if service.starts < STARTS_MAX:
+                    self._journal.report(name, [problem])
+                    service.start()
+                else:
+                    self._journal.abort(name, problem)
 
     def _read_deliveries(self) -> None:
         for key, value in self._copy_file.new_lines():

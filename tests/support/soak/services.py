@@ -21,6 +21,7 @@ class Service:
         self._log = log
         self._command = [*KVORUM, *words]
         self._ready_text = ready_text
+        self.starts = 0
 
     @property
     def pid(self) -> int:
@@ -30,7 +31,8 @@ class Service:
     def exit_code(self) -> int | None:
         return self._process.poll()
 
-    def _start(self) -> None:
+    def start(self) -> None:
+        self.starts += 1
         with self._log.open("ab") as log:
             folder = self._log.parent
             self._process = subprocess.Popen(self._command, cwd=folder, stdout=log, stderr=log)
@@ -42,14 +44,14 @@ class Service:
         if self.exit_code is not None:
             codes = [error.exit_code for error in TRANSIENT_ERRORS]
             assert self.exit_code in codes, self._log.read_text()
-            self._start()
+            self.start()
         return False
 
     def alarms(self) -> list[str]:
         return [line for line in self._log.read_text().splitlines() if ALARM.search(line)]
 
     def __enter__(self) -> Self:
-        self._start()
+        self.start()
         return self
 
     def __exit__(self, *_: object) -> None:
