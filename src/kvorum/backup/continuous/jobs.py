@@ -129,7 +129,7 @@ class LocationJobs:
         with self._reporting_failure():
             self.claim.check()
             merge_log(LogFiles(self._location), first_file, last_file)
-            return last_file + 1
+            first_file = last_file + 1
         return first_file
 
     def prune(self) -> None:
