@@ -97,7 +97,9 @@ def test_autoscaling_upgrade_and_drain_need_no_administrator(cluster: Installati
 
 
 def test_pod_that_disappears_is_forgotten_and_can_return(cluster: Installation) -> None:
-    cluster.install("replicas=4,settings.replace_after_s=10,settings.forget_after_s=20")
+    cluster.install(
+        "replicas=4,settings.replace_after_s=10,settings.forget_after_s=20", *SHARED_CORES
+    )
     cluster.wait_until_settled(4)
     with Application(cluster):
         os.killpg(cluster.supervisor_pid("kvorum-3"), signal.SIGSTOP)
