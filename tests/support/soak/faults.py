@@ -15,11 +15,11 @@ from kvorum.cli.node.child_processes import NodePorts
 from kvorum.client.net.addresses import Address
 from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, make_topology
 from tests.cluster.test_rebalancing import wait_until_settled
-from tests.support.processes.cluster import NodeProcess, RunningCluster
+from tests.support.processes.cluster import NodeFailed, NodeProcess, RunningCluster
 from tests.support.processes.ports import free_port_range
 from tests.support.soak.journal import TIMEOUT_SECONDS, Journal
 from tests.support.soak.workloads import retrying
-from tests.support.waiting import wait_for
+from tests.support.waiting import Stopwatch, wait_for
 
 # This node is never killed and never leaves, because a new process would hide a leak.
 SURVIVOR = "a"
@@ -34,6 +34,18 @@ def _free_ports() -> tuple[int, NodePorts]:
     return first, NodePorts(http=first + 1, dynamodb=first + 2)
 
 
+def wait_until_ready(cluster: RunningCluster) -> None:
+    """Wait until all nodes have caught up. The cluster's own timeout ignores a busy machine."""
+    watch = Stopwatch()
+    while True:
+        try:
+            return cluster.wait_until_ready(whole=True)
+        except NodeFailed:
+            has_exited = not all(node.running for node in cluster.processes.values())
+            if has_exited or watch.is_past(TIMEOUT_SECONDS):
+                raise
+
+
 @contextmanager
 def secure_cluster(folder: Path, nodes: int, cluster_file: Path) -> Iterator[RunningCluster]:
     """Yield a ready cluster, whose logs and data remain in ``folder`` afterwards."""
@@ -46,7 +58,7 @@ def secure_cluster(folder: Path, nodes: int, cluster_file: Path) -> Iterator[Run
     options = ["--config", str(settings)]
     with RunningCluster(topology, folder, "lmdb", options, ports, str(cluster_file)) as cluster:
         cluster.start()
-        cluster.wait_until_ready(whole=True)
+        wait_until_ready(cluster)
         yield cluster
 
 
@@ -72,7 +84,7 @@ class Faults:
             time.sleep(self._pause_seconds)
             self._journal.raise_if_aborted()
             fault()
-            self._cluster.wait_until_ready(whole=True)
+            wait_until_ready(self._cluster)
             self.counts[fault.__name__] += 1
 
     def _victim(self) -> NodeProcess:
@@ -88,7 +100,7 @@ class Faults:
         node.check()
         node.kill()
         time.sleep(seconds)
-        self._cluster.start_again(node.name)
+        node.start()
 
     def freeze(self) -> None:
         node = self._random.choice(list(self._cluster.processes.values()))

@@ -22,7 +22,7 @@ from tests.support.soak import dynamodb, handlers, native
 from tests.support.soak.connections import USER, Connections
 from tests.support.soak.deliveries import StreamDeliveries
 from tests.support.soak.expectations import differences
-from tests.support.soak.faults import Faults, secure_cluster
+from tests.support.soak.faults import Faults, secure_cluster, wait_until_ready
 from tests.support.soak.journal import TIMEOUT_SECONDS, Journal
 from tests.support.soak.load import Load
 from tests.support.soak.monitor import BACKUP, COPY_TRIGGER, STREAM_TRIGGER, Monitor
@@ -119,7 +119,7 @@ class Soak:
                 lambda: monitor.restorable_until > idle_since + RESTORE_MARGIN_SECONDS,
                 TIMEOUT_SECONDS,
             )
-            cluster.wait_until_ready()  # This fails if a node has exited.
+            wait_until_ready(cluster)  # This fails if a node has exited.
             return contents, monitor.restorable_until
 
     def _start_services(
