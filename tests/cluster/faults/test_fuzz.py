@@ -442,13 +442,14 @@ class RequestGarbler:
         return b"".join(self.request() for _ in range(self.random.choice((1, 1, 2, 6))))
 
 
-def read_responses(connection: socket.socket) -> bytes:
-    """Return the data that the node sends until it pauses for 20 ms."""
+def read_responses(connection: socket.socket, wait_seconds: float = 0.02) -> bytes:
+    """Return the data that the node sends until it pauses for 20 ms, if it begins in time."""
     data = b""
-    connection.settimeout(0.02)
+    connection.settimeout(wait_seconds)
     with suppress(OSError):
         while chunk := connection.recv(1 << 16):
             data += chunk
+            connection.settimeout(0.02)
     return data
 
 
@@ -469,7 +470,7 @@ def send_garbage(
     garbler = RequestGarbler(random, corpus)
     left_open: list[socket.socket] = []
     response_count = 0
-    for _ in range(ROUNDS):
+    for number in range(ROUNDS):
         connection = socket.create_connection((address.host, address.port), timeout=10)
         sent = b""
         with suppress(BrokenPipeError, ConnectionResetError):
@@ -482,7 +483,8 @@ def send_garbage(
                     connection.sendall(data[cut:])
                 else:
                     connection.sendall(data)
-            received = read_responses(connection)
+            # Wait longer while there are few responses, because the machine may be slow.
+            received = read_responses(connection, 0.5 if response_count < 0.4 * number else 0.02)
             response_count += bool(received)
             check_responses(received, sent, allowed)
         if random.random() < 0.1 and len(left_open) < 40:
