@@ -1,5 +1,6 @@
 """Runs the backup service and the triggers of a soak run."""
 
+import os
 import re
 import subprocess
 from pathlib import Path
@@ -33,9 +34,13 @@ class Service:
 
     def start(self) -> None:
         self.starts += 1
+        # Otherwise the backup's short-lived threads fill glibc's arenas one after another, which
+        # looks like a leak until all arenas are in use.
+        environment = os.environ | {"MALLOC_ARENA_MAX": "1"}
         with self._log.open("ab") as log:
-            folder = self._log.parent
-            self._process = subprocess.Popen(self._command, cwd=folder, stdout=log, stderr=log)
+            self._process = subprocess.Popen(
+                self._command, cwd=self._log.parent, env=environment, stdout=log, stderr=log
+            )
 
     def is_ready(self) -> bool:
         """A command exits if its first requests time out. Restart it then, as systemd would."""
