@@ -208,6 +208,10 @@ class DynamoWorkload:
             process.node.feature(NativePort).has_pending_requests for process in self._world.running
         )
 
+    def _set_clocks_ahead(self, skew_us: int) -> None:
+        for machine in self._world.all_machines.values():
+            machine.skew = skew_us
+
     async def _query_indexes(self, calls: RecordedCalls) -> None:
         for index in self._indexes:
             for tag in range(TAGS):
@@ -226,8 +230,7 @@ class DynamoWorkload:
         if not is_undisturbed:
             await self._query_indexes(calls)  # The updates below would hide a missing entry.
             # Later calls remove what an interrupted call has left, once it is old enough.
-            for machine in world.all_machines.values():
-                machine.skew = 2 * CLAIM_ABANDONED_AFTER_US
+            self._set_clocks_ahead(2 * CLAIM_ABANDONED_AFTER_US)
             for key in self._keys:
                 if key.startswith(INDEXED):
                     await _until_done(partial(calls.update, key))
@@ -235,6 +238,9 @@ class DynamoWorkload:
             history.final[key] = await _until_done(partial(calls.get, key))
             if key.startswith(STREAMED):
                 history.changes.setdefault(key, [])
+        if not is_undisturbed:
+            # A late join can interrupt the updates above, and adds a machine with a correct clock.
+            self._set_clocks_ahead(4 * CLAIM_ABANDONED_AFTER_US)
         await self._query_indexes(calls)
         empty_polls = 0
         while empty_polls < EMPTY_POLLS and not self._is_trimmed:
