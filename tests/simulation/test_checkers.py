@@ -87,6 +87,7 @@ def test_every_checker_catches_at_least_one_injected_bug() -> None:
     assert by_seeds <= named
     scenarios = (*SCENARIOS, *test_histories.SCENARIOS, *test_expiry.SCENARIOS, *test_lag.MISTAKES)
     by_scenarios = {checker for *_, checker in scenarios}
-    # These have their own tests: above, in ``regions/test_histories.py`` and in the follow and
-    # listing tests.
-    assert named <= by_seeds | by_scenarios | {"link bounds", "range differs", "follow", "listing"}
+    # These have their own tests: above, in ``regions/test_histories.py`` and in the follow,
+    # listing and forgetting tests.
+    elsewhere = {"link bounds", "range differs", "follow", "listing", "forgotten"}
+    assert named <= by_seeds | by_scenarios | elsewhere

@@ -159,7 +159,6 @@ STATUS_NAMES: Final = (
     "record, catching up",
     "no record, catching up",
     "range chunk",
-    "differs",
 )
 VALUE_CHARACTERS: Final = 24
 Host = Callable[[int], str]  # Maps a member id to the member's name.
