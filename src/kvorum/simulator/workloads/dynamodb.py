@@ -238,16 +238,16 @@ class DynamoWorkload:
             history.final[key] = await _until_done(partial(calls.get, key))
             if key.startswith(STREAMED):
                 history.changes.setdefault(key, [])
-        if not is_undisturbed:
-            # A late join can interrupt the updates above, and adds a machine with a correct clock.
-            self._set_clocks_ahead(4 * CLAIM_ABANDONED_AFTER_US)
-        await self._query_indexes(calls)
         empty_polls = 0
         while empty_polls < EMPTY_POLLS and not self._is_trimmed:
             empty_polls = 0 if await self._poll(sdk) else empty_polls + 1
             await sdk.sleep(POLL_INTERVAL_US if empty_polls else 0)
         history.is_stream_complete = not self._is_trimmed
         world.count("dynamodb streams " + ("trimmed" if self._is_trimmed else "read to the end"))
+        if not is_undisturbed:
+            # A late join can interrupt the updates above, and adds a machine with a correct clock.
+            self._set_clocks_ahead(4 * CLAIM_ABANDONED_AFTER_US)
+        await self._query_indexes(calls)
         items = sum(key.startswith(INDEXED) and bool(log) for key, log in history.final.items())
         for problem in [*history.problems(), *leftovers(world, items, is_undisturbed)]:
             world.fail(problem)
