@@ -25,7 +25,7 @@ from kvorum.model.quorum import KNOWN_RESOLUTIONS
 from kvorum.wire.capabilities import is_supported_node
 from kvorum.wire.codec import decode_reply, encode
 from kvorum.wire.framing import PROTOCOL_VERSION, PROTOCOL_VERSION_MIN
-from kvorum.wire.messages import ROLE_CLIENT, Hello, Message, Reject, Welcome
+from kvorum.wire.messages import ROLE_CLIENT, Hello, LocalQuery, Message, Reject, Welcome
 from kvorum.wire.messages.changes import WaitQuery
 
 if TYPE_CHECKING:
@@ -406,7 +406,10 @@ class ConnectionPool(ABC):
         connection.probed(number, now)
         connection.awaiting_since = connection.awaiting_since or now
         self.wake_by(connection.probe_deadline)
-        self._send_message(connection, WaitQuery(number, NO_TABLE, b"probe", b""))
+        if connection.handles(WaitQuery):
+            self._send_message(connection, WaitQuery(number, NO_TABLE, b"probe", b""))
+        else:  # The node runs only the core protocol, without optional features.
+            self._send_message(connection, LocalQuery(number, NO_TABLE, []))
 
     def _note_silence(self, request: Request[Any], connection: NodeConnection, now: int) -> None:
         if connection.last_received_at <= request.sent_at and not connection.silent_since:
