@@ -25,6 +25,7 @@ import pytest
 import kvorum
 from kvorum.client.net.addresses import Address
 from kvorum.client.sync_client import Client
+from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
@@ -82,6 +83,9 @@ PIECES = [
 AFTERWARDS_SECONDS = 1.0  # Time limit for one update after the fuzzing.
 WARM = {f"warm-{number}": b"v" * 1000 for number in range(2000)}
 _numbers = count(1)
+# Nodes trust the well-formed messages of members, and some sample frames say that the replicas of
+# this partition are stale. An impostor can therefore make the nodes set its records aside.
+SAMPLE_PARTITION = 3
 ABSENT = "d"  # A member of the topology that is stopped, so that the fuzzer can impersonate it.
 CONFIG = {"reconnect_last_ms": 200, "http_request_timeout_ms": 1_000, "http_idle_timeout_ms": 5_000}
 
@@ -271,40 +275,52 @@ def expect_healthy_cluster(cluster: RunningCluster, has_impostor: bool = False) 
     addresses = [node.address for name, node in cluster.processes.items() if name != ABSENT]
     address = address_of(cluster, "a")
     connection = http.client.HTTPConnection(address.host, address.port, timeout=10)
+    ring = Ring(cluster.topology)
+
+    def new_key() -> str:
+        while True:
+            key = f"good-{next(_numbers)}"
+            stored = engine_key(ring.hash_key, b"default\0", key.encode(), b"")
+            if not has_impostor or ring.partition_of_engine_key(stored) != SAMPLE_PARTITION:
+                return key
+
+    afterwards = new_key()
     with (
         expect_no_crash_or_leak(cluster),
         closing(connection),
         Client(addresses, only_given=True) as client,
-        good_client(partial(put_and_get, client)),
-        good_client(partial(put_and_get_over_http, connection, 2 if has_impostor else 0)),
+        good_client(partial(put_and_get, client, new_key)),
+        good_client(partial(put_and_get_over_http, connection, new_key, 2 if has_impostor else 0)),
     ):
         yield
     for node_address in addresses:
         with Client(node_address, only_given=True) as client:
             watch = Stopwatch()
-            client.table("default").update("afterwards", lambda values: b"still here")
+            client.table("default").update(afterwards, lambda values: b"still here")
             assert watch.seconds() < AFTERWARDS_SECONDS
 
 
-def put_and_get(client: kvorum.Client) -> None:
-    number = next(_numbers)
+def put_and_get(client: kvorum.Client, new_key: Callable[[], str]) -> None:
+    key = new_key()
     table = client.table("default")
     # Retry, because a node may have forwarded the put to the impostor.
-    table.put(f"good-{number}", b"%d" % number, retry=True)
-    assert table.get(f"good-{number}").value == b"%d" % number, f"put {number} is not there"
+    table.put(key, key.encode(), retry=True)
+    assert table.get(key).value == key.encode(), f"{key} is not there"
 
 
-def put_and_get_over_http(connection: http.client.HTTPConnection, unknown_max: int) -> None:
+def put_and_get_over_http(
+    connection: http.client.HTTPConnection, new_key: Callable[[], str], unknown_max: int
+) -> None:
     """Put and get a key. Up to ``unknown_max`` puts in a row may time out because
     of the impostor.
     """
-    path = f"/tables/default/keys/good-{next(_numbers)}"
+    path = f"/tables/default/keys/{new_key()}"
     for method, body in (("PUT", path.encode()), ("GET", None)):
         connection.request(method, path, body)
         with connection.getresponse() as response:
             content = response.read()
         if body and response.status == 504 and unknown_max:
-            put_and_get_over_http(connection, unknown_max - 1)
+            put_and_get_over_http(connection, new_key, unknown_max - 1)
             return
         assert response.status in (200, 204), f"{method} {path}: {content[:1000]!r}"
         assert body is not None or content == path.encode(), (path, content[:200])
