@@ -178,8 +178,8 @@ def test_backup_is_complete_although_every_round_sees_an_insert_and_an_update(sc
     scene.put(scene.owners[0])
     survey, numbers = Surveyor.survey, count()
 
-    def survey_and_write(surveyor, partitions):
-        surveys = survey(surveyor, partitions)
+    def survey_and_write(surveyor, partitions, on_wait):
+        surveys = survey(surveyor, partitions, on_wait)
         scene.put(scene.owners[0], f"new{next(numbers)}")
         scene.put(scene.owners[0])
         return surveys

@@ -118,12 +118,15 @@ class PartitionCopier:
                 for finished in [each for each in self._known if each[0] < first * self._leaves]:
                     del self._known[finished]
             self._percent = 100 * first // count
-            self._progress(self._percent, self._records)
+            self._report_progress()
             group = range(first, min(first + PARTITIONS_PER_GROUP, count))
             results = self._copy(list(group))
             copies += [results[partition] for partition in group]
         self._aliases.remove_unused()
         return copies
+
+    def _report_progress(self) -> None:
+        self._progress(self._percent, self._records)
 
     def _copy(self, partitions: list[int]) -> dict[int, PartitionBackup]:
         copies: dict[int, PartitionBackup] = {}
@@ -166,7 +169,7 @@ class PartitionCopier:
         remaining = {number: PartitionCopy(number, self._known) for number in partitions}
         while remaining:
             missing: dict[int, list[int]] = {}
-            for number, survey in self._surveyor.survey(remaining).items():
+            for number, survey in self._surveyor.survey(remaining, self._report_progress).items():
                 copy = remaining[number]
                 copy.add_survey(survey)
                 reads = copy.plan_reads(self._surveyor.region)
@@ -242,7 +245,7 @@ class PartitionCopier:
             if page.error is not None:
                 self._surveyor.record_failure(page.member, page.error)
             self._records += page.records
-            self._progress(self._percent, self._records)
+            self._report_progress()
             yield page
 
     # Merging.

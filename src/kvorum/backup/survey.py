@@ -5,7 +5,7 @@ that were owners before the partition moved. A backup therefore has every acknow
 every region, fewer than ``w`` of all these nodes remain unread.
 """
 
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -113,7 +113,9 @@ class Surveyor:
         region, regions = self._client.runtime.routes.region or "", self._client.topology.regions
         return region if region in regions else regions[0]
 
-    def survey(self, partitions: Collection[int]) -> dict[int, Survey]:
+    def survey(
+        self, partitions: Collection[int], on_wait: Callable[[], object]
+    ) -> dict[int, Survey]:
         """Survey partitions, and wait for the nodes that a complete backup needs.
 
         Raises ``CommandFailed`` if no majority of the owners responds in the client's region.
@@ -142,6 +144,7 @@ class Surveyor:
                 self._skipped_regions |= awaited
                 return surveys
             if attempts > 1:
+                on_wait()
                 client.runtime.sleep(PAUSE_US)
                 self._ask({0: make_topology_request()})
 
