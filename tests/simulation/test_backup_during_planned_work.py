@@ -7,6 +7,7 @@ import pytest
 
 from kvorum.backup.continuous.base_schedule import BaseSchedule
 from kvorum.backup.continuous.timeline import Timeline
+from kvorum.features.atomic.raft.log_drain import LogDrain
 from kvorum.simulator.faults.membership_changes import add_member, decommission
 from kvorum.simulator.plans.plan import SECOND, PlannedWork
 from kvorum.simulator.runtime.machine import Machine
@@ -90,6 +91,43 @@ def test_planned_work_leaves_no_gap(work, monkeypatch):
         work(scene, monkeypatch)
         assert not scene.failed_checkers(), scene.world.failures
         assert Timeline(scene.backup.location).gaps() == []
+
+
+def test_poll_that_spans_the_replacement_of_most_owners_leaves_no_gap(monkeypatch):
+    """The new owners respond before the cutover, and the old ones never get the commit index."""
+    remaining = LogDrain.remaining
+
+    def undrained(drain):
+        return [0] if drain._groups.me in leaving else remaining(drain)
+
+    with closing(Scene()) as scene:
+        scene.begin(nodes=6, partitions=2, zones=("x", "y", "z"), probe_interval_ms=400)
+        world = scene.world
+        keep_writing(scene)
+        scene.poll(4)
+        leaving = world.ring.owners(0)
+        for member in leaving:
+            decommission(world, world.machines[member])
+        scene.wait(20, lambda: len({*world.ring.next_owners(0)} - {*leaving}) == 3)
+        scene.poll()
+        assert world.ring.owners(0) == leaving
+        with monkeypatch.context() as patch:
+            patch.setattr(LogDrain, "remaining", undrained)
+            scene.poll()
+        assert {*leaving}.isdisjoint(world.ring.owners(0))
+        poll_until_settled(scene, 3)
+        assert not scene.failed_checkers(), world.failures
+        assert Timeline(scene.backup.location).gaps() == []
+
+
+def test_unapplied_logs_do_not_make_nodes_with_a_long_probe_interval_unreachable(monkeypatch):
+    with closing(Scene()) as scene:
+        scene.begin(probe_interval_ms=3000)
+        with monkeypatch.context() as patch:
+            patch.setattr(LogDrain, "remaining", lambda _: [0])
+            scene.poll(4)
+        assert not scene.failed_checkers(), scene.world.failures
+        assert {gap.cause for gap in Timeline(scene.backup.location).gaps()} == {"raft_unapplied"}
 
 
 def test_forgetting_a_dead_member_leaves_no_gap():

@@ -30,13 +30,13 @@ HOUR = 3600 * SECOND
 
 
 class Scene:
-    """Five nodes and a backup service that polls only when the test says so."""
+    """A cluster and a backup service that polls only when the test says so."""
 
-    def begin(self, n=3, partitions=1, **settings):
+    def begin(self, n=3, partitions=1, nodes=5, zones=(), **settings):
         table = TablePlan("default", n // 2 + 1, n // 2 + 1, Durability.ALL)
         config = NodeConfig(max_clock_skew_ms=1000, reap_interval_ms=200, **settings)
-        plan = Plan(1, 5, n, partitions, (table,), config=config, backup_service_starts=(0,))
-        plan.timer_slack = 20_000
+        plan = Plan(1, nodes, n, partitions, (table,), config=config, backup_service_starts=(0,))
+        plan.timer_slack, plan.zones = 20_000, zones
         run = Run(plan)
         self.world, self.backup = run.world, run.continuous
         self.world.start()

@@ -38,6 +38,8 @@ BACKLOG_TIMEOUT_US: Final = 60_000_000
 STRAGGLER_TIMEOUT_US: Final = 2_000_000
 # After a request for frames has failed, the next one gets this timeout.
 SLOW_FRAMES_TIMEOUT_US: Final = 10_000_000
+# How often a poll asks a member again, if partitions keep changing their owners in the meantime.
+REPEATS_MAX: Final = 2
 
 
 class Poll(NamedTuple):
@@ -82,6 +84,22 @@ class _OpenPoll:
     def exclude(self, member: int, cause: GapCause) -> None:
         if self.answers.pop(member, None) is not None:
             self.absent[member] = cause
+
+    def outdated_members(self) -> list[int]:
+        """Return the members to ask again, because they may have become owners during this poll.
+
+        If the former owners could not apply their Raft logs, only the new owners can replace them,
+        and only with a response from after the cutover.
+        """
+        if not any(answer.undrained for answer in self.answers.values()):
+            return []
+        return [
+            member.id
+            for member in self.topology.members
+            # Compatibility with 4d77673: the ``first_epoch`` of its nodes is always 0.
+            if member.id in self.answers
+            and 0 < self.answers[member.id].first_epoch < self.topology.epoch
+        ]
 
 
 class LogFollower:
@@ -137,8 +155,24 @@ class LogFollower:
         began_at = client.runtime.now()
         topology, wall_us = client.topology, microseconds_of(self._now())
         poll = _OpenPoll(self.next_number, began_at, began_at, wall_us, topology, topology)
-        waiting: dict[int, list[ControlRequest[Any]]] = {}
         reconnect_now(client, self._newcomers.starting(poll.number))
+        yield from self._collect_responses(poll)
+        for _ in range(REPEATS_MAX):
+            earlier = {member: poll.answers.pop(member) for member in poll.outdated_members()}
+            if not earlier:
+                break
+            yield from self._collect_responses(poll)
+            # A member that has left in the meantime still counts with its earlier response.
+            for member, answer in earlier.items():
+                if poll.answers.setdefault(member, answer) is answer:
+                    poll.absent.pop(member, None)
+        self._newcomers.on_poll(poll.number, began_at, poll.topology, poll.answers)
+        self._open.append(poll)
+        self.next_number += 1
+
+    def _collect_responses(self, poll: _OpenPoll) -> Fetched:
+        """Ask the members whose responses a poll lacks, and wait for them."""
+        waiting: dict[int, list[ControlRequest[Any]]] = {}
         self._ask_remaining(poll, waiting)
         while waiting:
             yield from self._advance([request for each in waiting.values() for request in each])
@@ -147,9 +181,6 @@ class LogFollower:
                     self._add_response(poll, member, waiting.pop(member))
             self._update_topology(poll)
             self._ask_remaining(poll, waiting)
-        self._newcomers.on_poll(poll.number, began_at, poll.topology, poll.answers)
-        self._open.append(poll)
-        self.next_number += 1
 
     def _ask_remaining(
         self, poll: _OpenPoll, waiting: dict[int, list[ControlRequest[Any]]]

@@ -46,8 +46,9 @@ READERS_MAX: Final = 64
 REQUESTS_MAX: Final = 256
 DRAIN_CHECK_US: Final = 25_000
 HASTEN_INTERVAL_US: Final = 100_000
-# An idle leader sends its commit index once in each probe interval. A query waits this much longer.
-DRAIN_MARGIN_US: Final = 250_000
+# This is less than the backup service's timeout. Otherwise, one Raft log without a leader would
+# make the node seem unreachable, and the restore point would be lost for all tables.
+DRAIN_TIMEOUT_US: Final = 750_000
 PAGE_COST: Final = 30  # The cost of opening a segment, in units of the background budget.
 OFFSET_MAX: Final = 1 << 40
 # A node that joins keeps its log under this id, until the backups have had time to find the node.
@@ -111,7 +112,7 @@ class LogServer(Task, Feature):
         else:
             self._renew_lease(log, query)
             drains = [feature.drain_writes() for feature in core.features]
-            deadline = core.env.now + core.config.probe_interval_ms * 1000 + DRAIN_MARGIN_US
+            deadline = core.env.now + DRAIN_TIMEOUT_US
             answer = LogAnswer(query.request, LogState.UNBROKEN, None, core.ring.epoch)
             answer.first_epoch = core.ring.epoch
             if EXPECTED_READER in log.retention.readers.by_id:

@@ -25,7 +25,7 @@ HOT_SHARE_MIN: Final = 100
 
 
 class Reason(StrEnum):
-    """What determines the size of a region. The values appear in JSON."""
+    """The reason for the advised size of a region. The values appear in JSON."""
 
     CPU = "cpu"
     DISK = "disk"
