@@ -87,6 +87,11 @@ LEADER_CONTACT_US: Final = 300_000
 HEARTBEAT_RESPONSE_TIMEOUT_US: Final = 50_000
 # The minimum time between two elections. The actual timeout is random, up to twice as long.
 ELECTION_TIMEOUT_US: Final = 100_000
+# An election waits for the candidate's disk and then for the voters' disks. On a slow disk, the
+# timeout is therefore this many times the latest such wait, up to the following limit. Otherwise,
+# the owners would keep interrupting each other's elections.
+ELECTION_TIMEOUT_SYNCS: Final = 3
+SLOW_ELECTION_TIMEOUT_US_MAX: Final = 1_600_000
 # How many leaderships a slow node hands over in one probe interval.
 URGENT_TRANSFERS_MAX: Final = 32
 # The election timeout doubles after each failed election, because disks may be slow. This is the
@@ -115,6 +120,7 @@ class RaftGroups:
         "_catch_up",
         "_check_queue",
         "_clocks",
+        "_election_timeout_us",
         "_failed_elections",
         "_handshaken",
         "_handshakes",
@@ -220,6 +226,7 @@ class RaftGroups:
         self._next_election_at: dict[int, int] = {}
         # The number of elections that this node has started without a result, by partition.
         self._failed_elections: dict[int, int] = {}
+        self._election_timeout_us = ELECTION_TIMEOUT_US
         self.retention = retention
         end = SPACE_RAFT_STATE + b"\xff" * 3
         for key, state in self._store.scan(SPACE_RAFT_STATE, end, self.ring.partitions + 1):
@@ -522,11 +529,27 @@ class RaftGroups:
         self._failed_elections[partition] = self._failed_elections.get(partition, 0) + 1
         self.env.counters.log_claims += 1
         RaftLeader(self, log, transferred_by).campaign()
+        self._adapt_election_timeout(log)
+
+    def _adapt_election_timeout(self, log: RaftLog) -> None:
+        """Measure how long a new term takes to reach the disk, and allow elections enough time."""
+        began = self.env.now
+
+        def on_durable() -> None:
+            needed_us = ELECTION_TIMEOUT_SYNCS * (self.env.now - began)
+            self._election_timeout_us = min(
+                max(needed_us, ELECTION_TIMEOUT_US), SLOW_ELECTION_TIMEOUT_US_MAX
+            )
+            if needed_us > ELECTION_TIMEOUT_US and log.leader_id == NO_LEADER_ID:
+                self._postpone_election(log.partition)
+
+        if not self.when_durable.all_on_disk:
+            self.when_durable.then(on_durable)
 
     def _postpone_election(self, partition: int) -> None:
         """Postpone this node's next election, so that the current candidate has time to win."""
         backoffs = min(self._failed_elections.get(partition, 0), ELECTION_BACKOFFS_MAX)
-        timeout_us = ELECTION_TIMEOUT_US << backoffs
+        timeout_us = max(ELECTION_TIMEOUT_US << backoffs, self._election_timeout_us)
         delay_us = timeout_us + self._random.randrange(timeout_us)
         self._next_election_at[partition] = self.env.now + delay_us
 
@@ -665,6 +688,7 @@ class RaftGroups:
         self.when_durable.then(lambda: self.env.send(member, vote))
         if granted:
             self._postpone_election(partition)
+            self._adapt_election_timeout(log)
         elif is_candidate_behind and request.term == log.term and log.leader_id != member:
             # This node's log is more up to date than the candidate's. Clear the election timeout,
             # so that this node can start an election before that candidate tries again. A candidate
@@ -910,7 +934,7 @@ class RaftGroups:
             first_owner = self.primary_region.preferred_leader(partition)
             if first_owner != self.me and leader.can_transfer_to(first_owner):
                 self.step_down(leader.log)
-                self._next_election_at[partition] = self.env.now + 2 * ELECTION_TIMEOUT_US
+                self._next_election_at[partition] = self.env.now + 2 * self._election_timeout_us
                 self.env.send(first_owner, RaftWakeUp(partition))
                 transfers += 1
                 is_urgent = self.primary_region.is_too_slow_to_lead(partition)

@@ -1,4 +1,4 @@
-"""A join spreads its Raft elections over time, so that they do not delay requests."""
+"""Raft elections are spread over time and come to an end, so that they do not delay requests."""
 
 import pytest
 
@@ -25,3 +25,19 @@ def test_join_starts_few_elections_at_once(monkeypatch: pytest.MonkeyPatch) -> N
     assert 0 < max(bursts) <= 8
     # A move has three steps, and each may need one election.
     assert sum(bursts) <= 3 * len(world.ring.partitions_of(4))
+
+
+def test_elections_end_although_a_sync_takes_longer_than_their_shortest_timeout() -> None:
+    with Cluster() as nodes, nodes.client(timeout_seconds=30) as client:
+        client.create_table("seats", resolution="atomic")
+        world = nodes._world
+        world.plan.disk_delay = 400_000
+
+        def elections_after(seconds: int) -> int:
+            nodes.sleep(seconds)
+            return sum(process.env.counters.log_claims for process in world.running)
+
+        nodes.kill("a")
+        client.table("seats").put_many((f"seat {number}", b"taken") for number in range(20))
+        nodes.start("a")  # The other nodes hand its partitions back.
+        assert 0 < elections_after(20) == elections_after(10)
