@@ -23,6 +23,7 @@ from benchmarks.harness.results import append, show
 from benchmarks.requests.macro import cpu_seconds, settle
 from kvorum.cli.node.child_processes import LocalCluster, NodePorts, free_ports
 from kvorum.client.inspection_results import answers_in
+from kvorum.storage.engines.lmdb import DATA_FILE
 
 FIGURE: Final = "Small jobs in a small and a large store"
 VALUE: Final = bytes(200)
@@ -67,7 +68,16 @@ class _Jobs:
         return cpu_seconds([psutil.Process(node.pid) for node in self._cluster.processes.values()])
 
     def _settle(self) -> None:
-        settle([node.pid for node in self._cluster.processes.values() if node.running])
+        """Wait for idle nodes, and load their files into the page cache.
+
+        A system that evicts idle pages would otherwise add disk reads to the large store alone.
+        """
+        nodes = self._cluster.processes.values()
+        settle([node.pid for node in nodes if node.running])
+        for node in nodes:
+            with (node.data / "engine" / DATA_FILE).open("rb") as file:
+                while file.read(1 << 20):
+                    pass
 
     def measure(self) -> dict[str, float]:
         plan, table = self._plan, self._client.table("listed")
