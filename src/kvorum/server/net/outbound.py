@@ -4,7 +4,8 @@ import asyncio
 import contextlib
 import socket
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
 
 from kvorum.client.net.addresses import Address
 from kvorum.client.net.resolver import Unreachable
@@ -137,10 +138,10 @@ class OutgoingPeers(PeerConnections):
         return attempt
 
     async def _connect(self, connector: Connector, attempt: OutboundConnection) -> None:
-        protocol: object = attempt
         member = connector.member
-        if self._security is not None and connector not in self._plain:
-            protocol = self._security.open(attempt, member.name, lambda: self._fall_back(connector))
+        # A compiled coroutine keeps its variables after it ends. If one held the TLS session, its
+        # buffers would stay until a full garbage collection, which can be hours away.
+        make_protocol = partial(self._protocol_of, attempt, connector in self._plain)
         self._plain.pop(connector, None)
         try:
             async with asyncio.timeout(HANDSHAKE_TIMEOUT_US / 1_000_000):
@@ -151,10 +152,7 @@ class OutgoingPeers(PeerConnections):
                     self.backoff_limit_us / 1_000_000,
                 )
                 attempt.connected = connected = await connect(address, pause)
-                await self._driver.loop.create_connection(
-                    lambda: protocol,  # type: ignore[type-var]  # No Protocol by class: see Connection.
-                    sock=connected,
-                )
+                await self._driver.loop.create_connection(make_protocol, sock=connected)
         except (Unreachable, OSError, TimeoutError) as error:
             self._driver.begin()
             refused = isinstance(error, Unreachable) and error.refused
@@ -163,6 +161,13 @@ class OutgoingPeers(PeerConnections):
         else:
             self._driver.begin()
             connector.on_connected(attempt)
+
+    def _protocol_of(self, attempt: OutboundConnection, is_plain: bool) -> Any:
+        """Return the event loop's protocol. It does not inherit from ``asyncio.Protocol``."""
+        if self._security is None or is_plain:
+            return attempt
+        fall_back = partial(self._fall_back, attempt.connector)
+        return self._security.open(attempt, attempt.connector.member.name, fall_back)
 
     def _fall_back(self, connector: Connector) -> None:
         """Reconnect immediately without TLS."""
