@@ -65,6 +65,8 @@ def use_commands(shell: CommandLine, cluster: RunningCluster, offered: Promises)
     if "kvorum undo" in offered:
         use_encrypted_backup(shell, ask)
         use_listing_and_undo_options(shell, nodes, ask)
+    if "kvorum top" in offered:
+        use_top_and_backup_history(shell, ask)
     start_nodes(shell, cluster)
 
 
@@ -488,6 +490,31 @@ def use_listing_and_undo_options(shell: CommandLine, nodes: str, ask: Any) -> No
         ("trigger", "ship", "--retry-for", "1h", "--filter", "{}"),
         *(("trigger", "ship", "--starting-position", at) for at in ("TRIM_HORIZON", "LATEST")),
         ("dead-letters", "retry", "--force"),
+    ):
+        result = shell.run(*words, "--help")
+        assert result.code == 0, (words, result)
+
+
+def use_top_and_backup_history(shell: CommandLine, ask: Any) -> None:
+    """Run ``top`` and writes without retries, and parse the options that need a backup service."""
+    assert len(ask("top", "--seconds", "1", "--limit", "3")["keys"]) <= 3
+    ask("put", "carol", "book", "--no-retry")
+    ask("touch", "carol", "--ttl", "3600", "--no-retry")
+    ask("delete", "carol", "--no-retry")
+    ask("get", "carol", code=NOT_FOUND)
+    folder = str(shell.folder / "backup")
+    ask("restore", folder, "--table", "typed-map", "--as", "unexpired", "--ignore-expiry")
+    history = ("backup", "history", folder, "--table", "a", "--key-file", "x", "--json")
+    for words in (
+        (*history, "--since", "2020-01-01 10:00", "--until", "2020-01-01 11:00"),
+        (*history, "--key", "61", "--sort-key", "62", "--hex-key"),
+        ("backup", "verify", folder, "--at", "2020-01-01 10:00"),
+        ("backup", "accept-loss", folder, "--yes", "--key-file", "x", "--json"),
+        ("undo", folder, "--ignore-expiry"),
+        ("dynamodb", "--parameter", "Stage=test"),
+        ("simulate", "--dynamodb", "--forgetting"),
+        ("leave", "b", "--ignore-disk-space"),
+        ("evaluate", "--only", "autoscaling"),
     ):
         result = shell.run(*words, "--help")
         assert result.code == 0, (words, result)

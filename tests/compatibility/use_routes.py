@@ -296,6 +296,8 @@ def use_element_editor(api: Api) -> None:
 def use_administration_port(api: Api, offered: Promises) -> None:
     if "POST /api/elements" in offered:
         use_element_editor(api)
+    if "GET /api/top" in offered:
+        assert len(api.ask("GET /api/top", query={"seconds": "1", "limit": "3"}).json()["keys"]) < 4
     if "GET /api/consumers" in offered:
         assert isinstance(api.ask("GET /api/consumers").json(), list)
     for path in (

@@ -3,3 +3,4 @@ name: kvorum
 description: A replicated key-value store after Amazon's Dynamo
 type: application
 version: 0.2.0
+appVersion: "0.2.0"
