@@ -300,11 +300,26 @@ class TopologyPaxos:
                 return
             attempt.best = promise.accepted
         attempt.promised_by[member] = None
-        if self.is_quorum(attempt.promised_by):
+        if self.is_quorum(attempt.promised_by) and not self._awaits_sole_voter(attempt):
             attempt.is_in_phase_2 = True
             epoch, change = self._core.ring.epoch, self._as_change(attempt.topology)
             for voter in self.voters:
                 self.send(voter, Accept(epoch, self._hash, attempt.ballot, b"", change))
+
+    def _awaits_sole_voter(self, attempt: _Attempt) -> bool:
+        """Return whether a proposal would keep only one voter, which runs but has not promised.
+
+        That voter may have a new disk. The others must first record the disk, because afterwards
+        no member could vote. A topology that a voter has already accepted is never held back.
+        """
+        if attempt.best != NO_BALLOT or len(attempt.topology.voters) != 1:
+            return False
+        core, voter = self._core, attempt.topology.voters[0]
+        return (
+            voter in self.voters
+            and voter not in attempt.promised_by
+            and (voter == core.me or core.env.reaches(voter))
+        )
 
     def _on_accepted(self, member: int, accepted: Accepted) -> None:
         attempt = self._attempt

@@ -71,6 +71,7 @@ class FakeNode:
     def __init__(self, world: "PaxosCluster", me: int, store: FakeStore) -> None:
         self.world, self.me, self.store = world, me, store
         self.env: Any = SimpleNamespace(now=world.now, wall=0, send=self._send, report=self._report)
+        self.env.reaches = lambda member: member not in world.unreachable
         self.when_durable = store
         self.timers = Timers()
         self.topology_sync: Any = SimpleNamespace(epochs={}, spread=self._on_chosen)
@@ -117,6 +118,7 @@ class PaxosCluster:
         self.messages: list[tuple[int, int, PaxosMessage]] = []
         self.chosen: dict[int, bytes] = {}
         self.refused: list[str] = []
+        self.unreachable: list[int] = []
         self.disks = 0
         self.members: dict[int, FakeNode] = {}
         for member in founding.members:
@@ -289,6 +291,37 @@ def test_voter_with_a_replaced_disk_cannot_vote_until_the_disk_is_registered() -
     world.members[2].propose()
     deliver(world, Prepare)
     assert {sender for sender, _, message in world.messages} == {1, 3}
+
+
+def propose_that_third_member_leaves(node: FakeNode) -> None:
+    *staying, third = node.ring.topology.members
+    members = [*staying, msgspec.structs.replace(third, state="leaving")]
+    node.paxos.propose(successor_of(node.ring.topology, node.me, members))
+
+
+@pytest.mark.parametrize("proposer", [1, 2])
+def test_member_becomes_sole_voter_only_after_its_new_disk_is_registered(proposer: int) -> None:
+    world = bootstrapped_cluster(3)
+    world.replace_disk(1)
+    world.gossip_all()
+    propose_that_third_member_leaves(world.members[proposer])
+    world.settle()
+    assert 3 not in world.chosen
+    world.pass_time(paxos.BALLOT_TIMEOUT_US)
+    for propose in (FakeNode.propose, propose_that_third_member_leaves, FakeNode.propose):
+        propose(world.members[proposer])
+        world.settle()
+        world.gossip_all()
+    assert decode_topology(world.chosen[5]).voters == (1,)
+
+
+def test_leave_does_not_wait_for_an_unreachable_voter() -> None:
+    world = bootstrapped_cluster(3)
+    world.unreachable = [1]
+    propose_that_third_member_leaves(world.members[2])
+    world.messages = [envelope for envelope in world.messages if envelope[1] != 1]
+    world.settle()
+    assert 3 in world.chosen
 
 
 def test_sole_voter_with_new_disk_waits_for_gossip_before_voting() -> None:
