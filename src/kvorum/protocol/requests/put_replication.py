@@ -318,6 +318,12 @@ class PutReplication(ReplyHandler):
             for other in self.replicas.remote_replicas:
                 if (self.lost | ~self.acked) & other.bit:
                     self._send_to_fallback(other.member)
+        self._check_failures()
+
+    def _check_failures(self) -> None:
+        """Check the quorum after a resend, which fails at once if the local record is gone."""
+        if self.failed and not self.version.copy and not self.answered:
+            self.check_quorum()
 
     def on_topology(self, replicas: ReplicaSet) -> None:
         """Continue with the preference list of a new topology."""
@@ -405,6 +411,7 @@ class PutReplication(ReplyHandler):
             # fetches that topology, and ``on_topology`` then resends the record.
             if int.from_bytes(payload, "little") <= self.replicas.epoch:
                 self._send_to(owner)
+                self._check_failures()
             else:
                 self.lost |= owner.bit
             return
@@ -428,6 +435,7 @@ class PutReplication(ReplyHandler):
         owner = self.replicas.by_member.get(peer)
         if owner is not None and not self._send_to(owner):
             self._send_to_fallback(peer)
+            self._check_failures()
 
     @override
     def on_overdue(self, peer: int) -> None:

@@ -10,6 +10,7 @@ import pytest
 from kvorum.client.results import Stored
 from kvorum.config import NodeConfig
 from kvorum.errors import BAD_REQUEST, QUORUM_NOT_MET, TOO_LARGE
+from kvorum.model.quorum import Durability
 from kvorum.model.records.record import first_record, lww_record
 from kvorum.model.records.stored_record import (
     NO_LOCAL_DOT,
@@ -213,6 +214,24 @@ def test_retried_put_has_unknown_outcome_if_its_record_no_longer_exists() -> Non
     harness.end_turn()
     harness.client.unknown()
     assert not any(harness.unanswered.values())
+
+
+def test_retried_put_ends_at_once_if_its_record_is_gone_when_the_owners_reconnect() -> None:
+    harness = OneNode().connect()
+    options = {"w": 2, "durability": Durability.ALL, "client_id": b"client00", "counter": 1}
+    harness.put(b"alice", bytes(SIZE), **options)
+    harness.end_turn()
+    for member in harness.others:
+        harness.accepts(member)  # The sync acks never follow.
+    harness.advance(6_000_000)
+    harness.client.unknown()
+    harness.put(b"alice", bytes(SIZE), **options)
+    for member in harness.others:
+        harness.disconnect(member)
+    assert not harness.client.take()
+    harness.store.delete(harness.key(b"alice"))
+    harness.connect()
+    harness.client.unknown()
 
 
 RECORD = TOMBSTONE | WHOLE_RECORD
