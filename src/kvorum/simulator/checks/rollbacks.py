@@ -57,7 +57,8 @@ class RollbackChecker:
                 side in reports and not side.is_declared_lost and side.destroyed_at <= restored_at
                 for side in (machine, witness)
             )
-            if can_meet and not reports[machine]:
+            # A witness that was rolled back at the same instant may have lost its proof.
+            if can_meet and witness.destroyed_at < restored_at and not reports[machine]:
                 world.fail(
                     f"unnoticed rollback: {machine.name} reports none, although {witness.name} "
                     "knew a later state of its disk"
