@@ -16,6 +16,7 @@ from kvorum.backup.data_file import BackupRow
 from kvorum.backup.restore_buffer import RestoreBuffer
 from kvorum.backup.restore_order import POSITION_BITS, Positioned, sorted_bands
 from kvorum.client.arguments import PutOptions
+from kvorum.client.inspection_results import TableDescription
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.ops.requests import Put
 from kvorum.client.sync_client import Client
@@ -55,9 +56,9 @@ class RecordWriter:
         self._progress = progress
         self.written = 0
 
-    def write(self, rows: Iterable[tuple[str, BackupRow]]) -> None:
-        """Write each record into the table with the given name. Raises ``CommandFailed``."""
-        topology, tables = self._client.topology, self._client.tables()
+    def write(self, tables: list[TableDescription], rows: Iterable[tuple[str, BackupRow]]) -> None:
+        """Write each record into the named one of ``tables``. Raises ``CommandFailed``."""
+        topology = self._client.topology
         hashes = {table.name: begin_hash(topology.hash_key, table.table_id) for table in tables}
         with_runs = {table.name for table in tables if table.options["resolution"] != "atomic"}
         buffer = RestoreBuffer(BATCH_ROWS, BATCH_BYTES)

@@ -25,7 +25,7 @@ from kvorum.backup.repository import Backup
 from kvorum.backup.state import BackupState
 from kvorum.backup.trigger_state import with_new_table_ids
 from kvorum.backup.users import RestoredUsers, restore_users
-from kvorum.client.inspection_results import answers_in
+from kvorum.client.inspection_results import TableDescription, answers_in
 from kvorum.client.ops.control_requests import ControlRequest, make_create_table
 from kvorum.client.sync_client import Client
 from kvorum.errors import CommandFailed, NotAllowed, SettingsInvalid
@@ -283,8 +283,27 @@ class Restore:
 
     def _write(self, targets: dict[str, str]) -> None:
         """Write the records of the tables in ``targets``, which maps table ids to destinations."""
-        tables = self._backup.manifest.tables
-        self._writer.write(with_new_table_ids(self._client, tables, targets, self._rows(targets)))
+        existing = self._wait_for_tables(set(targets.values()))
+        tables, rows = self._backup.manifest.tables, self._rows(targets)
+        self._writer.write(existing, with_new_table_ids(existing, tables, targets, rows))
+
+    def _wait_for_tables(self, names: set[str]) -> list[TableDescription]:
+        """Return the cluster's tables, once they include ``names``.
+
+        The list can come from a node that was unreachable while these tables were created.
+        """
+        timeout = ProgressTimeout(PROGRESS_TIMEOUT_SECONDS, self._client.runtime.now)
+        while True:
+            existing = self._client.tables()
+            missing = names - {table.name for table in existing}
+            if not missing:
+                return existing
+            if timeout.is_over():
+                raise CommandFailed(
+                    f"the new table {min(missing)!r} was dropped, or has not reached all nodes; "
+                    "run the same command again when the cluster is healthy"
+                )
+            self._client.runtime.sleep(PAUSE_US)
 
     def _rows(self, targets: dict[str, str]) -> Iterator[tuple[str, BackupRow]]:
         by_id = {bytes.fromhex(table_id): name for table_id, name in targets.items()}

@@ -4,12 +4,12 @@ from collections.abc import Iterable, Iterator
 
 from kvorum.backup.data_file import BackupRow
 from kvorum.backup.manifest import BackupTable
-from kvorum.client.sync_client import Client
+from kvorum.client.inspection_results import TableDescription
 from kvorum.model.trigger_state import STATE_TABLES, state_key
 
 
 def with_new_table_ids(
-    client: Client,
+    existing: list[TableDescription],
     tables: list[BackupTable],
     targets: dict[str, str],
     rows: Iterable[tuple[str, BackupRow]],
@@ -17,10 +17,11 @@ def with_new_table_ids(
     """Yield ``rows``, with the state of triggers under the keys for the restored tables.
 
     ``targets`` maps the ids of the backup's ``tables`` to the tables that are being written. Any
-    other table has its final name already, or is not restored.
+    other table has its final name already, or is not restored. ``existing`` lists the cluster's
+    tables.
     """
     state_tables = {targets.get(table["id"]) for table in tables if table["name"] in STATE_TABLES}
-    ids = {table.name: table.table_id for table in client.tables()}
+    ids = {table.name: table.table_id for table in existing}
     new_keys = {
         state_key(bytes.fromhex(table["id"])).encode(): state_key(ids[name]).encode()
         for table in tables

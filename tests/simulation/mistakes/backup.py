@@ -45,4 +45,6 @@ def takes_the_tables_from_node_a(patch):
 
 def restore_skips_a_record(patch):
     write = RecordWriter.write
-    patch.setattr(RecordWriter, "write", lambda writer, rows: write(writer, list(rows)[1:]))
+    patch.setattr(
+        RecordWriter, "write", lambda writer, tables, rows: write(writer, tables, list(rows)[1:])
+    )

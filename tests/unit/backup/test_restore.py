@@ -7,7 +7,7 @@ import pytest
 from kvorum.backup.create import make_backup
 from kvorum.backup.repository import Backup
 from kvorum.backup.restore import Restore
-from kvorum.errors import BadRequest, SettingsInvalid
+from kvorum.errors import BadRequest, CommandFailed, SettingsInvalid
 from kvorum.testing import Cluster
 from kvorum.wire.messages.dynamodb import DynamoQuery
 from tests.support.older_nodes import withdraw_support
@@ -52,6 +52,26 @@ def test_attempts_on_both_sides_of_a_network_partition_use_the_same_table(backup
         client = cluster.client()
         assert Restore(client, backup).run_table("default", "copy").records == 1
         assert [table.name for table in client.tables()] == ["copy", "default"]
+
+
+def test_restore_waits_until_the_list_of_tables_has_the_new_table(backup, monkeypatch):
+    with Cluster() as cluster:
+        client = cluster.client()
+        outdated, current = [client.tables()] * 4, client.tables
+        monkeypatch.setattr(
+            type(client), "tables", lambda _: outdated.pop() if outdated else current()
+        )
+        Restore(client, backup).run_table("default", "copy")
+        assert client.table("copy").get("alice").value == b"book"
+
+
+def test_restore_names_a_new_table_that_is_never_listed(backup, monkeypatch):
+    with Cluster() as cluster:
+        client = cluster.client()
+        outdated = client.tables()
+        monkeypatch.setattr(type(client), "tables", lambda _: outdated)
+        with pytest.raises(CommandFailed, match=r"copy\.restoring"):
+            Restore(client, backup).run_table("default", "copy")
 
 
 def test_dynamodb_storage_is_copied_if_the_nodes_cannot_load_items(tmp_path):
