@@ -107,13 +107,14 @@ class TlsStream:
 
     def encrypt(self, data: bytes | bytearray | memoryview) -> bytes:
         """Encrypt ``data``, and return it together with any other pending output."""
-        if data:
-            sent = self._tls.write(data)
-            # Part of the data is still unsent, because each write accepts at most one TLS record.
-            if sent < len(data):
-                rest = memoryview(data)
-                while sent < len(data):
-                    sent += self._tls.write(rest[sent:])
+        if len(data) > RECORD_BYTES:
+            # Encrypt one record at a time, because OpenSSL's buffer never shrinks. A connection
+            # would otherwise keep as much memory as its largest write.
+            view, starts = memoryview(data), range(0, len(data), RECORD_BYTES)
+            return b"".join([self.encrypt(view[start : start + RECORD_BYTES]) for start in starts])
+        sent = self._tls.write(data) if data else 0
+        while sent < len(data):  # The peer may have negotiated shorter records.
+            sent += self._tls.write(memoryview(data)[sent:])
         return self._outgoing.read()
 
     def take_output(self) -> bytes:
