@@ -57,7 +57,10 @@ class RecordWriter:
         self.written = 0
 
     def write(self, tables: list[TableDescription], rows: Iterable[tuple[str, BackupRow]]) -> None:
-        """Write each record into the named one of ``tables``. Raises ``CommandFailed``."""
+        """Write each record into its table, which must be in ``tables``.
+
+        Raises ``CommandFailed``.
+        """
         topology = self._client.topology
         hashes = {table.name: begin_hash(topology.hash_key, table.table_id) for table in tables}
         with_runs = {table.name for table in tables if table.options["resolution"] != "atomic"}

@@ -309,8 +309,8 @@ class TopologyPaxos:
     def _awaits_sole_voter(self, attempt: _Attempt) -> bool:
         """Return whether a proposal would keep only one voter, which runs but has not promised.
 
-        That voter may have a new disk. The others must first record the disk, because afterwards
-        no member could vote. A topology that a voter has already accepted is never held back.
+        That voter may have a new disk, and cannot vote until a topology names the disk. As the only
+        voter, it would block all later changes. An already accepted topology is never held back.
         """
         if attempt.best != NO_BALLOT or len(attempt.topology.voters) != 1:
             return False
