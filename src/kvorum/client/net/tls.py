@@ -78,6 +78,9 @@ class TlsStream:
 
     def receive(self, data: bytes) -> bytes:
         """Decrypt received bytes, and return the available plaintext. Raises ``TlsFailed``."""
+        if len(data) > RECORD_BYTES:  # Keep OpenSSL's buffer small, as in ``encrypt``.
+            starts = range(0, len(data), RECORD_BYTES)
+            return b"".join([self.receive(data[start : start + RECORD_BYTES]) for start in starts])
         incoming, tls = self._incoming, self._tls
         incoming.write(data)
         if not self.is_open:

@@ -1,4 +1,4 @@
-"""Tests the encryption of writes that span many TLS records."""
+"""Tests writes and reads that span many TLS records."""
 
 from random import Random
 from types import SimpleNamespace
@@ -39,3 +39,26 @@ def test_large_write_does_not_enlarge_the_buffer_of_its_connection(streams):
     client._outgoing = SimpleNamespace(read=read)
     client.encrypt(bytes(100 * RECORD_BYTES))
     assert max(sizes) < 2 * RECORD_BYTES
+
+
+def test_large_read_does_not_enlarge_the_buffer_of_its_connection(streams):
+    client, server = streams
+    buffer, sizes = server._incoming, []
+
+    class WatchedBuffer:
+        pending = property(lambda _: buffer.pending)
+
+        def write(self, data):
+            buffer.write(data)
+            sizes.append(buffer.pending)
+
+    server._incoming = WatchedBuffer()
+    server.receive(client.encrypt(bytes(100 * RECORD_BYTES)))
+    assert max(sizes) < 2 * RECORD_BYTES
+
+
+def test_large_read_returns_the_data_before_the_end_of_the_stream(streams):
+    client, server = streams
+    data = Random(0).randbytes(3 * RECORD_BYTES)
+    assert server.receive(client.encrypt(data) + client.end()) == data
+    assert server.ended
