@@ -11,7 +11,7 @@ Writing a record is idempotent, so an interrupted restore simply starts over. It
 again because their temporary names are derived from the backup.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple, cast
 
@@ -31,7 +31,7 @@ from kvorum.client.sync_client import Client
 from kvorum.errors import CommandFailed, NotAllowed, SettingsInvalid
 from kvorum.model.cluster.regions import views_of
 from kvorum.model.cluster.topology import Member, Topology
-from kvorum.model.dynamodb_names import is_storage_name
+from kvorum.model.dynamodb_names import is_storage_name, parse_storage_name
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET
 from kvorum.model.records.liveness import is_live
 from kvorum.model.tables import DEFAULT_TABLE, FIXED_FOR_ATOMIC, TABLE_NAME, TableOptions
@@ -78,11 +78,12 @@ class Restore:
         statuses = answers_in(client.statuses()).values()
         self._is_volatile = bool(statuses) and all(status.volatile for status in statuses)
 
-    def run(self, restore_dynamodb: Callable[[], int] | None = None) -> Restored:
+    def run(self, restore_dynamodb: Callable[[], dict[str, int]] | None = None) -> Restored:
         """Restore every table into an empty cluster.
 
-        ``restore_dynamodb`` restores all DynamoDB tables, and returns the number of their items.
-        Without it, their storage tables are copied, and the nodes repair the indexes afterward.
+        ``restore_dynamodb`` restores all DynamoDB tables, and returns the numbers of their items by
+        storage table. Without it, the storage tables are copied, and the nodes repair the indexes
+        afterward.
         """
         client = self._client
         marker = self._temporary_name("")
@@ -95,8 +96,9 @@ class Restore:
         # The simulated nodes of ``kvorum.testing`` do not serve the DynamoDB API.
         if not client.runtime.all_nodes_handle(DynamoQuery):
             restore_dynamodb = None
-        if restore_dynamodb is not None:
-            self._writer.written += restore_dynamodb()
+        items = {} if restore_dynamodb is None else restore_dynamodb()
+        self._writer.written += sum(items.values())
+        finished = list(items)
         # Maps each table id in the backup to the name of the table that receives its records.
         targets: dict[str, str] = {}
         names: dict[str, str] = {}  # Maps temporary table names to final names.
@@ -122,10 +124,12 @@ class Restore:
                         "To continue, drop that table from the cluster, which deletes its data. "
                         "Then run the same command again"
                     )
-                continue  # An interrupted restore has already completed and renamed this table.
+                # An interrupted restore has already completed and renamed this table.
+                finished.append(name)
+                continue
             temporary_name = targets[table["id"]] = self._create(table, name)
             names[temporary_name] = name
-        self._write(targets)
+        self._write(targets, finished)
         self._restore_consumers(targets)
         self._set_limits(targets)
         for temporary_name, name in names.items():
@@ -281,9 +285,12 @@ class Restore:
 
     # Methods that restore records.
 
-    def _write(self, targets: dict[str, str]) -> None:
-        """Write the records of the tables in ``targets``, which maps table ids to destinations."""
-        existing = self._wait_for_tables(set(targets.values()))
+    def _write(self, targets: dict[str, str], finished: Iterable[str] = ()) -> None:
+        """Write the records of the tables in ``targets``, which maps table ids to destinations.
+
+        The tables in ``finished`` are already restored, but their triggers need their new ids.
+        """
+        existing = self._wait_for_tables({*targets.values(), *finished})
         tables, rows = self._backup.manifest.tables, self._rows(targets)
         self._writer.write(existing, with_new_table_ids(existing, tables, targets, rows))
 
@@ -295,7 +302,9 @@ class Restore:
         timeout = ProgressTimeout(PROGRESS_TIMEOUT_SECONDS, self._client.runtime.now)
         while True:
             existing = self._client.tables()
-            missing = names - {table.name for table in existing}
+            # Ignore the suffix of a DynamoDB storage table's name, which a restore can change.
+            listed = {parse_storage_name(table.name) or table.name for table in existing}
+            missing = [name for name in names if (parse_storage_name(name) or name) not in listed]
             if not missing:
                 return existing
             if timeout.is_over():

@@ -9,6 +9,7 @@ from kvorum.backup.repository import Backup
 from kvorum.backup.restore import Restore
 from kvorum.errors import BadRequest, CommandFailed, SettingsInvalid
 from kvorum.testing import Cluster
+from kvorum.triggers import DeadLetters, run_trigger
 from kvorum.wire.messages.dynamodb import DynamoQuery
 from tests.support.older_nodes import withdraw_support
 
@@ -72,6 +73,42 @@ def test_restore_names_a_new_table_that_is_never_listed(backup, monkeypatch):
         monkeypatch.setattr(type(client), "tables", lambda _: outdated)
         with pytest.raises(CommandFailed, match=r"copy\.restoring"):
             Restore(client, backup).run_table("default", "copy")
+
+
+def test_resumed_restore_keeps_dead_letters_if_a_finished_table_is_listed_late(
+    tmp_path, monkeypatch
+):
+    with Cluster() as cluster:
+        client = cluster.client()
+        client.create_table("jobs", resolution="atomic")
+        client.table("jobs")["a"] = b"1"
+        run_trigger(client.table("jobs"), "mail", lambda change: 1 / 0, until_idle=True)
+        path, _ = make_backup(client, tmp_path, "a test")
+    with Cluster() as cluster, closing(Backup(path)) as backup:
+        client = cluster.client()
+        interrupted = Restore(client, backup)
+        interrupted._create_table(interrupted._temporary_name(""), {})
+        interrupted.run_table("jobs")
+        current, hidden = client.tables, iter(["", "jobs", "jobs"])
+
+        def tables(_):
+            name = next(hidden, "")
+            return [table for table in current() if table.name != name]
+
+        monkeypatch.setattr(type(client), "tables", tables)
+        Restore(client, backup).run()
+        assert [letter.event.key for letter in DeadLetters(client, "jobs", "mail").all()] == [b"a"]
+
+
+def test_restore_waits_for_the_storage_of_a_dynamodb_table(backup, monkeypatch):
+    items = {"dynamodb.jobs.0123456789ab": 2}
+    with Cluster() as cluster:
+        client = cluster.client()
+        monkeypatch.setattr(type(client.runtime), "all_nodes_handle", lambda *_: True)
+        with pytest.raises(CommandFailed, match=r"dynamodb\.jobs"):
+            Restore(client, backup).run(lambda: items)
+        client.create_table("dynamodb.jobs.ba9876543210", resolution="atomic")
+        assert Restore(client, backup).run(lambda: items).records == 3
 
 
 def test_dynamodb_storage_is_copied_if_the_nodes_cannot_load_items(tmp_path):

@@ -119,19 +119,19 @@ class TableRestore:
         self._finish(record, request)
         return Restored([PREFIX + target], written, self._backup.damaged, self.expired)
 
-    def run_all(self) -> int:
-        """Restore all tables into a new cluster, and return the number of items written."""
+    def run_all(self) -> dict[str, int]:
+        """Restore all tables into a new cluster, and count the written items by storage table."""
         records = _descriptions(self._backup)
         if len(records) > PASSES_MAX:
             self._backup.cache(TransactionTables.among(self._backup.manifest.tables).items)
-        written = 0
+        written = {record.stored_in: 0 for record in records}
         for record in records:
             request = self._request(record, record.name, keeps_id=True)
             # If an interrupted restore has completed the table, finishing it again succeeds. If
             # somebody else has created the table, that fails.
             if not self._exists(record.name):
                 self._begin(request)
-                written += self._load(record, request)
+                written[record.stored_in] = self._load(record, request)
             self._finish(record, request)
         return written
 
