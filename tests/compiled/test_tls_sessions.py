@@ -1,6 +1,6 @@
 """Tests that a compiled node frees closed TLS sessions without a garbage collection.
 
-Nodes rarely run a full collection, so a reference cycle would keep a session's buffers for hours.
+Nodes rarely run a full collection, so a reference cycle would keep a session's buffers for minutes.
 """
 
 import os

@@ -140,7 +140,7 @@ class OutgoingPeers(PeerConnections):
     async def _connect(self, connector: Connector, attempt: OutboundConnection) -> None:
         member = connector.member
         # A compiled coroutine keeps its variables after it ends. If one held the TLS session, its
-        # buffers would stay until a full garbage collection, which can be hours away.
+        # buffers would stay until a full garbage collection, which can be minutes away.
         make_protocol = partial(self._protocol_of, attempt, connector in self._plain)
         self._plain.pop(connector, None)
         try:
