@@ -1,8 +1,13 @@
 """Raft elections are spread over time and come to an end, so that they do not delay requests."""
 
+from functools import partial
+
 import pytest
 
+from kvorum import KvorumError
+from kvorum.config import NodeConfig
 from kvorum.simulator.faults.membership_changes import add_member
+from kvorum.simulator.plans.plan import Plan
 from kvorum.testing import Cluster, cluster
 
 PARTITIONS = 128
@@ -41,3 +46,24 @@ def test_elections_end_although_a_sync_takes_longer_than_their_shortest_timeout(
         client.table("seats").put_many((f"seat {number}", b"taken") for number in range(20))
         nodes.start("a")  # The other nodes hand its partitions back.
         assert 0 < elections_after(20) == elections_after(10)
+
+
+def test_partition_moves_back_to_the_only_node_that_has_its_log(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    config = NodeConfig(peer_dead_timeout_ms=1500, replace_after_s=2)
+    monkeypatch.setattr(cluster, "Plan", partial(Plan, config=config))
+    with Cluster(4) as nodes, nodes.client(timeout_seconds=1) as client:
+        client.create_table("seats", resolution="atomic")
+        world, seats = nodes._world, client.table("seats")
+        nodes.sleep(3)  # Until the topology has three voters.
+        nodes.partition("a", "bcd")
+        for key in "xyz":  # Node a creates logs for these requests, but cannot replicate them.
+            with pytest.raises(KvorumError):
+                seats.put(key, b"taken")
+        nodes.sleep(20)
+        assert not world.ring.partitions_of(1)
+        nodes.heal(at_once=True)
+        nodes.sleep(20)
+        assert world.ring.partitions_of(1)
+        assert world.ring.is_stable

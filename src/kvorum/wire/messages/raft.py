@@ -48,7 +48,7 @@ class RaftWakeUp(Message, tag=142):
 
 
 class RaftTerms(Message, tag=143):
-    """Tells a member the sender's Raft term for each partition, on a new control connection."""
+    """Tells a member the sender's Raft term for each partition, on connecting or in a move."""
 
     terms: list[tuple[int, int]]  # Pairs of a partition and the sender's current term for it.
 

@@ -399,7 +399,7 @@ class RaftGroups:
         log.min_match_index = max(log.min_match_index, min_match_index)
         if (
             self._try_become_voting(log)
-            or self._is_future_owner(partition)
+            or self._is_future_owner(partition, self.me)
             or self.primary_region.is_moving_here
         ):
             return OK, b""
@@ -449,10 +449,10 @@ class RaftGroups:
         """Return whether the state of this node's disk allows it to vote and to lead."""
         return self._store.writable and not self._awaits_witness(partition)
 
-    def _is_future_owner(self, partition: int) -> bool:
-        """Return whether the partition is moving to this node, which is not an owner yet."""
-        me, ring = self.me, self.ring
-        return me in ring.next_owners(partition) and me not in ring.owners(partition)
+    def _is_future_owner(self, partition: int, member: int) -> bool:
+        """Return whether the partition is moving to a member that is not an owner yet."""
+        ring = self.ring
+        return member in ring.next_owners(partition) and member not in ring.owners(partition)
 
     def _try_become_voting(self, log: RaftLog) -> bool:
         """Let a non-voting replica vote once it has caught up. Return whether it may vote."""
@@ -463,7 +463,7 @@ class RaftGroups:
             unsynced_peers = len({*replica.awaited, *replica.unsynced_owners})
             # If the partition is moving to this node, tolerate one peer with which anti-entropy has
             # not finished. That peer may be a dead owner, and a dead owner must not block the move.
-            tolerated = 1 if self._is_future_owner(log.partition) else 0
+            tolerated = 1 if self._is_future_owner(log.partition, self.me) else 0
             if unsynced_peers <= tolerated and log.in_sync_epoch == self.epoch_of(log.partition):
                 log.is_voting = True
                 log.save()
@@ -477,7 +477,7 @@ class RaftGroups:
         """
         primary_region = self.primary_region
         if not primary_region.is_here and (
-            not primary_region.is_moving_here or self._is_future_owner(partition)
+            not primary_region.is_moving_here or self._is_future_owner(partition, self.me)
         ):
             return True
         log = self.find(partition)
@@ -729,7 +729,8 @@ class RaftGroups:
         """Record the Raft logs and terms that another member has reported.
 
         If this node owns a reported partition and lacks some of its records, it may have lost its
-        log, so its replica starts as non-voting.
+        log, so its replica starts as non-voting. A log that a future owner reports is always
+        created, because that member waits for the owners to elect a leader.
         """
         for partition, term in terms:
             if not 0 <= partition < self.ring.partitions:
@@ -741,7 +742,11 @@ class RaftGroups:
                 # Remember that the log exists, in case the partition moves to this node later.
                 self._remote_logs.setdefault(partition, {})[member] = None
                 continue
-            if partition not in self._known_terms and self._partitions.get(partition).complete:
+            if (
+                partition not in self._known_terms
+                and self._partitions.get(partition).complete
+                and not self._is_future_owner(partition, member)
+            ):
                 # This node has all of the partition's records, which shows that its disk was not
                 # replaced. It therefore cannot have lost the partition's Raft log.
                 continue
@@ -900,6 +905,11 @@ class RaftGroups:
             if leader_id == NO_LEADER_ID:
                 if not has_just_moved or self.primary_region.preferred_leader(partition) == self.me:
                     self.campaign(log)
+                if not has_just_moved and self._is_future_owner(partition, self.me):
+                    # A former owner may have the only log, and cannot campaign. Announce the log
+                    # again, because the owners may not have known of the move the first time.
+                    for owner in self.ring.owners(partition):
+                        self.env.send(owner, RaftTerms([(partition, log.term)]))
             elif not log.is_voting:
                 # Ask the leader for a heartbeat, because an idle leader sends no messages to a
                 # replica that the leader considers up to date.
