@@ -2,10 +2,13 @@
 
 import os
 import socket
+from collections import deque
 from itertools import count
 from pathlib import Path
 
 _searches = count()
+# Recently returned ports, which their callers may not have bound yet.
+_reserved: deque[int] = deque(maxlen=256)
 
 
 def free_port_range(length: int) -> int:
@@ -18,7 +21,9 @@ def free_port_range(length: int) -> int:
     start = 10_240 + (offset + next(_searches) * 8) % (end - 11_264)
     candidates: list[int] = [*range(start, end - length, 8), *range(10_240, start, 8)]
     for first in candidates:
-        if all(_is_free(first + offset) for offset in range(length)):
+        ports = range(first, first + length)
+        if all(port not in _reserved and _is_free(port) for port in ports):
+            _reserved.extend(ports)
             return first
     raise AssertionError("no free ports")
 
