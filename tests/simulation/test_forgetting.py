@@ -6,6 +6,7 @@ import pytest
 
 from kvorum.config import NodeConfig
 from kvorum.features.rebalancing import disk_losses, forgetting
+from kvorum.features.rebalancing.progress_reporter import ProgressReporter
 from kvorum.simulator.plans.generate_forgetting import TABLES, draw_forgetting
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork
 from kvorum.simulator.run import run_plan
@@ -54,6 +55,9 @@ def test_checker_catches_a_member_that_is_forgotten_with_a_quorums_writes(
     mistake: Mistake, fault: str, seconds: int, checker: str, monkeypatch: Patch
 ) -> None:
     draw = partial(draw_lost_quorum, PlannedFault(5 * SECOND, fault, 4, duration=seconds * SECOND))
+    # After a lost disk, a dead owner is not even replaced, which would hide the mistakes. Nodes of
+    # 4d77673 do not report such losses, so forgetting must be safe without their reports.
+    monkeypatch.setattr(ProgressReporter, "incomplete_partitions", lambda self: [])
     result = run_plan(draw(1))
     assert (result.failures, result.counts["members forgotten"]) == ([], 0)
     mistake(monkeypatch)

@@ -190,6 +190,11 @@ def problems_of(answer: StatusAnswer | KvorumError, absent: Container[str] = ())
             f"is handing over {counted(answer.partitions_kept, 'partition')} to new owners"
         )
     problems += [
+        f"may have lost writes that only the dead node {name} still has, so {name} is not replaced "
+        f"automatically; start {name}, or accept the loss with `kvorum remove {name} --lost`"
+        for name in answer.irreplaceable
+    ]
+    problems += [
         f"cannot forget the dead node {name}, because {obstacle}"
         for name, obstacle in answer.forget_obstacles.items()
     ]

@@ -32,6 +32,7 @@ NONE = 0
 # Status fields that have no gauge of their own: names, ids, texts, labels and lists.
 NON_GAUGE_FIELDS = (
     "backup_missing_regions", "copy_awaits", "restorable", "load", "forget_obstacles",
+    "irreplaceable",
     "request", "member", "name", "software", "protocol_version", "cluster_id", "store_id",
     "engine", "volatile", "unwritable_reason", "peers", "counters", "operations",
     "reaping_blocked", "background_share", "commands",

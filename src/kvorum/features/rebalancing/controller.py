@@ -276,7 +276,7 @@ class RebalanceController:
 
     def liveness_report(self) -> Word:
         """Return an empty progress report, which merely shows that this node is alive."""
-        return Word(self.stored, [], [], self.paxos.disk)
+        return self._reporter.report_of([], [])
 
     # Planning.
 
@@ -579,6 +579,19 @@ class RebalanceController:
             and core.me in core.ring.next_owners(number)
             and not (filled and core.partitions.behind[number])
         ]
+
+    def irreplaceable_owners(self) -> list[str]:
+        """Return the dead owners for which transfers wait, because this node has lost its data."""
+        ring, dead = self._core.ring, self.find_dead()
+        incomplete = self._reporter.incomplete_partitions() if dead else []
+        owners = {
+            owner
+            for number in incomplete
+            if ring.next_owners(number)
+            for owner in ring.owners(number)
+            if owner in dead
+        }
+        return [member.name for member in ring.topology.members if member.id in owners]
 
     def incoming_logs(self) -> list[int]:
         """Return the partitions whose Raft logs this node is receiving.

@@ -100,6 +100,7 @@ class Rebalancing(Feature):
         )
         status.partitions_kept = len(self.controller.draining_partitions())
         status.forget_obstacles = self.forgetting.obstacles
+        status.irreplaceable = self.controller.irreplaceable_owners()
 
     def _on_request(self, client: ClientChannel, request: Any) -> None:
         self.controller.on_request(client, request)

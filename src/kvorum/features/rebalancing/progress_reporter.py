@@ -131,8 +131,27 @@ class ProgressReporter:
             # is not a valid partition number (see ``primary_region_change.py``).
             ready.append(core.ring.partitions)
         self._report = None
-        report = Word(self._controller.stored, ready, nearly, self._controller.paxos.disk)
+        report = self.report_of(ready, nearly)
         core.when_durable.then(partial(self._controller.send_report, planner, report))
+
+    def report_of(self, ready: list[int], nearly: list[tuple[int, int]]) -> Word:
+        """Return a report of this progress, which also describes the node's disk."""
+        controller, incomplete = self._controller, self.incomplete_partitions()
+        return Word(controller.stored, ready, nearly, controller.paxos.disk, incomplete)
+
+    def incomplete_partitions(self) -> list[int]:
+        """Return the moving partitions of which this owner may have lost acknowledged writes."""
+        core = self._core
+        if core.store.volatile:
+            # A node without a disk loses its data in every restart, and has promised no durability.
+            return []
+        return [
+            number
+            for number, partition in core.partitions.awaiting.items()
+            if partition.role == ReplicaRole.OWNER
+            and not partition.complete
+            and not core.ring.is_settled(number)
+        ]
 
     def unsynced_members(self, number: int) -> list[int] | None:
         """Return the members with which this node must still run anti-entropy for a partition.

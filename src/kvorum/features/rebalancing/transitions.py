@@ -11,6 +11,7 @@ phases). From one epoch to the next, its assignment takes at most one of these s
 - from *cutover* to *settled*, once all old and new owners have the topology on disk;
 - in both of these steps, one dead owner may be skipped (``passed``) if it is not the only owner; it
   remains assigned as a draining node;
+- a transfer skips no owner while another owner has lost its data;
 - a draining node (``keepers``) is removed once all owners have its data, and fallback nodes are
   replaced.
 
@@ -75,6 +76,7 @@ class MoveTransitions:
         self._nearly = {member: dict(report.nearly) for member, report in words.items()}
         self._epochs = {member: report.epoch for member, report in words.items()}
         self._ready = {member: dict.fromkeys(report.ready) for member, report in words.items()}
+        self._incomplete = {member: set(report.incomplete) for member, report in words.items()}
         self._lost = lost
         self._absent = absent
 
@@ -110,18 +112,33 @@ class MoveTransitions:
     def _skippable_owner(self, number: int, entry: PartitionEntry) -> int:
         """Return a dead owner without which the move may continue, or 0 if there is none.
 
-        An owner can be skipped if the future owners have synced with all other owners.
+        An owner can be skipped if the future owners have synced with all other owners, and none of
+        those owners has lost its data. A write that two owners have acknowledged has then reached
+        the future owners. After a lost disk, the dead owner may have the only replica of such a
+        write, or the only trace of the partition's Raft log.
         """
         if entry.passed or len(entry.owners) < 2:
             return 0
         for dead in entry.owners:
-            if dead in self._dead and all(
-                self._is_ready(number, entry, node)
-                or (self._has_entered(entry, node) and self._nearly[node].get(number) == dead)
-                for node in entry.next_owners
+            if (
+                dead in self._dead
+                and all(
+                    self._is_intact(number, entry, node) for node in entry.owners if node != dead
+                )
+                and all(self._lacks_only(number, entry, node, dead) for node in entry.next_owners)
             ):
                 return dead
         return 0
+
+    def _is_intact(self, number: int, entry: PartitionEntry, owner: int) -> bool:
+        """Return whether an owner has reported that it still has the writes it acknowledged."""
+        return self._has_entered(entry, owner) and number not in self._incomplete[owner]
+
+    def _lacks_only(self, number: int, entry: PartitionEntry, member: int, dead: int) -> bool:
+        """Return whether a future owner has synced with all owners, except perhaps ``dead``."""
+        return self._is_ready(number, entry, member) or (
+            self._has_entered(entry, member) and self._nearly[member].get(number) == dead
+        )
 
     def _may_end_cutover(self, entry: PartitionEntry) -> bool:
         """Return whether all old and new owners, except one dead one, know of the cutover."""

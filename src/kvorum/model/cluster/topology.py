@@ -217,6 +217,9 @@ class Word(msgspec.Struct, array_like=True, gc=False):
     # does not respond, as (partition, unresponsive owner) pairs.
     nearly: list[tuple[int, int]] = []
     disk: str = ""  # The id of the member's data directory, as in ``Member.disk``.
+    # The moving partitions that the member owns, but for which it may have lost acknowledged writes
+    # and has not caught up since, for example because its disk was replaced.
+    incomplete: list[int] = []
 
 
 class _Document(msgspec.Struct, forbid_unknown_fields=True):

@@ -95,9 +95,9 @@ def test_two_dead_members_stay_until_one_returns() -> None:
 
 
 def test_lost_disk_protects_the_dead_member_across_restarts() -> None:
-    stage = started()
-    stage.play("kill d", "wipe c", "start c", "pass 15s")
-    stage.play(*(f"{action} {name}" for action in ("power", "start") for name in "abc"), "pass 30s")
+    stage = started("a b c d forget=20")
+    stage.play("kill d", "pass 17s", "wipe c", "start c", "pass 15s")
+    stage.play(*(f"{action} {name}" for action in ("power", "start") for name in "abc"), "pass 45s")
     assert members(stage) == "abcd"
     assert_mentions(advice(stage), "c lose its data", "Start d")
 

@@ -157,6 +157,22 @@ def test_partition_move_tolerates_one_dead_owner_but_not_two() -> None:
     assert step(TRANSFERRING, reports, 2, 3) == TRANSFERRING.partitions[0]
 
 
+@pytest.mark.parametrize(
+    ("topology", "survivor"),
+    [(TRANSFERRING, 2), (after(SETTLED, owners=(1, 5, 3), next_owners=(1, 2, 4), fallbacks=()), 5)],
+    ids=["staying", "leaving"],
+)
+def test_dead_owner_is_skipped_only_if_the_other_owners_report_intact_disks(
+    topology: Topology, survivor: int
+) -> None:
+    reports = progress_reports(topology, "", dead=3)
+    assert step(topology, reports, 3).passed == 3
+    reports[survivor].incomplete = [0]
+    assert step(topology, reports, 3) == topology.partitions[0]
+    del reports[survivor]
+    assert step(topology, reports, 3) == topology.partitions[0]
+
+
 def test_partition_move_always_waits_for_its_only_owner() -> None:
     alone = after(SETTLED, owners=(3,), next_owners=(1, 2, 4), fallbacks=(5,))
     assert step(alone, progress_reports(alone, "", dead=3), 3) == alone.partitions[0]

@@ -1,0 +1,82 @@
+"""A dead owner is not replaced while it may have the last replica of an acknowledged write."""
+
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from kvorum.admin.status import problems_of
+from kvorum.config import NodeConfig
+from kvorum.features.rebalancing.progress_reporter import ProgressReporter
+from kvorum.simulator.plans.plan import Plan
+from kvorum.simulator.plans.plan_file import read_plan
+from kvorum.simulator.run import run_plan
+from kvorum.testing import Cluster, cluster
+from tests.support.mentions import assert_mentions
+
+pytestmark = pytest.mark.long
+
+PLANS = Path(__file__).parent / "plans"
+KEYS = [f"key {number}" for number in range(30)]
+
+
+@pytest.mark.parametrize(
+    ("name", "checker"),
+    [
+        ("only-dead-owner-has-the-raft-log", "not atomic"),
+        ("only-dead-owner-has-the-write", "missed"),
+    ],
+)
+def test_checker_catches_a_replacement_that_ignores_a_lost_disk(name, checker, monkeypatch):
+    monkeypatch.setattr(ProgressReporter, "incomplete_partitions", lambda self: [])
+    result = run_plan(read_plan((PLANS / f"{name}.toml").read_text(encoding="utf-8")))
+    assert {failure.split(":")[0] for failure in result.failures} == {checker}
+
+
+@pytest.fixture(autouse=True)
+def replace_nodes_quickly(monkeypatch):
+    config = NodeConfig(peer_dead_timeout_ms=1500, replace_after_s=2)
+    monkeypatch.setattr(cluster, "Plan", partial(Plan, config=config))
+
+
+def advice(client):
+    problems = [text for name in "abc" for text in problems_of(client.status(name))]
+    return "\n".join(text for text in problems if "not replaced" in text)
+
+
+def partitions_of_d(nodes):
+    return sum(4 in entry.owners for entry in nodes._world.ring.entries)
+
+
+@pytest.mark.parametrize("remedy", ["start", "remove"])
+def test_dead_owner_beside_a_lost_disk_stays_until_the_operator_acts(remedy):
+    with Cluster(4) as nodes, nodes.client() as client:
+        nodes.sleep(3)  # Until the topology has three voters.
+        nodes.kill("cd", at_once=True)
+        nodes._machine("c").wipe()
+        nodes.start("c", at_once=True)
+        nodes.sleep(20)
+        assert partitions_of_d(nodes)
+        assert_mentions(advice(client), "start d", "kvorum remove d --lost")
+        table = client.table("default")
+        for key in KEYS:
+            table[key] = b"written meanwhile"
+        assert all(table[key] == b"written meanwhile" for key in KEYS)
+        if remedy == "start":
+            nodes.start("d", at_once=True)
+        else:
+            client.change_member("d", "lose")
+        nodes.sleep(15)
+        assert nodes._world.ring.is_stable
+        assert not advice(client)
+        assert not any(table.get(key).may_miss_acknowledged for key in KEYS)
+
+
+@pytest.mark.parametrize("engine", ["lmdb", "memory"])
+def test_restart_of_another_owner_does_not_delay_the_replacement(engine):
+    with Cluster(4, engine=engine) as nodes, nodes.client() as client:
+        nodes.sleep(3)
+        nodes.kill("cd", at_once=True)
+        nodes.start("c", at_once=True)
+        nodes.sleep(20)
+        assert (partitions_of_d(nodes), advice(client)) == (0, "")
