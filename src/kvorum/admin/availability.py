@@ -5,10 +5,10 @@ tables stay available without it, so a cluster can look healthy in every other r
 an outage.
 """
 
-from collections.abc import Container
+from collections.abc import Container, Sequence
 
 from kvorum.admin.fault_tolerance import Tables, is_atomic, tables_without_quorum
-from kvorum.admin.region_status import is_fenced
+from kvorum.admin.region_status import has_complete_replica, is_fenced
 from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.model.cluster.regions import entries_of, primary_region_of, region_name, views_of
 from kvorum.model.cluster.topology import Topology
@@ -86,8 +86,11 @@ def _outage_seen_by(
     available = reached - {answer.member for answer in answers.values() if not answer.writable}
 
     entries = entries_of(topology, primary)
+    # A node that omits the list of its complete replicas is not catching up.
+    with_lists = {answer.member: answer for answer in answers.values() if answer.whole}
     without_majority = sum(
-        2 * len(available.intersection(entry.owners)) <= len(entry.owners) for entry in entries
+        not _can_elect(number, entry.owners, available, with_lists)
+        for number, entry in enumerate(entries)
     )
     if not without_majority:
         return ""
@@ -105,3 +108,19 @@ def _outage_seen_by(
         extent = f" for the keys of {without_majority} of {len(entries)} partitions"
     owners = "their owners in the primary region" if len(topology.regions) > 1 else "their owners"
     return f"{extent}, because a majority of {owners} is not available"
+
+
+def _can_elect(
+    partition: int, owners: Sequence[int], available: set[int], statuses: dict[int, StatusAnswer]
+) -> bool:
+    """Return whether the available owners of a partition can elect a Raft leader.
+
+    An owner that has lost its data does not count toward a majority until it has caught up with all
+    other owners. If all owners are available, they can always elect a leader.
+    """
+    voting = [
+        owner
+        for owner in available.intersection(owners)
+        if owner not in statuses or has_complete_replica(statuses[owner], partition)
+    ]
+    return available.issuperset(owners) or 2 * len(voting) > len(owners)

@@ -39,23 +39,30 @@ def is_atomic(table: TableDescription | TableSettings) -> bool:
     return table.resolution in (Resolution.ATOMIC, "atomic")
 
 
-def margin_of(topology: Topology, tables: Tables, up: Container[int]) -> Margin:
+def margin_of(
+    topology: Topology, tables: Tables, up: Container[int], has_outage: bool = False
+) -> Margin:
     """Return the fault tolerance, given that the members in ``up`` respond and accept writes.
 
     Each region is evaluated separately. A region without any such member is left out, because it
-    may still be working behind a network partition.
+    may still be working behind a network partition. ``has_outage`` says that atomic tables are
+    known to be unavailable (``availability.py``), which can happen although enough nodes are up.
     """
     tables = list(tables)
     # Atomic tables depend on the nodes of the primary region only.
     primary = primary_region_of(topology.members, topology.voters)
     others = [table for table in tables if not is_atomic(table)]
     margins = {
-        region_name(region): _margin_within(view, tables if region == primary else others, up)
+        region_name(region): _margin_within(
+            view, tables if region == primary else others, up, has_outage
+        )
         for region, view in zip(topology.regions, views_of(topology), strict=True)
         if any(member.id in up for member in view.members)
     }
     if len(margins) < 2:
-        return next(iter(margins.values()), None) or _margin_within(topology, tables, up)
+        return next(iter(margins.values()), None) or _margin_within(
+            topology, tables, up, has_outage
+        )
     warnings = [
         f"Region {region}: {margin.text}" for region, margin in margins.items() if margin.text
     ]
@@ -63,7 +70,10 @@ def margin_of(topology: Topology, tables: Tables, up: Container[int]) -> Margin:
 
 
 def _margin_within(
-    topology: Topology, tables: list[TableDescription | TableSettings], up: Container[int]
+    topology: Topology,
+    tables: list[TableDescription | TableSettings],
+    up: Container[int],
+    has_outage: bool,
 ) -> Margin:
     """Return the fault tolerance of a topology with a single region."""
     members = topology.members
@@ -74,8 +84,9 @@ def _margin_within(
     if current_impact := _impact_text(tables, copies, owners, nodes, everywhere):
         return Margin(f"{current_impact[0].upper()}{current_impact[1:]}.", lacking)
     next_impact = _impact_text(tables, copies, owners - 1, nodes - 1, everywhere)
-    parts = ["All tables remain available."] if nodes < len(members) else []
-    next_node = "one more node" if lacking or parts else "one node"
+    is_degraded = nodes < len(members)
+    parts = ["All tables remain available."] if is_degraded and not has_outage else []
+    next_node = "one more node" if lacking or is_degraded else "one node"
     if len(members) == 1:
         next_node = "the node"
     if lacking:

@@ -178,14 +178,15 @@ def overview_document(
     regions = regions_of(topology, statuses)
     states, commands = states_of(topology, statuses), commands_of(statuses)
     up = available_members(topology, states)
+    outages = atomic_outages(topology, statuses, tables)
     return Overview(
         at_us=wall,
         topology_epoch=topology.epoch,
-        margin=margin_of(topology, tables, up),
+        margin=margin_of(topology, tables, up, bool(outages)),
         moves=ShownMoves(**msgspec.structs.asdict(moves), text=moves_text(moves)),
         regions=regions,
         regions_text=connectivity_text(regions),
-        outages=atomic_outages(topology, statuses, tables),
+        outages=outages,
         unavailable_tables=unavailable_tables(topology, statuses, tables, up),
         backup=last_backups(statuses),
         restorable=restorable_of(statuses),

@@ -135,6 +135,8 @@ class Moves(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     missing: int  # Replicas whose owners are unreachable or catching up.
     kept: int  # Replicas that former owners keep until the new owners have all their data.
     seconds: int  # The estimated remaining time.
+    # Dead members without which the transfers cannot finish, because another owner has lost data.
+    irreplaceable: tuple[str, ...]
 
 
 def moves_of(topology: Topology, statuses: Statuses) -> Moves:
@@ -177,6 +179,7 @@ def moves_of(topology: Topology, statuses: Statuses) -> Moves:
         ),
         sum(len(entry.keepers) for entry in topology.partitions),
         round(seconds_to_move(remaining, statuses)),
+        tuple(sorted({name for answer in answers.values() for name in answer.irreplaceable})),
     )
 
 
@@ -191,10 +194,11 @@ def moves_text(moves: Moves) -> str:
             "Start them, or if they are permanently lost, run `kvorum remove NAME --lost`"
         )
     if moves.coming:
-        parts.append(
-            f"{moves.filled:,} of {counted(moves.coming, 'partition replica')} transferred, "
-            f"{rough_duration_text(moves.seconds)} left"
-        )
+        replicas = counted(moves.coming, "partition replica")
+        outlook = f"{rough_duration_text(moves.seconds)} left"
+        if moves.irreplaceable:
+            outlook = f"waiting until you start or force-remove {', '.join(moves.irreplaceable)}"
+        parts.append(f"{moves.filled:,} of {replicas} transferred, {outlook}")
     if moves.kept:
         parts.append(
             "verifying that the new owners have all data "

@@ -94,7 +94,7 @@ def _region(topology: Topology, statuses: Statuses, name: str) -> Region:
     responding = {member.id: answers[member.name] for member in members if member.name in answers}
     complete = sum(
         any(
-            owner in responding and _has_complete_replica(responding[owner], number)
+            owner in responding and has_complete_replica(responding[owner], number)
             for owner in entry.owners
         )
         for number, entry in enumerate(entries_of(topology, name))
@@ -121,7 +121,7 @@ def _region(topology: Topology, statuses: Statuses, name: str) -> Region:
     )
 
 
-def _has_complete_replica(answer: StatusAnswer, partition: int) -> bool:
+def has_complete_replica(answer: StatusAnswer, partition: int) -> bool:
     bitmap, byte_index = answer.whole, partition >> 3
     return byte_index < len(bitmap) and bool(bitmap[byte_index] >> (partition & 7) & 1)
 

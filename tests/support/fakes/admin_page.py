@@ -111,6 +111,7 @@ class FakeCluster:
             "joining": self._names[-1:] if self._unstable else [],
             "leaving": [],
             "awaited": [],
+            "irreplaceable": [],
             "coming": 31 if self._unstable else 0,
             "filled": 0,
             "missing": 0,

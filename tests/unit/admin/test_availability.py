@@ -1,5 +1,10 @@
 """Status and the admin page name the regions in which atomic tables are unavailable."""
 
+from contextlib import nullcontext
+
+import pytest
+
+from kvorum import KvorumError
 from kvorum.admin.availability import atomic_outages
 from kvorum.admin.fault_tolerance import margin_of
 from kvorum.testing import Cluster
@@ -54,6 +59,28 @@ def test_partial_outage_report_includes_the_number_of_affected_partitions() -> N
         affected = sum({4, 5} <= set(entry.owners) for entry in topology.partitions)
         [outage] = outages_seen_at(cluster, "a")
         assert f"for the keys of {affected} of {topology.ring_size} partitions" in outage
+
+
+@pytest.mark.parametrize("is_wiped", [False, True])
+def test_owner_with_a_new_disk_does_not_count_while_another_owner_is_down(is_wiped: bool) -> None:
+    with Cluster() as cluster, cluster.client(timeout_seconds=2) as client:
+        client.create_table("seats", resolution="atomic")
+        seats = client.table("seats")
+        seats["1a"] = b"taken"
+        cluster.kill("bc", at_once=True)
+        if is_wiped:
+            cluster._machine("b").wipe()
+        cluster.start("b", at_once=True)
+        cluster.sleep(3)
+        with pytest.raises(KvorumError) if is_wiped else nullcontext():
+            assert seats["1a"] == b"taken"
+        outages = outages_seen_at(cluster, "a")
+        assert len(outages) == is_wiped
+        margin = margin_of(client.topology, client.tables(), [1, 2], bool(outages))
+        assert ("remain available" in margin.text) != is_wiped
+        cluster.start("c", at_once=True)
+        cluster.sleep(3)
+        assert (outages_seen_at(cluster, "a"), seats["1a"]) == ([], b"taken")
 
 
 def test_fault_tolerance_report_of_a_secondary_region_omits_atomic_tables() -> None:

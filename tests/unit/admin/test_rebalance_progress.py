@@ -49,7 +49,7 @@ def test_progress_report_counts_replicas_by_transfer_state() -> None:
     joined = successor_of(first, 1, (*first.members, Member(5, "e", "127.0.0.1", 7405)))
     owned = sum(2 in entry.owners for entry in first.partitions)
     moves = moves_of(joined, statuses)
-    assert moves == Moves(("e",), (), (), 4, 1, 1 + owned, 0, 0)
+    assert moves == Moves(("e",), (), (), 4, 1, 1 + owned, 0, 0, ())
     assert_mentions(
         moves_text(moves),
         "e is joining",
@@ -63,6 +63,10 @@ def test_progress_report_counts_replicas_by_transfer_state() -> None:
     assert_mentions(text, "1 of 4", "seconds left")
     assert "joining" not in text
     assert "unreachable" not in text
+    stalled = {**statuses, "a": change(statuses["a"], irreplaceable=["b"])}
+    text = moves_text(moves_of(joined, stalled))
+    assert_mentions(text, "1 of 4", "force-remove b")
+    assert "seconds left" not in text
 
 
 def test_progress_report_lists_unreachable_nodes_that_block_a_leaving_node() -> None:

@@ -143,8 +143,8 @@ def _show_status(nodes: str, counters: bool, members: bool) -> None:
         consumers = _consumers_of(client, tables)
     documents = [table_document(table, topology) for table in tables]
     states = states_of(topology, statuses)
-    margin = margin_of(topology, tables, available_members(topology, states))
     outages = atomic_outages(topology, statuses, tables)
+    margin = margin_of(topology, tables, available_members(topology, states), bool(outages))
     extra_fields = {
         "tables": documents,
         "margin": to_builtins(margin),
