@@ -45,6 +45,7 @@ async def use_status(client: Any) -> None:
         numbers += [load.is_overloaded, load.is_steady]
     assert all(isinstance(number, int) for number in numbers)
     assert not status.forget_obstacles
+    assert not status.irreplaceable
 
 
 async def use_client(client: Any, name: str) -> None:
