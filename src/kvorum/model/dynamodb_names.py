@@ -3,7 +3,8 @@
 Users call the DynamoDB table ``carts`` by the name ``dynamodb.carts``, in rights and in commands.
 No native table has that name. The data is in *storage tables*, which are atomic:
 
-- ``dynamodb`` has the descriptions of all tables, and the decisions of transactions.
+- ``dynamodb`` has the descriptions of all tables, the decisions of transactions, and the order of
+  the records in each stream.
 - ``dynamodb.carts.<12 hexadecimal digits>`` has the items.
 - ``dynamodb.carts.<12 hexadecimal digits>.<number>`` has the entries of one index.
 """
@@ -17,6 +18,8 @@ PREFIX: Final = "dynamodb."
 # The DynamoDB API makes all of its writes through named functions that run on the Raft leader.
 # Their names have this prefix.
 FUNCTION_PREFIX: Final = b"dynamodb."
+# The prefix of the catalog table's keys that store the order of a stream's records.
+STREAM_ORDER_PREFIX: Final = b"order "
 _STORAGE: Final = re.compile(r"dynamodb\.(.{3,95})\.[0-9a-f]{12}(\.[0-9]{1,9})?")
 
 

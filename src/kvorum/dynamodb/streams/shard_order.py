@@ -25,6 +25,7 @@ from kvorum.dynamodb.store.log_reader import LogEntryReader, end_of
 from kvorum.dynamodb.streams.records import value_in
 from kvorum.dynamodb.tables.stream_specification import STREAM_RETENTION_SECONDS
 from kvorum.features.atomic.raft.entry import changes_of, parse_log_key
+from kvorum.model.dynamodb_names import STREAM_ORDER_PREFIX
 from kvorum.model.records.causal_context import context_clock
 
 SHARD_PARTITIONS: Final = 1024  # Maximum number of partitions whose logs form one shard.
@@ -84,7 +85,7 @@ class ShardOrder:
         self.partitions = partitions  # The partitions whose logs form the shard.
         self._call = call
         self._table = table
-        self._storage_key = f"order {name}".encode(), b""
+        self._storage_key = STREAM_ORDER_PREFIX + name.encode(), b""
         self._key = node.requests.locator.engine_key(table, *self._storage_key)
         self._partition = node.ring.partition_of_engine_key(self._key)
         self._entry_reader = LogEntryReader(call, table)

@@ -92,3 +92,25 @@ def test_many_discarded_tables_do_not_cut_off_a_stream(table, monkeypatch):
     poll_later(table)
     assert large_changes_after_retention(table) == 0
     assert len(list(table.follow(iterators))) == 20
+
+
+def test_reading_a_stream_leaves_its_records_for_slower_consumers(table):
+    stopped, (running,) = table.iterators("LATEST"), table.iterators()
+    for number in range(40):
+        table.put(number)
+        running = table.streams.get_records(ShardIterator=running)["NextShardIterator"]
+    poll_later(table)
+    large_changes_after_retention(table)
+    records = list(table.follow(stopped))
+    assert [int(record["dynamodb"]["Keys"]["Id"]["N"]) for record in records] == [*range(40)]
+    assert list(table.follow(table.iterators())) == records
+
+
+def test_other_changes_of_the_catalog_are_discarded():
+    table = StreamedTable("")
+    arn = table.client.describe_table(TableName="things")["Table"]["TableArn"]
+    for number in range(20):
+        table.client.tag_resource(ResourceArn=arn, Tags=[{"Key": f"k{number}", "Value": "x" * 200}])
+    large_changes_after_retention(table)
+    rows = table.node.one.store.scan(log_key(0, 0), log_key(0xFFFF, 0), 10_000, False, 1 << 30)
+    assert not any(b"x" * 200 in entry for _, entry in rows)

@@ -17,6 +17,7 @@ import msgspec
 from kvorum.features.atomic.raft.entry import log_key
 from kvorum.storage.store import Store
 
+FORMAT: Final = 2
 # The index in the keys of spared entries, which places them after all entries of the log.
 SPARED_INDEX: Final = (1 << 64) - 1
 # The number of tables without stored changes whose horizons a log remembers.
@@ -57,6 +58,8 @@ class LogHistory(msgspec.Struct, array_like=True):
     tables: dict[bytes, TableHistory] = {}
     # When this replica started in the middle of the log, or 0. Others may have older entries.
     joined_at: int = 0
+    # The format in which the tables' ``log_bytes`` were counted.
+    format: int = 1
 
     def table(self, table_id: bytes) -> TableHistory:
         """Return a table's history, which is added if necessary."""
@@ -76,6 +79,12 @@ class LogHistory(msgspec.Struct, array_like=True):
         """Treat the changes of all tables up to ``horizon`` as missing."""
         self.horizon = max(self.horizon, horizon)
         self.is_from_start = False
+
+    def reset_sizes(self) -> None:
+        """Have the entries in the log counted again."""
+        self.format, self.counted_index = FORMAT, 0
+        for table in self.tables.values():
+            table.log_bytes = 0
 
     def limit_size(self) -> None:
         """Merge the oldest horizons into the common one, so that dropped tables do not pile up."""

@@ -8,10 +8,11 @@ describes how that is possible in a log that all tables share. Changes that nobo
 
 from typing import Final
 
-from kvorum.features.atomic.raft.entry import changed_table_of, log_key, term_and_time
-from kvorum.features.atomic.raft.history import Horizon, read_spared, spared_key
+from kvorum.features.atomic.raft.entry import log_key, term_and_time
+from kvorum.features.atomic.raft.history import FORMAT, Horizon, read_spared, spared_key
 from kvorum.features.atomic.raft.log import SCAN_ENTRIES, RaftLog, stored_change_bytes
 from kvorum.features.atomic.raft.unread_changes import UnreadChanges
+from kvorum.model.key_hashing import TABLE_ID_BYTES
 from kvorum.model.records.liveness import NEVER
 from kvorum.storage.engine import EngineFailed
 from kvorum.storage.store import Store
@@ -59,7 +60,7 @@ class Retention:
         self._unopened: dict[int, int] = {}
         self.bytes_max: int = VOLATILE_RETAINED_BYTES_MAX if store.volatile else RETAINED_BYTES_MAX
         self._bytes = 0  # The sum of ``accounted_bytes`` over all logs.
-        # The sums of ``accounted_table_bytes`` over all logs, by table id.
+        # The sums of ``accounted_table_bytes`` over all logs, by ``_share_key``.
         self._table_bytes: dict[bytes, int] = {}
 
     @property
@@ -121,19 +122,33 @@ class Retention:
             size = table.size_bytes
             if size:
                 log.accounted_bytes += table.spared_bytes
-                log.accounted_table_bytes[table_id] = size
-                self._table_bytes[table_id] = self._table_bytes.get(table_id, 0) + size
+                key = self._share_key(log, table_id)
+                log.accounted_table_bytes[key] = size
+                self._table_bytes[key] = self._table_bytes.get(key, 0) + size
         self._bytes += log.accounted_bytes
+
+    def _share_key(self, log: RaftLog, table_id: bytes) -> bytes:
+        """Return the key of a table's share of the node's space. It begins with the table id.
+
+        The catalog has a share for each log, because the order of a busy stream would otherwise
+        push out the orders of all other streams.
+        """
+        if self.unread.is_catalog(table_id):
+            return table_id + log.partition.to_bytes(2, "big")
+        return table_id
 
     def _count(self, log: RaftLog) -> bool:
         """Add a batch of compacted entries to their tables' sizes. Return whether more remain."""
         history = log.history
+        # Compatibility with data of 2fed12b: it counted all changes of the catalog as one table.
+        if history.format < FORMAT:
+            history.reset_sizes()
         first = max(history.counted_index + 1, log.first_stored_index)
         end = min(first + SCAN_ENTRIES, log.compacted_index + 1)
         for index in range(first, end):
             entry = log.entry_at(index)
             if entry:
-                history.table(changed_table_of(entry)).log_bytes += len(entry)
+                history.table(self.unread.table_of(entry)).log_bytes += len(entry)
             elif self._store.buffer.unavailable_reason:
                 return True
             history.counted_index = index
@@ -148,10 +163,10 @@ class Retention:
         excess: dict[bytes, int] = {}
         if self._bytes > self.bytes_max:
             share = fair_share(list(self._table_bytes.values()), self.bytes_max)
-            for table_id, size in log.accounted_table_bytes.items():
-                surplus = min(self._table_bytes[table_id] - share, size - share // log_count)
+            for key, size in log.accounted_table_bytes.items():
+                surplus = min(self._table_bytes[key] - share, size - share // log_count)
                 if surplus > 0:
-                    excess[table_id] = surplus
+                    excess[key[:TABLE_ID_BYTES]] = surplus
         return excess
 
     def _add_unread(self, log: RaftLog, excess: dict[bytes, int]) -> int:
@@ -240,9 +255,7 @@ class Retention:
             else:
                 # The damaged entry may have belonged to any table, so all sizes are counted again.
                 history.forget_up_to(Horizon(index, time))
-                history.counted_index = 0
-                for table in history.tables.values():
-                    table.log_bytes = 0
+                history.reset_sizes()
             log.retained_bytes = max(0, log.retained_bytes - len(entry))
             history.first_index = log.first_stored_index = index + 1
         if log.first_stored_index > first:
@@ -258,7 +271,7 @@ class Retention:
         self, log: RaftLog, index: int, entry: bytes, before: int, excess: dict[bytes, int]
     ) -> None:
         """Record that the first entry leaves the log, and keep a copy unless it is due."""
-        table_id, time = changed_table_of(entry), term_and_time(entry)[1]
+        table_id, time = self.unread.table_of(entry), term_and_time(entry)[1]
         table = log.history.table(table_id)
         if index <= log.history.counted_index:
             table.log_bytes = max(0, table.log_bytes - len(entry))

@@ -1,18 +1,24 @@
 """Identifies the tables whose changes no consumer can ask for, so that they need not be kept.
 
-These are dropped tables, and the storage of the DynamoDB API apart from tables with a stream.
+These are dropped tables, and the storage of the DynamoDB API apart from tables with a stream. The
+catalog table has both kinds of changes: consumers read the order of a stream's records from its
+changes (``dynamodb/streams/shard_order.py``), but nobody reads the others, such as commit records.
 """
 
 from typing import Final
 
+from kvorum.features.atomic.raft.entry import changed_table_of, records_of
 from kvorum.model.cluster.ring import Ring
-from kvorum.model.dynamodb_names import CATALOG_TABLE, parse_storage_name
+from kvorum.model.dynamodb_names import CATALOG_TABLE, STREAM_ORDER_PREFIX, parse_storage_name
 from kvorum.model.records.liveness import NEVER
+from kvorum.model.records.stored_record import partition_key_of
 from kvorum.model.tables import TableRegistry
 
 # A stream begins shortly before its description is stored, and the leaders' clocks may differ. A
 # description without a stream therefore says nothing about changes that are younger than this.
 STREAM_START_MARGIN_US: Final = 120_000_000
+# Takes the place of a table id for the changes of the catalog table that no stream needs.
+UNREAD_CATALOG_ID: Final = b"catalog\0"
 
 
 class UnreadChanges:
@@ -40,13 +46,24 @@ class UnreadChanges:
         may_exist = bool(registry.dropped_ids) or registry.by_name(CATALOG_TABLE) is not None
         return may_exist and not self._ring.remote_entries
 
+    def is_catalog(self, table_id: bytes) -> bool:
+        table = self._registry.by_id(table_id)
+        return table is not None and table.name == CATALOG_TABLE
+
+    def table_of(self, entry: bytes) -> bytes:
+        """Return the table id under which an entry is kept, or ``b""`` if it changes nothing."""
+        table_id = changed_table_of(entry)
+        if self.is_catalog(table_id):
+            key = partition_key_of(records_of(entry)[0][1])
+            return table_id if key.startswith(STREAM_ORDER_PREFIX) else UNREAD_CATALOG_ID
+        return table_id
+
     def before(self, table_id: bytes) -> int:
         """Return the wall time before which nobody can read a table's changes, or 0."""
         table = self._registry.by_id(table_id)
         if table is None:
-            return 0
+            return NEVER if table_id == UNREAD_CATALOG_ID else 0
         if table.name in self._streamless and not table.dropped:
             return self._streamless_before
         parts = parse_storage_name(table.name)
-        is_internal = table.name == CATALOG_TABLE or (parts is not None and parts.is_index)
-        return NEVER if table.dropped or is_internal else 0
+        return NEVER if table.dropped or (parts is not None and parts.is_index) else 0
