@@ -1,9 +1,8 @@
 """BatchGetItem and BatchWriteItem, which run many unconditional reads or writes.
 
 If any part of a batch is invalid, the whole batch is rejected. Operations that the node cannot
-perform at the moment are returned as unprocessed, and SDKs resend those immediately. If throttling
-leaves the entire batch unprocessed, the batch therefore fails with an error, which makes SDKs back
-off.
+perform at the moment are returned as unprocessed, and SDKs resend those immediately. A batch that
+has achieved nothing therefore fails with an error, which makes SDKs back off and finally give up.
 """
 
 from collections import deque
@@ -14,7 +13,7 @@ from typing import Any, Final
 import msgspec
 
 from kvorum.dynamodb.api_call import LARGE_WORK_BYTES, ApiCall, Steps
-from kvorum.dynamodb.errors import Failure, invalid
+from kvorum.dynamodb.errors import CONFLICT, THROTTLED, Failure, invalid
 from kvorum.dynamodb.items.operations import (
     ReadProjection,
     check_kinds,
@@ -94,10 +93,14 @@ def batch_get_item(call: ApiCall) -> Steps[bytes]:
 
 
 def _check_some_done(failures: list[Failure], count: int) -> None:
-    """Raise a throttling error if all ``count`` operations failed and any was throttled."""
-    throttled = [failure for failure in failures if failure.name == "ThrottlingException"]
-    if throttled and len(failures) == count:
-        raise Failure("ProvisionedThroughputExceededException", throttled[0].message)
+    """Raise ``Failure`` if all ``count`` operations have failed."""
+    if not failures or len(failures) < count:
+        return
+    for failure in failures:
+        if failure.name not in (THROTTLED, CONFLICT):
+            raise failure
+    # A locked item counts as throttled, because SDKs do not retry a transaction conflict.
+    raise Failure("ProvisionedThroughputExceededException", failures[0].message)
 
 
 def _parts_of(items_by_table: dict[str, list[msgspec.Raw]], others: dict[str, Any]) -> list[bytes]:
