@@ -25,6 +25,8 @@ class LeaderScanResult(msgspec.Struct, array_like=True, gc=False):
     # Whether the rows have whole records instead of values.
     # Compatibility with 4d77673: its nodes test this flag.
     has_records: bool = False
+    # In a leader's scan of records: the index of the first log entry that the rows do not reflect.
+    log_end: int = 0
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode

@@ -63,6 +63,9 @@ class PageBuilder:
         self._decoded = {*used, *(self._projected or ()), *(keys.tests if keys else ())}
         # Capacity units need exact sizes. The page's size limit can do with an estimate.
         self._is_exact = self._fetches or request.return_consumed_capacity not in (None, "NONE")
+        self._clear()
+
+    def _clear(self) -> None:
         self._items: list[msgspec.Raw] = []
         self._count = 0
         self._scanned_count = 0
@@ -72,6 +75,11 @@ class PageBuilder:
         self._fetched_units = 0.0
         self._last = b""  # The JSON of the last evaluated item.
         self._last_key: Item | None = None
+
+    @property
+    def attributes_used(self) -> dict[str, None] | None:
+        """The only attributes of an item that affect the page, or None if all may do so."""
+        return None if self._fetches else self._projected
 
     def wanted(self, most: int) -> int:
         """Return how many records to read next. The number grows if many have been skipped."""
@@ -86,6 +94,16 @@ class PageBuilder:
                     yield from call.compute(b"".join(group), partial(self._evaluate, group), times)
         else:
             self._evaluate(values)
+
+    def rebuild(self, call: ApiCall, values: list[bytes]) -> Steps[None]:
+        """Start again with more items from the same range. The page may then end earlier."""
+        was_full, last_key = self.is_full, self._last_key
+        self.is_full = False
+        self._clear()
+        yield from self.add(call, values)
+        self.is_full |= was_full
+        if not self._last:
+            self._last_key = last_key
 
     def _evaluate(self, values: list[bytes]) -> None:
         item: Item = {}

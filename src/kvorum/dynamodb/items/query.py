@@ -15,7 +15,7 @@ from kvorum.dynamodb.expressions.key_conditions import (
     parse_key_condition,
 )
 from kvorum.dynamodb.expressions.placeholders import Placeholders
-from kvorum.dynamodb.items.index_reads import add_indexed_items
+from kvorum.dynamodb.items.index_reads import IndexReader
 from kvorum.dynamodb.items.operations import check_kinds, placeholders_of, projection_of
 from kvorum.dynamodb.items.page_builder import PageBuilder
 from kvorum.dynamodb.items.pagination import (
@@ -119,16 +119,16 @@ def _check_projected(
 
 
 def _add_to_page(
-    call: ApiCall, page: PageBuilder, read: LeaderScanResult, partition_key: bytes = b""
+    call: ApiCall, page: PageBuilder, read: LeaderScanResult, entries: IndexReader | None
 ) -> Steps[None]:
     """Add the items of a scan result to a page. For an index, the result holds index entries."""
     if not read.rows:
         page.skipped += ROWS_MAX
-    elif page.index is None:
+    if entries is not None:
+        yield from entries.add(read)
+    else:
         values = yield from resolve_locks(call, [value for _, value in read.rows])
         yield from page.add(call, [value for value in values if value is not None])
-    else:
-        yield from add_indexed_items(call, page, page.index, read.rows, partition_key)
 
 
 # Query.
@@ -183,16 +183,19 @@ def query(call: ApiCall) -> Steps[bytes]:
     if call.node.key_observers:
         report_page(call, table, index, key_range.partition)
     page = PageBuilder(request, table, index, filter_condition, projection, keys)
+    entries = index and IndexReader(call, page, index, (low, high), partition_key, reverse)
     while low < high and not page.is_full:
         chunk_request = call.scan_request(source, low, high, reverse, page.wanted(WANTED_MAX))
         (payload,) = yield from call.send_all([chunk_request])
         assert payload is not None
         read = decode_scan_result(payload)
         low, high = (low, read.start) if reverse else (read.end, high)
-        yield from _add_to_page(call, page, read, partition_key)
+        yield from _add_to_page(call, page, read, entries)
         if low < high and not page.is_full:
             page.limit_work(call, high if reverse else low)
             yield from call.pause(0)  # Let other requests run.
+    if entries is not None:
+        yield from entries.finish()
     return (yield from page.response(call))
 
 
@@ -331,9 +334,10 @@ def _scan_after(
 
 def _read_ring(call: ApiCall, page: PageBuilder, low: bytes, high: bytes) -> Steps[None]:
     """Fill a page with the items between two storage keys, in the order of the hash ring."""
+    entries = page.index and IndexReader(call, page, page.index, (low, high))
 
     def take(read: LeaderScanResult) -> Steps[bool]:
-        yield from _add_to_page(call, page, read)
+        yield from _add_to_page(call, page, read, entries)
         if read.end.ljust(len(high), b"\0") < high:
             page.limit_work(call, read.end)
         return page.is_full
@@ -342,3 +346,5 @@ def _read_ring(call: ApiCall, page: PageBuilder, low: bytes, high: bytes) -> Ste
     yield from walk_ring(
         call, source, low, high, take, wants_all=not page.limit, from_leaders=False
     )
+    if entries is not None:
+        yield from entries.finish()

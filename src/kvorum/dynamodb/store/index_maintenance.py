@@ -10,9 +10,10 @@ needs it, and removed only afterwards:
 3. After responding, the writer releases the claims on entries that the item no longer needs. An
    entry is deleted when its last claim is released.
 
-A reader follows each entry to its item, and skips the entry if the item does not match it. An index
-therefore never misses an item, never returns an extra one, and is as up to date as the table. A
-node that crashes between the steps leaves a claim behind, which a later reader releases.
+At every moment, each item therefore has an entry for its current index key, and possibly others. A
+reader follows the entries to their items, and judges each item by its current index key
+(``items/index_reads.py``). A node that crashes between the steps leaves a claim behind, which a
+later reader releases.
 
 ``tables/expired_items.py`` releases the claims of an item that expires. In case that fails, they
 also expire on their own some time after the item, so an item whose lifetime is extended beyond its

@@ -84,7 +84,11 @@ def scan_on_leader(core: Core, leader: RaftLeader, payload: bytes) -> bytes:
             record = record_of(stored)
             if is_alive(record) and not expires_by(record, core.env.wall):
                 rows.append((key, record if has_records else Value(record[HEAD_BYTES:]).data))
-    return _as_record(LeaderScanResult(chunk.start, chunk.end, rows, has_records=has_records))
+    return _as_record(
+        LeaderScanResult(
+            chunk.start, chunk.end, rows, has_records=has_records, log_end=log.last_index + 1
+        )
+    )
 
 
 def scan_log(

@@ -55,6 +55,8 @@ class Search:
     read: Read
     # Returns the key by which the search finds an item, or None if the item does not match.
     key_of: Callable[[str, Log], object]
+    pages: list[list[str]]  # The keys of the items on each page.
+    is_query: bool
 
 
 class DynamoHistory:
@@ -124,8 +126,13 @@ class DynamoHistory:
             yield f"item: {key} with the writes {self._order(key)} is not linearizable: {error}"
 
     def _check_search(self, search: Search, key: str) -> Iterator[str]:
-        """An item whose index key cannot have changed during a search must appear exactly once."""
+        """An item that matches throughout a search must appear exactly once.
+
+        The manual exempts an item whose index key changes during a Scan or between pages.
+        """
         read = search.read
+        if any(page.count(key) > 1 for page in search.pages):
+            yield f"index: {search.description} returned {key} twice on one page"
         returned = [log for name, log in read.items if name == key]
         if any(search.key_of(key, log) is None for log in returned):
             yield f"index: {search.description} returned {key} with {returned}, which is no match"
@@ -134,7 +141,8 @@ class DynamoHistory:
         last = max((at for at, write in writes if write.began <= read.ended), default=0)
         possible = self._versions(key)[first : last + 1]
         keys = {search.key_of(key, log) if log else None for log in possible}
-        if len(keys) == 1 and None not in keys and len(returned) != 1:
+        is_one_query = search.is_query and len(search.pages) == 1
+        if (is_one_query or len(keys) == 1) and None not in keys and len(returned) != 1:
             yield (
                 f"index: {search.description} from {read.began} to {read.ended} returned {key} "
                 f"{len(returned)} times, although it had one of {possible}"

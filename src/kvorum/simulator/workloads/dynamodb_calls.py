@@ -158,10 +158,11 @@ class RecordedCalls:
             request["KeyConditionExpression"] = "tag = :tag"
             request["ExpressionAttributeValues"] = {":tag": {"N": str(tag)}}
             request["ScanIndexForward"] = self._random.choice((False, True))
-        began, items = self._sdk.now(), []
+        began, items, pages = self._sdk.now(), [], []
         while True:
             page = await self._sdk.call("Scan" if tag is None else "Query", **request)
             items += [(item["id"]["S"], item) for item in page["Items"]]
+            pages.append([item["id"]["S"] for item in page["Items"]])
             if "LastEvaluatedKey" not in page:
                 break
             request["ExclusiveStartKey"] = page["LastEvaluatedKey"]
@@ -172,4 +173,5 @@ class RecordedCalls:
             return repr([_item(key, log)[name] for name in INDEXES.get(index, ())])
 
         description = f"the search of {index or table} for the tag {tag}"
-        self._history.searches.append(Search(description, self._saw(began, items), key_of))
+        read = self._saw(began, items)
+        self._history.searches.append(Search(description, read, key_of, pages, tag is not None))
