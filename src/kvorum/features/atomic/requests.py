@@ -532,9 +532,15 @@ class AtomicRequests(TableKind):
 
     @override
     def on_expired(self, key: bytes, stored: bytes) -> None:
-        """Delete an expired value, if this node is the leader of its partition."""
-        leader = self.groups.leaders.get(self._core.ring.partition_of_engine_key(key))
-        if leader is not None and stored and self._core.store.writable:
+        """Delete an expired value, or ask for a leader that can do so."""
+        groups, partition = self.groups, self._core.ring.partition_of_engine_key(key)
+        leader = groups.leaders.get(partition)
+        if leader is None:
+            is_expired = stored and expires_by(record_of(stored), self.env.wall)
+            if is_expired and groups.primary_region.owns(partition):
+                groups.campaign_if_leaderless(groups.open(partition))
+                self._core.records.examine_at(key, self._core.clocks.expired_by + 500_000)
+        elif stored and self._core.store.writable:
             try:
                 self._delete_expired(key, partition_key_of(stored), leader)
             except NotWritten:
