@@ -220,9 +220,20 @@ class ApiCall(ClientChannel):
             self.api.uninterruptible_calls -= 1
 
     def after_response(self, cleanup: Steps[Any]) -> None:
-        """Run ``cleanup`` after the response and after the cleanups that were added before."""
+        """Run ``cleanup`` after the response and after the cleanups that were added before.
+
+        A crash loses the cleanup, so the results of later calls must not depend on it.
+        """
         self.outlive_connection()
-        self._cleanups.append(cleanup)
+        self._cleanups.append(self.unthrottled(cleanup))
+
+    def unthrottled(self, cleanup: Steps[Any]) -> Steps[None]:
+        """Run the cleanup of work that was already admitted, regardless of rate limits."""
+        was_limited, self.is_rate_limited = self.is_rate_limited, False
+        try:
+            yield from cleanup
+        finally:
+            self.is_rate_limited = was_limited
 
     def outlive_connection(self) -> None:
         """Run the operation to completion even if the client disconnects.

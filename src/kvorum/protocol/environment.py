@@ -47,6 +47,7 @@ class ClientChannel(ABC):
         "closed",
         "forwards",
         "in_flight",
+        "is_rate_limited",
         "resolutions",
     )
 
@@ -55,6 +56,7 @@ class ClientChannel(ABC):
         # Whether the other end is a node that forwards its clients' requests. That node has already
         # counted the requests for rate limits and metrics.
         self.forwards = False
+        self.is_rate_limited = True  # Whether the rate limits of tables apply to the requests.
         # Number of admitted requests that have no response yet. Only ``begin_request`` and
         # ``end_request`` change this count.
         self.in_flight = 0

@@ -176,7 +176,7 @@ def _conclude(
     unlocking = _unlock(call, pending, table, decision, committed)
     # Readers see a committed item through its lock, but its stream record exists only afterwards.
     if gives_way or (committed and any(entry.write.table.streams for entry in pending)):
-        yield from unlocking
+        yield from call.unthrottled(unlocking)
     else:
         call.after_response(unlocking)
     if may_have_expired:
@@ -313,7 +313,7 @@ def _unlock(
             for entry in pending
         ]
     )
-    # The commit record must stay if any lock may remain, for example because of a rate limit.
+    # The commit record must stay if any lock may remain, for example on an unavailable item.
     if all(one.name in (LOCKED, RESOURCE_NOT_FOUND) for one in answers if isinstance(one, Failure)):
         until = encode(call.env.wall + TOKEN_LIFETIME_US)
         request = call.change_request(table, commit_record_key(decision), SET_EXPIRY, until)

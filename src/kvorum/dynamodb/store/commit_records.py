@@ -51,17 +51,25 @@ def read_decisions(call: ApiCall, lock_times: dict[bytes, int]) -> Steps[dict[by
 
 
 def resolve_locks(call: ApiCall, values: Sequence[bytes | None]) -> Steps[list[bytes | None]]:
-    """Replace each locked value by the new item if committed, and otherwise by the old item."""
+    """Replace each locked value by the new item if committed, and otherwise by the old item.
+
+    A locked value has no expiry time of its own, so the expiry of the chosen item is applied here.
+    """
     locks = {position: lock for position, value in enumerate(values) if (lock := lock_of(value))}
     items = list(values)
     if locks:
-        states = yield from read_decisions(
-            call, {lock.decision: lock.at for lock in locks.values()}
-        )
+        wall = call.node.clocks.wall
+        times = {lock.decision: lock.at for lock in locks.values()}
+        # A running transaction times out when one of its old items expires. Otherwise it could
+        # commit an update of an item that this read has reported as expired.
+        times |= {lock.decision: 0 for lock in locks.values() if 0 < lock.old_expiry <= wall}
+        states = yield from read_decisions(call, times)
         for position, lock in locks.items():
             value = values[position]
             assert value is not None
-            items[position] = unlocked(value, is_committed(states.get(lock.decision)))
+            committed = is_committed(states.get(lock.decision))
+            expiry = lock.new_expiry if committed else lock.old_expiry
+            items[position] = None if 0 < expiry <= wall else unlocked(value, committed)
     return items
 
 

@@ -152,7 +152,7 @@ class RateLimiter:
         """
         if self._gate is not None:
             return self._gate(client, payload)
-        if client.forwards:
+        if client.forwards or not client.is_rate_limited:
             return client
         if table_id := table_in(payload):
             number = unpack_request_number(payload, REQUEST_NUMBER_OFFSET)[0]
