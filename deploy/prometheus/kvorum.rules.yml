@@ -53,7 +53,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} cannot vote or cannot reach a majority in {{ $value }} Raft groups"
+          summary: "{{ $labels.instance }} is catching up or cannot reach a majority in {{ $value }} Raft groups"
           action: "Atomic and DynamoDB tables are unavailable or have less redundancy. Run kvorum status, and start any node that is down."
           runbook: docs/operate/alerts.md#kvorumatomictablesdegraded
 

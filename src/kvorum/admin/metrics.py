@@ -148,8 +148,8 @@ GAUGES: Final = (
     Gauge(
         "logs_behind",
         "logs_behind",
-        "partitions in which this node cannot vote in Raft or cannot reach a majority of the "
-        "replicas; only atomic and DynamoDB tables use Raft",
+        "partitions in which this node cannot vote in Raft, cannot reach a majority of the "
+        "replicas, or is still copying stored changes; only atomic and DynamoDB tables use Raft",
     ),
     Gauge(
         "leaves_stale",

@@ -229,7 +229,10 @@ def resync_text(peer: PeerStatus) -> str:
 
 def raft_problem_text(answer: StatusAnswer) -> str:
     groups = counted(answer.logs_behind, "Raft group")
-    return f"cannot vote or cannot reach a majority in {groups} of atomic and DynamoDB tables"
+    return (
+        f"cannot vote or reach a majority, or is still copying stored changes, in {groups} of "
+        "atomic and DynamoDB tables"
+    )
 
 
 NodeState = Literal["no answer", "takes no writes", "has trouble", "joins", "catches up", "up"]

@@ -104,6 +104,13 @@ class Feature:
         """
         return True
 
+    def is_handed_over(self, partition: int) -> bool:
+        """Return whether a partition's owners have all the state that this feature keeps here.
+
+        Rebalancing polls this on a former owner, which keeps the partition until then.
+        """
+        return True
+
     def drain_writes(self) -> Callable[[], list[int]]:
         """Start turning acknowledged writes that only this feature holds into stored records.
 

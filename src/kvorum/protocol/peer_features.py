@@ -36,6 +36,10 @@ class PeerFeatures:
         welcome = self._welcomes.get(member)
         return welcome is not None and has_tag(welcome.handles, kind)
 
+    def lacks(self, member: int, kind: type[Message]) -> bool:
+        """Return whether a member is known not to handle a type of message."""
+        return member in self._welcomes and not self.handles(member, kind)
+
     # Compatibility with 4d77673: its nodes ignore the deadlines of puts.
     def enforces_deadlines(self, member: int) -> bool:
         """Return whether a member is known to refuse a put after the put's deadline."""

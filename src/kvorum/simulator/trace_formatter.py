@@ -103,6 +103,12 @@ from kvorum.wire.messages.gossip import (
     TopologyPush,
 )
 from kvorum.wire.messages.lag import LagProbe, LagReport, Step, TargetState
+from kvorum.wire.messages.log_history import (
+    HistoryOffer,
+    HistoryOfferResponse,
+    HistoryQuery,
+    HistoryResponse,
+)
 from kvorum.wire.messages.membership_changes import ForgetQuery, ForgetResponse
 from kvorum.wire.messages.occupancy import OccupancyQuery, OccupancyResponse
 from kvorum.wire.messages.raft import RequestVote, RequestVoteResponse
@@ -249,6 +255,7 @@ class TraceFormatter:
             line = (
                 _anti_entropy(message)
                 or _election(message)
+                or _stored_changes(message)
                 or _bulk_read(message)
                 or _reaping(message, self.key, self.host)
                 or _range(message, self._found)
@@ -508,6 +515,16 @@ def _bulk_read(message: Control) -> str:
         occupied = ", ".join(map(str, message.occupied)) or "none"
         return f"OccupancyResponse: {occupied if message.end else 'cannot tell'}"
     return "OccupancyQuery" if isinstance(message, OccupancyQuery) else ""
+
+
+def _stored_changes(message: Control) -> str:
+    """Return the line for a message that copies stored changes, or else an empty string."""
+    if isinstance(message, HistoryResponse):
+        content = "later" if message.extent is None else f"{len(message.entries)} changes"
+        return f"HistoryResponse: {content}"
+    if isinstance(message, HistoryOfferResponse):
+        return f"HistoryOfferResponse: {'needed' if message.is_needed else 'not needed'}"
+    return type(message).__name__ if isinstance(message, HistoryQuery | HistoryOffer) else ""
 
 
 def _election(message: Control) -> str:

@@ -38,6 +38,7 @@ FROM_MEMBERS = {
     "RequestVote", "RequestVoteResponse", "RaftWakeUp", "RaftTerms", "ChangesQuery",
     "ChangesAnswer", "OccupancyQuery", "OccupancyResponse",
     "LogSurveyQuery", "LogSurveyResponse", "ReplicaReadQuery", "ReplicaReadResponse",
+    "HistoryQuery", "HistoryResponse", "HistoryOffer", "HistoryOfferResponse",
     "StampQuery", "Stamp", "ForgetQuery", "ForgetResponse",
     "LoadQuery", "LoadResponse",
     "SlownessNotice", "LagProbe", "LagReport", "LocalCandidatesQuery", "LocalCandidates",

@@ -34,6 +34,7 @@ from kvorum.errors import (
 from kvorum.features.atomic.change_feed_start import StartSearch, ask_leader
 from kvorum.features.atomic.change_reader import ChangeReader
 from kvorum.features.atomic.leader_scan import scan_log
+from kvorum.features.atomic.raft.entry import parse_log_key
 from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.log import NO_LEADER_ID
 from kvorum.model.quorum import Resolution
@@ -73,7 +74,7 @@ OVERTIME_US: Final = 3_000_000
 DISCARDED: Final = (
     "the changes after this position are no longer available. Changes are kept for a day, or for "
     "less if their table fills the nodes' space for changes. They do not survive a failover, a "
-    "restore, or the replacement of all replicas of a partition"
+    "restore, or the loss of most replicas of a partition"
 )
 OTHER_HISTORY: Final = (
     "the change feed cannot continue from this position, because it comes from another cluster "
@@ -364,9 +365,14 @@ class ChangeFeeds:
         owners = self._groups.primary_region.owners(core.ring.partition_of_engine_key(key))
         owner = owners[owner_rank - 1] if owner_rank <= len(owners) else NO_LEADER_ID
         log = self._groups.find(core.ring.partition_of_engine_key(key))
-        if owner == core.me and log is not None and log.is_readable:
-            at = GET_HEAD_BYTES + key_length
-            start, end = payload[GET_HEAD_BYTES:at], payload[at:]
+        at = GET_HEAD_BYTES + key_length
+        start, end = payload[GET_HEAD_BYTES:at], payload[at:]
+        if (
+            owner == core.me
+            and log is not None
+            and log.is_readable
+            and not log.awaits_changes(table_id, parse_log_key(start)[1] - 1)
+        ):
             try:
                 record = scan_log(core.store, log, table_id, start, end, log.applied_index)
             except EngineFailed as error:
@@ -381,7 +387,7 @@ class ChangeFeeds:
         elif owner in (NO_LEADER_ID, core.me) or flags & FORWARDED or not core.env.reaches(owner):
             text = (
                 f"the changes cannot be read from replica {owner_rank} of the partition, because "
-                "that node is unreachable or does not have the partition's log of changes"
+                "that node is unreachable or has not received the partition's changes yet"
             )
             client.send(refused_frame(number, QUORUM_NOT_MET, text))
         else:

@@ -124,6 +124,8 @@ class ChangeReader:
         if index > log.applied_index:
             read.response.ahead.append(log.partition)
             return index
+        if log.awaits_changes(read.table.id, index):
+            return NO_ANSWER
         horizon = log.horizon_of(read.table.id)
         if index == OLDEST or (index == 0 and log.has_all_changes(read.table.id)):
             index = horizon

@@ -2,8 +2,9 @@
 
 Start reading at ``raft/__init__.py``, which maps the Raft paper to the modules.
 
-- **When a table is dropped,** its records are removed like those of any table. Its changes stay in
-  the Raft logs for a day.
+- **When a table is dropped,** its records are removed like those of any table. Its changes are
+  discarded early unless a stream still has them (``raft/unread_changes.py``).
+- **When a partition moves,** its stored changes move with it (``history_transfer.py``).
 - **A restore** writes through the Raft logs. The record index of each key continues from its value
   in the backup, and change feed consumers are told that their position belongs to another history
   (``change_feed.py``).
@@ -16,6 +17,8 @@ from collections.abc import Callable, Mapping
 from kvorum.errors import Refused
 from kvorum.features.atomic.change_feed import check_capacity
 from kvorum.features.atomic.change_feed_relay import RelayedRequest, RemoteConsumer
+from kvorum.features.atomic.history_handover import HistoryHandovers
+from kvorum.features.atomic.history_transfer import HistoryTransfers
 from kvorum.features.atomic.log_survey import LogSurveys
 from kvorum.features.atomic.occupancy import OccupancyQueries
 from kvorum.features.atomic.raft.log_drain import LogDrain
@@ -31,6 +34,12 @@ from kvorum.protocol.request_handlers import RequestHandler, readers
 from kvorum.wire.batch_client import LATER, OP_APPEND_ENTRIES, OTHER_EPOCH
 from kvorum.wire.messages import ControlRefused, Message, StatusAnswer
 from kvorum.wire.messages.changes import ChangesAnswer, ChangesQuery
+from kvorum.wire.messages.log_history import (
+    HistoryOffer,
+    HistoryOfferResponse,
+    HistoryQuery,
+    HistoryResponse,
+)
 from kvorum.wire.messages.occupancy import OccupancyQuery, OccupancyResponse
 from kvorum.wire.messages.raft import RaftTerms, RaftWakeUp, RequestVote, RequestVoteResponse
 from kvorum.wire.messages.replica_reads import (
@@ -51,6 +60,8 @@ class AtomicTables(Feature):
         "_waiting",
         "feeds",
         "groups",
+        "handovers",
+        "histories",
         "log_surveys",
         "occupancy",
         "replica_reads",
@@ -68,6 +79,8 @@ class AtomicTables(Feature):
         self.occupancy = OccupancyQueries(core, self.groups)
         self.replica_reads = ReplicaReads(core, self.groups)
         self.log_surveys = LogSurveys(core, self.groups)
+        self.histories = HistoryTransfers(core, self.groups)
+        self.handovers = HistoryHandovers(core, self.groups, self.histories)
         if not (self.groups.primary_region.is_here or self.groups.primary_region.is_moving_here):
             # Only the primary region keeps Raft logs. Drop any logs that are left over because the
             # node crashed just after its region stopped being the primary.
@@ -91,6 +104,10 @@ class AtomicTables(Feature):
             ReplicaReadResponse: self._core.queries.on_response,
             LogSurveyQuery: self.log_surveys.on_query,
             LogSurveyResponse: self._core.queries.on_response,
+            HistoryQuery: self.histories.on_query,
+            HistoryResponse: self._core.queries.on_response,
+            HistoryOffer: self.handovers.on_offer,
+            HistoryOfferResponse: self._core.queries.on_response,
             ChangesQuery: self._on_member_query,
             ChangesAnswer: self._core.queries.on_response,
             ControlRefused: self._core.queries.on_response,
@@ -114,6 +131,7 @@ class AtomicTables(Feature):
 
     @override
     def on_topology(self, changed: list[int]) -> None:
+        self.handovers.on_topology(changed)
         if self.groups.primary_region.on_topology():
             self.groups.on_primary_region_changed()
         # Normally the Raft groups are affected only by partitions that move within this node's
@@ -133,7 +151,11 @@ class AtomicTables(Feature):
 
     @override
     def is_ready(self, partition: int) -> bool:
-        return self.groups.is_ready(partition)
+        return self.groups.is_ready(partition) and self.histories.is_ready(partition)
+
+    @override
+    def is_handed_over(self, partition: int) -> bool:
+        return self.handovers.is_done(partition)
 
     @override
     def drain_writes(self) -> Callable[[], list[int]]:
@@ -150,6 +172,7 @@ class AtomicTables(Feature):
     @override
     def on_probe_interval(self) -> None:
         self.groups.check_logs()
+        self.histories.start_rounds()
 
     @override
     def on_stop(self) -> None:

@@ -5,7 +5,8 @@ A future owner is ready when it has run anti-entropy with all current owners. A 
 an acknowledged write. It has *drained* the partition when, under the current assignment,
 
 - it has run anti-entropy with every owner, in runs that began under this assignment;
-- it has no hints for the partition left, and coordinates no put for it; and
+- it has no hints for the partition left, and coordinates no put for it;
+- the owners have its features' state, such as the stored changes of atomic tables; and
 - every owner has synced to disk everything that it had received by then.
 
 To establish the last point, the node sends each owner one record that the owner already has, and
@@ -196,7 +197,8 @@ class ProgressReporter:
                 epoch, partition.owners
             )
             self._confirm_handover(number, confirmations)
-        return not confirmations.awaited
+        is_handed_over = all(feature.is_handed_over(number) for feature in core.features)
+        return is_handed_over and not confirmations.awaited
 
     def _confirm_handover(self, number: int, confirmations: _DrainConfirmations) -> None:
         core = self._core

@@ -48,6 +48,12 @@ from kvorum.wire.messages.listing import (
     LocalKeysResponse,
 )
 from kvorum.wire.messages.load import LoadQuery, LoadResponse
+from kvorum.wire.messages.log_history import (
+    HistoryOffer,
+    HistoryOfferResponse,
+    HistoryQuery,
+    HistoryResponse,
+)
 from kvorum.wire.messages.membership_changes import MembershipMessage
 from kvorum.wire.messages.occupancy import OccupancyQuery, OccupancyResponse
 from kvorum.wire.messages.paxos import PaxosMessage
@@ -131,6 +137,10 @@ Control = (
     | SlownessNotice
     | OccupancyQuery
     | OccupancyResponse
+    | HistoryQuery
+    | HistoryResponse
+    | HistoryOffer
+    | HistoryOfferResponse
     | LogSurveyQuery
     | LogSurveyResponse
     | ReplicaReadQuery

@@ -8,6 +8,7 @@ import kvorum
 from kvorum.client.changes import make_changes_request
 from kvorum.features.atomic.change_reader import SUCCESSOR_WAIT_US
 from kvorum.features.atomic.feature import AtomicTables
+from kvorum.features.atomic.history_transfer import HistoryTransfers
 from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.retention import RETENTION_US
 from kvorum.model.keyspace import SPACE_LOG
@@ -68,6 +69,12 @@ def replace_disk(cluster: Cluster, node: str) -> None:
     cluster.sleep(5)
 
 
+@pytest.fixture
+def unfinished_copies(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(HistoryTransfers, "start_rounds", lambda self: None)
+
+
+@pytest.mark.usefixtures("unfinished_copies")
 def test_new_consumer_starts_with_the_longest_history(cluster: Cluster) -> None:
     fill(cluster)
     compact(cluster)
@@ -77,6 +84,7 @@ def test_new_consumer_starts_with_the_longest_history(cluster: Cluster) -> None:
     assert drain(cluster, "second") == KEYS
 
 
+@pytest.mark.usefixtures("unfinished_copies")
 def test_new_consumer_waits_for_the_only_owner_with_the_history(cluster: Cluster) -> None:
     fill(cluster)
     compact(cluster)

@@ -83,7 +83,8 @@ Departures from the paper
     mismatch, the leader resumes from the follower's applied index instead of going back one entry
     at a time.
 
-11. **Compacted entries stay on disk for a day,** because the log is also the change feed.
+11. **Compacted entries stay on disk for a day,** because the log is also the change feed. A new
+    replica copies them outside Raft (``features/atomic/history_transfer.py``).
 
 12. **Leadership returns to the partition's first owner,** so that the load is spread evenly and
     most requests reach the leader without being forwarded.

@@ -55,6 +55,7 @@ from kvorum.features.atomic.raft.log import (
     Role,
     leader_of_term,
     raft_state_key,
+    stored_history,
     stored_term,
 )
 from kvorum.features.atomic.raft.primary_region import PrimaryRegion
@@ -142,6 +143,7 @@ class RaftGroups:
         "config",
         "env",
         "leaders",
+        "log_bytes_max",
         "me",
         "primary_region",
         "replica_sets",
@@ -228,12 +230,15 @@ class RaftGroups:
         self._failed_elections: dict[int, int] = {}
         self._election_timeout_us = ELECTION_TIMEOUT_US
         self.retention = retention
+        self.log_bytes_max: int = LOG_BYTES_MAX
         end = SPACE_RAFT_STATE + b"\xff" * 3
         for key, state in self._store.scan(SPACE_RAFT_STATE, end, self.ring.partitions + 1):
             partition = int.from_bytes(key[len(SPACE_RAFT_STATE) :], "big")
             self._known_terms[partition] = stored_term(state)
             self._stored_states[partition] = state
             retention.add_unopened(partition, state)
+            if stored_history(state).joined_at:
+                self.active_logs[partition] = None
 
     @property
     def partitions(self) -> list[int]:
@@ -610,14 +615,18 @@ class RaftGroups:
     def logs_behind(self) -> int:
         """The number of this node's Raft logs that are not fully available.
 
-        A log is included if this replica may not vote yet or cannot reach a majority. In a region
-        that is being promoted to primary, a log is included until it has caught up with the leader.
+        A log is included if this replica may not vote yet, is copying older changes, or cannot
+        reach a majority. In a region that is being promoted to primary, a log is included until it
+        has caught up with the leader.
         """
         if self.primary_region.is_moving_here:
             owned = self.ring.partitions_of(self.me)
-            return sum(not self.is_ready(partition) for partition in owned)
+            copying = {log.partition for log in self._logs.values() if log.awaits_history}
+            return sum(not self.is_ready(partition) or partition in copying for partition in owned)
         return sum(
-            not log.is_voting or self.primary_region.missing_majority(partition) is not None
+            not log.is_voting
+            or log.awaits_history
+            or self.primary_region.missing_majority(partition) is not None
             for partition, log in self._logs.items()
             if self.ring.is_owner(self.me, partition)
         )
@@ -919,8 +928,9 @@ class RaftGroups:
             elif self._is_stalled(log):
                 self.env.send(leader_id, RaftWakeUp(partition))
         oldest_put_time = self._put_id_time() - put_id_lifetime_us
-        is_busy = log.compact(oldest_put_time, LOG_BYTES_MAX) or self._needs_leader(log)
+        is_busy = log.compact(oldest_put_time, self.log_bytes_max) or self._needs_leader(log)
         is_busy |= self.retention.enforce(log, self.env.wall, len(self._logs))
+        is_busy |= log.history.joined_at != 0
         if not is_busy and (leader is None or leader.followers_are_current):
             self.active_logs.pop(partition, None)
 

@@ -7,7 +7,8 @@ that lie between them to separate keys. These *spared* entries precede the log's
 A consumer can continue from any position at or after its table's *horizon*, which is the table's
 last discarded entry. It therefore gets no error just because other tables' entries are gone.
 
-The history belongs to one replica, and is not sent to others.
+Each replica discards entries on its own. A replica that starts in the middle of the log copies the
+older changes from the others, and stores them as spared entries (``history_pages.py``).
 """
 
 from typing import Final, NamedTuple
@@ -56,7 +57,7 @@ class LogHistory(msgspec.Struct, array_like=True):
     is_from_start: bool = False  # Whether the log had no entries before ``horizon``.
     counted_index: int = 0  # The last entry that was added to its table's ``log_bytes``.
     tables: dict[bytes, TableHistory] = {}
-    # When this replica started in the middle of the log, or 0. Others may have older entries.
+    # When this replica started in the middle of the log, or 0 once it has copied the older changes.
     joined_at: int = 0
     # The format in which the tables' ``log_bytes`` were counted.
     format: int = 1

@@ -438,6 +438,7 @@ class RaftLeader:
             return
         operation, operation_first, last_index = b"", -1, 0
         for follower in followers:
+            # Compatibility with 2fed12b: its learners cannot fetch compacted entries themselves.
             oldest = log.first_stored_index if follower.is_learner else log.compacted_index + 1
             first = follower.next_index = max(follower.next_index, oldest)
             if first != operation_first:

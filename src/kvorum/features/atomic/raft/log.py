@@ -128,9 +128,14 @@ def stored_term(state: bytes) -> int:
     return int.from_bytes(state[:8], "little")
 
 
+def stored_history(state: bytes) -> LogHistory:
+    """Return the history from an encoded persistent state."""
+    return decode_history(state[_state.size + 8 :])
+
+
 def stored_change_bytes(state: bytes) -> int:
     """Return the size of a log's compacted and spared entries from its encoded persistent state."""
-    tables = decode_history(state[_state.size + 8 :]).tables.values()
+    tables = stored_history(state).tables.values()
     retained = int.from_bytes(state[_state.size - 8 : _state.size], "little")
     return retained + sum([table.spared_bytes for table in tables])
 
@@ -151,6 +156,7 @@ class RaftLog:
         "accounted_bytes",
         "accounted_table_bytes",
         "applied_index",
+        "awaits_history",
         "compacted_index",
         "compacted_term",
         "first_stored_index",
@@ -174,6 +180,7 @@ class RaftLog:
         "role",
         "size_bytes",
         "term",
+        "trimmed_tables",
         "unapplied",
     )
 
@@ -208,6 +215,11 @@ class RaftLog:
         self.accounted_bytes = 0
         self.accounted_table_bytes: dict[bytes, int] = {}
         self.history = LogHistory()
+        # Whether other replicas may yet supply older changes (``history_transfer.py``).
+        self.awaits_history = False
+        # While the history is incomplete: the tables whose older changes must not be fetched,
+        # because this replica has discarded newer ones.
+        self.trimmed_tables: dict[bytes, None] = {}
         # The latest topology version (epoch) in which this replica had the leader's entire log.
         self.in_sync_epoch = NEVER
         # Whether this object is only a placeholder, because the node has stored no Raft log for the
@@ -262,7 +274,7 @@ class RaftLog:
             self.retained_bytes,
         ) = _state.unpack(state[: _state.size].ljust(_state.size, b"\0"))
         self.max_record_index = int.from_bytes(state[_state.size : _state.size + 8], "little")
-        self.history = decode_history(state[_state.size + 8 :])
+        self._set_history(stored_history(state))
         self.in_sync_epoch = in_sync_epoch - 1
         self.is_voting = is_voting != 0
         self._saved_applied_index = self.applied_index
@@ -556,6 +568,31 @@ class RaftLog:
             self.save()
         return expired < len(points) or self._bytes_since_point > 0
 
+    def _set_history(self, history: LogHistory) -> None:
+        self.history = history
+        self.awaits_history = history.joined_at != 0
+        self.trimmed_tables = {}
+
+    def complete_history(self) -> None:
+        """Record that no other replica has older changes that this one must keep."""
+        self.history.joined_at = 0
+        self._set_history(self.history)
+        self.save()
+
+    def record_discarded(self, table_id: bytes, horizon: Horizon) -> None:
+        """Record that this replica no longer keeps a table's changes up to ``horizon``."""
+        self.history.table(table_id).horizon = horizon
+        if table_id and self.history.joined_at:
+            self.trimmed_tables[table_id] = None
+
+    def awaits_changes(self, table_id: bytes, after: int) -> bool:
+        """Return whether this replica lacks changes after an index, but may still receive them."""
+        return (
+            self.awaits_history
+            and table_id not in self.trimmed_tables
+            and after < self.horizon_of(table_id)
+        )
+
     def begin_history(self, time: int) -> None:
         """Start recording the removal of entries. ``time`` is that of the first stored entry."""
         self.history.horizon = Horizon(self.first_stored_index - 1, time)
@@ -587,18 +624,18 @@ class RaftLog:
         self.compacted_term = self.last_term
         self.size_bytes = self.retained_bytes = 0
         self._clear_compaction_points()
-        self.history = LogHistory()
+        self._set_history(LogHistory())
         self.save()
         self._store.drop_range(self._key(0), end_of_spared(self.partition))
 
     def start_after(self, index: int, term: int = 0) -> None:
         """Delete all entries, and start the log after the given index and term."""
         assert self.role is not Role.LEADER, "a leader never discards its own log"
-        if self.history.first_index:
+        had_history = self.history.first_index != 0
+        self._set_history(LogHistory(joined_at=self._clock() if term else 0))
+        if had_history:
             # After a crash, the history must not claim spared entries that have been deleted.
-            self.history = LogHistory()
             self.save()
-        self.history = LogHistory(joined_at=self._clock() if term else 0)
         if self.last_index:
             self._store.drop_range(self._key(0), end_of_spared(self.partition))
         self.compacted_index = self.last_index = self.applied_index = index

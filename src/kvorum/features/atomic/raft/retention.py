@@ -216,14 +216,14 @@ class Retention:
             first = table.horizon.log_index + 1
             entries = read_spared(self._store, log.partition, table_id, first, end).entries
             if not entries:  # The remaining entries are damaged.
-                table.horizon = Horizon(end - 1, wall)
+                log.record_discarded(table_id, Horizon(end - 1, wall))
                 table.spared_bytes = 0
             for index, entry in entries:
                 table.spared_since = term_and_time(entry)[1]
                 is_due = table.spared_since < (max(before, until) if table_id in excess else before)
                 if not is_due:
                     break
-                table.horizon = Horizon(index, table.spared_since)
+                log.record_discarded(table_id, Horizon(index, table.spared_since))
                 table.spared_bytes = max(0, table.spared_bytes - len(entry))
                 _reduce(excess, table_id, len(entry))
                 count += 1
@@ -259,8 +259,9 @@ class Retention:
             log.retained_bytes = max(0, log.retained_bytes - len(entry))
             history.first_index = log.first_stored_index = index + 1
         if log.first_stored_index > first:
-            self._forget_unread_horizons(log)
-            history.limit_size()
+            if not history.joined_at:  # The horizons are also the progress of a running copy.
+                self._forget_unread_horizons(log)
+                history.limit_size()
             log.save()
             self._store.drop_range(
                 log_key(log.partition, 0), log_key(log.partition, log.first_stored_index)
@@ -277,7 +278,7 @@ class Retention:
             table.log_bytes = max(0, table.log_bytes - len(entry))
         is_due = not table_id or time < before or table_id in excess
         if is_due and not table.spared_bytes:
-            table.horizon = Horizon(index, time)
+            log.record_discarded(table_id, Horizon(index, time))
             _reduce(excess, table_id, len(entry))
         else:
             if not table.spared_bytes:

@@ -37,13 +37,11 @@ class UnreadChanges:
 
     @property
     def may_discard(self) -> bool:
-        """Whether any such table may exist, and its changes may be discarded early.
-
-        A planned move of the primary region copies a log only back to its last discarded entry.
-        With several regions, discarding early could therefore cut off the other tables' consumers.
-        """
+        """Whether any such table may exist, and its changes may be discarded early."""
         registry = self._registry
         may_exist = bool(registry.dropped_ids) or registry.by_name(CATALOG_TABLE) is not None
+        # Compatibility with 2fed12b: in a move of the primary region, its nodes copy a log only
+        # back to the last discarded entry, which would cut off the other tables' consumers.
         return may_exist and not self._ring.remote_entries
 
     def is_catalog(self, table_id: bytes) -> bool:
