@@ -14,6 +14,7 @@ from kvorum.dynamodb.api_state import ApiState
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.store.lineage import Lineage
 from kvorum.dynamodb.tables import backfill
+from kvorum.dynamodb.tables.deleted_tables import list_deleted_tables
 from kvorum.dynamodb.tables.stream_specification import readable_streams
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.model.users import AccessLevel
@@ -136,6 +137,10 @@ class Maintenance:
         self._progress, self._lineage = progress, lineage
         retention = self._node.feature(AtomicTables).groups.retention
         retention.unread.set_streamless(frozenset(streamless), read_at)
+        # A stream is saved before its table is dropped, so the order of these two reads matters.
+        if deleted := retention.unread.newly_deleted():
+            streamed = yield from list_deleted_tables(call, None)
+            retention.unread.set_deleted(deleted, frozenset(one.stored_in for one in streamed))
 
     def _work_on(self, call: ApiCall, name: str) -> Steps[None]:
         """Run the next step of a table, and keep the table scheduled if another step follows."""

@@ -11,7 +11,6 @@ from tests.support.fakes.dynamodb import index
 from tests.support.fakes.dynamodb import table as definition
 from tests.support.fakes.streams import StreamedTable
 
-STREAM = {"StreamEnabled": True, "StreamViewType": "KEYS_ONLY"}
 LARGE = "unread" * 2000
 
 
@@ -54,7 +53,7 @@ def test_unreadable_changes_go_while_another_stream_keeps_its_own(table, kind):
             **definition("other", "Id:N", "g", GlobalSecondaryIndexes=indexes)
         )
     else:
-        table.create("other", STREAM if kind == "deleted" else None)
+        table.create("other")
     for number in range(20):
         table.put(number)
     fill(table, "other")
@@ -114,3 +113,12 @@ def test_other_changes_of_the_catalog_are_discarded():
     large_changes_after_retention(table)
     rows = table.node.one.store.scan(log_key(0, 0), log_key(0xFFFF, 0), 10_000, False, 1 << 30)
     assert not any(b"x" * 200 in entry for _, entry in rows)
+
+
+def test_stream_of_a_deleted_table_keeps_its_changes(table):
+    fill(table, "things")
+    table.client.delete_table(TableName="things")
+    assert large_changes_after_retention(table) == 20
+    poll_later(table)
+    assert large_changes_after_retention(table) == 20
+    assert len(list(table.follow(table.iterators()))) == 20

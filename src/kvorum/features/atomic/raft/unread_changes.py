@@ -1,7 +1,9 @@
 """Identifies the tables whose changes no consumer can ask for, so that they need not be kept.
 
-These are dropped tables, and the storage of the DynamoDB API apart from tables with a stream. The
-catalog table has both kinds of changes: consumers read the order of a stream's records from its
+These are dropped tables, and the storage of the DynamoDB API apart from tables with a stream. A
+stream stays readable after its table has been deleted.
+
+The catalog table has both kinds of changes: consumers read the order of a stream's records from its
 changes (``dynamodb/streams/shard_order.py``), but nobody reads the others, such as commit records.
 """
 
@@ -29,11 +31,27 @@ class UnreadChanges:
         self._ring = ring
         self._streamless: frozenset[str] = frozenset()
         self._streamless_before = 0
+        # For each deleted DynamoDB table that has been looked up: whether it has left a stream.
+        self._has_left_stream: dict[bytes, bool] = {}
 
     def set_streamless(self, names: frozenset[str], read_at: int) -> None:
         """Record the storage tables that had no readable stream at the wall time ``read_at``."""
         self._streamless = names
         self._streamless_before = read_at - STREAM_START_MARGIN_US
+
+    def newly_deleted(self) -> list[bytes]:
+        """Return the ids of the deleted DynamoDB tables that ``set_deleted`` has not described."""
+        return [
+            table_id
+            for table_id in self._registry.dropped_ids
+            if table_id not in self._has_left_stream and not self.before(table_id)
+        ]
+
+    def set_deleted(self, table_ids: list[bytes], streamed: frozenset[str]) -> None:
+        """Record which deleted tables have a readable stream. ``streamed`` has storage names."""
+        for table_id in table_ids:
+            table = self._registry.by_id(table_id)
+            self._has_left_stream[table_id] = table is not None and table.name in streamed
 
     @property
     def may_discard(self) -> bool:
@@ -61,7 +79,11 @@ class UnreadChanges:
         table = self._registry.by_id(table_id)
         if table is None:
             return NEVER if table_id == UNREAD_CATALOG_ID else 0
-        if table.name in self._streamless and not table.dropped:
-            return self._streamless_before
         parts = parse_storage_name(table.name)
-        return NEVER if table.dropped or (parts is not None and parts.is_index) else 0
+        if parts is None:
+            return NEVER if table.dropped else 0
+        if parts.is_index:
+            return NEVER
+        if table.dropped:
+            return 0 if self._has_left_stream.get(table_id, True) else NEVER
+        return self._streamless_before if table.name in self._streamless else 0
