@@ -10,6 +10,7 @@ from kvorum.dynamodb.store.bulk_reads import scan_all
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.log_survey import LogSurvey
 from kvorum.features.atomic.raft.entry import log_key, parse_log_key
+from kvorum.features.atomic.raft.retention import RETENTION_US
 from kvorum.wire.client_frames import DEFAULT, LEADER_SCAN, get_frame
 from kvorum.wire.scan_result import LeaderScanResult, decode_scan_result
 
@@ -73,7 +74,7 @@ class LogEntryReader:
             # changes twice.
             reads = [read for read in reads if end_of(read) > first_index]
             read = min(reads, key=start_of, default=None)
-            if read is None or start_of(read) > first_index:
+            if read is None or (start_of(read) > first_index and not self._has_expired(read)):
                 for result in results:
                     if isinstance(result, Failure):
                         raise result
@@ -85,6 +86,10 @@ class LogEntryReader:
                 )
             best.append(read)
         return best
+
+    def _has_expired(self, read: LeaderScanResult) -> bool:
+        """Return whether the changes that a read lacks are too old for any replica to keep."""
+        return 0 < read.gap_time < self._call.node.clocks.wall - RETENTION_US
 
 
 def start_of(read: LeaderScanResult) -> int:

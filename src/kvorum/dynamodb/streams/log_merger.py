@@ -210,6 +210,18 @@ class LogMerger:
             self._check_gap(log, read)
             log.add_fetched(read, end)
 
+    def check_not_trimmed(self) -> Steps[None]:
+        """Raise ``Failure`` if any log no longer reaches back to its position."""
+        self.may_have_gaps = False
+        logs = [log for log in (yield from self._begin(1)) if not log.entries]
+        while batch := logs[: self.entry_reader.at_once]:
+            del logs[: len(batch)]
+            reads = yield from self.entry_reader.read(
+                [(log.partition, log.next_index, log.next_index + 1) for log in batch]
+            )
+            for log, read in zip(batch, reads, strict=True):
+                self._check_gap(log, read)
+
     def _unread(self, logs: list[PartitionLogCursor]) -> list[PartitionLogCursor]:
         """Return the logs from which more entries must be fetched to determine the next page."""
         is_any = not self._is_exact and any(log.entries for log in logs)
@@ -382,7 +394,7 @@ def _time_of(row: tuple[bytes, bytes]) -> int:
 def _page(
     rows: Iterable[StreamLogEntry], limit: int, upto: MergeKey | None = None
 ) -> list[StreamLogEntry]:
-    """Return the first entries up to the sort key ``upto``, as many as fit into one response."""
+    """Return the first entries up to the sort key ``upto``, as many as one step may hold."""
     page: list[StreamLogEntry] = []
     size = 0
     for row in rows:

@@ -11,6 +11,7 @@ first records or has reached the end of the shard.
 
 from collections import deque
 from collections.abc import Iterable, Sequence
+from itertools import takewhile
 from operator import ge, gt, lt
 from typing import Final
 
@@ -29,6 +30,7 @@ from kvorum.dynamodb.streams.records import (
     sequence_number,
 )
 from kvorum.dynamodb.streams.shard_order import Run, ShardOrder, StoredPage
+from kvorum.features.atomic.leader_scan import LOG_SCAN_BYTES
 from kvorum.features.atomic.log_survey import LogSurvey
 from kvorum.features.atomic.raft.entry import term_and_time
 from kvorum.model.users import AccessLevel
@@ -47,6 +49,35 @@ NumberedEntry = tuple[str, StreamLogEntry]  # A log entry with its sequence numb
 
 class StreamEnded(Exception):
     """The reader's description of the stream was outdated, because the stream has been disabled."""
+
+
+class _Step:
+    """The log entries that are turned into records together, as one part of a response."""
+
+    def __init__(self, limit: int, records: list[Raw]) -> None:
+        """``records`` are those that the response already has."""
+        self.count_max = limit - len(records)
+        # The entries' size stands in for that of their records, which is not known in advance.
+        self._bytes_max = RESPONSE_BYTES_MAX - sum(map(len, records))
+        self._is_first = not records
+        self._count = self._bytes = 0
+        self.is_response_full = False
+        self.numbered: list[NumberedEntry] = []
+
+    @property
+    def is_large(self) -> bool:
+        """Whether a limit may have ended this step, rather than the end of the logs."""
+        return self._count == self.count_max or self._bytes > LOG_SCAN_BYTES
+
+    def reserve(self, entry: StreamLogEntry) -> bool:
+        """Reserve room for an entry, or return False. A response's first entry always fits."""
+        size = self._bytes + len(entry.content)
+        is_too_large = size > self._bytes_max and (self._count > 0 or not self._is_first)
+        if is_too_large or self._count == self.count_max:
+            self.is_response_full = self._count == 0
+            return False
+        self._count, self._bytes = self._count + 1, size
+        return True
 
 
 class ShardReader:
@@ -129,11 +160,13 @@ class ShardReader:
 
         ``survey`` must be for the current position. Raises ``Failure`` if the next records have
         been trimmed.
+
+        A record can be far smaller than its log entry, which has both images of the item. The logs
+        are therefore read in steps of bounded size, until the response is full or the time is up.
         """
         logs, until = self._logs, self._env.now + SEARCH_TIME_US
         logs.survey = survey
         records: list[Raw] = []
-        size = 0
         while self._has_legacy_entries:
             records = yield from self._records(
                 (yield from self._consume_legacy_entries(limit, until))
@@ -148,8 +181,8 @@ class ShardReader:
                 yield from self._call.pause(PAUSE_SECONDS)
         last_at_start = (yield from self._order.last()) if self.is_fresh else None
         while True:
-            numbered: list[NumberedEntry] = []
-            entries = yield from logs.next(limit - len(records), until)
+            step = _Step(limit, records)
+            entries = yield from logs.next(step.count_max, until)
             has_later_page = False
             if entries:
                 last = yield from self._order.last()
@@ -157,23 +190,23 @@ class ShardReader:
                 if has_later_page:
                     # On a busy node, reading the logs can use up the time of every request.
                     follow_until = max(until, self._env.now + FOLLOW_TIME_MIN_US)
-                    yield from self._follow_order(
-                        last, numbered, limit - len(records), follow_until
-                    )
+                    yield from self._follow_order(last, step, follow_until)
                 else:
-                    numbered = yield from self._consume_as_new_page(last, entries)
-                records += yield from self._records(numbered)
-                size += sum([len(entry.content) for _, entry in numbered])
+                    entries = list(takewhile(step.reserve, entries))
+                    step.numbered = yield from self._consume_as_new_page(last, entries)
+                records += yield from self._records(step.numbered)
             is_exhausted = not any(log.has_more or log.entries for log in logs.logs)
             if is_exhausted and last_at_start is not None:
                 # These pages have no changes left, so it does not matter if they were trimmed.
                 self.page = max(self.page, last_at_start.log_index)
             if records or is_exhausted:
                 self.is_fresh = logs.may_have_gaps = False
+            may_have_more = step.is_large or (has_later_page and logs.has_next)
             if (
-                (records and not (has_later_page and logs.has_next))
+                (records and not may_have_more)
                 or len(records) >= limit
-                or size > RESPONSE_BYTES_MAX // 2
+                or step.is_response_full
+                or sum(map(len, records)) > RESPONSE_BYTES_MAX // 2
                 or self._env.now >= until
                 or is_exhausted
             ):
@@ -290,10 +323,8 @@ class ShardReader:
 
     # Changes whose order is known.
 
-    def _follow_order(
-        self, last: StoredPage, output: list[NumberedEntry], limit: int, until: int
-    ) -> Steps[None]:
-        """Consume the next entries of the pages up to ``last``, and append them to ``output``."""
+    def _follow_order(self, last: StoredPage, step: _Step, until: int) -> Steps[None]:
+        """Consume the next entries of the pages up to ``last``, and add them to ``step``."""
         has_room = True
         while has_room and self.page != last.log_index and self._env.now < until:
             if last.log_index < self.page:
@@ -303,32 +334,25 @@ class ShardReader:
             pages = yield from self._order.pages_after(self.page, last)
             # Setting the expiry writes the last page again, so a page can repeat the current one.
             if pages[0].page.before <= self.page:
-                has_room = yield from self._consume_pages(pages, output, limit, until)
+                has_room = yield from self._consume_pages(pages, step, until)
             else:
                 yield from self._skip_trimmed_pages(pages, last)
 
-    def _consume_pages(
-        self, pages: list[StoredPage], output: list[NumberedEntry], limit: int, until: int
-    ) -> Steps[bool]:
-        """Append the next entries of ``pages`` to ``output``.
-
-        Return whether there is room for more.
-        """
+    def _consume_pages(self, pages: list[StoredPage], step: _Step, until: int) -> Steps[bool]:
+        """Add the next entries of ``pages`` to ``step``. Return whether it has room for more."""
         remaining = deque(
             (page, run_number, self._logs.logs[run[0]], run[1] + run[2])
             for page in pages
             for run_number, run in enumerate(page.page.runs)
         )
-        size = sum([len(entry.content) for _, entry in output])
         while remaining:
             page, run_number, log, passed = remaining[0]
             end = log.first + passed
             while log.entries and log.entries[0].number < end:
-                size += len(log.entries[0].content)
-                if len(output) == limit or (output and size > RESPONSE_BYTES_MAX):
+                if not step.reserve(log.entries[0]):
                     return False
                 entry = log.entries.popleft()
-                output.append((_sequence_number_of(page, run_number, entry), entry))
+                step.numbered.append((_sequence_number_of(page, run_number, entry), entry))
             if log.entries or log.next_index >= end:
                 remaining.popleft()
                 if not remaining or remaining[0][0] is not page:
@@ -445,8 +469,14 @@ class ShardReader:
     def go_to_number(self, number: str, is_after: bool) -> Steps[None]:
         """Move to the record with a sequence number, or just after that record.
 
-        Raises ``ValueError`` if the sequence number is invalid, and ``Failure`` if it was trimmed.
+        Raises ``ValueError`` if the sequence number is invalid, and ``Failure`` if it or a later
+        record was trimmed. The KCL skips a gap only if GetShardIterator reports it. After an error
+        from GetRecords, it would ask for the same number forever.
         """
+        yield from self._find_number(number, is_after)
+        yield from self._logs.check_not_trimmed()
+
+    def _find_number(self, number: str, is_after: bool) -> Steps[None]:
         page, run, log_index = parse_sequence_number(number)
         if log_index >= LOG_INDEX_MAX:
             raise ValueError(number)

@@ -47,7 +47,7 @@ def test_every_position_before_a_gap_is_refused(
     for iterator in (idle, latest):
         assert TRIMMED in refused(read, table=table, iterator=iterator)
     for number in numbers.values():
-        assert TRIMMED in refused(lambda number=number: read(table, after(table, number)))
+        assert TRIMMED in refused(after, table=table, number=number)
 
     # A consumer that starts over can continue from the numbers that it receives.
     numbers = read(table, table.iterators()[0])
