@@ -4,19 +4,18 @@ The checker compares what clients have seen: the outcomes of writes, and the cha
 have received (``workloads/feeds.py``). Every write has a value of its own.
 """
 
+from collections import Counter
+from collections.abc import Iterable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from kvorum.client.changes import Change
 from kvorum.errors import KvorumError
-from kvorum.features.atomic.raft.entry import changes_of
-from kvorum.model.key_hashing import table_id_of
-from kvorum.model.keyspace import SPACE_LOG
-from kvorum.model.records.record import Value, split_values
-from kvorum.model.records.stored_record import record_of
 
 if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
+
+ENTRY_OVERHEAD_BYTES: Final = 260  # An upper bound on the size of a Raft entry without its values.
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +25,7 @@ class FeedWrite:
     table_id: bytes
     sent_at: int
     acked_at: int
+    expiring_key: bytes = b""  # Its key, if it has a time to live.
 
 
 @dataclass(slots=True)
@@ -37,6 +37,7 @@ class Subscription:
     opened_at: int
     started_at: int | None = None  # When the consumer got its first position.
     values: set[bytes] = field(default_factory=set)
+    expired_keys: set[bytes] = field(default_factory=set)
     # The index of each key's latest change. It is cleared when the table is recreated.
     indexes: dict[bytes, int] = field(default_factory=dict)
 
@@ -51,6 +52,17 @@ class FeedChecker:
     def __init__(self, world: "World") -> None:
         self._world = world
         self.acknowledged: dict[bytes, FeedWrite] = {}  # By value.
+        self._sent_bytes: Counter[str] = Counter()  # The most space that each table's changes take.
+
+    def on_sent(self, table: str, value: bytes, expires: bool) -> None:
+        # The key's next entry repeats the value as the previous one.
+        self._sent_bytes[table] += 2 * len(value) + (1 + expires) * ENTRY_OVERHEAD_BYTES
+
+    def may_exceed_retention(self, table: str) -> bool:
+        """Return whether a table's changes may need more than their share of a node's space."""
+        size = self._sent_bytes[table]
+        needed = sum(min(size, other) for other in self._sent_bytes.values())
+        return 0 < self._world.plan.retained_bytes_max < needed
 
     @property
     def may_have_forked_logs(self) -> bool:
@@ -71,7 +83,9 @@ class FeedChecker:
         world, value = self._world, change.data or b""
         world.count("changes delivered")
         prefix = f"feed: a consumer of {subscription.table} received {_shown([value])}"
-        if not value.startswith(subscription.table.encode()):
+        if change.expired:
+            subscription.expired_keys.add(change.key)
+        elif not value.startswith(subscription.table.encode()):
             world.fail(f"{prefix}, which belongs to another table")
         if not self.may_have_forked_logs and not self.has_lost_region:
             if change.index <= subscription.indexes.get(change.key, 0):
@@ -82,12 +96,12 @@ class FeedChecker:
         subscription.indexes[change.key] = change.index
         subscription.values.add(value)
 
-    def on_gap(self, subscription: Subscription, error: KvorumError, is_busy: bool) -> None:
-        """Check that a reported gap has a cause. Only a busy table's changes may be discarded."""
+    def on_gap(self, subscription: Subscription, error: KvorumError) -> None:
+        """Check that a reported gap has one of the causes that ``docs/limitations.md`` lists."""
         world = self._world
         world.count("feed gaps reported")
-        have_owners_changed = world.ring.epoch > world.founding.epoch
-        if not (is_busy or have_owners_changed or self.has_lost_region or world.may_forget_tables):
+        may_have_lost_logs = self.has_lost_region or self.may_have_forked_logs
+        if not (may_have_lost_logs or self.may_exceed_retention(subscription.table)):
             world.fail(f"feed: a consumer of {subscription.table} got a gap without cause: {error}")
 
     def check_complete(
@@ -101,12 +115,16 @@ class FeedChecker:
         if self.may_have_forked_logs:
             return
         self._world.count("feeds checked")
+        has_all = subscription.from_oldest and not (
+            self.has_lost_region or self.may_exceed_retention(subscription.table)
+        )
+        since = -1 if has_all else subscription.started_at
         self.check_received(
             subscription,
             {
                 value
                 for value, write in self.acknowledged.items()
-                if write.table_id == table_id and write.sent_at > subscription.started_at
+                if write.table_id == table_id and write.sent_at > since
                 if value in surviving or not self.has_lost_region
             },
         )
@@ -118,18 +136,9 @@ class FeedChecker:
                 f"{len(missing)} changes: {_shown(missing)}"
             )
 
-    def stored_changes(self, table_id: bytes) -> set[bytes]:
-        """Return the acknowledged values for which some owner has a Raft entry on its disk."""
-        values: set[bytes] = set()
-        for process in self._world.running:
-            start, end = SPACE_LOG, bytes([SPACE_LOG[0] + 1])
-            while rows := process.store.scan(start, end, 1 << 30):
-                values.update(
-                    Value(split_values(record_of(stored))[0]).data
-                    for _, entry in rows
-                    for key, stored in changes_of(entry)
-                    if table_id_of(key) == table_id
-                    and process.machine.member in self._world.owners_of(key)
-                )
-                start = rows[-1][0] + b"\0"
-        return values & self.acknowledged.keys()
+    def check_expired(self, subscription: Subscription, writes: Iterable[FeedWrite]) -> None:
+        """Check that a consumer of the whole feed has seen the expiry of each expiring write."""
+        keys = {write.expiring_key for write in writes if write.expiring_key}
+        missing = list(keys - subscription.expired_keys)
+        if missing and not self.may_exceed_retention(subscription.table):
+            self._world.fail(f"feed: the expiry of {_shown(missing)} was not delivered in time")

@@ -154,6 +154,24 @@ def decommission(world: "World", machine: Machine) -> str:
     return name
 
 
+def replace_all(world: "World", fault: PlannedFault, random: Random) -> str:
+    """Add enough nodes for all replicas, and then decommission all present members."""
+    present = list(world.machines.values())
+    names = [add_member(world) for _ in range(world.plan.n)]
+    joins = world.membership_requests[-len(names) :]
+    world.faults.update(("join", "leave"))
+
+    def decommission_once_joined() -> None:
+        if all(request.done for request in joins):
+            for machine in present:
+                decommission(world, machine)
+        else:
+            world.schedule.after(RETRY_US // 10, decommission_once_joined)
+
+    decommission_once_joined()
+    return f"by {', '.join(names)}"
+
+
 def recover(world: "World") -> None:
     """Recover the topology, as an operator would, if a majority of the voters cannot vote.
 
@@ -263,4 +281,8 @@ def declare_lost(world: "World", by: str, regions: list[str], lost: Sequence[Mac
         DeclareLostRequest(world, members[0], regions, lost)
 
 
-MEMBERSHIP_FAULTS: Final[tuple[Callable[["World", PlannedFault, Random], str], ...]] = (join, leave)
+MEMBERSHIP_FAULTS: Final[tuple[Callable[["World", PlannedFault, Random], str], ...]] = (
+    join,
+    leave,
+    replace_all,
+)

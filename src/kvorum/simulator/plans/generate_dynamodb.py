@@ -13,6 +13,7 @@ from msgspec import structs
 from kvorum.config import NodeConfig
 from kvorum.simulator.plans.generate import INSIDE, SEED_RANGE, draw_fault, draw_plan
 from kvorum.simulator.plans.generate_multi_region import draw_regions
+from kvorum.simulator.plans.generate_retention import with_small_logs
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork
 from kvorum.simulator.workloads.dynamodb_calls import INDEXED, TABLES
 
@@ -22,6 +23,8 @@ BACKFILL_SHARE: Final = 0.15
 MEMBERS_MAX: Final = 6
 DURATION_MAX_US: Final = 6 * SECOND
 OPERATIONS: Final = 60
+# Each node's space for changes. With the larger limit, only unreadable changes are discarded.
+RETAINED_BYTES: Final = (10_000, *[3_000_000] * 5)
 FAULTS: Final = (*INSIDE, "join", "leave", "cut_regions", "power_loss_of_region")
 DISK_LOSSES: Final = ("wiped_disk", "flipped_bit")
 # A backfill relies on clocks and on bounded delays (see ``dynamodb/tables/backfill.py``).
@@ -48,7 +51,7 @@ def draw_dynamodb(seed: int) -> Plan:
         faults = [fault for fault in faults if fault.kind in BACKFILL_FAULTS]
     if random.random() < CALM_SHARE:
         faults, plan.points = [], ()
-    return replace(
+    plan = replace(
         plan,
         seed=seed,
         dynamodb=True,
@@ -69,6 +72,7 @@ def draw_dynamodb(seed: int) -> Plan:
         faults=tuple(sorted(faults, key=lambda fault: fault.at)),
         work=tuple(sorted(work, key=lambda operation: operation.at)),
     )
+    return with_small_logs(plan, RETAINED_BYTES)
 
 
 def _draw_faults(plan: Plan, random: Random) -> list[PlannedFault]:

@@ -11,12 +11,15 @@ from msgspec import structs
 
 from kvorum.simulator.plans.generate import draw_fault, draw_plan
 from kvorum.simulator.plans.generate_multi_region import LOG_LOSSES, draw_regions
+from kvorum.simulator.plans.generate_retention import with_small_logs
 from kvorum.simulator.plans.plan import Plan
 
 REGIONS_SHARE: Final = 0.35  # Share of the plans with two regions.
 PROMOTION_SHARE: Final = 0.3  # Share of those in which the primary role moves.
 # Raft logs are compacted after two retry windows, which must fit into a run.
 RETRY_WINDOW_MS: Final = 2_000
+# Each node's space for changes. Only the busy table can need more than an equal share of it.
+RETAINED_BYTES: Final = (52_000, 52_000, 500_000)
 
 
 def draw_feeds(seed: int) -> Plan:
@@ -29,4 +32,6 @@ def draw_feeds(seed: int) -> Plan:
     if plan.regions and keeps_regions and random.random() < PROMOTION_SHARE:
         faults = (*plan.faults, draw_fault(plan, random, "move_home"))
         plan.faults = tuple(sorted(faults, key=lambda fault: fault.at))
-    return plan
+    # The consumer of the plan's own atomic table expects no discarded changes.
+    has_atomic_table = any(table.atomic for table in plan.tables)
+    return with_small_logs(plan, (0,) if has_atomic_table else RETAINED_BYTES)

@@ -17,6 +17,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
 from kvorum.config import NodeConfig
+from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.registry import FEATURES
 from kvorum.model.cluster.peer_selection import on_demand_members
 from kvorum.model.cluster.ring import Ring
@@ -166,6 +167,10 @@ class Process:
             FEATURES,
             given=machine.topology,
         )
+        if size := self.world.plan.log_bytes_max:
+            self.node.feature(AtomicTables).groups.log_bytes_max = size
+        if size := self.world.plan.retained_bytes_max:
+            self.node.feature(AtomicTables).groups.retention.bytes_max = size
         self.accepted: InboundSessions = InboundSessions(self.node, config)
         if machine.world.plan.users:
             self.accepted.access = Access(self.node, (SECRET,), True)

@@ -18,8 +18,6 @@ if TYPE_CHECKING:
 
 RETRY_US: Final = SECOND // 10  # Pause before a failed request is retried.
 TIMEOUT_US: Final = 60 * SECOND
-# Faults after which the current owners may no longer have the old log entries.
-LOSSES: Final = ("join", "leave", "replace")
 
 
 class FeedConsumer:
@@ -73,7 +71,7 @@ class FeedConsumer:
             limit, lambda: self._empty_responses > 1 or self._fatal_error is not None
         )
         if self._fatal_error is not None:
-            if not world.may_forget_tables and not any(fault in world.faults for fault in LOSSES):
+            if not world.may_forget_tables:
                 world.fail(f"feed: {self._fatal_error}")
             return
         for name, key in names:

@@ -32,6 +32,11 @@ from kvorum.simulator.workloads.dynamodb_sdk import (
     run_script,
 )
 from kvorum.simulator.workloads.key_value import SimulatedClient
+from kvorum.simulator.workloads.stream_consumers import (
+    TRIMMED,
+    StreamConsumer,
+    may_exceed_retention,
+)
 
 T = TypeVar("T")
 CONFLICTS: Final = ("TransactionConflictException", "TransactionCanceledException")
@@ -56,6 +61,8 @@ class DynamoWorkload:
         self._iterator = ""
         self._sequence_number = ""  # The consumer's checkpoint.
         self._is_trimmed = False
+        self._received: list[str] = []  # The sequence numbers that the consumer has received.
+        self._other_consumers: list[StreamConsumer] = []
 
     async def create_tables(self, sdk: Sdk) -> None:
         indexes = [index_definition(name) for name in self._indexes]
@@ -71,6 +78,7 @@ class DynamoWorkload:
         (shard,) = described["StreamDescription"]["Shards"]
         self._shard = {"StreamArn": arn, "ShardId": shard["ShardId"]}
         await self._seek(sdk, ShardIteratorType="TRIM_HORIZON")
+        await self._poll(sdk)  # Until its first response, such an iterator silently skips a trim.
 
     def _new_application(self, client: SimulatedClient, timeout: int = 0) -> Sdk:
         self._applications.append(Sdk(self._world, client, timeout))
@@ -148,7 +156,7 @@ class DynamoWorkload:
             )
         except CallFailed as failure:
             self._is_trimmed = True
-            if failure.name != "TrimmedDataAccessException" or not self._may_lose_logs:
+            if failure.name != TRIMMED or not may_exceed_retention(self._world):
                 self._world.fail(f"stream: the consumer has failed with {failure}")
             return False
         self._iterator = page["NextShardIterator"]
@@ -157,6 +165,7 @@ class DynamoWorkload:
             if int(change["SequenceNumber"]) <= int(self._sequence_number or 0):
                 self._world.fail(f"stream: the sequence number of {change} does not increase")
             self._sequence_number = change["SequenceNumber"]
+            self._received.append(self._sequence_number)
             images = log_of(change.get("OldImage")), log_of(change.get("NewImage"))
             self.history.changes.setdefault(change["Keys"]["id"]["S"], []).append(images)
         if page["IsAtEnd"]:
@@ -171,13 +180,6 @@ class DynamoWorkload:
                 if write.ended < time and not write.is_delete and write.number not in received:
                     self._world.fail(f"stream: a poll has reported the end without {write}")
 
-    @property
-    def _may_lose_logs(self) -> bool:
-        """Whether a partition may have got a replica that lacks the beginning of its Raft log."""
-        world = self._world
-        has_lost_disk = any(each.destroyed_at >= 0 for each in world.all_machines.values())
-        return has_lost_disk or bool(world.moved_at) or "move_home" in world.faults
-
     async def _consume(self, sdk: Sdk) -> None:
         while not self._world.healed and not self._is_trimmed:
             await self._poll(sdk)
@@ -190,6 +192,11 @@ class DynamoWorkload:
         world, schedule = self._world, self._world.schedule
         consumer = self._new_application(world.add_client(True), POLL_TIMEOUT_US)
         consumer.start(self._consume(consumer))
+        # The first of the other consumers starts only after the faults.
+        self._other_consumers = [StreamConsumer(world, self._shard) for _ in range(3)]
+        for other in self._other_consumers[1:]:
+            sdk = self._new_application(world.add_client(True), POLL_TIMEOUT_US)
+            sdk.start(other.run(sdk))
         schedule.run_until(schedule.now + world.plan.duration)
         world.heal()
         recover(world)
@@ -242,6 +249,8 @@ class DynamoWorkload:
         while empty_polls < EMPTY_POLLS and not self._is_trimmed:
             empty_polls = 0 if await self._poll(sdk) else empty_polls + 1
             await sdk.sleep(POLL_INTERVAL_US if empty_polls else 0)
+        for other in self._other_consumers:
+            await other.finish(sdk, self._received)
         history.is_stream_complete = not self._is_trimmed
         world.count("dynamodb streams " + ("trimmed" if self._is_trimmed else "read to the end"))
         if not is_undisturbed:

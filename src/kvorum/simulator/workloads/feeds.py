@@ -1,8 +1,9 @@
 """Writers and consumers of several atomic tables, whose feeds ``checks/feeds.py`` checks.
 
-One table is quiet, one fills the nodes' space for changes, and one is dropped and created again.
-The consumers run the client's own code. They start at the present or at the oldest change, pause,
-and continue from their position through other nodes. After a gap, they start over.
+One table is quiet, one fills the nodes' space for changes, one has expiring values and may get a
+rate limit, and one is dropped and created again. The consumers run the client's own code. They
+start at the present or at the oldest change, read at different speeds, pause, return to their first
+position, and continue through other nodes. After a gap, they start over.
 """
 
 from typing import TYPE_CHECKING, Final
@@ -12,9 +13,9 @@ from msgspec.structs import replace
 from kvorum.client.arguments import BYTES, PutOptions
 from kvorum.client.async_feed import AsyncReader
 from kvorum.client.changes import Batch, Consumer
+from kvorum.client.ops.control_requests import make_set_table
 from kvorum.client.ops.requests import make_get, make_put
 from kvorum.errors import TRANSIENT_ERRORS, BadRequest, UnknownTable
-from kvorum.features.atomic.feature import AtomicTables
 from kvorum.model.key_hashing import table_id_of
 from kvorum.model.quorum import Durability, Resolution
 from kvorum.model.tables import TableSettings
@@ -31,14 +32,17 @@ if TYPE_CHECKING:
 
 QUIET: Final = "feed-quiet"
 BUSY: Final = "feed-busy"
+EXPIRING: Final = "feed-expiring"
 RECREATED: Final = "feed-recreated"
-TABLES: Final = (QUIET, BUSY, RECREATED)
+TABLES: Final = (QUIET, BUSY, EXPIRING, RECREATED)
 ID_PREFIX: Final = b"feeds"
 KEYS: Final = 6
 WRITES_PER_TABLE: Final = 25
-BUSY_VALUE_BYTES: Final = 2_000
-# Each node's space for changes. Only the busy table needs more than an equal share of it.
-RETAINED_BYTES: Final = 25_000
+BUSY_VALUE_BYTES: Final = 3_000
+PAUSES_US: Final = (0, 0, 20_000, 500_000)  # How long a consumer takes to handle a change.
+TTL_MAX_US: Final = 3 * SECOND
+# An expiry event may take this long while a node is down, which includes detecting the failure.
+EXPIRY_DELAY_MAX_US: Final = 10 * SECOND
 RETRY_US: Final = SECOND // 4
 TIMEOUT_US: Final = 60 * SECOND
 
@@ -51,11 +55,27 @@ class FeedReader:
         self._checker = checker
         self._last_error = "it keeps receiving changes"
         self._process: CoroutineClient | None = None
+        self.pause_us = 0
         self._subscribe(table, from_oldest)
 
     def _subscribe(self, table: str, from_oldest: bool) -> None:
         self.subscription = Subscription(table, from_oldest, self._world.schedule.now)
         self._consumer = Consumer(table, "", BYTES, from_oldest)
+        self._first_position: list[int] = []
+
+    def _go_to(self, position: list[int]) -> None:
+        self._consumer = Consumer(self.subscription.table, "", BYTES, False)
+        self._consumer.batch = Batch.empty(position, BYTES)
+        self.subscription.indexes.clear()
+
+    def rewind(self, client: SimulatedClient) -> None:
+        """Return to the first position, as a consumer that is restored from its own backup does."""
+        if self._first_position:
+            self.stop()
+            self._go_to(self._first_position[:])
+            self.subscription.values.clear()
+            self.subscription.expired_keys.clear()
+            self.start(client)
 
     def start(self, client: SimulatedClient, until_idle: bool = False) -> None:
         """Kill the running process, if any, and continue in a new one."""
@@ -79,14 +99,11 @@ class FeedReader:
                 return
             except BadRequest as error:
                 self._last_error = str(error)
-                self._checker.on_gap(subscription, error, subscription.table == BUSY)
+                self._checker.on_gap(subscription, error)
                 self._subscribe(subscription.table, True)
             except UnknownTable as error:
                 self._last_error = str(error)
-                position = self._consumer.batch.position()
-                self._consumer = Consumer(subscription.table, "", BYTES, False)
-                self._consumer.batch = Batch.empty(position, BYTES)
-                subscription.indexes.clear()
+                self._go_to(self._consumer.batch.position())
             except TRANSIENT_ERRORS as error:
                 self._last_error = str(error)
             self._world.schedule.note(f"consumer of {subscription.table}: {self._last_error}")
@@ -98,8 +115,11 @@ class FeedReader:
             await reader.start(retry=True)
             reader.raise_start_error()
             self.subscription.started_at = self._world.schedule.now
+            self._first_position = self._consumer.batch.position()
         while (change := await reader.next_change()) is not None:
             self._checker.on_change(self.subscription, change)
+            if self.pause_us and timeout is None:
+                await process.sleep(self.pause_us)
 
     def drain(self, client: SimulatedClient) -> bool:
         """Read to the end of the feed, and return whether that has succeeded."""
@@ -145,6 +165,9 @@ class FeedsWorkload:
             sync_now(process.store.buffer)
         for _ in range(random.randint(1, 2)):
             after(random.randrange(duration), self._recreate)
+        if random.randrange(2):
+            limit = make_set_table(EXPIRING, {}, {"requests": random.choice((3, 20))})
+            after(random.randrange(duration), self._clients[0].ask, limit, lambda: None)
 
     def _create(self, name: str, processes: "list[Process]") -> None:
         """Create a table on some nodes, from which the others learn of it."""
@@ -166,17 +189,17 @@ class FeedsWorkload:
 
     def _write(self, table: str, number: int) -> None:
         world, sent_at = self._world, self._world.schedule.now
-        if world.atomic is None:  # The consumer of that workload expects no discarded changes.
-            for process in world.running:
-                process.node.feature(AtomicTables).groups.retention.bytes_max = RETAINED_BYTES
-        key = b"k%d" % self._random.randrange(KEYS)
+        key, ttl = b"k%d" % self._random.randrange(KEYS), 0
+        if table == EXPIRING:
+            key, ttl = b"k%d" % number, self._random.randrange(TTL_MAX_US // 2, TTL_MAX_US)
         value = f"{table}-{number}".encode().ljust(BUSY_VALUE_BYTES if table == BUSY else 0)
-        put = make_put(table, key, value, None, b"", PutOptions(retry=True))
+        put = make_put(table, key, value, None, b"", PutOptions(retry=True, ttl=ttl))
+        self._checker.on_sent(table, value, ttl != 0)
 
         def on_done() -> None:
             world.schedule.note(f"put {table}-{number} to {key.decode()}: {put.error or 'ok'}")
             if put.error is None:
-                write = FeedWrite(put.table_id, sent_at, world.schedule.now)
+                write = FeedWrite(put.table_id, sent_at, world.schedule.now, key if ttl else b"")
                 self._checker.acknowledged[value] = write
 
         self._random.choice(self._clients).ask(put, on_done)
@@ -185,11 +208,13 @@ class FeedsWorkload:
         """Start a consumer, which later crashes and may stay away until the end."""
         random, after = self._random, self._world.schedule.after
         reader = FeedReader(self._world, self._checker, table, from_oldest)
+        reader.pause_us = random.choice(PAUSES_US)
         self._readers.append(reader)
         reader.start(random.choice(self._clients))
         after(random.randrange(duration), reader.stop)
         for _ in range(random.randrange(3)):
-            after(random.randrange(duration), reader.start, random.choice(self._clients))
+            resume = random.choice((reader.start, reader.rewind))
+            after(random.randrange(duration), resume, random.choice(self._clients))
 
     def stop(self) -> None:
         for reader in self._readers:
@@ -208,14 +233,34 @@ class FeedsWorkload:
                 if reader.subscription.table == name and reader.drain(client):
                     checker.check_complete(reader.subscription, table.id, surviving)
             # A new consumer starts with the oldest stored change, whichever node it asks.
-            for member in world.machines if name == QUIET else ():
+            staying = [member.id for member in world.ring.topology.staying]
+            for member in [one for one in world.machines if one in staying and name == QUIET]:
                 region = world.machines[member].region
                 newcomer = FeedReader(world, checker, name, True)
                 connected = world.add_client(only=member, region=region)
                 connected.session.routes.only_given = True
-                if newcomer.drain(connected) and not checker.may_have_forked_logs:
-                    checker.check_received(newcomer.subscription, checker.stored_changes(table.id))
+                if newcomer.drain(connected):
+                    checker.check_complete(newcomer.subscription, table.id, surviving)
                 connected.call_session(lambda session: session.close())
+        if not checker.may_have_forked_logs and not checker.has_lost_region:
+            self._check_expiries(client)
+
+    def _check_expiries(self, client: SimulatedClient) -> None:
+        """Let more values expire in idle partitions, while a node is down if one can be spared."""
+        world, schedule = self._world, self._world.schedule
+        self._clients = [client]
+        for number in range(KEYS):
+            self._write(EXPIRING, WRITES_PER_TABLE + number)
+        schedule.run_until(schedule.now + TTL_MAX_US // 3)
+        machine = self._random.choice(world.running).machine
+        if all(len(entry.owners) > 2 for entry in world.ring.topology.partitions):
+            machine.kill()
+        schedule.run_until(schedule.now + TTL_MAX_US + EXPIRY_DELAY_MAX_US)
+        reader = FeedReader(world, self._checker, EXPIRING, True)
+        due_writes = dict(self._checker.acknowledged)
+        if reader.drain(client):
+            self._checker.check_expired(reader.subscription, due_writes.values())
+        machine.start()
 
     def _current_values(self, client: SimulatedClient, table: str) -> set[bytes]:
         """Read a table, and wait until all replicas have applied the entries that were read."""

@@ -1,0 +1,97 @@
+"""Further consumers of the DynamoDB workload's stream, which must all receive the same records.
+
+They start late, read at different speeds, pause until the end, and return to old checkpoints. They
+handle a trim like the KCL, which starts over only if GetShardIterator reports it.
+"""
+
+from typing import Final
+
+from kvorum.simulator.plans.plan import SECOND
+from kvorum.simulator.simulation import World
+from kvorum.simulator.workloads.dynamodb_sdk import CallFailed, Sdk
+
+TRIMMED: Final = "TrimmedDataAccessException"
+# An upper bound on the Raft entries that one successful call leaves on a node.
+CALL_BYTES_MAX: Final = 4_000
+# The logs can be trimmed between two calls, but not this many times in a row.
+FRUITLESS_RESTARTS_MAX: Final = 5
+PAUSES_US: Final = (SECOND // 10, SECOND, 3 * SECOND)
+
+
+def may_exceed_retention(world: World) -> bool:
+    """Return whether the clients' calls may have filled a node's space for changes."""
+    limit = world.plan.retained_bytes_max
+    return 0 < limit < CALL_BYTES_MAX * world.counts["dynamodb ok"]
+
+
+class StreamConsumer:
+    """An application that reads a shard from its oldest record."""
+
+    def __init__(self, world: World, shard: dict[str, str]) -> None:
+        self._world = world
+        self._random = world.schedule.random_for("stream consumers")
+        self._shard = shard
+        self._iterator = ""
+        self._fruitless_restarts = 0
+        self._received: list[str] = []  # The sequence numbers up to its current position.
+
+    async def run(self, sdk: Sdk) -> None:
+        """Read during a random part of the time in which faults are injected."""
+        world, random = self._world, self._random
+        await sdk.sleep(random.randrange(world.plan.duration))
+        until, pause = sdk.now() + random.randrange(world.plan.duration), random.choice(PAUSES_US)
+        while not world.healed and sdk.now() < until:
+            if random.randrange(5) == 0:
+                self._rewind()
+            await self._poll(sdk, random.choice((1, 3, 1000)))
+            await sdk.sleep(pause)
+
+    async def finish(self, sdk: Sdk, expected: list[str]) -> None:
+        """Read the rest. ``expected`` has the sequence numbers of all records of the stream."""
+        self._rewind()
+        while await self._poll(sdk, 1000):
+            await sdk.sleep(PAUSES_US[0])
+        if self._received != expected and not may_exceed_retention(self._world):
+            self._world.fail(
+                f"stream: a consumer got no error, but its {len(self._received)} records differ "
+                f"from the {len(expected)} that another consumer received"
+            )
+
+    def _rewind(self) -> None:
+        del self._received[self._random.randint(1, len(self._received) + 1) :]
+        self._iterator = ""
+
+    async def _poll(self, sdk: Sdk, limit: int) -> bool:
+        """Read some records, and return whether more may follow."""
+        try:
+            self._iterator = self._iterator or await self._seek(sdk)
+            page = await sdk.insist(
+                "GetRecords", ShardIterator=self._iterator, Limit=limit, ReportEnd=True
+            )
+        except CallFailed as failure:
+            return self._recover(failure)
+        self._iterator, self._fruitless_restarts = page["NextShardIterator"], 0
+        self._received += [record["dynamodb"]["SequenceNumber"] for record in page["Records"]]
+        return not page["IsAtEnd"]
+
+    async def _seek(self, sdk: Sdk) -> str:
+        start = {"ShardIteratorType": "TRIM_HORIZON"}
+        if self._received:
+            start = {"ShardIteratorType": "AFTER_SEQUENCE_NUMBER"}
+            start["SequenceNumber"] = self._received[-1]
+        return str((await sdk.insist("GetShardIterator", **self._shard, **start))["ShardIterator"])
+
+    def _recover(self, failure: CallFailed) -> bool:
+        world = self._world
+        if failure.name != TRIMMED or not may_exceed_retention(world):
+            world.fail(f"stream: a consumer has failed with {failure}")
+            return False
+        world.count("dynamodb stream trims reported")
+        if not self._iterator:
+            self._received.clear()
+        self._iterator = ""
+        self._fruitless_restarts += 1
+        if self._fruitless_restarts > FRUITLESS_RESTARTS_MAX:
+            world.fail("stream: GetShardIterator keeps issuing iterators that are already trimmed")
+            return False
+        return True

@@ -1,0 +1,88 @@
+"""The simulator catches mistakes that cost consumers their stored changes or expiry events."""
+
+from dataclasses import replace
+
+import pytest
+
+from kvorum.dynamodb.streams.log_merger import LogMerger
+from kvorum.features.atomic.history_transfer import HistoryTransfers
+from kvorum.features.atomic.raft.groups import RaftGroups
+from kvorum.features.atomic.raft.history_pages import HistoryPage
+from kvorum.features.atomic.raft.unread_changes import UnreadChanges
+from kvorum.model.records.liveness import NEVER
+from kvorum.simulator.plans.plan import SECOND, PlannedFault
+from tests.simulation.test_dynamodb import calm_plan
+from tests.support.mistake_plans import assert_checker_catches
+from tests.support.seeds import assert_seeds_pass
+
+pytestmark = pytest.mark.long
+
+REPLACEMENT = (PlannedFault(3 * SECOND, "replace_all"),)
+
+
+def stream(seed):
+    plan = calm_plan(seed, ["update"] * 40, 4 * SECOND)
+    return replace(plan, log_bytes_max=1, retained_bytes_max=3_000_000)
+
+
+def trimmed_stream(seed):
+    return replace(stream(seed), retained_bytes_max=10_000)
+
+
+def moving_stream(seed):
+    return replace(stream(seed), faults=REPLACEMENT)
+
+
+def feeds(seed):
+    return replace(stream(seed), dynamodb=False, feeds=True, work=(), retained_bytes_max=52_000)
+
+
+def moving_feeds(seed):
+    return replace(feeds(seed), faults=REPLACEMENT)
+
+
+def discards_the_order_of_streams(patch):
+    before = UnreadChanges.before
+    patch.setattr(
+        UnreadChanges,
+        "before",
+        lambda self, table_id: NEVER if self.is_catalog(table_id) else before(self, table_id),
+    )
+
+
+def copies_no_changes(patch):
+    patch.setattr(HistoryTransfers, "missing_sources", lambda self, log: [])
+
+
+def copies_no_spared_entries(patch):
+    patch.setattr(HistoryPage, "_read_spared", lambda self, table_id, last: None)
+
+
+def issues_trimmed_iterators(patch):
+    patch.setattr(LogMerger, "check_not_trimmed", lambda self: ())
+
+
+def elects_no_leader_for_an_expiry(patch):
+    patch.setattr(RaftGroups, "campaign_if_leaderless", lambda self, log: None)
+
+
+@pytest.mark.parametrize("draw", [stream, trimmed_stream, moving_stream, feeds, moving_feeds])
+def test_plans_pass_without_a_mistake(draw):
+    assert_seeds_pass(draw, 2)
+
+
+@pytest.mark.pure
+@pytest.mark.parametrize(
+    ("mistake", "draw", "checker"),
+    [
+        (discards_the_order_of_streams, stream, "stream"),
+        (copies_no_changes, moving_stream, "stream"),
+        (copies_no_changes, moving_feeds, "feed"),
+        (copies_no_spared_entries, moving_feeds, "feed"),
+        (issues_trimmed_iterators, trimmed_stream, "stream"),
+        (elects_no_leader_for_an_expiry, feeds, "feed"),
+    ],
+)
+def test_checker_catches_the_mistake(mistake, draw, checker, monkeypatch):
+    mistake(monkeypatch)
+    assert_checker_catches(draw, checker)
