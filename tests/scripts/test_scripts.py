@@ -11,6 +11,7 @@ NEED_FEATURES = (
     "after",
     "atomic",
     "stored_changes",
+    "descriptions",
     "follow",
     "forgetting",
     "list",

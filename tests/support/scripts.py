@@ -13,6 +13,8 @@ ms, so the traces are the same on every machine. The commands are:
                    [atomic=seats]      Create an atomic table, whose keys are written seats:k.
                    [exchange=shown]    Trace anti-entropy. exchange=off disables it.
                    [follows=default]   Give this table a consumer of follow().
+                   [dynamodb=items]    Create a DynamoDB table.
+    item a k | index a                 Put a DynamoDB item through a, or add and backfill an index.
     table latest lww [ttl=9]           Create another table, whose keys are written latest:k.
     put a k=1 [with X] [as Y] [w=3] [durability=all] [retry]
                                        Put through node a, and run until a has begun the put.
@@ -83,6 +85,7 @@ from kvorum.wire.messages.backup_log import (
     LogQuery,
     LogState,
 )
+from tests.support.fakes.simulated_dynamodb import SimulatedTable
 
 MILLISECOND = 1_000
 BEGIN_US = 1_500  # The time for a request to reach its node and be started there.
@@ -256,6 +259,7 @@ class Stage:
             steady=True,
             regions=tuple(filter(None, options.get("regions", "").split(","))),
         )
+        plan.dynamodb = "dynamodb" in options
         plan.followed = tuple(options.get("follows", "").split())
         if "joins" in options:
             plan.regions, plan.founds_region = ("", options["joins"]), True
@@ -273,6 +277,8 @@ class Stage:
         self.client.name = "client"
         self._pass(CONNECT_US)
         self._apply_anti_entropy_option()
+        if plan.dynamodb:
+            self.dynamodb = SimulatedTable(self.world, self.client, options["dynamodb"])
         self.world.formatter = TraceFormatter(self.world, self._add_line)
 
     def _do_table(self, words: list[str], options: dict[str, str]) -> None:
@@ -394,6 +400,14 @@ class Stage:
 
         reads = process.node.feature(AtomicTables).replica_reads
         process.run_turn(partial(reads.read, table.id, gets, show))
+
+    def _do_item(self, words: list[str], options: dict[str, str]) -> None:
+        self.dynamodb.put(self._member(words[0]), words[1])
+
+    def _do_index(self, words: list[str], options: dict[str, str]) -> None:
+        earlier = self.take_lines()
+        self.dynamodb.add_index(self._member(words[0]))
+        self._lines = earlier
 
     def _do_list(self, words: list[str], options: dict[str, str]) -> None:
         table = self._operation("list", "").table

@@ -31,7 +31,7 @@ COMPILED: Final = {
     "dynamodb_server": "exchange runtime",
     "features": "read_your_writes",
     "features/atomic": "feature key_turns leader_scan log_survey mutations owner_quorum relay_flags"
-    " replica_reads requests",
+    " description_fences replica_reads requests",
     "features/atomic/raft": "append_entries apply entry groups leader log primary_region retention",
     "features/ranges": "range_read",
     "http": "connection exchange request_parser",

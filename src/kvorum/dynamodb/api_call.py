@@ -481,6 +481,7 @@ class ApiCall(ClientChannel):
         argument: bytes,
         put_id: bytes = b"",
         age: int = 0,
+        description_version: int = 0,
     ) -> NodeRequest:
         """Build a request that makes the key's Raft leader apply a registered function to a value.
 
@@ -506,7 +507,7 @@ class ApiCall(ClientChannel):
             put_id[:8],
             int.from_bytes(put_id[8:], "little"),
             sent,
-            0,
+            description_version,
             0,
             DEFAULT,
             DEFAULT,

@@ -28,10 +28,12 @@ from kvorum.dynamodb.store.catalog import (
     TableRecord,
     not_found,
 )
+from kvorum.dynamodb.store.fences import raise_fences
 from kvorum.dynamodb.store.log_reader import log_ends
 from kvorum.dynamodb.store.pending_write import ItemWrite
 from kvorum.dynamodb.store.writes import write_all
 from kvorum.dynamodb.tables.backfill import fill_if_small
+from kvorum.dynamodb.tables.deleted_tables import check_name_reusable
 from kvorum.dynamodb.tables.operations import change, checked_name
 from kvorum.dynamodb.tables.stream_specification import with_stream
 from kvorum.model.dynamodb_names import PREFIX, parse_storage_name
@@ -97,9 +99,7 @@ def _request_of(call: ApiCall) -> TableRequest:
 def describe_keys(call: ApiCall) -> Steps[bytes]:
     """DescribeKeys: return the key attributes of a table, and the name of its storage table."""
     name = _request_of(call).table_name
-    _, record = yield from call.api.catalog.read(call, name, AccessLevel.READ)
-    if record is None:
-        raise not_found(name)
+    record = yield from call.api.catalog.last_known(call, name)
     keys = [[key, record.definitions[key]] for key in record.keys]
     return encode({"Name": name, "Keys": keys, "Storage": record.stored_in})
 
@@ -128,6 +128,8 @@ def disable_time_to_live(call: ApiCall) -> Steps[bytes]:
         return replace(record, expiry="", expiry_set=call.env.wall / 1_000_000, expiry_filled_to="")
 
     record = yield from change(call, _request_of(call).table_name, changed)
+    if record.expiry_filled_to is not None:
+        yield from raise_fences(call, record)  # The caller's next writes must not expire.
     yield from fill_if_small(call, record)
     return b"{}"
 
@@ -268,7 +270,6 @@ def _open_restored(call: ApiCall, request: TableRequest) -> Steps[tuple[TableRec
     if existing is not None:
         raise Failure("ResourceInUseException", f"Table already exists: {name}")
     table = yield from catalog.open(call, record)
-    catalog.forget(name)
     assert request.restoring is not None
     if request.restoring.storage not in ("", _storage_fingerprint(call, table)):
         raise invalid("A storage table was dropped or a region was lost during the restore")
@@ -299,6 +300,7 @@ def finish_restore(call: ApiCall) -> Steps[bytes]:
             StreamSpecification, encode({"StreamEnabled": True, "StreamViewType": streams[-1].view})
         )
         record = with_stream(call, record, specification, (yield from log_ends(call)))
+    yield from check_name_reusable(call, record.name)
     yield from catalog.replace(call, record.name, None, record)
     return b"{}"
 

@@ -16,6 +16,7 @@ from kvorum.client.ops.requests import decode_found, decode_stored
 from kvorum.client.results import Found
 from kvorum.features.atomic.raft.append_entries import decode_append_entries
 from kvorum.model.cluster.member_status import MemberStatus, MemberStatusTable, is_newer_status
+from kvorum.model.dynamodb_names import FUNCTION_PREFIX
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.records.causal_context import context_dots
 from kvorum.model.records.record import Value, split_values
@@ -46,6 +47,7 @@ from kvorum.wire.client_frames import (
     FAILURE_HEAD_BYTES,
     FORWARDED,
     GET_HEAD_BYTES,
+    LEADER_SCAN,
     TOMBSTONE,
     WHOLE_RECORD,
     PutRequest,
@@ -88,6 +90,7 @@ from kvorum.wire.messages.consumers import (
     LocalCandidates,
     LocalCandidatesQuery,
 )
+from kvorum.wire.messages.dynamodb import DescriptionQuery, DescriptionResponse
 from kvorum.wire.messages.gossip import (
     GossipMessage,
     GossipPayload,
@@ -308,9 +311,14 @@ class TraceFormatter:
             if self._is_internal(put.table_id):
                 return _consumer_put(put) + relayed
             name = self._learn(put.table_id, put.partition_key, put.sort_key)
+            if put.content_type.startswith(FUNCTION_PREFIX):
+                version = f", version {put.description_version}" if put.description_version else ""
+                return f"Call {put.content_type.decode()} on {name}{version}{relayed}"
             value = put.value[:VALUE_CHARACTERS].decode("ascii", "replace")
             verb = "Delete" if put.flags & TOMBSTONE else "Put"
             return f"{verb} {name}{value and ' = '}{value}{relayed}"
+        if frame_flags(payload) & LEADER_SCAN:
+            return f"Scan{relayed}"
         _, _, key_length, _, _, _, sort_length, table = unpack_get(payload, 0)
         key_end = GET_HEAD_BYTES + key_length
         sort_key = payload[key_end : key_end + sort_length]
@@ -507,6 +515,10 @@ def _bulk_read(message: Control) -> str:
         return f"ReplicaReadQuery: logs {message.partitions}, {len(message.reads)} reads"
     if isinstance(message, ReplicaReadResponse):
         return f"ReplicaReadResponse: logs {list(message.log_ends)}, {len(message.results)} results"
+    if isinstance(message, DescriptionQuery):
+        return "DescriptionQuery"
+    if isinstance(message, DescriptionResponse):
+        return f"DescriptionResponse: version {message.version}"
     if isinstance(message, LogSurveyQuery):
         return f"LogSurveyQuery: {len(message.positions)} logs"
     if isinstance(message, LogSurveyResponse):

@@ -302,6 +302,14 @@ class PutRequest:
         return self.payload[TABLE_IN_PUT:28]
 
     @property
+    def description_version(self) -> int:
+        """In a write of a DynamoDB item, the version of the table's description, or 0 for none.
+
+        It takes the place of ``lowest_open``, which atomic tables do not use.
+        """
+        return self.lowest_open
+
+    @property
     def sort_key(self) -> bytes:
         return self.payload[self.key_end : self.sort_end]
 

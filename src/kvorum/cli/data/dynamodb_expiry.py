@@ -21,4 +21,5 @@ def is_past_ttl(item: bytes, attribute: str, wall: int) -> bool:
 def disable_ttl(client: Client, table: ItemTable) -> None:
     """Disable a table's time to live, and wait until no node applies it to new writes."""
     run_operation(client, "DisableTimeToLive", {"TableName": table.name}, writes=True)
+    # Compatibility with 2fed12b: its nodes use a cached description until it expires.
     client.runtime.sleep(DESCRIPTION_CACHE_US)

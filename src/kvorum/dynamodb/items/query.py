@@ -183,7 +183,11 @@ def query(call: ApiCall) -> Steps[bytes]:
     if call.node.key_observers:
         report_page(call, table, index, key_range.partition)
     page = PageBuilder(request, table, index, filter_condition, projection, keys)
-    entries = index and IndexReader(call, page, index, (low, high), partition_key, reverse)
+    entries = (
+        None
+        if index is None
+        else IndexReader(call, page, index, (low, high), partition_key, reverse)
+    )
     while low < high and not page.is_full:
         chunk_request = call.scan_request(source, low, high, reverse, page.wanted(WANTED_MAX))
         (payload,) = yield from call.send_all([chunk_request])
@@ -334,7 +338,7 @@ def _scan_after(
 
 def _read_ring(call: ApiCall, page: PageBuilder, low: bytes, high: bytes) -> Steps[None]:
     """Fill a page with the items between two storage keys, in the order of the hash ring."""
-    entries = page.index and IndexReader(call, page, page.index, (low, high))
+    entries = None if page.index is None else IndexReader(call, page, page.index, (low, high))
 
     def take(read: LeaderScanResult) -> Steps[bool]:
         yield from _add_to_page(call, page, read, entries)

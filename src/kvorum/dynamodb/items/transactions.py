@@ -12,6 +12,10 @@ another duplicate locked them first. Leaders forget put ids after twice the retr
 and the commit therefore carry the time at which the request arrived, and leaders reject them if
 that time is more than one retry window ago. As a result, a node that was paused cannot apply a
 transaction that a retry has applied in the meantime.
+
+The token alone places the commit record, so a transaction needs that partition even if none of its
+items is there. Two requests that share only their token must meet somewhere, or the second would
+not be refused. Nor can another partition stand in, because the unavailable one may hold a commit.
 """
 
 from typing import Any, Final
@@ -98,7 +102,7 @@ def transact_write_items(call: ApiCall) -> Steps[bytes]:
     wait, requested_at = ContentionWait(call), call.env.wall
     for attempt in range(ATTEMPTS_MAX):
         decision = digest(name, b"%d" % attempt)
-        (state,) = yield from call.send_all([call.get_request(table, commit_record_key(decision))])
+        state = yield from _read_commit_record(call, table, decision)
         if state == ABORTED:
             continue
         if state is not None:
@@ -134,6 +138,14 @@ def transact_write_items(call: ApiCall) -> Steps[bytes]:
         "IdempotentParameterMismatchException",
         "The request uses the same client token as a previous, but non-identical request",
     )
+
+
+def _read_commit_record(call: ApiCall, table: bytes, decision: bytes) -> Steps[bytes | None]:
+    (state,) = yield from call.try_send_all([call.get_request(table, commit_record_key(decision))])
+    if isinstance(state, Failure):
+        text = f"The record of the transaction's ClientRequestToken is unavailable: {state.message}"
+        raise Failure(state.name, text)
+    return state
 
 
 def _await_decisions(call: ApiCall, older: dict[bytes, int], wait: ContentionWait) -> Steps[bool]:

@@ -6,10 +6,22 @@ and created again never sees the old items.
 
 Table descriptions are stored in the atomic table ``dynamodb``, called the *catalog table*. They all
 have the same partition key, and the table name is the sort key.
+
+A node caches a description for a second. If it then cannot read the catalog, it continues with the
+newest description that any reachable node has seen (``features/atomic/last_descriptions.py``), and
+tries to confirm that one in the background. No guarantee depends on the age of a description:
+
+- Leaders refuse a write that does not know of an index or a time to live whose backfill has begun
+  (``features/atomic/description_fences.py``).
+- Deleting a table or an index drops its storage table, which an unconfirmed description never
+  creates again. ``tables/deleted_tables.py`` covers the reuse of a deleted table's name.
+- A stream is a range of the Raft logs, so it includes the writes of nodes that do not know of it.
+  Its readers consult the catalog before they deliver new records.
 """
 
 from collections.abc import Callable, Collection
 from datetime import UTC, datetime
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -29,6 +41,8 @@ from kvorum.dynamodb.store.lineage import (
     may_have_lost_writes_since,
 )
 from kvorum.dynamodb.store.log_reader import log_ends
+from kvorum.features.atomic.feature import AtomicTables
+from kvorum.model.records.causal_context import context_clock
 from kvorum.model.tables import TableSettings
 from kvorum.model.users import MONITOR, AccessLevel
 from kvorum.protocol.node import Node
@@ -168,6 +182,9 @@ class TableRecord(msgspec.Struct, omit_defaults=True):
     # How far the removal of orphaned index entries has got: a position, in hex, in the table's
     # items or in the index with the number ``cleanup_index``.
     cleanup_position: str = ""
+    # The record index under which this description is stored, or 0 if that is not known. The
+    # catalog does not store this field.
+    version: int = 0
 
     @property
     def needs_backfill(self) -> bool:
@@ -247,6 +264,8 @@ class DynamoTable:
         # step.
         self.is_plain = not indexes and not record.expiry
         self.read_at = read_at  # When the table's description was read.
+        self.version = record.version
+        self.is_confirmed = True  # False if the catalog could not be read at that time.
 
     def check_indexed(self, item: Item, is_update: bool = False) -> None:
         """Raise ``Failure`` if the item has a value that is invalid as an index key."""
@@ -267,9 +286,11 @@ class DynamoTable:
                 f" allowed: {'Key' if name in self.schema.names else 'IndexKey'}: {name}"
             )
 
-    def has_index(self, name: str) -> bool:
-        """Return whether the table has a readable index with this name."""
-        return any(index.name == name and index.is_filled for index in self.indexes)
+    def has(self, index_name: str | None, stream: str | None) -> bool:
+        """Return whether the table has the readable index and the stream label, where given."""
+        return (
+            not index_name or any(one.name == index_name and one.is_filled for one in self.indexes)
+        ) and (stream is None or any(one.label == stream for one in self.streams))
 
     def index(self, name: str) -> SecondaryIndex:
         """Return the named index. Raises ``Failure`` if it is missing or not readable yet."""
@@ -287,6 +308,12 @@ class DynamoTable:
         raise invalid(f"The table does not have the specified index: {name}")
 
 
+def _decoded(version: int, stored: bytes) -> TableRecord:
+    record = msgspec.json.decode(stored, type=TableRecord)
+    record.version = version
+    return record
+
+
 def not_found(name: str = "") -> Failure:
     """Return the error for a missing table. As in AWS, item operations omit the table's name."""
     text = f": Table: {name} not found" if name else ""
@@ -298,6 +325,7 @@ class Catalog:
 
     def __init__(self, node: Node) -> None:
         self._node = node
+        self._last = node.feature(AtomicTables).last_descriptions
         self._open: dict[str, DynamoTable] = {}
         # The version number (epoch) of the cluster topology when the cached tables were read.
         self._epoch = self._node.ring.topology.epoch
@@ -327,18 +355,87 @@ class Catalog:
         live = self._node.registry.live
         if (
             cached is not None
-            and self._node.env.now - cached.read_at < DESCRIPTION_CACHE_US
             and live(cached.id) is not None
             and (not cached.indexes or all(live(index.id) is not None for index in cached.indexes))
-            and (not index_name or cached.has_index(index_name))
-            and (stream is None or any(candidate.label == stream for candidate in cached.streams))
+            and ((not index_name and stream is None) or cached.has(index_name, stream))
         ):
-            return cached
-        self._open.pop(name, None)
-        _, record = yield from self.read(call, name, level)
-        if record is None:
+            if self._node.env.now - cached.read_at < DESCRIPTION_CACHE_US:
+                return cached
+            if not cached.is_confirmed and not self._last.has_older_members:
+                cached.read_at = self._node.env.now
+                ApiCall(call.api, partial(self._confirm, name)).begin()
+                return cached
+        table, outage = yield from self._load(call, name)
+        if outage is not None and not table.has(index_name, stream):
+            raise outage
+        return table
+
+    def renew(self, call: ApiCall, outdated: DynamoTable, version: int) -> Steps[DynamoTable]:
+        """Open a table again, because a leader demands ``version``. Raises ``Failure``."""
+        table = self._open.get(outdated.name)
+        if table is None or table.version < version:
+            table, outage = yield from self._load(call, outdated.name)
+            if outage is not None and table.version < version:
+                raise outage
+        if table.id != outdated.id:
             raise not_found()
-        return (yield from self.open(call, record))
+        # The current description is older than a fence if a failover has lost its last change.
+        table.version = max(table.version, version)
+        return table
+
+    def _load(self, call: ApiCall, name: str) -> Steps[tuple[DynamoTable, Failure | None]]:
+        record, outage = yield from self._read_or_recall(call, name)
+        if record is None:
+            self.forget(name)
+            raise not_found()
+        table = yield from self.open(call, record)
+        table.is_confirmed = outage is None
+        return table, outage
+
+    def _confirm(self, name: str, call: ApiCall) -> Steps[bytes]:
+        """Stop using an unconfirmed description if the catalog can be read again."""
+        yield from self._read(call, name)
+        self.forget(name)
+        return b""
+
+    def last_known(self, call: ApiCall, name: str) -> Steps[TableRecord]:
+        """Return a description even if the catalog is unavailable. Raises ``Failure``."""
+        call.check(AccessLevel.READ, name)
+        record, _ = yield from self._read_or_recall(call, name)
+        if record is None:
+            raise not_found(name)
+        return record
+
+    def _read_or_recall(
+        self, call: ApiCall, name: str
+    ) -> Steps[tuple[TableRecord | None, Failure | None]]:
+        """Return the current description, or the last known one with the catalog's failure."""
+        try:
+            return (yield from self._read(call, name))[1], None
+        except Failure as failure:
+            if failure.status < 500:
+                raise
+            outage = Failure(
+                failure.name,
+                f"The description of the table {name} is unavailable: {failure.message}",
+            )
+        by_name = self._node.registry.by_name
+        settings = by_name(CATALOG)
+        if settings is None or self._last.has_older_members:
+            raise outage
+        found: tuple[int, bytes] = yield from call.wait_for(
+            partial(self._last.find, self._engine_key(settings.id, name))
+        )
+        if not found[1]:
+            raise outage
+        record = self.in_current_lineage(_decoded(*found))
+        storage = [record.stored_in, *map(record.entries_in, record.indexes)]
+        if not all(map(by_name, storage)) or not self._has_adopted_streams(record):
+            raise outage
+        return record, outage
+
+    def _engine_key(self, catalog_id: bytes, name: str) -> bytes:
+        return self._node.requests.locator.engine_key(catalog_id, DESCRIPTIONS_KEY, name.encode())
 
     def open(self, call: ApiCall, record: TableRecord) -> Steps[DynamoTable]:
         """Open a table, and create its storage tables if they do not exist yet."""
@@ -351,7 +448,9 @@ class Catalog:
         for index in record.indexes:
             index_id = yield from self._ensure_storage_table(call, record.entries_in(index))
             indexes.append(SecondaryIndex(index, record, index_id, gigabytes))
-        table = self._open[record.name] = DynamoTable(record, table_id, indexes, read_at)
+        table = DynamoTable(record, table_id, indexes, read_at)
+        if record.version:  # Leaders do not check writes without a version.
+            self._open[record.name] = table
         return table
 
     def forget(self, name: str) -> None:
@@ -405,24 +504,31 @@ class Catalog:
         """
         name = table_named(name)
         call.check(level, name)
+        return (yield from self._read(call, name))
+
+    def _read(self, call: ApiCall, name: str) -> Steps[tuple[bytes | None, TableRecord | None]]:
         settings = yield from self._catalog_table(call)
         if settings is None:
             return None, None
-        (stored,) = yield from call.send_all(
+        (context,), (stored,) = yield from call.send_all_with_contexts(
             [call.get_request(settings.id, (DESCRIPTIONS_KEY, name.encode()))]
         )
+        version = context_clock(context)
+        self._last.remember(self._engine_key(settings.id, name), version, stored)
         if stored is None:
             return None, None
-        record = self.in_current_lineage(msgspec.json.decode(stored, type=TableRecord))
-        cluster = self._node.ring.cluster_id.hex()
-        if all(stream.cluster == cluster for stream in record.streams):
+        record = self.in_current_lineage(_decoded(version, stored))
+        if self._has_adopted_streams(record):
             return stored, record
         try:
-            yield from self._adopt_streams(call, stored, record, cluster)
+            yield from self._adopt_streams(call, stored, record, self._node.ring.cluster_id.hex())
         except Failure as failure:
             if failure.name != TABLE_CHANGED:
                 raise
-        return (yield from self.read(call, name, level))
+        return (yield from self._read(call, name))
+
+    def _has_adopted_streams(self, record: TableRecord) -> bool:
+        return all(stream.cluster == self._node.ring.cluster_id.hex() for stream in record.streams)
 
     @property
     def lineage(self) -> Lineage | None:
@@ -486,10 +592,11 @@ class Catalog:
         expected: bytes | None,
         record: TableRecord | None,
         put_id: bytes = b"",
-    ) -> Steps[None]:
+    ) -> Steps[int]:
         """Replace a table's description. Raises ``Failure`` if the stored one is not ``expected``.
 
-        Without a ``put_id``, all retries of the call count as the same write.
+        Without a ``put_id``, all retries of the call count as the same write. Return the new
+        version, or 0 if an earlier attempt has made the change.
         """
         # Finish this call even if the client disconnects, because the underlying native tables are
         # created or dropped only after the description has changed.
@@ -501,12 +608,19 @@ class Catalog:
             # when it is read. Record the current value, so that a later restore or failover can be
             # detected.
             record = msgspec.structs.replace(record, lineage=self.lineage)
-        encoded = None if record is None else msgspec.json.encode(record)
+        encoded = (
+            None
+            if record is None
+            else msgspec.json.encode(msgspec.structs.replace(record, version=0))
+        )
         argument = msgspec.msgpack.encode([expected, encoded])
         key, put_id = (DESCRIPTIONS_KEY, name.encode()), put_id or call.next_put_id()
-        yield from call.send_all(
+        (context,), _ = yield from call.send_all_with_contexts(
             [call.change_request(table_id, key, CHANGE_TABLE, argument, put_id)]
         )
+        if version := context_clock(context):
+            self._last.remember(self._engine_key(table_id, name), version, encoded)
+        return version
 
     def update(
         self,
@@ -528,12 +642,17 @@ class Catalog:
             if stored is None or record is None:
                 raise not_found(name)
             updated = changed(record)
-            if updated == msgspec.json.decode(stored, type=TableRecord):
+            if updated == _decoded(record.version, stored):
                 return updated
             put_id = call.new_put_id() if is_repeatable or attempts else b""
             try:
-                yield from self.replace(call, record.name, stored, updated, put_id)
-                return updated
+                version = yield from self.replace(call, record.name, stored, updated, put_id)
+                if version:
+                    return msgspec.structs.replace(updated, version=version)
+                _, current = yield from self._read(call, record.name)
+                if current is None or current.id != record.id:
+                    raise not_found(name)
+                return current
             except Failure as failure:
                 attempts += 1
                 if failure.name != TABLE_CHANGED or attempts == UPDATE_ATTEMPTS:
@@ -570,14 +689,6 @@ class Catalog:
             records += [msgspec.json.decode(value, type=TableRecord) for _, value in read.rows]
             start = read.end
         return records[:count]
-
-    def is_empty(self, name: str) -> bool:
-        """Return whether a storage table is empty, as far as this node can tell."""
-        settings = self._node.registry.by_name(name)
-        table_stats = self._node.records.table_stats
-        return not table_stats.is_partial and (
-            settings is None or table_stats.of(settings.id)[0] == 0
-        )
 
     def size_of(self, name: str) -> tuple[int, int]:
         """Return the approximate number of records in a storage table, and their size in bytes."""

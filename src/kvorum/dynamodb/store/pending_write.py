@@ -82,6 +82,15 @@ class PendingWrite:
         answer = self.answer
         return answer.name if isinstance(answer, Failure) else ""
 
+    def use_description(self, table: DynamoTable) -> None:
+        """Continue with a newer description of the table."""
+        old = self.write
+        self.write = ItemWrite(
+            table, old.storage_key, old.item, old.function, old.argument, old.expected_digest
+        )
+        self._digest = digest_of(old.storage_key)
+        self.claimed = [entry for entry in self.claimed if entry[0] in table.index_ids]
+
     def frame(self, number: int) -> bytes:
         """Build the frame that sends this write to the leader as request ``number``.
 
@@ -118,7 +127,13 @@ class PendingWrite:
         # for being too old to deduplicate.
         age = 0 if write.function == TOUCH_ITEM else call.age
         return call.change_request(
-            write.table.id, write.storage_key, function, argument, self.put_id, age
+            write.table.id,
+            write.storage_key,
+            function,
+            argument,
+            self.put_id,
+            age,
+            write.table.version,
         )
 
     def _written_at(self) -> int:

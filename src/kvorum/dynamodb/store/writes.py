@@ -2,6 +2,7 @@
 
 A leader may first ask for index entries (``index_maintenance.py``), or report that the item is
 locked by a transaction or that it is another update's turn. The write then waits and is sent again.
+So is a write that the leader refuses because its description of the table is outdated.
 """
 
 from functools import partial
@@ -25,6 +26,7 @@ from kvorum.dynamodb.store.commit_records import read_decisions, unlock_request
 from kvorum.dynamodb.store.index_types import ENTRIES_MISSING
 from kvorum.dynamodb.store.item_queue import ItemQueue
 from kvorum.dynamodb.store.pending_write import ItemWrite, PendingWrite
+from kvorum.features.atomic.description_fences import OUTDATED
 from kvorum.model.dynamodb_locks import LOCKED, is_committed, lock_of
 
 # A write without competition may need this many rounds, so it gets them however long they take.
@@ -46,8 +48,7 @@ _TEMPORARY: Final = (ENTRIES_MISSING, LOCKED, NOT_YOUR_TURN)
 class ContentionWait:
     """The time for which the writes of one call may wait for other writes.
 
-    It is half of the request timeout, because a backfill assumes that a write ends within that
-    timeout after it has looked up the table's indexes.
+    It is half of the request timeout, which leaves the other half for the writes themselves.
     """
 
     __slots__ = ("_call", "_deadline", "_pauses")
@@ -90,7 +91,7 @@ def write_one(call: ApiCall, write: ItemWrite) -> Steps[bytes]:
         yield from _run_in_queue(call, pending, ContentionWait(call))
     else:
         yield from run_writes(call, [pending], ContentionWait(call))
-    if write.table.indexes:
+    if pending.write.table.indexes:
         release_after_response(call, [pending])
     answer = pending.answer
     if isinstance(answer, Failure):
@@ -201,11 +202,37 @@ def _too_contended() -> Failure:
 
 
 def _send(call: ApiCall, writes: list[PendingWrite]) -> Steps[None]:
-    answers = yield from call.try_send_all([pending.frame for pending in writes])
-    for pending, answer in zip(writes, answers, strict=True):
-        if isinstance(answer, Failure) and answer.name == LONG_WORK:
-            answer = yield from call.run_exclusively(_run_long_write(call, pending))
-        pending.answer = answer or b""
+    while writes:
+        answers = yield from call.try_send_all([pending.frame for pending in writes])
+        is_outdated = False
+        for pending, answer in zip(writes, answers, strict=True):
+            if isinstance(answer, Failure) and answer.name == LONG_WORK:
+                answer = yield from call.run_exclusively(_run_long_write(call, pending))
+            pending.answer = answer or b""
+            is_outdated = is_outdated or pending.error == OUTDATED
+        if not is_outdated:
+            return
+        writes = yield from _renew_descriptions(call, writes)
+
+
+def _renew_descriptions(call: ApiCall, writes: list[PendingWrite]) -> Steps[list[PendingWrite]]:
+    """Give outdated writes a newer description, and return those that can be sent again."""
+    call.outlive_connection()  # The writes may need index entries from now on.
+    renewed: list[PendingWrite] = []
+    failures: dict[bytes, Failure] = {}  # By table id.
+    for pending in writes:
+        answer, table = pending.answer, pending.write.table
+        if not isinstance(answer, Failure) or answer.name != OUTDATED:
+            continue
+        if table.id not in failures:
+            try:
+                newer = yield from call.api.catalog.renew(call, table, answer.fields["Version"])
+                pending.use_description(newer)
+                renewed.append(pending)
+            except Failure as failure:
+                failures[table.id] = failure
+        pending.answer = failures.get(table.id)
+    return renewed
 
 
 def _run_long_write(call: ApiCall, pending: PendingWrite) -> Steps[bytes | Failure | None]:

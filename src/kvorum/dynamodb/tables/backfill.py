@@ -7,9 +7,8 @@ in the table's description, so that any node can continue it. ``maintenance.py``
 the background. Requests about a small table run them too, so that the table is ready when a test or
 a deployment tool checks.
 
-Nodes cache descriptions, so for a few seconds after a change another node may still write items
-without the new index or expiry. A pass counts only if it starts after the change has *settled*.
-Until then, a request that needs the result makes a complete pass of its own and saves nothing.
+Nodes cache descriptions, so another node may still send writes without the new index or expiry. A
+pass therefore begins by making every partition refuse such writes (``dynamodb/store/fences.py``).
 
 A repair ends with a *cleanup*, once the claims that predate the repair are old enough to be
 released. The cleanup checks all items again, because anti-entropy may have brought some from a
@@ -33,6 +32,7 @@ from kvorum.dynamodb.store.catalog import (
     not_found,
 )
 from kvorum.dynamodb.store.commit_records import unlock
+from kvorum.dynamodb.store.fences import raise_fences
 from kvorum.dynamodb.store.index_maintenance import (
     CLAIM_ABANDONED_AFTER_US,
     StorageKey,
@@ -43,6 +43,7 @@ from kvorum.dynamodb.store.pending_write import ItemWrite
 from kvorum.dynamodb.store.table_scan import ring_segment_start, walk_ring
 from kvorum.dynamodb.store.writes import write_all
 from kvorum.dynamodb.tables.index_repair import Claim, remove_orphans, restore_claims
+from kvorum.features.atomic.feature import AtomicTables
 from kvorum.model.dynamodb_locks import Lock, lock_of, unlocked
 from kvorum.model.users import AccessLevel
 from kvorum.wire.scan_result import LeaderScanResult
@@ -85,16 +86,13 @@ def index_of(call: ApiCall, table: DynamoTable, name: str) -> Steps[SecondaryInd
             raise not_found()
         if _is_readable(record, name) or catalog.size_of(record.stored_in)[0] >= LARGE_TABLE_ITEMS:
             break
-        if call.api.backfills.is_running_step(record.name):
+        if call.api.backfills.is_running_step(record.name) or not is_due(call, record):
             yield from call.pause(WAIT_SECONDS)
         else:
             record = yield from _assist(call, record, max(0, deadline - env.now))
         if _is_readable(record, name) or env.now >= deadline:
             break
     table = yield from catalog.open(call, record)
-    # Do not cache the table. Other nodes may still be writing items without the new index, so the
-    # index is known to be complete only for this call.
-    catalog.forget(table.name)
     return table.index(name)
 
 
@@ -111,19 +109,21 @@ def fill_if_small(call: ApiCall, record: TableRecord) -> Steps[TableRecord]:
         return record
     catalog = call.api.catalog
     call.api.backfills.schedule(record.name)
-    if catalog.size_of(record.stored_in)[0] > SMALL_TABLE_ITEMS:
+    if catalog.size_of(record.stored_in)[0] > SMALL_TABLE_ITEMS or not is_due(call, record):
         return record
-    if not _is_settled(call, record) and catalog.is_empty(record.stored_in):
-        return _filled_to(record, None)
-    return (yield from _assist(call, record, STEP_DURATION_US))
+    try:
+        return (yield from _assist(call, record, STEP_DURATION_US))
+    except Failure as failure:
+        if failure.status < 500:
+            raise
+        # A partition is unavailable. The scheduled backfill logs the cause, and tries again.
+        return record
 
 
 def _assist(call: ApiCall, record: TableRecord, duration: int) -> Steps[TableRecord]:
     """Run the backfill for a waiting request, and return the table description to use."""
-    if _is_settled(call, record):
-        return (yield from run_step(call, record, min(duration, STEP_DURATION_US))) or record
-    position = yield from _visit_items(call, record, "", duration)
-    return _filled_to(record, None) if position is None else record
+    advanced = yield from run_step(call, record, min(duration, STEP_DURATION_US))
+    return advanced or (yield from call.api.catalog.last_known(call, record.name))
 
 
 # Backfill and cleanup steps.
@@ -132,7 +132,7 @@ def _assist(call: ApiCall, record: TableRecord, duration: int) -> Steps[TableRec
 def is_due(call: ApiCall, record: TableRecord) -> bool:
     """Return whether the table has background work on its indexes or items that can run now."""
     if record.needs_backfill:
-        return _is_settled(call, record)
+        return not _awaits_older_nodes(call, record)
     return 0 < record.cleanup_at <= call.env.wall / 1_000_000
 
 
@@ -187,8 +187,11 @@ def _with_progress_of(advanced: TableRecord, stored: TableRecord) -> TableRecord
     )
 
 
-def _is_settled(call: ApiCall, record: TableRecord) -> bool:
-    """Return whether every node's cached description includes the table's latest change."""
+# Compatibility with 2fed12b: fences do not stop its nodes, so their caches must have expired.
+def _awaits_older_nodes(call: ApiCall, record: TableRecord) -> bool:
+    """Return whether a node of an earlier release may not know the table's latest change yet."""
+    if not call.node.feature(AtomicTables).last_descriptions.has_older_members:
+        return False
     changes = [index.created for index in record.indexes if index.filled_to is not None]
     if record.expiry_filled_to is not None:
         changes.append(record.expiry_set)
@@ -196,7 +199,7 @@ def _is_settled(call: ApiCall, record: TableRecord) -> bool:
     # If the timestamp of the table's last change is far in the future, it comes from a wrong clock.
     # Do not wait for that time to pass.
     earliest, latest = call.env.wall - delay, call.env.wall + CLAIM_ABANDONED_AFTER_US
-    return not any(earliest < at * 1_000_000 < latest for at in changes)
+    return any(earliest < at * 1_000_000 < latest for at in changes)
 
 
 def _filled_to(record: TableRecord, position: str | None) -> TableRecord:
@@ -212,6 +215,8 @@ def _filled_to(record: TableRecord, position: str | None) -> TableRecord:
 def _backfill(call: ApiCall, record: TableRecord, duration: int) -> Steps[TableRecord]:
     positions = [record.expiry_filled_to, *[index.filled_to for index in record.indexes]]
     start = min(reached for reached in positions if reached is not None)
+    if not start:
+        yield from raise_fences(call, record)
     position = yield from _visit_items(call, record, start, duration)
     advanced = _filled_to(record, position)
     if position is None and record.is_repairing:

@@ -1,4 +1,4 @@
-"""Keeps the streams of deleted tables readable for another day.
+"""Deletes tables, and keeps their streams readable for another day.
 
 The storage table is dropped immediately, with all its items. A stream's changes are in the
 partitions' Raft logs, which retain them anyway, so only a description of each stream has to be
@@ -10,11 +10,20 @@ from typing import Final
 import msgspec
 
 from kvorum.dynamodb.api_call import ApiCall, Steps
+from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.leader_functions import REPLACE_ITEM, SET_EXPIRY, encode
-from kvorum.dynamodb.store.catalog import CATALOG, DynamoTable, StreamRecord, TableRecord
+from kvorum.dynamodb.store.catalog import (
+    CATALOG,
+    NAME_PREFIX_LENGTH,
+    DynamoTable,
+    StreamRecord,
+    TableRecord,
+)
+from kvorum.dynamodb.store.fences import remove_fences
 from kvorum.dynamodb.store.log_reader import log_ends
 from kvorum.dynamodb.streams.shard_order import expire_orders
 from kvorum.dynamodb.tables.stream_specification import STREAM_RETENTION_SECONDS, readable_streams
+from kvorum.model.dynamodb_names import StorageName, parse_storage_name
 from kvorum.protocol.requests.range_chunks import end_of_key
 from kvorum.wire.scan_result import decode_scan_result
 
@@ -48,11 +57,36 @@ def delete(call: ApiCall, stored: bytes | None, record: TableRecord) -> Steps[No
         # Save the stream before deleting the table, so that the table still exists if saving fails.
         yield from _retain_stream(call, record, table_id, stream)
     yield from catalog.replace(call, record.name, stored, None)
+    catalog_id = yield from catalog.catalog_table_id(call)
     yield from catalog.drop(call, record)
+    if settings is not None and (record.last_index or record.expiry_set):
+        call.after_response(remove_fences(call, catalog_id, settings.id))
     if streams and not streams[-1].ended:
         # Save the stream again to update its end position, because other clients may have written
         # to the table between the first save and the deletion.
         yield from _retain_stream(call, record, table_id, streams[-1])
+
+
+def check_name_reusable(call: ApiCall, name: str) -> Steps[None]:
+    """Raise ``Failure`` if unreachable nodes may still be serving a deleted table of this name.
+
+    Nodes behind a network partition continue with their last description. Where they have a
+    majority, they would acknowledge writes for the new table, and store them in the deleted one.
+    """
+    node, storage = call.node, StorageName(name[:NAME_PREFIX_LENGTH], False)
+    if all(map(node.env.reaches, node.peer_ids)) or not any(
+        table.dropped and parse_storage_name(table.name) == storage
+        for table in node.registry.all_settings()
+    ):
+        return
+    try:
+        yield from log_ends(call)
+    except Failure as failure:
+        raise Failure(
+            "ServiceUnavailable",
+            f"The name {name} of a deleted table can be used again only while all partitions are"
+            f" available: {failure.message}",
+        ) from None
 
 
 def _retain_stream(
@@ -65,7 +99,7 @@ def _retain_stream(
         stream = msgspec.structs.replace(stream, ended=ended, ends=ends)
     table = yield from call.api.catalog.catalog_table_id(call)
     key = _storage_key(record.name, stream.label)
-    deleted = DeletedTable(msgspec.structs.replace(record, streams=[stream]), table_id)
+    deleted = DeletedTable(msgspec.structs.replace(record, streams=[stream], version=0), table_id)
     yield from call.send_all([call.change_request(table, key, REPLACE_ITEM, encode(deleted))])
     until = encode(int(stream.ended + STREAM_RETENTION_SECONDS) * 1_000_000)
     yield from call.send_all([call.change_request(table, key, SET_EXPIRY, until)])

@@ -1,6 +1,5 @@
 """Validates the GlobalSecondaryIndexUpdates of UpdateTable, and applies them to a description."""
 
-from collections.abc import Collection
 from typing import Any
 
 import msgspec
@@ -42,17 +41,11 @@ def check_updates(updates: list[GlobalSecondaryIndexUpdate]) -> None:
             )
 
 
-def with_updates(
-    record: TableRecord, request: UpdateTable, now: float, complete: Collection[str]
-) -> TableRecord:
-    """Apply a request's global index updates to a table description. Raises ``Failure``.
-
-    ``complete`` names the indexes that the caller has just found to be fully backfilled.
-    """
+def with_updates(record: TableRecord, request: UpdateTable, now: float) -> TableRecord:
+    """Apply a request's global index updates to a table description. Raises ``Failure``."""
     updates = request.global_secondary_index_updates or []
     changed = [update for update in updates if update.update is None]
-    incomplete = [index.name for index in record.indexes if index.filled_to is not None]
-    filling = [name for name in incomplete if name not in complete]
+    filling = [index.name for index in record.indexes if index.filled_to is not None]
     deleted = [update.delete.index_name for update in changed if update.delete is not None]
     if len(changed) > 1 or (changed and filling and filling != deleted):
         raise Failure(

@@ -283,6 +283,7 @@ def create_table(call: ApiCall) -> Steps[bytes]:
     if record is not None and not call.is_retry:
         raise _already_exists(name)
     if record is None:
+        yield from deleted_tables.check_name_reusable(call, name)
         env = call.env
         initial = TableRecord(
             name,
@@ -300,7 +301,7 @@ def create_table(call: ApiCall) -> Steps[bytes]:
                 call, record, request.stream_specification, (yield from log_ends(call))
             )
         try:
-            yield from catalog.replace(call, name, None, record)
+            record.version = yield from catalog.replace(call, name, None, record)
         except Failure as failure:
             raise _already_exists(name) if failure.name == TABLE_CHANGED else failure from None
     yield from catalog.open(call, record)
@@ -380,7 +381,7 @@ def update_table(call: ApiCall) -> Steps[bytes]:
         if request.billing_mode is not None or request.provisioned_throughput is not None:
             _check_billing(request, request.billing_mode or record.billing)
         now = call.env.wall / 1_000_000
-        updated = with_updates(_with_settings(record, request, now), request, now, complete)
+        updated = with_updates(_with_settings(record, request, now), request, now)
         if request.stream_specification is not None:
             updated = with_stream(call, updated, request.stream_specification, ends)
         return updated
@@ -390,7 +391,6 @@ def update_table(call: ApiCall) -> Steps[bytes]:
         raise not_found(name)
     if any(update.update is None for update in request.global_secondary_index_updates or ()):
         old = yield from fill_if_small(call, old)
-    complete = [index.name for index in old.indexes if index.filled_to is None]
     record = yield from change(call, name, changed)
     if record.needs_backfill:
         call.api.backfills.schedule(name)
@@ -442,10 +442,7 @@ def change(
 def _requested_table(call: ApiCall) -> Steps[TableRecord]:
     """Return the description of the table that a request names. Raises ``Failure``."""
     name = checked_name((yield from read(call, NamedTable)).table_name)
-    _, record = yield from call.api.catalog.read(call, name, AccessLevel.READ)
-    if record is None:
-        raise not_found(name)
-    return record
+    return (yield from call.api.catalog.last_known(call, name))
 
 
 # Time to live.

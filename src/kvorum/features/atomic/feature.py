@@ -19,6 +19,7 @@ from kvorum.features.atomic.change_feed import check_capacity
 from kvorum.features.atomic.change_feed_relay import RelayedRequest, RemoteConsumer
 from kvorum.features.atomic.history_handover import HistoryHandovers
 from kvorum.features.atomic.history_transfer import HistoryTransfers
+from kvorum.features.atomic.last_descriptions import LastDescriptions
 from kvorum.features.atomic.log_survey import LogSurveys
 from kvorum.features.atomic.occupancy import OccupancyQueries
 from kvorum.features.atomic.raft.log_drain import LogDrain
@@ -34,6 +35,7 @@ from kvorum.protocol.request_handlers import RequestHandler, readers
 from kvorum.wire.batch_client import LATER, OP_APPEND_ENTRIES, OTHER_EPOCH
 from kvorum.wire.messages import ControlRefused, Message, StatusAnswer
 from kvorum.wire.messages.changes import ChangesAnswer, ChangesQuery
+from kvorum.wire.messages.dynamodb import DescriptionQuery, DescriptionResponse
 from kvorum.wire.messages.log_history import (
     HistoryOffer,
     HistoryOfferResponse,
@@ -62,6 +64,7 @@ class AtomicTables(Feature):
         "groups",
         "handovers",
         "histories",
+        "last_descriptions",
         "log_surveys",
         "occupancy",
         "replica_reads",
@@ -78,6 +81,7 @@ class AtomicTables(Feature):
         self._waiting = WaitingFeeds(core, self.feeds)
         self.occupancy = OccupancyQueries(core, self.groups)
         self.replica_reads = ReplicaReads(core, self.groups)
+        self.last_descriptions = LastDescriptions(core)
         self.log_surveys = LogSurveys(core, self.groups)
         self.histories = HistoryTransfers(core, self.groups)
         self.handovers = HistoryHandovers(core, self.groups, self.histories)
@@ -102,6 +106,8 @@ class AtomicTables(Feature):
             OccupancyResponse: self._core.queries.on_response,
             ReplicaReadQuery: self.replica_reads.on_query,
             ReplicaReadResponse: self._core.queries.on_response,
+            DescriptionQuery: self.last_descriptions.on_query,
+            DescriptionResponse: self._core.queries.on_response,
             LogSurveyQuery: self.log_surveys.on_query,
             LogSurveyResponse: self._core.queries.on_response,
             HistoryQuery: self.histories.on_query,

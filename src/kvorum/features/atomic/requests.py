@@ -30,6 +30,7 @@ from kvorum.errors import (
 )
 from kvorum.features.atomic import prefetch
 from kvorum.features.atomic.change_feed import ChangeFeeds
+from kvorum.features.atomic.description_fences import DescriptionFences
 from kvorum.features.atomic.dynamodb_storage import dynamodb_storage_refusal
 from kvorum.features.atomic.key_turns import KeyTurns, Unprepared
 from kvorum.features.atomic.leader_scan import scan_on_leader, scan_routing_key
@@ -194,6 +195,7 @@ class AtomicRequests(TableKind):
         "config",
         "env",
         "feeds",
+        "fences",
         "groups",
         "in_flight",
     )  # fmt: skip
@@ -214,6 +216,7 @@ class AtomicRequests(TableKind):
         # Requests that the leader did not accept, each with the time of its next attempt.
         self._retries: deque[tuple[int, AtomicRequest]] = deque()
         self._turns = KeyTurns()
+        self.fences = DescriptionFences(core)
         self.in_flight = 0
 
     # Admission.
@@ -636,6 +639,7 @@ class AtomicRequests(TableKind):
         )
         function = function_of(put)
         if function is not None:
+            self.fences.check(put, leader)
             value, request.record = self._call(function, request.key, put, record, dot, index)
             request.may_be_written = True
             written = lww_record(value)

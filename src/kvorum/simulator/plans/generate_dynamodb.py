@@ -19,7 +19,7 @@ from kvorum.simulator.workloads.dynamodb_calls import INDEXED, TABLES
 
 REGIONS_SHARE: Final = 0.1
 CALM_SHARE: Final = 0.15  # Share of the plans without faults, in which nothing may be left behind.
-BACKFILL_SHARE: Final = 0.15
+BACKFILL_SHARE: Final = 0.3
 MEMBERS_MAX: Final = 6
 DURATION_MAX_US: Final = 6 * SECOND
 OPERATIONS: Final = 60
@@ -27,8 +27,6 @@ OPERATIONS: Final = 60
 RETAINED_BYTES: Final = (10_000, *[3_000_000] * 5)
 FAULTS: Final = (*INSIDE, "join", "leave", "cut_regions", "power_loss_of_region")
 DISK_LOSSES: Final = ("wiped_disk", "flipped_bit")
-# A backfill relies on clocks and on bounded delays (see ``dynamodb/tables/backfill.py``).
-BACKFILL_FAULTS: Final = ("kill", "kill_in_turn", "kill_all", "clean_restart", "reset", "join")
 # The kinds of operations, and their weights.
 MIX: Final = {
     "get": 2, "update": 6, "replace": 2, "job": 2, "transact": 4, "snapshot": 2, "batch_get": 1,
@@ -48,7 +46,6 @@ def draw_dynamodb(seed: int) -> Plan:
     work, faults = _draw_work(plan, random), _draw_faults(plan, random)
     if random.random() < BACKFILL_SHARE:
         work.append(PlannedWork(random.randrange(plan.duration // 2), 1, "add_index", INDEXED))
-        faults = [fault for fault in faults if fault.kind in BACKFILL_FAULTS]
     if random.random() < CALM_SHARE:
         faults, plan.points = [], ()
     plan = replace(

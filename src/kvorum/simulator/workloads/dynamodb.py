@@ -7,6 +7,7 @@ from typing import Final, TypeVar
 
 from kvorum.dynamodb.native_port import NativePort
 from kvorum.dynamodb.store.index_maintenance import CLAIM_ABANDONED_AFTER_US
+from kvorum.simulator.checks.dynamodb_availability import check_catalog_outage
 from kvorum.simulator.checks.dynamodb_history import DynamoHistory
 from kvorum.simulator.checks.dynamodb_leftovers import leftovers
 from kvorum.simulator.faults.membership_changes import recover
@@ -129,8 +130,6 @@ class DynamoWorkload:
         except CallFailed as failure:
             # An earlier attempt has added the index. Otherwise, the loop below never ends.
             self._world.schedule.note(f"the index is not added again: {failure}")
-        # Until all nodes know of the index, it is reported as active without being stored as such.
-        await sdk.sleep(self._world.plan.config.request_timeout_ms * 1000 + 2 * SECOND)
         while "added" not in self._indexes:
             table = (await sdk.insist("DescribeTable", TableName=INDEXED))["Table"]
             indexes = table["GlobalSecondaryIndexes"]
@@ -260,6 +259,7 @@ class DynamoWorkload:
         items = sum(key.startswith(INDEXED) and bool(log) for key, log in history.final.items())
         for problem in [*history.problems(), *leftovers(world, items, is_undisturbed)]:
             world.fail(problem)
+        await check_catalog_outage(world, sdk, STREAMED)
 
 
 async def _until_done(call: Callable[[], Awaitable[T]]) -> T:

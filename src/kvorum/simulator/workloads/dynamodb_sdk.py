@@ -19,6 +19,7 @@ NO_RESPONSE: Final = "NoResponse"
 # After these errors, the attempt may have taken effect, or may still do so.
 UNCERTAIN: Final = (NO_RESPONSE, "InternalServerError", "ServiceUnavailable")
 RETRIED: Final = (*UNCERTAIN, "ThrottlingException", "ProvisionedThroughputExceededException")
+UNPROCESSED: Final = {"BatchGetItem": "UnprocessedKeys", "BatchWriteItem": "UnprocessedItems"}
 SCRIPT_TIMEOUT_US: Final = 300 * SECOND
 
 
@@ -39,6 +40,7 @@ class Sdk(CoroutineClient):
         super().__init__(io, self._attempt_timeout)
         self._world = world
         self._random = world.schedule.random_for("sdk")
+        self.members: list[int] = []  # If not empty, only these members are called.
 
     async def call(self, operation: str, **request: Any) -> Any:
         """Return the response to a call. Raises ``CallFailed``."""
@@ -50,6 +52,10 @@ class Sdk(CoroutineClient):
             world.schedule.note(f"{operation} {call_id}, attempt {attempt}: {error or 'ok'}")
             world.count(f"dynamodb {error or 'ok'}")
             if not error:
+                if operation in UNPROCESSED and _size(document[UNPROCESSED[operation]]) == _size(
+                    request["RequestItems"]
+                ):
+                    world.fail(f"batch: {operation} has succeeded without processing anything")
                 return document
             if error == "ResourceNotFoundException" and _empty_disks(world) > 1:
                 # Two nodes with empty disks can tell each other that there are no tables.
@@ -71,7 +77,7 @@ class Sdk(CoroutineClient):
 
     async def _attempt(self, query: DynamoQuery) -> tuple[str, Any]:
         """Return the name of the error, which is empty on success, and the response."""
-        target = self._random.choice(list(self._world.machines))
+        target = self._random.choice(self.members or list(self._world.machines))
         request = ControlRequest(query, DynamoAnswer, target=target)
         request.repeatable = False
         request.timeout = self._attempt_timeout
@@ -96,6 +102,10 @@ class Sdk(CoroutineClient):
         except CallFailed as failure:
             if failure.name != "ResourceInUseException":
                 raise
+
+
+def _size(batch: dict[str, Any]) -> int:
+    return sum(len(part["Keys"] if isinstance(part, dict) else part) for part in batch.values())
 
 
 def _empty_disks(world: World) -> int:

@@ -1,4 +1,4 @@
-"""Requests of the DynamoDB API on the native port, for kvorum's own commands and the admin page."""
+"""Messages of the DynamoDB API: calls on the native port, and queries between nodes."""
 
 from kvorum.wire.messages import Message
 
@@ -24,3 +24,21 @@ class DynamoAnswer(Message, tag=181):
     request: int
     status: int  # The HTTP status code.
     body: bytes
+
+
+class DescriptionQuery(Message, tag=314):
+    """Asks a member for the newest description of a DynamoDB table that it has seen.
+
+    A node that announces this message in ``Welcome`` also sends and checks description versions.
+    """
+
+    query_id: int
+    key: bytes  # The engine key of the description.
+
+
+class DescriptionResponse(Message, tag=315):
+    """The response to ``DescriptionQuery``."""
+
+    query_id: int
+    version: int  # 0 if the member knows nothing about the table.
+    description: bytes  # Empty if the table is deleted or unknown.

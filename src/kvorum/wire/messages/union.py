@@ -34,7 +34,12 @@ from kvorum.wire.messages.backup import BackupMessage
 from kvorum.wire.messages.backup_log import BackupLogMessage
 from kvorum.wire.messages.changes import ChangesAnswer, ChangesQuery, WaitAnswer, WaitQuery
 from kvorum.wire.messages.consumers import ConsumerMessage
-from kvorum.wire.messages.dynamodb import DynamoAnswer, DynamoQuery
+from kvorum.wire.messages.dynamodb import (
+    DescriptionQuery,
+    DescriptionResponse,
+    DynamoAnswer,
+    DynamoQuery,
+)
 from kvorum.wire.messages.gossip import AnyGossipMessage
 from kvorum.wire.messages.handoff import HandoffMessage
 from kvorum.wire.messages.hot_keys import TopAnswer, TopQuery
@@ -141,6 +146,8 @@ Control = (
     | HistoryResponse
     | HistoryOffer
     | HistoryOfferResponse
+    | DescriptionQuery
+    | DescriptionResponse
     | LogSurveyQuery
     | LogSurveyResponse
     | ReplicaReadQuery

@@ -191,7 +191,7 @@ class TestLargeTable:
         node = node_with_items(indexed=False)
         node.api.maintenance.start()
         add_index(node)
-        node.run_in_background(9)
+        node.run_in_background(3)
         reached = description(node).indexes[0].filled_to
         assert reached, "the backfill has begun and not finished"
         replace_node(node)
