@@ -83,13 +83,14 @@ def test_node_killed_under_load_recovers_its_merkle_leaves_without_reading_all_r
         data = open_data(cluster.topology, cluster.topology.members[2], copy, "", NodeConfig())
         try:
             assert assert_summary_matches_records(data.store)
+            recovered = len(data.store.scan(b"\x01", b"\x02", 1 << 30, False, 1 << 30))
         finally:
             data.close(0)
         cluster.start_again("c")
         assert not status_of(cluster, "c").leaves_stale
         cluster.wait_until_ready(whole=True)
         wait_until(
-            lambda: not status_of(cluster, "c").partitions_unlisted,
+            lambda: status_of(cluster, "c").counters["records_scanned"] >= recovered,
             "c has not verified its records",
         )
         status = status_of(cluster, "c")

@@ -37,21 +37,14 @@ def effects(records: list[bytes], unready: set[int], in_runs: bool, at_once: boo
     batch = RepairBatch(node, node.generations, 2, in_runs)
     if at_once:
         cost = reader.add_sorted(batch, rows)
-        tracked = node.records
     else:
         cost = sum(reader.add_to_batch(batch, key, stored) for key, stored in rows)
-        # Take the expected candidates for removal from the method that examines every record.
-        tracked = OneNode().node.records
-        for key, stored in rows:
-            if node.ring.partition_of_engine_key(key) not in unready:
-                tracked.track_for_reaping(key, stored)
     batch.seal(lambda: None)
     counters = harness.env.counters
     return (
         harness.end_turn().unanswered,
         (cost, batch.pending, batch.failed, batch.size),
         (counters.exchange_sent, counters.exchange_bytes),
-        (tracked.unreaped, tracked.many_actors, tracked.due),
     )
 
 

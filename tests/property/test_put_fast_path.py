@@ -9,7 +9,9 @@ from hypothesis import strategies as st
 
 from kvorum.model.records.record import Value, split_values, values_offset
 from kvorum.model.records.stored_record import local_dot_of, record_of
+from kvorum.protocol.replicas.due_index import REAP, RETIRE
 from kvorum.protocol.replicas.version_writer import VersionWriter
+from tests.support.due_rows import queued_keys
 from tests.support.fakes.replicas import KEY, MINTED, PARTITION_KEY, SIBLINGS, OneReplica
 from tests.support.records import records
 
@@ -42,8 +44,8 @@ def observable_state(replica: OneReplica, outcome: int) -> object:
             for value in values
         ],
         version.copy == stored,
-        local_records.unreaped,
-        local_records.many_actors,
+        queued_keys(local_records, REAP),
+        queued_keys(local_records, RETIRE),
     )
 
 

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from kvorum.dynamodb.tables.expired_items import ExpiredItems
+from kvorum.dynamodb.native_port import NativePort
 from kvorum.features.atomic import replica_reads
 from kvorum.features.atomic.raft.log import RaftLog
 from kvorum.features.ranges.range_read import RangePage
@@ -104,5 +104,5 @@ def test_expired_items_leave_no_index_entries(monkeypatch):
     monkeypatch.setattr(DynamoWorkload, "create_tables", create_with_expired_items)
     plan = replace(draw_reads(1), faults=(), work=())
     assert not run_plan(plan).failures
-    monkeypatch.setattr(ExpiredItems, "add", lambda *_: None)
+    monkeypatch.setattr(NativePort, "_on_expiry", lambda *_: None)
     assert_checker_catches(lambda _: plan, "left behind")

@@ -14,7 +14,15 @@ from kvorum.simulator.checks import invariants
 from kvorum.simulator.plans.generate import draw_plan
 from kvorum.simulator.plans.plan import SECOND, PlannedFault
 from kvorum.simulator.run import run_plan
-from tests.simulation.mistakes import access, atomic, consistent, network, outcomes, retries
+from tests.simulation.mistakes import (
+    access,
+    atomic,
+    consistent,
+    due_index,
+    network,
+    outcomes,
+    retries,
+)
 from tests.simulation.mistakes.core import (
     REGISTERED_MISTAKES,
     Mistake,
@@ -28,7 +36,7 @@ from tests.simulation.test_histories import SCENARIOS
 from tests.support.mistake_plans import assert_checker_catches
 
 # Importing these modules registers their mistakes.
-assert all((access, atomic, consistent, network, outcomes, retries))
+assert all((access, atomic, consistent, due_index, network, outcomes, retries))
 
 
 @pytest.mark.long

@@ -186,7 +186,7 @@ CASES: list[tuple[Scenario, Mistake]] = [
     (receipt_arrives_after_the_comparison, mistakes.receipts_raise_no_note),
     (more_writes_than_notes, mistakes.forgets_an_overflow),
     (receipt_is_damaged_on_all_replicas, mistakes.waits_for_the_repair_of_a_damaged_receipt),
-    (value_expires, mistakes.does_not_scan_at_expiry),
+    (value_expires, mistakes.is_not_told_of_an_expiry),
     (notes_are_lost_in_a_crash, mistakes.does_not_scan_after_a_start),
     (tombstone_is_reaped_before_a_crash, mistakes.scans_only_the_records),
     (key_changes_while_it_is_handled, mistakes.confirms_the_present_state),

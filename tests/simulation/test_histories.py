@@ -15,6 +15,7 @@ from kvorum.features.tombstones.reap_rounds import KEYS_MAX, ReapRound, ReapRoun
 from kvorum.model.records.record import Value, split_values
 from kvorum.model.records.stored_record import record_of
 from kvorum.protocol.replicas import merge_remote
+from kvorum.protocol.replicas.due_index import REAP
 from kvorum.protocol.replicas.reap_generations import ReapGenerations
 from kvorum.protocol.replicas.version_writer import VersionWriter
 from kvorum.protocol.requests.replica_handler import ReplicaHandler
@@ -95,7 +96,7 @@ def reaps_without_unreachable_owners(patch: Patch) -> None:
 
     def begin(self: ReapRounds, partition: int) -> int:
         core = self._core
-        keys, read = self._candidates(core.records.unreaped, partition, KEYS_MAX)
+        keys, read = self._candidates(REAP, partition, KEYS_MAX)
         links, ring, me = core.env.links, core.ring, self.me
         owners = [
             owner for owner in ring.owners(partition) if owner == me or links[owner].connected

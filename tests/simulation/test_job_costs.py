@@ -15,7 +15,8 @@ from typing import Final
 import pytest
 
 from kvorum.protocol.anti_entropy.missed_writes import MissedWrites
-from kvorum.protocol.replicas import expiry_queue, table_stats
+from kvorum.protocol.replicas import table_stats
+from kvorum.protocol.replicas.due_work import DueWork
 from kvorum.testing import Cluster
 from kvorum.testing import cluster as cluster_module
 from tests.support.command_line import connect_commands_to, kvorum
@@ -187,7 +188,13 @@ def test_cost_of_jobs_does_not_grow_with_unrelated_amounts(amount: str) -> None:
 def test_jobs_that_read_whole_merkle_leaves_are_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     costs_in_small_cluster()
     monkeypatch.setattr(MissedWrites, "next_keys", lambda *_: [])
-    monkeypatch.setattr(expiry_queue, "BYTES_MAX", 300)
+    examine = DueWork._examine
+
+    def examine_and_read_all_records(work: DueWork, *arguments: object) -> None:
+        examine(work, *arguments)
+        work._index.rebuild_at = b""
+
+    monkeypatch.setattr(DueWork, "_examine", examine_and_read_all_records)
     for name in ("POSITIONS_MAX", "SMALL_TABLE_POSITIONS", "POSITIONS_PER_CHECK"):
         monkeypatch.setattr(table_stats, name, 0)
     expected = {"catch up after a restart", "remove expired values", "keys", "drop a table"}

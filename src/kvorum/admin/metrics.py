@@ -105,7 +105,8 @@ GAUGES: Final = (
     Gauge(
         "deletes_noted",
         "deletes_noted",
-        "tombstones (delete markers) and expired records that are queued for removal",
+        "estimated number of tombstones (delete markers) and expired records that are queued for "
+        "removal",
     ),
     Gauge(
         "partitions_coming",
@@ -127,7 +128,7 @@ GAUGES: Final = (
         "partitions_unlisted",
         "partitions_unlisted",
         "partitions in which some tombstones (delete markers) are not yet queued for removal, "
-        "because the queue was full, or because the node has not searched them since a crash",
+        "because the node is rebuilding its index of due work, for example after an upgrade",
     ),
     Gauge(
         "partitions_not_ready",

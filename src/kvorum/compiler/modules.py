@@ -31,7 +31,7 @@ COMPILED: Final = {
     "dynamodb_server": "exchange runtime",
     "features": "read_your_writes",
     "features/atomic": "feature key_turns leader_scan log_survey mutations owner_quorum relay_flags"
-    " description_fences replica_reads requests",
+    " description_fences dynamodb_storage replica_reads requests",
     "features/atomic/raft": "append_entries apply entry groups leader log primary_region retention",
     "features/ranges": "range_read",
     "http": "connection exchange request_parser",
@@ -42,7 +42,7 @@ COMPILED: Final = {
     "protocol": "clock_monitor core durability_queue environment feature node outcomes"
     " request_handlers shared_state timers",
     "protocol/connections": "fair_queue inbound outbound peer_connector session",
-    "protocol/replicas": "expiry_queue merge_remote reap_generations record_sender record_store"
+    "protocol/replicas": "due_index merge_remote reap_generations record_sender record_store"
     " table_positions table_stats version_writer",
     "protocol/requests": "admission call_limit cross_region_read cross_region_write"
     " deduplication forward"

@@ -8,28 +8,31 @@ Native puts to storage tables are rejected in ``features/atomic/requests.py``. T
 the native requests that would drop, rename or reconfigure a storage table that is in use.
 """
 
-from collections.abc import Mapping
-from functools import cached_property
+from collections.abc import Callable, Mapping
+from functools import cached_property, partial
 from typing import TYPE_CHECKING
 
 from kvorum.dynamodb.leader_functions import register_functions
 from kvorum.dynamodb.runtime import ApiRuntime
+from kvorum.dynamodb.store.index_maintenance import ITEM_END
 from kvorum.errors import BadRequest, UnknownTable
 from kvorum.features.atomic.feature import AtomicTables
-from kvorum.features.atomic.raft.entry import changed_table_of
+from kvorum.features.atomic.raft.entry import changed_table_of, records_of
 from kvorum.model.dynamodb_names import PREFIX, is_storage_name, parse_storage_name
 from kvorum.model.quorum import Resolution
+from kvorum.model.records.record import HEAD_BYTES, Value
+from kvorum.model.records.stored_record import record_of
 from kvorum.model.tables import TableSettings
 from kvorum.overrides import override
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature
+from kvorum.protocol.replicas.due_index import CONFIRM, RELEASE, UNLOCK, DueRow
 from kvorum.protocol.request_handlers import RequestHandler, anybody
 from kvorum.wire.messages import Message, TableCreate, TableDrop, TableQuery, TableSet
 from kvorum.wire.messages.dynamodb import DynamoQuery
 
 if TYPE_CHECKING:
     from kvorum.dynamodb.native_calls import NativeCalls
-    from kvorum.dynamodb.tables.expired_items import ExpiredItems
 
 
 class NativePort(Feature):
@@ -49,6 +52,8 @@ class NativePort(Feature):
         runtime.node.features.append(feature)
         runtime.node.request_handlers.update(feature.request_handlers())
         runtime.node.feature(AtomicTables).groups.state_machine.on_expiry = feature._on_expiry
+        for queue in (UNLOCK, CONFIRM, RELEASE):
+            runtime.node.due_work.add_handler(queue, partial(feature._on_due, queue))
 
     @override
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
@@ -76,18 +81,21 @@ class NativePort(Feature):
         self._has_calls = True
         return NativeCalls(self._runtime)
 
-    @cached_property
-    def _expired_items(self) -> "ExpiredItems":
-        from kvorum.dynamodb.tables.expired_items import ExpiredItems
-
-        return ExpiredItems(self.calls.api)
-
     def _on_expiry(self, entry: bytes) -> None:
         """Have an expired item's index entries removed, even on a node without a DynamoDB port."""
-        table = self._registry.live(changed_table_of(entry))
-        name = None if table is None else parse_storage_name(table.name)
-        if name is not None and not name.is_index:
-            self._expired_items.add(entry)
+        node, table = self._runtime.node, self._registry.live(changed_table_of(entry))
+        if table is not None and parse_storage_name(table.name) is not None:
+            key, previous = records_of(entry)[-1]
+            item = Value(record_of(previous)[HEAD_BYTES:]).data
+            if ITEM_END in item:
+                node.records.due.add(RELEASE, node.env.wall, key, item)
+
+    def _on_due(
+        self, queue: int, partition: int, rows: list[DueRow], done: Callable[[bool], None]
+    ) -> None:
+        from kvorum.dynamodb.tables.due_cleanup import begin_cleanup
+
+        begin_cleanup(self.calls.api, queue, partition, rows, done)
 
     def _on_operation(self, client: ClientChannel, query: DynamoQuery) -> None:
         self.calls.answer(client, query)

@@ -21,6 +21,8 @@ BEYOND_HINTS: Final = b"\x03"  # The first key after all hints.
 SPACE_ASIDE: Final = b"\x04"
 # Raft log entries, keyed by partition (2 bytes) and log index (8 bytes).
 SPACE_LOG: Final = b"\x05"
+SPACE_DUE: Final = b"\x06"  # The rows of ``protocol/replicas/due_index.py``.
+BEYOND_DUE: Final = b"\x07"
 
 # Keys of the storage layer. The first holds the id of the data directory (8 bytes), and the node's
 # start count (u64) when the engine was last opened.
@@ -44,6 +46,8 @@ KEY_BACKUP_INCOMPLETE: Final = b"\x00backup-incomplete"
 KEY_BACKUP_RESTORABLE: Final = b"\x00backup-restorable"
 # A bitmap of the partitions of which this store has, at some time, held a complete copy.
 KEY_COMPLETE: Final = b"\x00complete"
+# The format of the due index (u8), and the nonce of the last start in which it was complete.
+KEY_DUE: Final = b"\x00due"
 # The topology version (epoch) to which the stored partition state refers (u64). The default is 1.
 KEY_EPOCH: Final = b"\x00epoch"
 # The id, host, port and zone of each member, as listed in the topology file with which the node was

@@ -139,9 +139,6 @@ class Feature:
 
     # Shutdown and status.
 
-    def on_checkpoint(self) -> None:
-        """Called during a clean shutdown, to store the state that is needed after a restart."""
-
     @property
     def has_pending_requests(self) -> bool:
         """Whether there are client requests that a clean shutdown should wait for."""
@@ -198,8 +195,12 @@ class TableKind(ABC):
         """
         return PendingWrites({}, set())
 
-    def on_expired(self, key: bytes, copy: bytes) -> None:
-        """Called when a scan finds a record whose value may have expired."""
+    def due_at(self, table: TableSettings, stored: bytes, wall: int) -> tuple[int, int] | None:
+        """Return the queue of the due index and the time for a record's next work, if any."""
+        return None
+
+    def schedule_checks(self, key: bytes, stored: bytes) -> None:
+        """Add rows for work that follows a write once, and that leaves no trace in the record."""
 
     def is_deleted(self, record: bytes) -> bool:
         """Return whether a record is a tombstone that can be removed regardless of its age.

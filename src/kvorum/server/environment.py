@@ -31,7 +31,7 @@ WARNINGS: Final = (
     "key_mismatch", "bad_frames", "unexpected_input", "log_refused", "store_failed",
     "engine_full", "client_cut_off", "quarantined", "connect_refused", "node_stopping_itself",
     "member_dead", "topology_refused", "login_refused", "not_allowed", "changes_forgotten",
-    "dynamodb_backfill_delayed", "overloaded", "internal_error",
+    "dynamodb_backfill_delayed", "overloaded", "internal_error", "due_rows_restored",
 )  # fmt: skip
 # At most this many events with the same name are logged per second. Further events are only
 # counted, and the count is logged with a later event.

@@ -79,8 +79,6 @@ class SummaryWriter:
         self._nonce = nonce
         self._position = 0  # The WAL position of the last summary of this start.
         self._stored = stored
-        # The number of blocks in the engine.
-        self.block_count = sum(len(_blocks(content)) for content in (stored or {}).values())
         # Returns the current summary. It is set by the component that observes all writes. Without
         # a source, the next flush removes the stored summary.
         self.source: Callable[[], Summary] | None = None
@@ -136,8 +134,6 @@ class SummaryWriter:
                 old, new = _blocks(before), _blocks(after)
                 deletes += [_block_key(name, at) for at in old if at not in new]
                 puts += [(_block_key(name, at), new[at]) for at in new if new[at] != old.get(at)]
-                self.block_count += len(new) - len(old)
-        assert self.block_count >= len(puts), "the block count includes all written blocks"
         sections = [(name, len(content)) for name, content in summary.items()]
         header = _Header(FORMAT, self._nonce, position, sections, _digest(summary))
         puts.append((KEY_SUMMARY, msgspec.msgpack.encode(header)))
@@ -147,7 +143,6 @@ class SummaryWriter:
     def _forget(self) -> None:
         """Assume nothing about the blocks in the engine, so that the next commit replaces all."""
         self._stored = None
-        self.block_count = 0
 
 
 class SummaryReplay:

@@ -222,7 +222,6 @@ def never_reaps_expired_values(patch: Patch) -> None:
         return not record[1] & EXPIRES and original(self, key, record, expired_by)
 
     patch.setattr(RecordStore, "is_reapable", is_gone)
-    patch.setattr(RecordStore, "schedule_expiry", lambda *arguments: None)
 
 
 @caught_by("expired early", seed=2)

@@ -11,6 +11,7 @@ from kvorum.client.follow import async_worker, worker
 from kvorum.client.ops.requests import make_get
 from kvorum.features.follow.backlog import Backlog, _Partition
 from kvorum.model import consumers
+from kvorum.protocol.replicas.due_work import DueWork
 from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.requests import put
 from kvorum.simulator.workloads.follow import SimulatedConsumer
@@ -46,15 +47,22 @@ def forgets_an_overflow(patch: Patch) -> None:
 def waits_for_the_repair_of_a_damaged_receipt(patch: Patch) -> None:
     original = Backlog._compare
 
-    def compare(self: Backlog, partition: _Partition, key: bytes) -> Any:
-        candidate = original(self, partition, key)
+    def compare(self: Backlog, key: bytes) -> Any:
+        candidate = original(self, key)
         return None if candidate and candidate[2] == consumers.REDELIVER else candidate
 
     patch.setattr(Backlog, "_compare", compare)
 
 
-def does_not_scan_at_expiry(patch: Patch) -> None:
-    patch.setattr(_Partition, "expect_expiry", lambda self, at: None)
+def is_not_told_of_an_expiry(patch: Patch) -> None:
+    original = DueWork._examine
+
+    def examine(*arguments: Any) -> None:
+        with patch.context() as silence:
+            silence.setattr(RecordStore, "notify", lambda self, key: None)
+            original(*arguments)
+
+    patch.setattr(DueWork, "_examine", examine)
 
 
 # Rule 2: all scans are due after a start.

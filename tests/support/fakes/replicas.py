@@ -4,6 +4,7 @@ A test can apply the events that happen to real nodes: puts, gets, replication o
 replicas, wiped or rolled-back disks, clean and unclean restarts, and a cloned data directory.
 """
 
+from types import SimpleNamespace
 from typing import cast
 
 from hypothesis import strategies as st
@@ -60,7 +61,12 @@ class OneStore:
         self.records: dict[bytes, bytes] = {}
         self.get = self.records.get
         self.put = self.records.__setitem__
+        self.is_in_memory = self.records.__contains__
+        self.identity = SimpleNamespace(earlier=())
         self.renew("new")
+
+    def delete(self, key: bytes) -> None:
+        self.records.pop(key, None)
 
     def scan(self, lo: bytes, hi: bytes, limit: int) -> list[tuple[bytes, bytes]]:
         return [row for row in sorted(self.records.items()) if lo <= row[0] < hi][:limit]

@@ -97,13 +97,11 @@ def test_clean_shutdown_stores_the_summary_unless_it_interrupts_a_flush(is_flush
 
 def test_flush_writes_only_the_header_and_the_blocks_that_changed() -> None:
     writer = SummaryWriter(b"nonce", SUMMARY)
-    assert writer.block_count == 5, "a block of zeros is not stored"
     writer.source = lambda: {b"first": b"b" + SUMMARY[b"first"][1:]}
     drops, deletes, puts = writer.on_freeze(7)
     assert not drops
     assert deletes == [KEY_SUMMARY + b"/second" + BLOCK_BYTES.to_bytes(4, "big")]
     assert [key for key, _ in puts] == [KEY_SUMMARY, FIRST_BLOCK]
-    assert writer.block_count == 4
 
 
 def test_sections_can_shrink_and_become_zeros() -> None:

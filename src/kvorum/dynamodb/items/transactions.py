@@ -317,7 +317,7 @@ def _unlock(
 ) -> Steps[None]:
     """Commit or roll back the write to each item, and remove the item's lock.
 
-    If an item is unreachable now, its lock is resolved by the next request that finds the lock.
+    If an item is unreachable now, the next write or ``tables/due_cleanup.py`` removes its lock.
     """
     answers = yield from call.try_send_all(
         [

@@ -1,18 +1,20 @@
 """Commit records, which store the outcome of each transaction (``model/dynamodb_locks.py``)."""
 
 from collections.abc import Sequence
-from typing import Final
 
 import msgspec
 
 from kvorum.dynamodb.api_call import ApiCall, NodeRequest, Steps
 from kvorum.dynamodb.leader_functions import DECIDE, UNLOCK_ITEM
 from kvorum.dynamodb.store.index_maintenance import StorageKey
-from kvorum.model.dynamodb_locks import ABORTED, commit_record_key, is_committed, lock_of, unlocked
-
-# Other requests abort a transaction that is still undecided after this time. The value allows for
-# clock skew.
-TRANSACTION_TIMEOUT_US: Final = 20_000_000
+from kvorum.model.dynamodb_locks import (
+    ABORTED,
+    TRANSACTION_TIMEOUT_US,
+    commit_record_key,
+    is_committed,
+    lock_of,
+    unlocked,
+)
 
 
 def read_decisions(call: ApiCall, lock_times: dict[bytes, int]) -> Steps[dict[bytes, bytes]]:

@@ -12,10 +12,10 @@ needs it, and removed only afterwards:
 
 At every moment, each item therefore has an entry for its current index key, and possibly others. A
 reader follows the entries to their items, and judges each item by its current index key
-(``items/index_reads.py``). A node that crashes between the steps leaves a claim behind, which a
-later reader releases.
+(``items/index_reads.py``). A node that crashes between the steps leaves a claim behind, which
+``tables/due_cleanup.py`` or a later reader releases.
 
-``tables/expired_items.py`` releases the claims of an item that expires. In case that fails, they
+That module also releases the claims of an item that expires. In case its node is lost first, they
 also expire on their own some time after the item, so an item whose lifetime is extended beyond its
 claims needs new ones.
 """

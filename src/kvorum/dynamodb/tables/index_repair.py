@@ -83,7 +83,7 @@ def remove_orphans(
         )
         if page.text:
             raise Failure("ServiceUnavailable", page.text)
-        yield from _release_unused(call, table, index, page.keys)
+        yield from release_unused(call, table, index, page.keys)
         start = page.start
         if not start:
             return None
@@ -91,9 +91,10 @@ def remove_orphans(
             return start.hex()
 
 
-def _release_unused(
+def release_unused(
     call: ApiCall, table: DynamoTable, index: SecondaryIndex, keys: list[StorageKey]
 ) -> Steps[None]:
+    """Release the abandoned claims of some index entries."""
     stored = yield from call.send_all([call.get_request(index.id, key) for key in keys])
     entries = {
         key: decode_entry(value)

@@ -1,14 +1,32 @@
-"""Protects the DynamoDB API's internal tables from puts by ordinary kvorum clients."""
+"""The rules for the DynamoDB API's internal tables: who may write, and when records are due."""
+
+from functools import lru_cache
+from typing import Final
+
+from msgspec import DecodeError
 
 from kvorum.errors import BadRequest
+from kvorum.model.dynamodb_locks import TRANSACTION_TIMEOUT_US, lock_of
 from kvorum.model.dynamodb_names import (
     CATALOG_TABLE,
     FUNCTION_PREFIX,
     is_storage_name,
     native_write_refusal,
+    parse_storage_name,
 )
+from kvorum.model.records.liveness import may_be_deleted
+from kvorum.model.records.record import HEAD_BYTES, VALUE_HEAD_BYTES, Value
+from kvorum.model.records.stored_record import record_offset
 from kvorum.model.tables import TableSettings
+from kvorum.protocol.replicas.due_index import UNLOCK
 from kvorum.wire.client_frames import CHANGE, WHOLE_RECORD, PutRequest
+
+# An index entry is compared with its item this long after it was written. The time must exceed
+# ``CLAIM_ABANDONED_AFTER_US`` by more than the clock skew.
+CONFIRM_AFTER_US: Final = 360_000_000
+CONFIRM_BATCH_US: Final = 60_000_000  # The entries of such a period are compared together.
+
+_parse_name: Final = lru_cache(maxsize=1024)(parse_storage_name)
 
 
 def dynamodb_storage_refusal(table: TableSettings | None, put: PutRequest) -> BadRequest | None:
@@ -23,3 +41,30 @@ def dynamodb_storage_refusal(table: TableSettings | None, put: PutRequest) -> Ba
     if put.flags & CHANGE and put.content_type.startswith(FUNCTION_PREFIX):
         return None
     return BadRequest(native_write_refusal(table.name)) if is_storage_name(table.name) else None
+
+
+def unlock_due_at(table: TableSettings, stored: bytes, wall: int) -> tuple[int, int] | None:
+    """Return the queue and the time for removing the lock of an item, if the record has one."""
+    offset = record_offset(stored) + HEAD_BYTES
+    if stored.find(b"\0", offset + VALUE_HEAD_BYTES) < 0 or _parse_name(table.name) is None:
+        return None
+    try:
+        lock = lock_of(Value(stored[offset:]).data)
+    except DecodeError:
+        return None  # A restore can store any bytes, and applying them must not stop the node.
+    if lock is None:
+        return None
+    if not 0 <= lock.at <= wall + TRANSACTION_TIMEOUT_US:
+        return UNLOCK, 0  # The lock was made with a wrong clock.
+    times = (lock.at + TRANSACTION_TIMEOUT_US, lock.old_expiry, lock.new_expiry)
+    return UNLOCK, min([time for time in times if time > 0])
+
+
+def is_index_entry(table: TableSettings | None, stored: bytes) -> bool:
+    name = None if table is None else _parse_name(table.name)
+    return name is not None and name.is_index and not may_be_deleted(stored, record_offset(stored))
+
+
+def confirmation_time(wall: int) -> int:
+    """Return when an index entry that is written now must be compared with its item."""
+    return wall - wall % CONFIRM_BATCH_US + CONFIRM_BATCH_US + CONFIRM_AFTER_US

@@ -38,7 +38,6 @@ def create_raft_groups(
         registry=core.registry,
         lag=core.anti_entropy.lag,
         replicate_to_regions=partial(replicate_to_regions, core),
-        max_clock_skew_us=core.config.max_clock_skew_ms * 1000,
     )
     return RaftGroups(
         me=core.me,

@@ -13,6 +13,7 @@ that is or was in the log.
 """
 
 from collections import deque
+from collections.abc import Callable
 from typing import Final
 
 from librt.strings import BytesWriter
@@ -31,7 +32,12 @@ from kvorum.errors import (
 from kvorum.features.atomic import prefetch
 from kvorum.features.atomic.change_feed import ChangeFeeds
 from kvorum.features.atomic.description_fences import DescriptionFences
-from kvorum.features.atomic.dynamodb_storage import dynamodb_storage_refusal
+from kvorum.features.atomic.dynamodb_storage import (
+    confirmation_time,
+    dynamodb_storage_refusal,
+    is_index_entry,
+    unlock_due_at,
+)
 from kvorum.features.atomic.key_turns import KeyTurns, Unprepared
 from kvorum.features.atomic.leader_scan import scan_on_leader, scan_routing_key
 from kvorum.features.atomic.mutations import (
@@ -61,10 +67,13 @@ from kvorum.features.atomic.raft.primary_region import PrimaryRegion
 from kvorum.features.atomic.raft_factory import create_raft_groups
 from kvorum.features.atomic.relay_flags import is_relayed, with_relay_flags
 from kvorum.model.binary import write_u64_be
+from kvorum.model.key_hashing import table_id_of
 from kvorum.model.keyspace import SPACE_LOG
 from kvorum.model.quorum import Resolution
+from kvorum.model.records.liveness import live_until
 from kvorum.model.records.record import (
     EXPIRES,
+    HAS_TOMBSTONE,
     HEAD_BYTES,
     NO_PUT_ID,
     lww_record,
@@ -76,13 +85,16 @@ from kvorum.model.records.stored_record import (
     encode_stored_record,
     partition_key_of,
     record_of,
+    record_offset,
 )
+from kvorum.model.tables import TableSettings
 from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel, begin_request, record_latency
 from kvorum.protocol.feature import PendingWrites, TableKind
 from kvorum.protocol.internal_errors import contain
 from kvorum.protocol.outcomes import allowing_for_write, count_response, refuse
+from kvorum.protocol.replicas.due_index import CONFIRM, EXPIRE, REAP, DueRow
 from kvorum.protocol.replicas.version_writer import NotWritten
 from kvorum.protocol.requests.validation import (
     FROM_THE_FUTURE,
@@ -130,6 +142,10 @@ MAJORITY_TIMED_OUT: Final = "a majority of the key's owners did not respond in t
 LEADER_TIMED_OUT: Final = "the leader of the key's partition did not accept the request in time"
 # The pause before a request that the leader did not accept is routed again.
 RETRY_PAUSE_US: Final = 20_000
+# A leader deletes no further expired values while this many of its writes await their commit.
+UNAPPLIED_EXPIRIES_MAX: Final = 1024
+# All owners notice an expiry together. They leave the election to the preferred leader this long.
+PREFERRED_LEADER_WAIT_US: Final = 700_000
 
 
 class AtomicRequest(PendingRequest):
@@ -218,6 +234,7 @@ class AtomicRequests(TableKind):
         self._turns = KeyTurns()
         self.fences = DescriptionFences(core)
         self.in_flight = 0
+        core.due_work.add_handler(EXPIRE, self._on_expired)
 
     # Admission.
 
@@ -509,7 +526,6 @@ class AtomicRequests(TableKind):
         An expired value is never removed directly. The leader first deletes it through the log.
         """
         if is_alive(record):
-            self.on_expired(key, self._core.records.get(key) or b"")
             return False
         log = self.groups.find(self._core.ring.partition_of_engine_key(key))
         return (
@@ -534,21 +550,52 @@ class AtomicRequests(TableKind):
         self.groups.repair(key)
 
     @override
-    def on_expired(self, key: bytes, stored: bytes) -> None:
-        """Delete an expired value, or ask for a leader that can do so."""
-        groups, partition = self.groups, self._core.ring.partition_of_engine_key(key)
-        leader = groups.leaders.get(partition)
+    def due_at(self, table: TableSettings, stored: bytes, wall: int) -> tuple[int, int] | None:
+        offset = record_offset(stored)
+        flags = record_flags(stored, offset)
+        if flags & HAS_TOMBSTONE:
+            return REAP, 0
+        if flags & EXPIRES:
+            # The leader's clock alone decides, so no margin for clock skew applies.
+            return EXPIRE, live_until(stored, offset)
+        return unlock_due_at(table, stored, wall)
+
+    @override
+    def schedule_checks(self, key: bytes, stored: bytes) -> None:
+        if is_index_entry(self._table(table_id_of(key)), stored):
+            self._core.records.due.add(CONFIRM, confirmation_time(self.env.wall), key)
+
+    def _on_expired(self, partition: int, rows: list[DueRow], done: Callable[[bool], None]) -> None:
+        done(all(self._expire(partition, row) for row in rows))
+
+    def _expire(self, partition: int, row: DueRow) -> bool:
+        """Delete a value if it has expired. Return False if the partition's expiries must wait.
+
+        Every replica keeps its row until it has applied the delete, so any later leader repeats it.
+        """
+        stored = self._core.records.get_if_due(EXPIRE, row)
+        if stored is None:
+            return True
+        leader = self.groups.leaders.get(partition)
         if leader is None:
-            is_expired = stored and expires_by(record_of(stored), self.env.wall)
-            if is_expired and groups.primary_region.owns(partition):
-                groups.campaign_if_leaderless(groups.open(partition))
-                self._core.records.examine_at(key, self._core.clocks.expired_by + 500_000)
-        elif stored and self._core.store.writable:
-            try:
-                self._delete_expired(key, partition_key_of(stored), leader)
-            except NotWritten:
-                # The record has become unreadable since the scan read it, so try again later.
-                self._core.records.examine_at(key, self.env.wall)
+            self._ask_for_leader(partition, self.env.wall - row.at)
+            return False
+        if len(leader.unapplied_records) >= UNAPPLIED_EXPIRIES_MAX:
+            return False
+        try:
+            self._delete_expired(row.key, partition_key_of(stored), leader)
+        except NotWritten:
+            return False  # The record has just become unreadable.
+        return True
+
+    def _ask_for_leader(self, partition: int, overdue_us: int) -> None:
+        """Start an election if necessary, because a quiet partition has no other cause for one."""
+        groups = self.groups
+        if groups.primary_region.owns(partition) and (
+            groups.primary_region.preferred_leader(partition) == groups.me
+            or overdue_us > PREFERRED_LEADER_WAIT_US
+        ):
+            groups.campaign_if_leaderless(groups.open(partition))
 
     def _delete_expired(self, key: bytes, partition_key: bytes, leader: RaftLeader) -> None:
         """Append a delete to the Raft log if the key's value has expired.

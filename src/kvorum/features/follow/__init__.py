@@ -6,8 +6,8 @@ receipt differ. A missing receipt stands for a key without a value, so deletes a
 their tombstones have been reaped, and nothing accumulates for a consumer that is away.
 
 1. On every owner, a key whose record and receipt differ is noted in memory, or a scan of its
-   partition is due. Writing or removing either of them notes the key. If there are too many notes,
-   or when a value expires, a scan becomes due (``backlog.py``).
+   partition is due. Writing or removing either of them notes the key, and so does an expiry. If
+   there are too many notes, a scan becomes due (``backlog.py``).
 2. After a start, and for a new consumer, a scan of every partition is due.
 3. A worker asks any node for candidates, which asks one owner of each partition (``survey.py``).
    The worker reads their records and receipts, and writes the keys that differ into its lease with

@@ -12,7 +12,7 @@ from kvorum.model.consumers import NO_VALUE, REDELIVER, state_digest
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, SORT_KEY_OFFSET, TABLE_ID_OFFSET
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.crdt_counter import as_one_value
-from kvorum.model.records.liveness import NEVER, is_live
+from kvorum.model.records.liveness import is_live
 from kvorum.model.records.merge import visible_values
 from kvorum.model.records.record import Value, split_values
 from kvorum.model.records.stored_record import is_damaged, partition_key_of, record_of
@@ -31,9 +31,6 @@ from kvorum.wire.messages.consumers import Candidate, LocalCandidates
 # One request compares at most this many keys beyond its limit. Background work does the rest.
 EXTRA_COMPARISONS_MAX: Final = 512
 COMPARISON_COST: Final = 4 * RECORD_READ  # In units of background work.
-# Scans for expired values pause for this many times their duration, because a table in which values
-# expire all the time would otherwise be scanned without a break.
-EXPIRY_REST_FACTOR: Final = 4
 FAILURE_PAUSE_US: Final = 1_000_000  # Other owners serve for this long after a failure.
 COMPONENT: Final = "a consumer of follow()"  # The name of this feature in internal errors.
 
@@ -43,12 +40,10 @@ class _Partition:
 
     __slots__ = (
         "changed",
-        "expires_at",
         "found",
         "in_first_scan",
         "needs_scan",
         "notes_max",
-        "rests_until",
         "scan_cost",
         "scanners",
         "written",
@@ -61,8 +56,6 @@ class _Partition:
         self.changed: dict[bytes, None] = {}  # Noted keys that differed from their receipts.
         self.found: dict[bytes, None] = {}  # Keys that differed when a scan reached them.
         self.needs_scan = True  # Keys may differ that are in none of the three dictionaries.
-        self.expires_at = NEVER  # The earliest expiry among the compared values, as a wall time.
-        self.rests_until = 0  # No scan for expired values starts before this time.
         self.scanners: list[TableScanner] = []  # The rest of the current scan. The last one runs.
         self.scan_cost = 0
         self.in_first_scan = True  # ``found`` holds the results of the first scan.
@@ -76,9 +69,6 @@ class _Partition:
     def overflow(self) -> None:
         """Make up for a key that could not be noted."""
         self.needs_scan = True
-
-    def expect_expiry(self, at: int) -> None:
-        self.expires_at = min(self.expires_at, at)
 
 
 class Backlog(Task):
@@ -110,7 +100,7 @@ class Backlog(Task):
     # Writes.
 
     def note_record(self, key: bytes) -> None:
-        """Note that a record of the followed table was written or removed."""
+        """Note that a record of the followed table was written or removed, or has expired."""
         try:
             self._note(key)
         except Exception as error:
@@ -159,10 +149,9 @@ class Backlog(Task):
         partitions = [self._partition(number) for number in numbers]
         report = LocalCandidates(0, [], self._offer(partitions, limit) if limit else [])
         report.is_searching = self.has_failed
-        wall = self._clocks.wall
         for number, partition in zip(numbers, partitions, strict=True):
             report.backlog += len(partition.changed) + len(partition.found)
-            must_scan = partition.scanners or partition.needs_scan or partition.expires_at <= wall
+            must_scan = partition.scanners or partition.needs_scan
             if partition.written or (must_scan and not partition.is_full):
                 report.is_searching = True
                 self._wanted[number] = None
@@ -173,9 +162,6 @@ class Backlog(Task):
                     partition.in_first_scan = False
                 else:
                     report.in_first_scan = True
-        expires_at = min([partition.expires_at for partition in partitions], default=NEVER)
-        if expires_at != NEVER:
-            report.expires_in = max(expires_at - wall, 0)
         if self._wanted:
             self._background.wake(self)
         now = self._shared.env.now
@@ -210,7 +196,7 @@ class Backlog(Task):
             for key in list(islice(queue, comparisons)):
                 comparisons -= 1
                 try:
-                    candidate = self._compare(partition, key)
+                    candidate = self._compare(key)
                 except EngineFailed:
                     self._failed_until = self._shared.env.now + FAILURE_PAUSE_US
                     return list(candidates.values())
@@ -228,13 +214,13 @@ class Backlog(Task):
 
     # Comparing.
 
-    def _compare(self, partition: _Partition, key: bytes) -> Candidate | None:
+    def _compare(self, key: bytes) -> Candidate | None:
         """Return a key with its digest if it differs from its receipt. Raises ``EngineFailed``."""
         stored = self._read(key)
         receipt = self._read(_in_table(key, self.receipts_id))
         if is_damaged(stored):
             return None  # The repair or the next write will note the key again.
-        digest = self._digest(partition, record_of(stored)) if stored else NO_VALUE
+        digest = self._digest(record_of(stored)) if stored else NO_VALUE
         if is_damaged(receipt):
             # If no replica can repair the receipt, only a delivery replaces it. Without a record,
             # the key is unknown, because the engine key contains only its hash.
@@ -252,18 +238,14 @@ class Backlog(Task):
             raise EngineFailed(str(reason))
         return stored
 
-    def _digest(self, partition: _Partition, record: bytes) -> bytes:
-        """Return the digest of the values that a get would return, and schedule their expiry."""
+    def _digest(self, record: bytes) -> bytes:
+        """Return the digest of the values that a get would return."""
         wall = shown_at = self._clocks.wall
         if self._resolution is Resolution.COUNTER:
             record = as_one_value(record)
         elif self._resolution >= Resolution.SET and is_live(record, 0, wall):
             shown_at = 0  # The elements of a set or map expire together, with the last of them.
-        values = visible_values(record, shown_at)
-        for value in values:
-            if value.expiry > wall and not value.tombstone:
-                partition.expect_expiry(value.expiry)
-        return state_digest(values)
+        return state_digest(visible_values(record, shown_at))
 
     # Background work.
 
@@ -296,7 +278,7 @@ class Backlog(Task):
     def _compare_written(self, partition: _Partition, most: int) -> int:
         keys = list(islice(partition.written, most))
         for key in keys:
-            if self._compare(partition, key) is not None:
+            if self._compare(key) is not None:
                 partition.changed[key] = None
             del partition.written[key]
         return len(keys) * COMPARISON_COST
@@ -313,7 +295,7 @@ class Backlog(Task):
             key = _in_table(row_key, self.table_id)
             if key in partition.written or (key != row_key and self._records.get(key)):
                 continue  # The key will be compared anyway, or was compared with the records.
-            if self._compare(partition, key) is None:
+            if self._compare(key) is None:
                 partition.changed.pop(key, None)
                 partition.found.pop(key, None)
             elif key not in partition.changed:
@@ -322,22 +304,16 @@ class Backlog(Task):
         partition.scan_cost += cost
         if scanner.done:
             partition.scanners.pop()
-            rest = partition.scan_cost * len(self._partitions) * EXPIRY_REST_FACTOR
-            partition.rests_until = self._shared.env.now + rest
         return cost
 
     def _begin_scan(self, number: int, partition: _Partition) -> bool:
         """Begin a scan of the records and then the receipts, if one is due."""
         shared = self._shared
-        has_expired = partition.expires_at <= self._clocks.wall
-        if not partition.needs_scan and not (
-            has_expired and shared.env.now >= partition.rests_until
-        ):
+        if not partition.needs_scan:
             return False
         if partition.scan_cost and not partition.found:
             partition.in_first_scan = False
         partition.needs_scan = False
-        partition.expires_at = NEVER
         partition.scan_cost = 0
         low, high = shared.ring.partition_range(number)
         partition.scanners = [

@@ -1,7 +1,7 @@
 """Repeats a survey for a waiting request, but only when its result may have changed.
 
 After a complete survey without candidates, the request sleeps until a record or a receipt is
-written (``table_activity.py``), or until the next value expires. The worker's next request always
+written or expires (``table_activity.py``). The worker's next request always
 begins with a survey, so a lost wake-up delays a delivery by at most one wait.
 """
 
@@ -69,6 +69,7 @@ class WaitingSurvey:
         elif total.refused or total.is_full or total.backlog:
             self._survey_by(now + RETRY_INTERVAL_US)
         elif 0 <= total.expires_in < self._until - now:
+            # Compatibility with 2fed12b: an expiry is not table activity on its nodes.
             self._survey_by(now + max(total.expires_in, WAKE_INTERVAL_US))
 
     def _on_write(self, table_id: bytes) -> None:

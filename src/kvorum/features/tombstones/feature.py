@@ -1,4 +1,4 @@
-"""The tombstone removal feature: finds removable records, and runs the rounds that remove them.
+"""The tombstone removal feature: runs the rounds that remove the records in the reap queues.
 
 Removing a tombstone or an expired record is called *reaping*. A node without this feature keeps
 every tombstone. The reap generations, which keep delayed messages from bringing deleted values
@@ -14,7 +14,6 @@ back, belong to the core protocol, because every record sent between nodes carri
 from collections.abc import Mapping
 
 from kvorum.features.tombstones.reap_rounds import ReapRounds
-from kvorum.features.tombstones.reap_scan import ReapScan
 from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.feature import Feature, MessageHandler
@@ -35,8 +34,7 @@ class TombstoneReaper(Feature):
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self.scan = ReapScan(core)
-        self.reaping = ReapRounds(core, self.scan)
+        self.reaping = ReapRounds(core)
 
     @override
     def message_handlers(self) -> Mapping[type[Message], MessageHandler]:
@@ -52,17 +50,13 @@ class TombstoneReaper(Feature):
         }
 
     @override
-    def on_checkpoint(self) -> None:
-        # Mark the partitions with unfinished tombstone scans as due, so that the scans run again
-        # when the node restarts.
-        for partition, table_ids in self.scan.unfinished().items():
-            self._core.records.scan_soon(partition, table_ids)
-
-    @override
     def describe(self, status: StatusAnswer) -> None:
         members = self._core.ring.topology.members
         blockers = self.reaping.blockers
-        status.partitions_unlisted = self.scan.unlisted
+        ring, rebuild_at = self._core.ring, self._core.records.due.rebuild_at
+        if rebuild_at is not None:
+            rebuilt = ring.partition_of_engine_key(rebuild_at) if rebuild_at else 0
+            status.partitions_unlisted = ring.partitions - rebuilt
         status.reaping_blocked = {
             member.name: blockers[member.id] for member in members if member.id in blockers
         }

@@ -32,7 +32,6 @@ from functools import partial
 from itertools import takewhile
 from typing import Final, NamedTuple
 
-from kvorum.features.tombstones.reap_scan import ReapScan
 from kvorum.model.keyspace import KEY_NOTE_REAPED, SPACE_RAISED
 from kvorum.model.records.reapable import reap_note, retired_actors, without_actors
 from kvorum.model.records.record import record_digest
@@ -46,7 +45,9 @@ from kvorum.model.records.version_vector import ACTOR_BYTES
 from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_READ, RECORD_RECEIVED, Task
 from kvorum.protocol.core import Core
+from kvorum.protocol.replicas.due_index import REAP, RETIRE
 from kvorum.protocol.replicas.reap_generations import make_generation, number_of, raised_by
+from kvorum.storage.engine import EngineFailed
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.reaping import (
     GenerationQuery,
@@ -64,6 +65,9 @@ from kvorum.wire.messages.reaping import (
 # Maximum number of keys in one round of tombstone removal. The limit is low because each node reads
 # all keys of a round in one event loop iteration.
 KEYS_MAX: Final = 64
+# This many rows of the due index are read for each key that a round can take, because some rows are
+# outdated or must wait.
+ROWS_PER_KEY: Final = 4
 # No more keys are added to a round of tombstone removal once this many bytes have been read for it.
 BYTES_MAX: Final = 1 << 20
 # Maximum number of tombstone removal rounds that this node coordinates at the same time.
@@ -179,9 +183,8 @@ class ReapRound:
 class ReapRounds(Task):
     """Coordinates this node's tombstone removal rounds, and joins those of other owners."""
 
-    def __init__(self, core: Core, scan: ReapScan) -> None:
+    def __init__(self, core: Core) -> None:
         self._core = core
-        self._scan = scan
         self.me = core.me
         self._random = core.env.random_of("deletes")
         self._interval_us = core.config.reap_interval_ms * 1000
@@ -189,6 +192,8 @@ class ReapRounds(Task):
         self._rounds: dict[int, ReapRound] = {}
         # The partitions that may have removable records and have not been examined yet.
         self._to_examine: dict[int, None] = {}
+        # By queue and partition, the position of the last row that was considered for a round.
+        self._read_to: dict[tuple[int, int], bytes] = {}
         # For each partition, the time since which the partition has had candidates for removal.
         self._noticed_at: dict[int, int] = {}
         # For each partition, the latest delay that was imposed after a round removed nothing. An
@@ -212,9 +217,8 @@ class ReapRounds(Task):
                 self._end(round_, proven=False)
         if not core.store.writable:
             return
-        self._scan.start_due_scans()
-        for notes in (core.records.unreaped, core.records.many_actors):
-            self._to_examine |= dict.fromkeys(notes)
+        for queue in (REAP, RETIRE):
+            self._to_examine |= dict.fromkeys(core.records.due.due_partitions(queue, 0))
         if self._to_examine:
             core.background.wake(self)
 
@@ -227,7 +231,10 @@ class ReapRounds(Task):
         del self._to_examine[partition]
         if partition in self._rounds or not self._is_due(partition):
             return EXAMINE_COST
-        return EXAMINE_COST + RECORD_READ * self._begin(partition)
+        try:
+            return EXAMINE_COST + RECORD_READ * self._begin(partition)
+        except EngineFailed:
+            return 0  # The rows remain, and the next timer resumes the work.
 
     def _is_due(self, partition: int) -> bool:
         """Return whether this node should start removing the partition's tombstones now.
@@ -256,14 +263,15 @@ class ReapRounds(Task):
         core = self._core
         others = [each for each in core.ring.all_holders(partition) if each != self.me]
         missing = [each for each in others if not core.env.links[each].connected]
-        records = core.records
-        keys, read = self._candidates(records.unreaped, partition, 1 if missing else KEYS_MAX)
-        if len(keys) < KEYS_MAX:
-            more, also_read = self._candidates(records.many_actors, partition, KEYS_MAX - len(keys))
+        most = 1 if missing else KEYS_MAX
+        keys, read = self._candidates(REAP, partition, most)
+        if len(keys) < most:
+            more, also_read = self._candidates(RETIRE, partition, most - len(keys))
             keys, read = list(dict.fromkeys(keys + more)), read + also_read
         if not keys:
-            self._noticed_at.pop(partition, None)
-            self._blocked.pop(partition, None)
+            if (REAP, partition) not in self._read_to:
+                self._noticed_at.pop(partition, None)
+                self._blocked.pop(partition, None)
             return read
         if missing:
             self._blocked[partition] = missing
@@ -284,44 +292,33 @@ class ReapRounds(Task):
             self._reserve(round_)
         return read
 
-    def _candidates(
-        self, notes: dict[int, dict[bytes, None]], partition: int, most: int
-    ) -> tuple[list[bytes], int]:
+    def _candidates(self, queue: int, partition: int, most: int) -> tuple[list[bytes], int]:
         """Return some keys whose records can be removed now, and the number of records read.
 
-        The returned keys move to the end of the partition's candidate list, so that the next round
-        starts with other keys. Otherwise keys on which the owners never agree would block all the
-        rest.
+        The next call continues after these keys. Otherwise keys on which the owners never agree
+        would block all the rest. Raises ``EngineFailed``.
         """
-        core = self._core
-        candidates = notes.get(partition, {})
+        records, limit = self._core.records, most * ROWS_PER_KEY
+        after = self._read_to.pop((queue, partition), b"")
+        rows = records.due.read(queue, partition, limit, after)
         keys: list[bytes] = []
-        waiting: list[bytes] = []
         read = size = 0
-        expired_by = core.clocks.expired_by
-        for key in list(candidates):
+        for row in rows:
+            read += 1
+            stored = records.get(row.key)
+            size += len(stored or b"")
+            if queue == REAP:
+                stored = records.get_if_due(REAP, row)
+            elif stored is None:
+                records.due.remove(RETIRE, 0, row.key)
+            if stored and self._kind_allows_reaping(row.key, stored[record_offset(stored) :]):
+                keys.append(row.key)
             if len(keys) >= most or size >= BYTES_MAX:
                 break
-            read += 1
-            del candidates[key]
-            record = self._record(key)
-            if record is None:
-                # The storage engine is unavailable, so keep the key as a candidate until its record
-                # can be read.
-                if core.store.buffer.unavailable_reason:
-                    waiting.append(key)
-                continue
-            size += len(record)
-            if notes is core.records.unreaped and not core.records.is_reapable(
-                key, record, expired_by
-            ):
-                # The record cannot be removed yet. Examine it again when it becomes removable.
-                core.records.schedule_expiry(key, record)
-                continue
-            (keys if self._kind_allows_reaping(key, record) else waiting).append(key)
-        candidates.update(dict.fromkeys(keys + waiting))
-        if not candidates:
-            notes.pop(partition, None)
+        if read < len(rows) or read == limit:
+            self._read_to[queue, partition] = rows[read - 1].position
+        elif after and not keys:
+            return self._candidates(queue, partition, most)
         return keys, read
 
     @property
@@ -588,7 +585,7 @@ class ReapRounds(Task):
             else:
                 head = stored[:offset]
             core.records.write(key, stored, head + remaining)
-            core.records.remove_candidate(core.records.many_actors, key)
+            core.records.due.remove(RETIRE, 0, key)
             counters.retired_actors += len(reaped.retired)
         else:
             core.records.forget(key, stored)
@@ -620,17 +617,15 @@ class ReapRounds(Task):
             core.background.wake(self)
         if proven or (len(round_.statements) > len(round_.others) and not round_.reaped):
             self._blocked.pop(partition, None)
-            many_actors = core.records.many_actors.get(partition, {})
-            for key in round_.keys:
+            for key in round_.keys if core.store.writable else ():
                 # Stop tracking the key, because none of its version vector entries can be removed
                 # now. The next write makes the key a candidate for removal again.
-                many_actors.pop(key, None)
+                core.records.due.remove(RETIRE, 0, key)
         if proven:
             self._backoffs.pop(partition, None)
             # Examine the partition again, because it may have more records to remove.
             self._to_examine[partition] = None
             core.background.wake(self)
-            self._scan.resume(partition)
             return
         core.env.counters.reap_rounds_void += 1
         last = self._backoffs.get(partition)

@@ -54,6 +54,18 @@ def live_until(data: bytes, offset: int) -> int:
     return until
 
 
+def next_expiry(data: bytes, offset: int, wall: int) -> int:
+    """Return the first time after ``wall`` at which a value expires, or 0 if there is none."""
+    position = _values_offset(data, offset)
+    first = 0
+    for _ in range(_value_count(data, offset)):
+        expiry, length, flags, type_length = unpack_expiry_lengths(data, position)
+        if expiry > wall and not flags & TOMBSTONE and (not first or expiry < first):
+            first = expiry
+        position += VALUE_HEAD_BYTES + length + type_length
+    return first
+
+
 def may_be_deleted(data: bytes, offset: int) -> bool:
     """Return whether the header alone allows that the record at ``offset`` is deleted."""
     return record_flags(data, offset) & HAS_TOMBSTONE != 0 or _value_count(data, offset) == 0

@@ -306,9 +306,6 @@ class ReplicaReader:
             # If a value expired long ago, discard its data before sending the record, because the
             # peer might already have discarded that data.
             rows = [(key, records.drop_data(key, stored)) for key, stored in rows]
-        # If a record is a tombstone, the peer might have removed its own copy already. Make the
-        # tombstone a candidate for removal on this node too.
-        records.track_all_for_reaping(rows)
         sizes = batch.add(partition, rows, self.partitions.synced[partition])
         self.env.counters.exchange_sent += len(rows)
         self.env.counters.exchange_bytes += sum(sizes)

@@ -37,13 +37,6 @@ MASK_BYTES: Final = 2
 LATEST_EPOCH: Final = 1 << 62  # A value greater than any real topology version number (epoch).
 
 
-class ExpirySchedule(msgspec.Struct, array_like=True):
-    """When a node must look for expired records, as wall times (``record_store.py``)."""
-
-    queued: list[tuple[bytes, int]]  # The engine key and time of each entry in the expiry queue.
-    scans: list[tuple[int, int, list[bytes]]]  # The partition, time and table ids of each scan.
-
-
 class Checkpoint(msgspec.Struct, array_like=True):
     """The state that a clean shutdown saves for the next start."""
 
@@ -53,17 +46,17 @@ class Checkpoint(msgspec.Struct, array_like=True):
     # For each partition, a bit mask of the owners with which this node must still run anti-entropy
     # (see ``CatchUp.encoded``). If the field is empty, every partition must sync with all owners.
     awaited: bytes = b""
-    # The storage engine keys of the records that are candidates for removal, such as tombstones.
+    # Compatibility with data of 2fed12b: its checkpoints have this field, which is now ignored.
     noted: list[bytes] = msgspec.field(default_factory=list)
-    # The partitions that must be scanned for more removable records, each with the wall time at
-    # which the scan is due.
+    # Compatibility with 2fed12b: it has no due index. After a rollback, it looks for tombstones and
+    # expiring values only in these partitions, each from the given wall time.
     due: list[tuple[int, int]] = msgspec.field(default_factory=list)
     # Compatibility with data of 0199deb: its checkpoints have this field, which is now ignored.
     sizes: list[tuple[bytes, int, int]] | None = None
     # The statistics of each table, or None if they are unknown.
     table_stats: list[EncodedTableStats] | None = None
-    # If this is present, it replaces ``due``, which then serves only earlier releases.
-    expiry: ExpirySchedule | None = None
+    # Compatibility with data of 2fed12b: its checkpoints have this field, which is now ignored.
+    expiry: object = None
 
 
 def encode_checkpoint(checkpoint: Checkpoint) -> bytes:

@@ -65,10 +65,9 @@ class _TableRanges:
         at = bisect_right(self._lows, key)
         if not at or key >= self._ranges[at - 1].high:
             return
-        stored = self._records.get(key)
-        if stored is None or (stored and not is_live(stored, record_offset(stored), 0)):
+        old, stored = self._ranges[at - 1], self._records.get(key)
+        if stored is None or (stored and not is_live(stored, record_offset(stored), old.since)):
             return
-        old = self._ranges[at - 1]
         bounds = (old.low, key), (key + b"\0", old.high)
         parts = [_Range(low, high, old.since, old.last_use) for low, high in bounds if low < high]
         self._replace(at - 1, at, parts)

@@ -15,6 +15,7 @@ from kvorum.model.records.stored_record import (
     record_offset,
     with_local_dot,
 )
+from kvorum.protocol.replicas.due_index import RETIRE
 from kvorum.protocol.replicas.reap_generations import ReapGenerations
 from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.replicas.version_writer import VersionWriter
@@ -64,7 +65,7 @@ class Merger:
             # record remains, the removal affected only old version vector entries, and the two
             # replicas would keep differing. In that case, queue the key for another removal.
             if held:
-                self._records.recheck_in_next_round(key)
+                self._records.due.add(RETIRE, 0, key)
             return
         if not held:
             self._records.write(key, held, copy)

@@ -10,19 +10,20 @@ difference from the other owners. The position of the scrub is stored, so that i
 restart or a crash.
 
 After a crash, the scrub makes one **verification pass** over all records without pausing. The pass
-checks the recovered leaves, finds records that the crash has damaged, and finds the tombstones and
-expiring values, which the summary does not list. Reads and anti-entropy do not wait for it.
+checks the recovered leaves, and finds records that the crash has damaged. Reads and anti-entropy do
+not wait for it.
 
 A damaged record marks its leaf as stale. Once the leaf has been recomputed without that record, it
 differs from the other owners' leaves, so anti-entropy fetches the record from them.
 
-The same scan rebuilds the table statistics if they are unknown (``table_stats.py``).
+The same scan rebuilds the table statistics if they are unknown (``table_stats.py``), and checks
+that records have their rows in the due index. A damaged row makes ``due_work.py`` rebuild the rows.
 """
 
 from typing import Final
 
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
-from kvorum.model.keyspace import KEY_SCRUB
+from kvorum.model.keyspace import KEY_SCRUB, SPACE_DUE
 from kvorum.model.merkle import LEAF_BYTES, LEAVES, NO_LEAF, MerkleTrees, leaf_of, leaf_start
 from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import RECORD_READ, BackgroundScheduler, Task
@@ -122,11 +123,6 @@ class Scrub(Task):
         self._is_summary_outdated = not is_complete(summary)
         return summary
 
-    def unverified_partitions(self) -> range:
-        """Return the partitions in which the verification pass has yet to look for tombstones."""
-        ring = self._shared.ring
-        return range(self._verified_to >> ring.shift, ring.partitions)
-
     def encoded(self) -> bytes:
         """Return the Merkle leaves for the checkpoint, or empty bytes if any must be recomputed."""
         return bytes(self.trees.encoded(0, LEAVES)) if not self.trees.stale_count else b""
@@ -164,10 +160,13 @@ class Scrub(Task):
             if len(damaged_keys) < new:
                 self.trees.mark_all_stale()
                 self._records.table_stats.is_estimate = True
+                self._records.due.rebuild_at = b""
             for key in damaged_keys:
                 if key[:1] == SPACE_RECORDS:
                     self._records.table_stats.on_damaged(key)
                     self.trees.mark_stale(leaf_of(key))
+                elif key[:1] == SPACE_DUE:
+                    self._records.due.rebuild_at = b""
 
     @property
     def _may_verify(self) -> bool:
@@ -249,9 +248,8 @@ class Scrub(Task):
             self._is_summary_outdated = shared.store.summaries is not None
             shared.env.counters.leaves_mended += wrong
             shared.env.report("leaves_mended", count=wrong, first_leaf=first)
-        track = self._records.track_for_reaping
-        for key, copy in rows:
-            track(key, copy)
+        if missing := self._records.restore_missing_rows(rows):
+            shared.env.report("due_rows_restored", count=missing, first_leaf=first)
         shared.env.counters.records_scanned += len(rows)
         settled = (LEAVES if scanner.done else self._leaf) - first
         return scanner.cost + (min(settled, STEP_LEAVES) >> LEAVES_SHIFT)

@@ -33,6 +33,7 @@ Each failure message begins with the name of its checker:
 - ``dropped early``, ``reaped early``: a node discarded the data of an expiring value, or removed
   the value, too early (``expiry.py``).
 - ``tombstones left``: deleted or expired records remain long after they could have been reaped.
+- ``due index``: a record lacks the row that would cause its expiry or removal.
 - ``hints left``: hints remain long after their owners have returned.
 - ``forked``: two different topologies were chosen for the same epoch.
 - ``late``: a request completed after its deadline.

@@ -50,7 +50,7 @@ FLUSH_SLICE_DELAY_US: Final = 200  # The delay between two chunks of a memtable 
 ENGINE_FULL_PAUSE_US: Final = 100_000
 
 # Log events that no injected fault can explain. If a node logs one, the simulation fails.
-UNEXPECTED_EVENTS: Final = ("bad_frames", "client_cut_off")
+UNEXPECTED_EVENTS: Final = ("bad_frames", "client_cut_off", "due_rows_restored")
 ALIVE: Final = 0
 DIES_BEFORE_LOG: Final = 1
 DIES_AFTER_LOG: Final = 2

@@ -119,7 +119,8 @@ class LocalCandidates(Message, tag=197):
     is_full: bool = False  # A scan is paused until some of its results have been delivered.
     in_first_scan: bool = False  # As in ``CandidatesAnswer``.
     idle_for: int = -1  # As in ``ConsumerEntry``.
-    expires_in: int = -1  # The microseconds until the next value expires, or -1 if none will.
+    # Compatibility with 2fed12b: it reports the microseconds until the next value expires.
+    expires_in: int = -1
 
 
 ConsumerMessage = (

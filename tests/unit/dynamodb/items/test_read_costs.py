@@ -1,5 +1,7 @@
 """The work of a read depends on what it returns, and not on deleted items or on partitions."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from kvorum.dynamodb.errors import Failure
@@ -9,10 +11,13 @@ from kvorum.dynamodb.leader_functions import encode
 from kvorum.dynamodb.native_port import NativePort
 from kvorum.dynamodb.schema.attribute_values import size_of
 from kvorum.dynamodb.schema.item_json import estimated_size
+from kvorum.dynamodb.store import writes
 from kvorum.dynamodb.store.index_maintenance import CLAIM_ABANDONED_AFTER_US
-from kvorum.dynamodb.tables import expired_items
+from kvorum.dynamodb.tables import due_cleanup
 from kvorum.features.atomic.replica_reads import ReplicaReads
+from kvorum.protocol.replicas.due_index import CONFIRM
 from kvorum.protocol.requests import range_chunks
+from tests.support.due_rows import queued_keys
 from tests.support.fakes.dynamodb import DynamoNode, defined, index, refused, stored_values, table
 from tests.support.fakes.scanned_rows import scanned_rows
 from tests.support.fakes.streams import StreamedTable
@@ -154,6 +159,23 @@ def test_index_entries_are_removed_when_their_items_expire(name):
     assert numbers_in(jobs.query()["Items"]) == [100]
 
 
+def test_entry_of_a_write_that_never_arrived_is_removed_without_a_query(monkeypatch):
+    jobs = Jobs()
+    NativePort.add_to(jobs.node.api.runtime)
+    jobs.put(range(10))
+    with monkeypatch.context() as patch:
+        patch.setattr(writes, "_send", Mock(side_effect=Failure("ServiceUnavailable", "")))
+        refused(jobs.client.put_item, TableName="jobs", Item=key(10) | {"phase": {"S": "new"}})
+    jobs.node.pass_time(CLAIM_ABANDONED_AFTER_US - 5_000_000)
+    jobs.wait(2)
+    assert len(stored_values(jobs.node, "jobs", 1)) == 11
+    jobs.node.pass_time(CLAIM_ABANDONED_AFTER_US)
+    jobs.wait(2)
+    assert len(stored_values(jobs.node, "jobs", 1)) == 10
+    assert numbers_in(jobs.query()["Items"]) == [*range(10)]
+    assert not queued_keys(jobs.node.one.node.records, CONFIRM)
+
+
 def test_delayed_removal_keeps_the_entry_of_an_item_that_was_written_again(monkeypatch):
     def unavailable(*_):
         raise Failure("ServiceUnavailable", "")
@@ -161,8 +183,7 @@ def test_delayed_removal_keeps_the_entry_of_an_item_that_was_written_again(monke
     jobs = Jobs()
     NativePort.add_to(jobs.node.api.runtime)
     with monkeypatch.context() as patch:
-        patch.setattr(expired_items, "RETRY_SECONDS", 0.5)
-        patch.setattr(expired_items, "_release_claims", unavailable)
+        patch.setattr(due_cleanup, "_release_claims", unavailable)
         jobs.expire([1, 2])
         jobs.put([1])
         assert len(stored_values(jobs.node, "jobs", 1)) == 2

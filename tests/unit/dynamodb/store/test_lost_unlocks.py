@@ -3,9 +3,13 @@
 import pytest
 
 from kvorum.dynamodb.items import transactions
+from kvorum.dynamodb.native_port import NativePort
 from kvorum.model.dynamodb_locks import lock_of
+from kvorum.model.keyspace import BEYOND_DUE, SPACE_DUE
 from kvorum.model.rate_limits import REQUESTS
+from kvorum.protocol.replicas.due_index import UNLOCK
 from kvorum.wire.messages import TableSet
+from tests.support.due_rows import queued_keys
 from tests.support.fakes.dynamodb import DynamoNode, stored_values, table
 
 SECOND = 1_000_000
@@ -32,6 +36,11 @@ class Tokens:
         found = [self.client.get_item(TableName="tokens", Key={"id": {"S": name}}) for name in "ab"]
         assert count == sum("Item" in response for response in found)
         return count
+
+    def wait(self, seconds):
+        for _ in range(2 * seconds):
+            self.node.pass_time(SECOND // 2)
+            self.node.run_for(0.005)
 
     def locks(self):
         return sum(lock_of(value) is not None for value in stored_values(self.node, "tokens"))
@@ -81,3 +90,23 @@ def test_rate_limit_does_not_apply_to_unlocks(options):
     assert tokens.locks() == 0
     with pytest.raises(tokens.client.exceptions.ClientError, match="Throttling"):
         tokens.count()
+
+
+@pytest.mark.parametrize("is_upgraded", [False, True])
+@pytest.mark.parametrize(("fault", "items"), [(lose_unlocks, 2), (lose_decisions, 0)])
+def test_abandoned_lock_is_removed_without_any_request(fault, items, is_upgraded, monkeypatch):
+    tokens = Tokens()
+    NativePort.add_to(tokens.node.api.runtime)
+    fault(monkeypatch)
+    tokens.write(30)
+    node = tokens.node.one.node
+    if is_upgraded:
+        node.store.drop_range(SPACE_DUE, BEYOND_DUE)
+        node.records.due.rebuild_at = b""
+    tokens.wait(18)
+    assert tokens.locks() == 2
+    tokens.wait(4)
+    assert (tokens.locks(), len(stored_values(tokens.node, "tokens"))) == (0, items)
+    tokens.wait(10)
+    assert not stored_values(tokens.node, "tokens")
+    assert not queued_keys(node.records, UNLOCK)

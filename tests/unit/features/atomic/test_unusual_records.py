@@ -30,14 +30,14 @@ def test_entry_that_is_skipped_for_a_newer_record_is_logged_for_backups():
     assert rows_since(one, start) == [(Logged.RECORD, key, locked)]
 
 
-def test_expired_record_that_cannot_be_read_again_is_deleted_by_a_later_scan():
+def test_expired_record_that_is_unreadable_for_a_while_is_deleted_afterwards():
     cluster = Cluster(1, 1)
     one, table = cluster[1], cluster.create("seats", resolution="atomic")
     key, stored = one.key(table=table), put(cluster, table, b"held", ttl=1_000_000)
     one.env.wall += 2_000_000
-    one.node.records.expiring.remove_earliest(1)  # As while the record is being examined.
     one.damage(key)
-    one.node.kind_of(key).on_expired(key, stored)
+    for _ in range(3):
+        cluster.advance(1_000_000)
     one.store.put(key, stored)
     one.env.wall += one.config.max_clock_skew_ms * 1000
     for _ in range(5):

@@ -18,9 +18,8 @@ from kvorum.model.records.stored_record import (
     record_of,
     with_local_dot,
 )
-from kvorum.protocol.replicas.catch_up import decode_checkpoint
+from kvorum.protocol.replicas.due_index import REAP
 from kvorum.protocol.replicas.reap_generations import make_generation
-from kvorum.protocol.replicas.record_store import CHECKPOINT_CANDIDATES_MAX, NOW
 from kvorum.storage.engine import EngineFull
 from kvorum.storage.engines.memory import MemoryEngine
 from kvorum.storage.flush import drain
@@ -36,6 +35,7 @@ from kvorum.wire.messages.reaping import (
     ReapedKey,
     ReapPrepare,
 )
+from tests.support.due_rows import queued_keys
 from tests.support.fakes.recording import OneNode
 from tests.support.fakes.wired_nodes import Cluster
 from tests.support.records import dot, record_of_dots
@@ -65,7 +65,7 @@ def counter_total(cluster: Cluster, name: str) -> int:
 
 
 def candidate_counts(cluster: Cluster) -> list[int]:
-    return [harness.node.status(1).deletes_noted for harness in cluster.nodes.values()]
+    return [len(queued_keys(harness.node.records)) for harness in cluster.nodes.values()]
 
 
 def write_with_many_actors(cluster: Cluster, harness: OneNode) -> bytes:
@@ -167,26 +167,11 @@ def test_record_written_during_tombstone_removal_is_not_removed() -> None:
 
 def test_list_of_removable_tombstones_survives_a_clean_restart() -> None:
     """Otherwise a tombstone that one owner failed to drop would stay until the next scrub."""
-    harness, partition = node_with_tombstone()
-    assert list(harness.node.records.unreaped) == [partition]
+    harness, _ = node_with_tombstone()
+    assert queued_keys(harness.node.records, REAP) == [harness.key()]
     harness.restart()
-    assert harness.node.records.unreaped == {partition: {harness.key(): None}}
+    assert queued_keys(harness.node.records, REAP) == [harness.key()]
     assert harness.node.scrub.trees.stale_count == 0, "no scan is needed"
-
-
-def test_checkpoint_saves_a_limited_number_of_tombstones_and_rescans_for_the_rest() -> None:
-    harness = OneNode()
-    keys = [number.to_bytes(33, "big") for number in range(CHECKPOINT_CANDIDATES_MAX + 5)]
-    for index, key in enumerate(keys):
-        harness.node.records.unreaped.setdefault(index % 40, {})[key] = None
-    checkpoint = decode_checkpoint(harness.node.checkpoint())
-    saved, due = checkpoint.noted, checkpoint.due
-    assert len(set(saved)) == CHECKPOINT_CANDIDATES_MAX
-    omitted = {harness.ring.partition_of_engine_key(key) for key in keys} - {
-        harness.ring.partition_of_engine_key(key) for key in saved
-    }
-    assert omitted <= {partition for partition, _ in due}
-    assert due
 
 
 # When a node starts no round, and which records it drops.
@@ -201,9 +186,9 @@ def test_corrupted_tombstone_is_not_removed_until_it_is_repaired() -> None:
     harness.damage(harness.key())
     harness.advance(20 * SECOND)
     assert harness.env.counters.reap_rounds == 0
-    assert harness.node.records.candidate_count == 0
+    assert harness.node.status(1).deletes_noted == 0
     harness.node.merger.merge_received(harness.key(), tombstone)
-    assert harness.node.records.candidate_count == 1
+    assert harness.node.status(1).deletes_noted == 1
 
 
 def test_tombstone_stays_queued_for_removal_while_the_engine_is_unavailable(
@@ -218,16 +203,16 @@ def test_tombstone_stays_queued_for_removal_while_the_engine_is_unavailable(
     with monkeypatch.context() as patch:
         patch.setattr(harness.store.buffer, "_engine_get", fail)
         harness.node.feature(TombstoneReaper).reaping._begin(partition)
-    assert harness.node.records.unreaped == {partition: {harness.key(): None}}
+    assert queued_keys(harness.node.records, REAP) == [harness.key()]
     assert harness.env.counters.reap_rounds == 0
     harness.node.feature(TombstoneReaper).reaping._begin(partition)
     assert harness.env.counters.reap_rounds == 1
 
 
-def test_tombstone_scan_is_scheduled_if_storage_was_unavailable_at_startup(
+def test_tombstone_stays_queued_if_storage_was_unavailable_at_startup(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    harness, partition = node_with_tombstone()
+    harness, _ = node_with_tombstone()
     original_get = type(harness.engine).get
 
     def fail(engine: MemoryEngine, key: bytes) -> bytes | None:
@@ -238,7 +223,7 @@ def test_tombstone_scan_is_scheduled_if_storage_was_unavailable_at_startup(
     with monkeypatch.context() as patch:
         patch.setattr(type(harness.engine), "get", fail)
         harness.restart()
-    assert harness.node.records.due == {partition: NOW}
+    assert queued_keys(harness.node.records, REAP) == [harness.key()]
 
 
 def test_tombstone_removal_round_reads_a_limited_number_of_bytes() -> None:
@@ -250,11 +235,11 @@ def test_tombstone_removal_round_reads_a_limited_number_of_bytes() -> None:
         candidate for candidate in names if harness.partition_of(candidate) == partition
     ]
     for name in in_partition[:5]:
-        harness.put(name, w=1, durability=0, value=bytes(BYTES_MAX // 2))
         harness.put(name, w=1, durability=0, flags=TOMBSTONE, value=b"")
-    assert harness.node.records.candidate_count == 5
+        harness.put(name, w=1, durability=0, value=bytes(BYTES_MAX // 2))
+    assert harness.node.status(1).deletes_noted == 5
     assert harness.node.feature(TombstoneReaper).reaping._begin(partition) == 2
-    assert harness.node.records.candidate_count == 3
+    assert harness.node.status(1).deletes_noted == 3
 
 
 def test_tombstone_removal_ignores_missing_keys_and_keys_of_other_partitions() -> None:

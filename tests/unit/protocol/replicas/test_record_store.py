@@ -8,7 +8,9 @@ from kvorum.model.merkle import entry_hash, leaf_of
 from kvorum.model.records.merge import dot_set_of, update
 from kvorum.model.records.record import pack_value
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
+from kvorum.protocol.replicas.due_index import REAP, RETIRE
 from kvorum.protocol.replicas.record_store import RecordStore
+from tests.support.due_rows import queued_keys
 from tests.support.fakes.recording import core_on, record_store_on
 from tests.support.fakes.replicas import KEY, PARTITION_KEY
 from tests.support.members import some_topology
@@ -40,24 +42,20 @@ def records() -> RecordStore:
     return record_store_on(core_on(config=config, ring=ring))
 
 
-def candidate_keys(by_partition: dict[int, dict[bytes, None]]) -> list[bytes]:
-    return [key for partition in by_partition.values() for key in partition]
-
-
 def test_tombstones_and_oversized_version_vectors_are_queued_for_cleanup(
     records: RecordStore,
 ):
     records.write(KEY, None, stored_record(1, 2, 3))
-    assert not records.candidate_count
+    assert not queued_keys(records)
     records.write(KEY, stored_record(1, 2, 3), stored_record(1, 2, 3, 4))
-    assert candidate_keys(records.many_actors) == [KEY]
-    assert not records.unreaped
+    assert queued_keys(records, RETIRE) == [KEY]
+    assert not queued_keys(records, REAP)
 
     records.write(KEY, stored_record(1, 2, 3, 4), stored_record(1, 2, 3, 4, 5, tombstone=True))
 
-    assert candidate_keys(records.unreaped) == [KEY]
+    assert queued_keys(records, REAP) == [KEY]
     records.forget(KEY, records.get(KEY))
-    assert not records.candidate_count
+    assert not queued_keys(records)
     assert records.get(KEY) is None
     assert records.trees.leaves[leaf_of(KEY)] == 0
 
@@ -73,4 +71,4 @@ def test_overwrite_updates_the_merkle_tree_and_the_cleanup_queue(
 
     assert records.get(KEY) == after
     assert records.trees.leaves[leaf_of(KEY)] == entry_hash(KEY, after)
-    assert candidate_keys(records.many_actors) == ([KEY] if len(actors) > 3 else [])
+    assert queued_keys(records, RETIRE) == ([KEY] if len(actors) > 3 else [])

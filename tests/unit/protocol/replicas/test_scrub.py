@@ -10,7 +10,6 @@ from kvorum.model.keyspace import KEY_SUMMARY
 from kvorum.model.merkle import LEAF_BYTES, LEAVES, MerkleTrees, leaf_of
 from kvorum.model.records.record import first_record
 from kvorum.protocol.background_scheduler import STEP_UNITS_MAX
-from kvorum.protocol.replicas.record_store import NOW
 from kvorum.protocol.replicas.scrub import STEP_LEAVES, VERIFICATION_DELAY_MAX_US, Scrub
 from kvorum.storage import write_buffer
 from kvorum.storage.engine import EngineFailed, Rows
@@ -44,6 +43,7 @@ class ScrubScenario:
         return not self.trees.stale_count and bytes(self.trees.encoded(0, LEAVES)) == self.leaves
 
     def crash_and_restart(self, has_summary: bool = True) -> "ScrubScenario":
+        self.harness.node.records.due.update_marker()  # As after the first probe interval.
         self.harness.sync()
         if not has_summary:
             self.harness.engine.commit([], [KEY_SUMMARY], [])
@@ -73,7 +73,7 @@ def test_checkpoint_with_wrong_number_of_leaves_is_ignored() -> None:
     assert scenario.harness.store.close_clean(0, b"\x92\xc4\x03abc\xc4\x00")
     scenario.harness.start()
     assert scenario.leaves_are_correct, "the leaves come from the summary"
-    assert scenario.scrub.unverified_partitions()
+    assert scenario.scrub._verified_to == 0
 
 
 @pytest.mark.parametrize("records", [20, 400])
@@ -147,28 +147,9 @@ def test_verification_waits_for_catching_up_but_not_for_long() -> None:
     harness.node.catch_up.await_all()
     harness.advance(VERIFICATION_DELAY_MAX_US - SECOND)
     assert harness.env.counters.records_scanned == 0
-    assert harness.node.status(1).partitions_unlisted == harness.ring.partitions
     harness.advance(4 * SECOND)
     assert harness.env.counters.records_scanned == len(scenario.keys)
-    assert harness.node.status(1).partitions_unlisted == 0
     assert not harness.node.background.busy
-
-
-@pytest.mark.parametrize("is_interrupted", [False, True])
-def test_tombstones_are_found_after_a_crash(is_interrupted: bool) -> None:
-    """A clean shutdown must not forget that the verification pass was unfinished."""
-    harness = OneNode()
-    key = harness.hold(b"deleted", first_record(value(dot(8, 1), tombstone=True)))
-    harness.sync()
-    harness.restart(clean=False)
-    if is_interrupted:
-        harness.sync()
-        harness.restart(clean=True)
-        assert harness.node.records.due[harness.ring.partition_of_engine_key(key)] == NOW
-    else:
-        assert not harness.node.records.candidate_count
-        harness.advance(SECOND // 2)
-        assert harness.node.records.candidate_count == 1
 
 
 # Corruption and engine failures.

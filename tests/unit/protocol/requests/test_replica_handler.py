@@ -13,6 +13,7 @@ from kvorum.model.records.stored_record import (
     record_of,
     with_local_dot,
 )
+from kvorum.protocol.replicas.due_index import RETIRE
 from kvorum.protocol.replicas.version_writer import NotWritten
 from kvorum.storage.engine import EngineFailed
 from kvorum.storage.flush import drain
@@ -31,6 +32,7 @@ from kvorum.wire.batch_client import (
 from kvorum.wire.framing import FrameInvalid
 from kvorum.wire.messages import TableDrop
 from kvorum.wire.record_runs import pack_run
+from tests.support.due_rows import queued_keys
 from tests.support.fakes.recording import OneNode, Refusal
 from tests.support.records import dot, seen_of_dots, value
 
@@ -63,13 +65,12 @@ def test_record_is_queued_for_cleanup_again_when_a_peer_sends_an_uncleaned_versi
     pruned = encode(seen_of_dots([dot(2, 1)]), {dot(2, 1): value(dot(2, 1))})
     receive_put(harness, as_stored_record(pruned))
     harness.node.generations.remember_reaped(harness.key(), record_digest(CONCURRENT))
-    assert not harness.node.records.candidate_count
+    assert not queued_keys(harness.node.records)
 
     assert receive_put(harness, as_stored_record(CONCURRENT)) == OK
 
     assert local_record(harness) == pruned
-    partition = harness.ring.partition_of_engine_key(harness.key())
-    assert harness.node.records.many_actors == {partition: {harness.key(): None}}
+    assert queued_keys(harness.node.records, RETIRE) == [harness.key()]
 
 
 REFUSED = [

@@ -10,7 +10,6 @@ from kvorum.features.atomic.raft.entry import EXPIRED, changes_of
 from kvorum.features.atomic.raft.log import RaftLog
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET
 from kvorum.model.keyspace import KEY_NOTE_SKIPPED
-from kvorum.model.records.record import EXPIRES, HEAD_BYTES, Value, record_flags
 from kvorum.model.records.stored_record import record_offset
 from kvorum.model.tables import TableRegistry
 from kvorum.protocol.anti_entropy.region_lag import ReplicationLag
@@ -31,7 +30,6 @@ class StateMachine:
     __slots__ = (
         "_dropped_table_ids",
         "_lag",
-        "_max_clock_skew_us",
         "_partitions",
         "_records",
         "_replicate_to_regions",
@@ -47,7 +45,6 @@ class StateMachine:
         registry: TableRegistry,
         lag: ReplicationLag,
         replicate_to_regions: RegionReplicator,
-        max_clock_skew_us: int,
     ) -> None:
         self._store = store
         self._records = records
@@ -55,7 +52,6 @@ class StateMachine:
         self._dropped_table_ids = registry.dropped_ids
         self._lag = lag
         self._replicate_to_regions = replicate_to_regions
-        self._max_clock_skew_us = max_clock_skew_us
         # On the leader, receives each committed entry that deletes an expired value.
         self.on_expiry: Callable[[bytes], None] | None = None
 
@@ -116,12 +112,6 @@ class StateMachine:
         if current is not None and not current and self._store.buffer.unavailable_reason:
             return False
         self._records.write(key, current, stored)
-        if record_flags(stored, at) & EXPIRES:
-            # Schedule the delete of this value, even if it has expired. ``examine_at`` adds a
-            # margin for clock skew between nodes. Subtract that margin, because in an atomic table
-            # the leader's clock alone decides when a value expires.
-            expiry = Value(stored[at + HEAD_BYTES :]).expiry
-            self._records.examine_at(key, expiry - self._max_clock_skew_us)
         return True
 
     def repair(self, log: RaftLog, key: bytes) -> None:

@@ -1,0 +1,185 @@
+"""Passes the rows of the due index (``due_index.py``) to their handlers when their time has come.
+
+A **pass** reads one queue of one partition, until it reaches a row that is not due or the handler
+is blocked. A row stays in the index until its work is done. The next pass begins at most one probe
+interval later, so failed work is retried, and a crash loses none. Reap rounds read their own two
+queues.
+
+If rows may be missing, as after an upgrade, this task also adds them again from the records.
+"""
+
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Final
+
+from kvorum.model.keyspace import SPACE_DUE, SPACE_HINTS, SPACE_RECORDS
+from kvorum.overrides import override
+from kvorum.protocol.background_scheduler import RECORD_RECEIVED, BackgroundScheduler, Task
+from kvorum.protocol.clock_monitor import PeerClocks
+from kvorum.protocol.replicas.due_index import EXAMINE, REAP, DueRow
+from kvorum.protocol.replicas.record_store import RecordStore
+from kvorum.protocol.replicas.scanner import CHUNK_COST, ROWS_MAX, Scanner
+from kvorum.protocol.shared_state import SharedState
+from kvorum.storage.engine import EngineFailed
+
+# A handler receives a partition and some of its due rows. At once or later, it calls the third
+# argument with whether the pass should continue.
+DueHandler = Callable[[int, list[DueRow], Callable[[bool], None]], None]
+
+FIRST_ROWS: Final = 8  # A pass begins with few rows, because its handler may still be blocked.
+EXAMINE_INTERVAL_US: Final = 125_000  # The delay with which ``follow()`` learns of an expiry.
+RECOUNT_INTERVAL_US: Final = 1_800_000_000  # How often the lengths of reap queues are corrected.
+RUNNING_MAX: Final = 16  # The number of unfinished calls of one handler.
+
+
+class _Passes:
+    """The passes of one handler."""
+
+    def __init__(self, queue: int, handler: DueHandler) -> None:
+        self.queue = queue
+        self.handler = handler
+        self.ready: dict[int, bytes] = {}  # By partition, the position of the last handled row.
+        self.running: set[int] = set()  # The partitions on which the handler is working.
+
+
+class DueWork(Task):
+    """The background task that reads the due index."""
+
+    def __init__(
+        self,
+        shared: SharedState,
+        records: RecordStore,
+        clocks: PeerClocks,
+        background: BackgroundScheduler,
+    ) -> None:
+        self._shared = shared
+        self._records = records
+        self._index = records.due
+        self._clocks = clocks
+        self._background = background
+        self._examining = _Passes(EXAMINE, self._examine)
+        self._passes = [self._examining]
+        self._examined_to = 0  # The latest time of any ``EXAMINE`` row that was handled.
+        self._recount_at = 0
+        self._recounting: Iterator[int] = iter(())
+
+    def add_handler(self, queue: int, handler: DueHandler) -> None:
+        self._passes.append(_Passes(queue, handler))
+
+    def on_probe_interval(self) -> None:
+        """Begin or resume all work that is due."""
+        index, wall = self._index, self._clocks.wall
+        if 0 < wall < self._examined_to:
+            # The clock was set back, so some values will expire a second time.
+            self._examined_to = 0
+            index.rebuild_at = b""
+        index.update_marker()
+        for passes in self._passes:
+            self._begin_passes(passes)
+        shared, interval_us = self._shared, self._shared.config.probe_interval_ms * 1000
+        if shared.env.now >= self._recount_at:
+            self._recount_at = shared.env.now + RECOUNT_INTERVAL_US
+            if partitions := index.due_partitions(REAP, 0):
+                self._recounting = self._recount(partitions)
+                self._background.wake(self)
+        if index.due_partitions(EXAMINE, wall + interval_us):
+            for delay_us in range(EXAMINE_INTERVAL_US, interval_us, EXAMINE_INTERVAL_US):
+                begin = partial(self._begin_passes, self._examining)
+                shared.timers.at(shared.env.now + delay_us, begin)
+
+    def _begin_passes(self, passes: _Passes) -> None:
+        for partition in self._index.due_partitions(passes.queue, self._clocks.wall):
+            if partition not in passes.running:
+                passes.ready.setdefault(partition, b"")
+        if passes.ready or self._index.rebuild_at is not None:
+            self._background.wake(self)
+
+    @override
+    def work_for(self, allowance: int) -> int:
+        if not self._shared.store.writable:
+            return 0
+        most = min(allowance // RECORD_RECEIVED + 1, ROWS_MAX)
+        try:
+            return self._advance_next_pass(most) + self._rebuild(most) or next(self._recounting, 0)
+        except EngineFailed:
+            return 0  # The rows remain, and the next probe interval resumes the work.
+
+    def _advance_next_pass(self, most: int) -> int:
+        for passes in self._passes:
+            if passes.ready and len(passes.running) < RUNNING_MAX:
+                self._passes.remove(passes)
+                self._passes.append(passes)
+                return CHUNK_COST + RECORD_RECEIVED * self._advance(passes, most)
+        return 0
+
+    def _advance(self, passes: _Passes, most: int) -> int:
+        """Call the handler with the next rows of one partition, and return their number."""
+        store, now = self._shared.store, self._shared.env.now
+        partition, after = next(iter(passes.ready.items()))
+        if not Scanner(store, *self._index.bounds(passes.queue, partition, after)).prefetch():
+            return most
+        read = self._index.read(passes.queue, partition, most if after else FIRST_ROWS, after)
+        wall = self._clocks.wall
+        rows = [row for row in read if row.at <= wall]
+        if sum(not store.buffer.prefetch(row.key, None, now) for row in rows):
+            return most
+        del passes.ready[partition]
+        if rows:
+            passes.running.add(partition)
+            last = rows[-1].position if len(rows) == len(read) else None
+            passes.handler(partition, rows, partial(self._on_handled, passes, partition, last))
+        return len(rows)
+
+    def _on_handled(
+        self, passes: _Passes, partition: int, last: bytes | None, continues: bool
+    ) -> None:
+        passes.running.remove(partition)
+        if continues and last is not None:
+            passes.ready[partition] = last
+        if passes.ready:
+            self._background.wake(self)
+
+    def _examine(self, partition: int, rows: list[DueRow], done: Callable[[bool], None]) -> None:
+        records = self._records
+        for row in rows:
+            self._index.remove(EXAMINE, row.at, row.key)
+            stored = records.get(row.key)
+            if stored and self._shared.ring.remote_entries:
+                stored = records.drop_data(row.key, stored)
+            if stored is not None:
+                records.notify(row.key)  # A value may have expired.
+                records.schedule(row.key, stored)
+        self._examined_to = max(self._examined_to, rows[-1].at)
+        done(True)
+
+    def _recount(self, partitions: list[int]) -> Iterator[int]:
+        """Count the rows that await reaping, and yield the cost of each step."""
+        for partition in partitions:
+            scanner = Scanner(self._shared.store, *self._index.bounds(REAP, partition, b""))
+            count = 0
+            while not scanner.done:
+                if scanner.prefetch():
+                    count += len(scanner.read(ROWS_MAX))
+                if not scanner.done:
+                    yield scanner.cost
+            self._index.reap_counts[partition] = count
+            yield scanner.cost
+
+    def _rebuild(self, most: int) -> int:
+        """Add the rows of the next records if the index is incomplete, and return the cost."""
+        index = self._index
+        if index.rebuild_at is None:
+            return 0
+        store = self._shared.store
+        if not index.rebuild_at:
+            index.update_marker()
+            for key in store.buffer.quarantined():
+                if key.startswith(SPACE_DUE):
+                    store.delete(key)
+        scanner = Scanner(store, max(index.rebuild_at, SPACE_RECORDS), SPACE_HINTS)
+        if not scanner.prefetch():
+            return most * RECORD_RECEIVED
+        for key, stored in scanner.read(ROWS_MAX):
+            self._records.add_due_rows(key, None, stored)
+        index.rebuild_at = None if scanner.done else scanner.at
+        return scanner.cost

@@ -1,0 +1,42 @@
+"""Checks that every record with a due time has a row of the due index at or before that time.
+
+A missing row may show only long after a run has ended, so this checker reads the store.
+"""
+
+from collections.abc import Iterator
+
+from kvorum.model.keyspace import SPACE_HINTS, SPACE_RECORDS
+from kvorum.model.records.liveness import NEVER
+from kvorum.model.records.stored_record import partition_key_of
+from kvorum.protocol.core import Core
+from kvorum.protocol.replicas.due_index import EXAMINE, QUEUES, REAP, DueRow
+from kvorum.protocol.replicas.record_store import EXAMINE_AGAIN_US, NOT_DUE
+from kvorum.protocol.replicas.scanner import ROWS_MAX, Scanner
+
+
+def missing_rows(node: Core) -> Iterator[str]:
+    """Describe the records whose work would be late or lost."""
+    index = node.records.due
+    if index.rebuild_at is not None:
+        yield f"{node.name} has not rebuilt its rows"
+        return
+    earliest: dict[tuple[int, bytes], int] = {}
+    for queue in range(QUEUES):
+        for partition in index.due_partitions(queue, NEVER):
+            # Only rows within the bounds count, because the node would not find any others.
+            for position, value in _scan(node, *index.bounds(queue, partition, b"")):
+                row = DueRow(position, value)
+                earliest.setdefault((queue, row.key), row.at)
+    soon = node.env.wall + EXAMINE_AGAIN_US
+    for key, stored in _scan(node, SPACE_RECORDS, SPACE_HINTS):
+        queue, at = node.records.due_at(key, stored)
+        # A row that is about to be read in another queue will be moved to the right one.
+        accepted = ((queue, at), (EXAMINE, soon), (REAP, 0))
+        if queue != NOT_DUE and all(earliest.get((one, key), NEVER) > by for one, by in accepted):
+            yield f"{node.name} has no row for {partition_key_of(stored)!r} in queue {queue}"
+
+
+def _scan(node: Core, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+    scanner = Scanner(node.store, start, end)
+    while not scanner.done:
+        yield from scanner.read(ROWS_MAX)
