@@ -121,8 +121,9 @@ class _ThreeNodes:
     In an ordinary table, each node has written every key once, as happens over time in real use.
     """
 
-    def __init__(self, table: bytes = DEFAULT_TABLE_ID) -> None:
+    def __init__(self, table: bytes = DEFAULT_TABLE_ID, ttl_us: int = 0) -> None:
         self.table = table
+        self.ttl_us = ttl_us
         self.durability = DEFAULT if table == ATOMIC_TABLE.id else 0
         members = tuple(Member(i, f"n{i}", "127.0.0.1", 7400 + i) for i in (1, 2, 3))
         ring = Ring(make_topology(members, 3, 64, bytes(range(24))))
@@ -179,7 +180,7 @@ class _ThreeNodes:
                 0,
                 self.durability,
                 DEFAULT,
-                0,
+                self.ttl_us,
                 lifetime=CODE_MAX,
             )
             coordinator.on_client(self.client, frame[4:])
@@ -249,6 +250,19 @@ def puts() -> Iterator[Repeat]:
 
     def repeat(calls: int) -> None:
         for _ in range(calls):
+            cluster.put_all(cluster.coordinator)
+
+    yield repeat
+
+
+@case("protocol", "put of a new key with a time to live", BATCH)
+def expiring_puts() -> Iterator[Repeat]:
+    cluster = _ThreeNodes(ttl_us=3_600_000_000)
+
+    def repeat(calls: int) -> None:
+        for _ in range(calls):
+            cluster.keys = [b"k%015d" % (cluster.counter + index) for index in range(BATCH)]
+            cluster.client.contexts = [b""] * BATCH
             cluster.put_all(cluster.coordinator)
 
     yield repeat

@@ -195,7 +195,7 @@ def run(console: Console, results: Path) -> list[dict[str, Any]]:
     source = compiled.folder()
     rows = [
         {"figure": FIGURE, "operation": case, "instructions": measure(case, source)}
-        for case in ("puts", "gets", "atomic_puts")
+        for case in ("puts", "gets", "atomic_puts", "expiring_puts")
     ]
     rows += [
         {"figure": FIGURE, "operation": f"{case}, whole node", "instructions": cost}

@@ -21,6 +21,7 @@ from benchmarks.latency import cold_reads
 from benchmarks.maintenance import (
     backups,
     continuous_backup,
+    expiry,
     idle,
     importing,
     long_history,
@@ -196,6 +197,11 @@ def test_small_table_benchmark_measures_each_operation(tmp_path: Path):
     rows = [json.loads(line) for line in (tmp_path / "beside.jsonl").read_text().splitlines()]
     assert [row["read by"] for row in rows] == ["Scan", "keys", "export", "drop"]
     assert all(row["ratio"] > 0 for row in rows)
+
+
+def test_expiry_benchmark_receives_every_event_across_a_crash(tmp_path: Path):
+    rows = expiry.run(expiry.Plan(100, 20, seconds=1), Console(quiet=True), tmp_path)
+    assert [row["events"] for row in rows] == [0, 0, 0, 0, 20, 20]
 
 
 def test_small_jobs_benchmark_measures_each_job(tmp_path: Path):
