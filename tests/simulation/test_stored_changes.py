@@ -6,9 +6,9 @@ import pytest
 
 from kvorum.dynamodb.streams.log_merger import LogMerger
 from kvorum.features.atomic.history_transfer import HistoryTransfers
-from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.history_pages import HistoryPage
 from kvorum.features.atomic.raft.unread_changes import UnreadChanges
+from kvorum.features.atomic.requests import AtomicRequests
 from kvorum.model.records.liveness import NEVER
 from kvorum.simulator.plans.plan import SECOND, PlannedFault
 from tests.simulation.test_dynamodb import calm_plan
@@ -63,7 +63,7 @@ def issues_trimmed_iterators(patch):
 
 
 def elects_no_leader_for_an_expiry(patch):
-    patch.setattr(RaftGroups, "campaign_if_leaderless", lambda self, log: None)
+    patch.setattr(AtomicRequests, "_ask_for_leader", lambda self, partition, overdue_us: None)
 
 
 @pytest.mark.parametrize("draw", [stream, trimmed_stream, moving_stream, feeds, moving_feeds])
