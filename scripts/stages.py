@@ -1,9 +1,10 @@
-"""Run the stages of ``make test``, and report their durations and test counts.
+"""Run the stages of ``stage_list.py``, and report their durations and test counts.
 
-``python -m scripts.stages`` runs the quick stages, ``--all`` adds the long stages, and ``python -m
-scripts.stages drill`` runs only the named stage. A failing stage does not stop the others.
+``python -m scripts.stages`` runs the quick stages, and ``python -m scripts.stages drill`` runs only
+the named stage. A failing stage does not stop the others. The duration of each test is stored in
+``test-results/STAGE.xml``.
 
-The quick stages run pure Python. In a full run, the stage ``install`` first installs and compiles
+The quick stages run pure Python. In a longer run, the stage ``install`` first installs and compiles
 kvorum as users do, and the stages with real processes then run that compiled code. They spend much
 of their time waiting, so the stages that only compute run beside them, at the lowest priority.
 """
@@ -24,125 +25,12 @@ from typing import IO
 
 from kvorum.errors import KvorumError
 from scripts import compiled
+from scripts.stage_list import INSTALL, STAGES, Stage, Tier
 
 ROOT = Path(__file__).resolve().parent.parent
 # Do not resolve symlinks: the tools are in the virtual environment, not next to the system's
 # Python.
 TOOLS = Path(sys.executable).parent
-
-
-@dataclass(frozen=True, slots=True)
-class Stage:
-    """One stage of the run: either tool commands, or paths below ``tests`` for pytest."""
-
-    name: str
-    commands: tuple[tuple[str, ...], ...] = ()
-    folders: tuple[str, ...] = ()
-    pytest_options: tuple[str, ...] = ()
-    long: bool = False
-    # Whether pytest and the processes that it starts run the compiled build.
-    compiled: bool = False
-    # Whether the stage runs beside the others in a full run. It must not depend on real time.
-    background: bool = False
-    # The module that takes pytest's arguments.
-    runner: str = "pytest"
-
-
-# Tests in one file share clusters, so they must run in the same worker.
-BY_FILE = ("--dist", "loadfile")
-# Work stealing keeps a long test from holding up the tests that are queued behind it.
-TWO_WORKERS = ("-n", "2", "--dist", "worksteal")
-
-IN_PROCESS = ("unit", "property", "golden", "scripts", "tidy", "portable")
-WITH_PROCESSES = ("conformance", "compatibility", "cluster", "docs")
-INSTALLATION = "compiled/test_installed.py"
-SEEDS = "simulation/test_seeds.py"
-
-INSTALL = Stage("install", folders=(INSTALLATION,), long=True)
-STAGES = (
-    INSTALL,
-    Stage(
-        "lint",
-        commands=(
-            ("ruff", "check", "--quiet", "."),
-            ("ruff", "format", "--check", "--quiet", "."),
-            ("python", "-m", "scripts.typecheck", "linux"),
-            ("lint-imports", "--no-cache"),
-        ),
-        background=True,
-    ),
-    Stage("unit", folders=IN_PROCESS, pytest_options=("-n", "2", "-m", "not long")),
-    Stage(
-        "simulation",
-        folders=("simulation",),
-        pytest_options=("-n", "2", "-m", "not long"),
-        background=True,
-    ),
-    Stage(
-        "cluster",
-        folders=WITH_PROCESSES,
-        pytest_options=("-n", "2", *BY_FILE, "-m", "not long"),
-    ),
-    Stage(
-        "platforms",
-        commands=(("python", "-m", "scripts.typecheck", "darwin", "win32"),),
-        long=True,
-        background=True,
-    ),
-    # These tests patch mistakes into the code, which requires pure Python.
-    Stage(
-        "scenarios",
-        folders=("simulation",),
-        pytest_options=(*TWO_WORKERS, "-m", "long", f"--ignore=tests/{SEEDS}"),
-        long=True,
-        background=True,
-    ),
-    Stage(
-        "seeds",
-        folders=(SEEDS,),
-        pytest_options=(*TWO_WORKERS, "-m", "long"),
-        long=True,
-        compiled=True,
-        background=True,
-    ),
-    # Drills assert on elapsed time, so they have only one worker.
-    Stage("drill", folders=("drill",), long=True, compiled=True),
-    Stage(
-        "processes",
-        folders=(*WITH_PROCESSES, "golden", "scripts"),
-        pytest_options=("-n", "3", *BY_FILE, "-m", "not pure"),
-        long=True,
-        compiled=True,
-    ),
-    Stage(
-        "benchmarks",
-        folders=("benchmarks",),
-        pytest_options=(*TWO_WORKERS, "-m", "not pure"),
-        long=True,
-        compiled=True,
-    ),
-    # The tests that the two stages above leave out, because they cannot run on the compiled build.
-    Stage(
-        "pure", folders=(*WITH_PROCESSES, "benchmarks"), pytest_options=("-m", "pure"), long=True
-    ),
-    # These tests choose a build for each process that they start.
-    Stage(
-        "compiled",
-        folders=("compiled",),
-        pytest_options=("-n", "2", *BY_FILE, f"--ignore=tests/{INSTALLATION}"),
-        long=True,
-    ),
-    # These tests mostly wait, so they run side by side on one control plane.
-    Stage(
-        "kubernetes",
-        folders=("kubernetes",),
-        pytest_options=("-n", "3", "--dist", "loadgroup"),
-        long=True,
-        compiled=True,
-        runner="tests.support.kubernetes",
-    ),
-    Stage("slow", folders=IN_PROCESS, pytest_options=("-n", "2", "-m", "long"), long=True),
-)
 
 
 @dataclass(slots=True)
@@ -176,14 +64,16 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     names = [stage.name for stage in STAGES]
     parser.add_argument("stages", nargs="*", metavar="STAGE", help=f"any of {', '.join(names)}")
-    parser.add_argument("--all", action="store_true", help="run the long stages too")
+    parser.add_argument("--ci", action="store_true", help="run the stages that CI adds")
+    parser.add_argument("--all", action="store_true", help="run all stages")
     arguments = parser.parse_args()
-    default_names = [stage.name for stage in STAGES if arguments.all or not stage.long]
+    tier = Tier.CI if arguments.ci else Tier.QUICK
+    default_names = [stage.name for stage in STAGES if arguments.all or stage.tier is tier]
     wanted = arguments.stages or default_names
     unknown = [name for name in wanted if name not in names]
     if unknown:
         parser.error(f"unknown stage {', '.join(unknown)}; the stages are {', '.join(names)}")
-    if not arguments.all and not arguments.stages:
+    if not (arguments.all or arguments.ci or arguments.stages):
         os.environ.setdefault("KVORUM_HYPOTHESIS_PROFILE", "quick")
     stages = [stage for stage in STAGES if stage.name in wanted]
     tally, start = Tally(), time.monotonic()
@@ -238,9 +128,10 @@ def run(stage: Stage, tally: Path, log: IO[str] | None = None) -> Outcome:
         python = (sys.executable, "-m", stage.runner, "-q", "--durations=5", "--durations-min=2")
         # At the lowest priority, a test can get almost no CPU time for minutes.
         timeout = ("--timeout=900",) if log else ()
-        commands.append(
-            (*python, *timeout, *stage.pytest_options, *(f"tests/{name}" for name in stage.folders))
-        )
+        options = (*timeout, f"--junitxml=test-results/{stage.name}.xml", *stage.pytest_options)
+        ignored = [f"--ignore=tests/{name}" for name in stage.ignored]
+        paths = [f"tests/{name}" for name in stage.folders]
+        commands.append((*python, *options, "-m", stage.marks, *ignored, *paths))
     say = partial(print, file=log, flush=True)
     say(f"== {stage.name}")
     start = time.monotonic()
@@ -271,8 +162,8 @@ def report(outcomes: list[Outcome], tally: Tally, seconds: float) -> None:
     for outcome in outcomes:
         verdict = "ok" if outcome.passed else "FAILED"
         build = " (compiled)" if outcome.stage.compiled else ""
-        print(f"{outcome.stage.name:<12}{outcome.seconds:>6.0f} s  {verdict}{build}")
-    print(f"{'all':<12}{seconds:>6.0f} s")
+        print(f"{outcome.stage.name:<14}{outcome.seconds:>6.0f} s  {verdict}{build}")
+    print(f"{'all':<14}{seconds:>6.0f} s")
     if tally.lacking:
         print("\nSkipped because this machine lacks a requirement (REQUIRE=all makes these fail):")
         for line in tally.lacking:

@@ -1,5 +1,6 @@
 """Setup for all tests: Hypothesis profiles, requirements, timeouts and leak detection."""
 
+import gc
 import json
 import logging
 import os
@@ -64,6 +65,11 @@ def pytest_configure(config: pytest.Config) -> None:
     if os.environ.get("KVORUM_TEST_BUILD") == "compiled" and not ACTIVE.is_compiled:
         reason = ACTIVE.problem or "they are not in PYTHONPATH"
         raise pytest.UsageError(f"the compiled modules are not in use, because {reason}")
+
+
+def pytest_collection_finish() -> None:
+    """Keep garbage collections from visiting all modules and collected tests again and again."""
+    gc.freeze()
 
 
 @pytest.fixture

@@ -16,10 +16,12 @@ jobs:
       fail-fast: false
       matrix:
         stages:
-          - lint platforms unit slow simulation scenarios cluster pure
-          - install processes
+          - lint types platforms unit simulation smoke pure slow
+          - scenarios
+          - install golden cluster compatibility docs
+          - processes
           - drill benchmarks compiled
-          - seeds
+          - seeds all-seeds
           - kubernetes
     runs-on: ubuntu-24.04
     timeout-minutes: 45
@@ -47,7 +49,8 @@ jobs:
         with:
           python-version: ${{ matrix.python }}
       - run: make demo PYTHON=python
-      - run: make test PYTHON=python STAGES="unit slow simulation cluster"
+      - run: make test PYTHON=python STAGES="unit slow simulation smoke"
+      - run: .venv/bin/python -m pytest -n 2 --dist loadfile -m "not long" --ignore tests/cluster/test_smoke.py tests/{cluster,conformance,compatibility,docs}
 
   # Nodes do not run on Windows, and the test suite needs them, so it has its own small suite.
   windows:

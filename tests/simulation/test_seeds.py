@@ -43,6 +43,7 @@ def test_guarantees_hold_for_a_few_seeds(part: int) -> None:
 
 @pytest.mark.long
 @pytest.mark.timeout(1200)
+@pytest.mark.exhaustive
 def test_guarantees_hold_for_many_seeds() -> None:
     totals = Totals()
     first = first_seed() + BATCHES * SEEDS_PER_BATCH

@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from scripts.stages import STAGES
 from tests.support.tidy import TEXT_SUFFIXES, module_name, unused_modules, violations
 
 ROOT = Path(__file__).resolve().parent.parent.parent
@@ -58,13 +57,6 @@ def test_every_module_is_used() -> None:
     entry_points = (ROOT / "pyproject.toml").read_text()
     unused = [name for name in unused_modules(sources) if f'"{name}"' not in entry_points]
     assert not unused, f"no module imports these; use them or remove them: {', '.join(unused)}"
-
-
-def test_every_test_folder_belongs_to_a_ci_stage() -> None:
-    staged = [folder for stage in STAGES for folder in stage.folders]
-    folders = sorted({path.parts[1] for path in project_files() if path.match("tests/*/*.py")})
-    forgotten = [name for name in folders if name not in (*staged, "support")]
-    assert not forgotten, f"name these in scripts/stages.py: {', '.join(forgotten)}"
 
 
 def test_constraints_file_pins_every_requirement_and_contains_no_urls() -> None:

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import yaml
 
-from scripts.stages import STAGES
+from scripts.stage_list import STAGES
 from tests.support.requirements import requires
 
 WORKFLOWS = Path(__file__).parents[2] / ".github" / "workflows"

@@ -1,0 +1,157 @@
+"""The stages of the test suite, sorted by what they need. ``stages.py`` runs them.
+
+Each test belongs to one stage. Only the golden frames and traces run on both builds.
+"""
+
+from dataclasses import dataclass
+from enum import Enum, auto
+
+from kvorum.operating_system import usable_cores
+
+
+class Tier(Enum):
+    """The first command that runs a stage."""
+
+    QUICK = auto()  # make test
+    CI = auto()  # .ci/run
+    ALL = auto()  # make test-all
+
+
+@dataclass(frozen=True, slots=True)
+class Stage:
+    """One stage of the run: either tool commands, or paths below ``tests`` for pytest."""
+
+    name: str
+    tier: Tier = Tier.ALL
+    commands: tuple[tuple[str, ...], ...] = ()
+    folders: tuple[str, ...] = ()
+    ignored: tuple[str, ...] = ()  # Files in those folders that belong to other stages.
+    marks: str = ""  # A marker expression that selects the tests.
+    pytest_options: tuple[str, ...] = ()
+    # Whether pytest and the processes that it starts run the compiled build.
+    compiled: bool = False
+    # Whether the stage runs beside those with real processes. It must not depend on real time.
+    background: bool = False
+    # The module that takes pytest's arguments.
+    runner: str = "pytest"
+
+
+CORES = usable_cores()
+# Work stealing keeps a long test from holding up the tests that are queued behind it.
+ALL_CORES = ("-n", str(CORES), "--dist", "worksteal")
+# Tests with real processes often wait, so they get more workers than there are cores. The tests in
+# one file share clusters, so they must run in the same worker. More than eight workers would
+# compete for ports.
+BY_FILE = ("-n", str(min(CORES + 1, 8)), "--dist", "loadfile")
+
+IN_PROCESS = ("unit", "property", "golden", "scripts", "tidy", "portable")
+ON_CLUSTERS = ("cluster", "conformance")
+INSTALLATION = "compiled/test_installed.py"
+SEEDS = "simulation/test_seeds.py"
+SMOKE = "cluster/test_smoke.py"
+TYPECHECK = ("python", "-m", "scripts.typecheck")
+
+INSTALL = Stage("install", Tier.CI, folders=(INSTALLATION,))
+STAGES = (
+    Stage(
+        "lint",
+        Tier.QUICK,
+        commands=(
+            ("ruff", "check", "--quiet", "."),
+            ("ruff", "format", "--check", "--quiet", "."),
+            ("lint-imports", "--no-cache"),
+        ),
+        background=True,
+    ),
+    Stage("unit", Tier.QUICK, folders=IN_PROCESS, marks="not long", pytest_options=ALL_CORES),
+    Stage(
+        "simulation",
+        Tier.QUICK,
+        folders=("simulation",),
+        marks="not long",
+        pytest_options=ALL_CORES,
+        background=True,
+    ),
+    Stage("smoke", Tier.QUICK, folders=(SMOKE,)),
+    INSTALL,
+    Stage("types", Tier.CI, commands=((*TYPECHECK, "linux"),), background=True),
+    Stage("golden", Tier.CI, folders=("golden", "scripts"), marks="not pure", compiled=True),
+    Stage(
+        "cluster",
+        Tier.CI,
+        folders=ON_CLUSTERS,
+        ignored=(SMOKE,),
+        marks="not long and not pure",
+        pytest_options=BY_FILE,
+        compiled=True,
+    ),
+    Stage(
+        "compatibility",
+        Tier.CI,
+        folders=("compatibility",),
+        marks="not pure",
+        pytest_options=BY_FILE,
+        compiled=True,
+    ),
+    Stage(
+        "docs", Tier.CI, folders=("docs",), marks="not pure", pytest_options=BY_FILE, compiled=True
+    ),
+    # The tests that the compiled stages leave out, because they cannot run on that build.
+    Stage(
+        "pure",
+        Tier.CI,
+        folders=(*ON_CLUSTERS, "compatibility", "docs", "benchmarks"),
+        ignored=(SMOKE,),
+        marks="pure",
+    ),
+    Stage(
+        "seeds",
+        Tier.CI,
+        folders=(SEEDS,),
+        marks="long and not exhaustive",
+        pytest_options=ALL_CORES,
+        compiled=True,
+        background=True,
+    ),
+    Stage("platforms", commands=((*TYPECHECK, "darwin", "win32"),), background=True),
+    # These tests patch mistakes into the code, which requires pure Python.
+    Stage(
+        "scenarios",
+        folders=("simulation",),
+        ignored=(SEEDS,),
+        marks="long",
+        pytest_options=ALL_CORES,
+        background=True,
+    ),
+    Stage(
+        "all-seeds", folders=(SEEDS,), marks="long and exhaustive", compiled=True, background=True
+    ),
+    # Drills assert on elapsed time, so they have only one worker.
+    Stage("drill", folders=("drill",), compiled=True),
+    Stage(
+        "processes",
+        folders=ON_CLUSTERS,
+        ignored=(SMOKE,),
+        marks="long and not pure",
+        pytest_options=BY_FILE,
+        compiled=True,
+    ),
+    Stage(
+        "benchmarks",
+        folders=("benchmarks",),
+        marks="not pure",
+        pytest_options=ALL_CORES,
+        compiled=True,
+    ),
+    # These tests choose a build for each process that they start.
+    Stage("compiled", folders=("compiled",), ignored=(INSTALLATION,), pytest_options=BY_FILE),
+    # These tests mostly wait, so they run side by side on one control plane.
+    Stage(
+        "kubernetes",
+        folders=("kubernetes",),
+        pytest_options=("-n", "3", "--dist", "loadgroup"),
+        compiled=True,
+        runner="tests.support.kubernetes",
+    ),
+    Stage("slow", folders=IN_PROCESS, marks="long", pytest_options=ALL_CORES),
+)
