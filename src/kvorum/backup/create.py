@@ -14,7 +14,9 @@ from kvorum.backup.clocks import CLOCK_TOLERANCE, clock_lead
 from kvorum.backup.consumers import names_by_table
 from kvorum.backup.continuous.overlay import ReadLeaf
 from kvorum.backup.continuous.periods import time_of
+from kvorum.backup.damage import REPAIR_REQUEST, intact_snapshots
 from kvorum.backup.data_file import BackupRow, DataFile, LeafSnapshot
+from kvorum.backup.disk_history import LossBeforeBackup, read_disk_history
 from kvorum.backup.files import is_full
 from kvorum.backup.index_file import unpack_index
 from kvorum.backup.leaf_aliases import LeafAliases
@@ -96,6 +98,9 @@ def copy_cluster(
     with closing(BackupRepository(folder, cluster, now)) as target, _new_data_file(target) as data:
         previous = target.latest_backup()
         known = previous.reusable_snapshots() if previous is not None else LeafIndex()
+        needs_repair = (folder / REPAIR_REQUEST).is_file()
+        if needs_repair and previous is not None:
+            known = intact_snapshots(previous, known)
         names = [*previous.files] if previous is not None else []
         # The interrupted backups whose files could not be continued are reused like finished ones.
         interrupted = dict(
@@ -106,7 +111,8 @@ def copy_cluster(
         names.append(file.path.name)
         with _aliases_of(target) as aliases, _reading(file, previous, interrupted) as (saved, read):
             if cut is not None:
-                cut.begin()
+                history = read_disk_history(folder, data.stem, now())
+                cut.begin(history.disks)
             has_log = cut is None or cut.failure is None
             copies = PartitionCopier(
                 client, surveyor, file, chain(known, saved), aliases, read, progress, has_log
@@ -115,6 +121,9 @@ def copy_cluster(
             unread = _unread_partitions(copies)
             if cut is not None:
                 snapshots = cut.finish(snapshots, unread, read, file)
+                if cut.lost_nodes:
+                    history.losses.append(LossBeforeBackup(data.stem, now(), cut.lost_nodes))
+                history.save(target.store)
             file.sync()
         used = sorted({snapshot.file for snapshot in snapshots})
         if file.number not in used:
@@ -165,7 +174,10 @@ def copy_cluster(
             manifest.tables = cut.point.catalog.tables
             manifest.table_limits = cut.point.catalog.table_limits
         renumbered = (snapshot._replace(file=used.index(snapshot.file)) for snapshot in snapshots)
-        return NewBackup(target.finish(file.path, manifest, renumbered), manifest, unread)
+        path = target.finish(file.path, manifest, renumbered)
+        if needs_repair:
+            target.store.delete(REPAIR_REQUEST)
+        return NewBackup(path, manifest, unread)
 
 
 def _unread_partitions(copies: list[PartitionBackup]) -> dict[int, list[int]]:

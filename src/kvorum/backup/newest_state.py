@@ -13,6 +13,7 @@ from kvorum.backup.continuous.periods import EPOCH, local_text, microseconds_of,
 from kvorum.backup.continuous.timeline import RestorePoint, Timeline
 from kvorum.backup.continuous.transactions import TransactionTables
 from kvorum.backup.data_file import BackupDamaged
+from kvorum.backup.disk_history import open_backup_losses
 from kvorum.backup.location import BackupPath
 from kvorum.backup.manifest import (
     BackupTable,
@@ -67,6 +68,7 @@ def newest_state(source: BackupPath, tables: list[str], allow_incomplete: bool) 
     check_losses(timeline, chosen, tables)
     if not isinstance(chosen, RestorePoint):
         _check_not_emptied(source, backup, point)
+        _check_backup_losses(source, backup, tables)
     return Newest(chosen, check_final_gap(timeline, chosen, tables))
 
 
@@ -106,8 +108,16 @@ def check_losses(timeline: Timeline, chosen: State, tables: list[str]) -> None:
         raise ChoiceRequired(loss.description, choices)
 
 
+def _check_backup_losses(source: BackupPath, backup: BackupPath, tables: list[str]) -> None:
+    for loss in open_backup_losses(source):
+        last = loss.last_backup_before(source)
+        if last and last != backup and _selected(read_manifest(last).tables, tables):
+            before = Choice("The last backup before the loss", last)
+            raise ChoiceRequired(loss.description, [before, Choice("The newest backup", backup)])
+
+
 def _check_not_emptied(source: BackupPath, backup: BackupPath, point: RestorePoint | None) -> None:
-    """Only a continuous backup watches the disks, but a total loss shows in any backup."""
+    """A total loss shows even if the disks were not watched, as with the memory engine."""
     if read_manifest(backup).records:
         return
     earlier = readable_manifests(reversed(backups_in(source)))

@@ -72,8 +72,8 @@ class Backup:
         self._lock = store_of(path.parent).locks.for_reader(path.name)
         try:
             self.manifest = read_manifest(path)
-            locations = read_locations(path, self.manifest)
-            self.files, self.contents = locations.files, locations.contents
+            self.locations = read_locations(path, self.manifest)
+            self.files, self.contents = self.locations.files, self.locations.contents
         except BaseException:
             self._lock.close()
             raise

@@ -3,8 +3,8 @@
 The steps are ordered so that every listed backup remains restorable at all times, even after a
 crash:
 
-1. Remove the manifests of the expired backups, oldest first, and then the log files that
-   precede all remaining base backups.
+1. Verify that a later backup can replace the expired ones (``damage.py``). Remove their manifests,
+   oldest first, and then the log files that precede all remaining base backups.
 2. Rename their data files to ``TIME.old``, where the remaining backups find the leaf snapshots
    that they need (``orphaned_data_files.py``). Remove their indexes.
 3. Replace the indexes of all backups but the newest by deltas (``thinning.py``).
@@ -24,7 +24,9 @@ from typing import Final, NamedTuple
 from kvorum.backup.continuous.losses import held_bases
 from kvorum.backup.continuous.periods import time_of
 from kvorum.backup.continuous.timeline import Timeline
+from kvorum.backup.damage import check_successors
 from kvorum.backup.data_file import BackupDamaged, DataFile, LeafSnapshot
+from kvorum.backup.disk_history import open_backup_losses
 from kvorum.backup.files import BACKUP_NAME, UnlessFull, is_full
 from kvorum.backup.index_file import (
     OLDER,
@@ -135,7 +137,17 @@ def _remove_expired(
     keep += max(clock_lead, timedelta())
     store, timeline = store_of(location), Timeline(location)
     indexes: KnownIndexes = {}
-    for path, manifest in backups[: len(_expired(backups, timeline, now, keep))]:
+    if count := len(_expired(backups, timeline, now, keep)):
+        # A backup from after a loss of data cannot replace one from before it.
+        losses = [loss.name for loss in open_backup_losses(location)]
+        complete = [
+            number
+            for number, (path, manifest) in enumerate(backups)
+            if manifest.is_complete and all(path.stem < name for name in losses)
+        ]
+        if count := min(count, max(complete, default=0)):
+            check_successors(backups[0].path, [backups[at].path for at in complete if at >= count])
+    for path, manifest in backups[:count]:
         index = _index_of_own_data(path, manifest)
         if not store.locks.delete_unless_read(path.name):
             break

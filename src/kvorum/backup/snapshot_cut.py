@@ -12,8 +12,9 @@ from typing import Final
 import msgspec
 
 from kvorum.backup.continuous.coverage import Coverage, begin_base, observe
+from kvorum.backup.continuous.disk_watch import DiskWatch
 from kvorum.backup.continuous.follower import LogFollower, Poll
-from kvorum.backup.continuous.log_file import Base, Batch
+from kvorum.backup.continuous.log_file import Base, Batch, Disk
 from kvorum.backup.continuous.node_requests import are_too_many, release_logs
 from kvorum.backup.continuous.overlay import Overlay, ReadLeaf
 from kvorum.backup.continuous.periods import GapCause
@@ -44,9 +45,15 @@ class SnapshotCut:
         self._poll_at = 0
         self.point: Poll | None = None  # The point of the snapshot, once it has been made.
         self.failure: GapCause | None = None  # Why the backup cannot be a snapshot.
+        self._watch = DiskWatch({})
+        self.lost_nodes: tuple[str, ...] = ()  # The nodes with which the cluster has lost data.
 
-    def begin(self) -> None:
-        """Take the starting point. Call this before the first record is copied."""
+    def begin(self, disks: dict[int, Disk]) -> None:
+        """Take the starting point. Call this before the first record is copied.
+
+        ``disks`` are those that the previous backup saw. Each poll updates them.
+        """
+        self._watch = DiskWatch(disks)
         first = self._poll()
         without_log = [member for member, cause in first.absent.items() if cause is GapCause.NO_LOG]
         if are_too_many(first.topology, without_log):
@@ -60,6 +67,7 @@ class SnapshotCut:
             self._poll()
 
     def _poll(self) -> Poll:
+        self._follower.disks = self._watch.marks
         for fetched in chain(self._follower.poll(), self._follower.fetch()):
             if isinstance(fetched, Batch):
                 self._add_batch(fetched)
@@ -82,6 +90,7 @@ class SnapshotCut:
         if self._base is not None:
             observe(self._base, poll, self._latest)
         self._latest = poll
+        self.lost_nodes = self._watch.on_poll(poll) or self.lost_nodes
 
     def finish(
         self,

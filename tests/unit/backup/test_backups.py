@@ -159,7 +159,7 @@ def test_backup_copies_a_partition_again_if_it_changed_during_the_copy(
     """Without the nodes' logs, the backup reports a partition that keeps changing."""
     if not has_log:
         monkeypatch.setattr(
-            SnapshotCut, "begin", lambda cut: setattr(cut, "failure", GapCause.NO_LOG)
+            SnapshotCut, "begin", lambda cut, disks: setattr(cut, "failure", GapCause.NO_LOG)
         )
     table = cluster.client("b").table("default")
     left = iter(range(rounds))

@@ -29,8 +29,12 @@ class DataLoss(NamedTuple):
         return f"{self.span.first_file:012}-{self.span.start_us}"
 
     @property
+    def nodes(self) -> tuple[str, ...]:
+        return self.span.verdict.nodes
+
+    @property
     def description(self) -> str:
-        nodes = self.span.verdict.nodes
+        nodes = self.nodes
         return (
             f"at {local_text(self.time)}, the backup service found that the data of "
             f"node{'s' if len(nodes) > 1 else ''} {', '.join(nodes)} was lost, so later restore "

@@ -2,14 +2,19 @@
 
 from collections.abc import Callable
 from contextlib import closing
-from typing import NamedTuple
+from datetime import timedelta
+from typing import Final, NamedTuple
 
+from kvorum.backup.continuous.log_end import recorded_log_end
 from kvorum.backup.continuous.log_file import BaseId, decode_body
 from kvorum.backup.continuous.log_reader import LogDamaged, LogFiles
 from kvorum.backup.continuous.timeline import RestorePoint, Timeline
 from kvorum.backup.data_file import BackupDamaged, LeafSnapshot
 from kvorum.backup.location import BackupPath
-from kvorum.backup.repository import Backup, check_backup
+from kvorum.backup.manifest import readable_manifests
+from kvorum.backup.repository import Backup, backups_in, check_backup, now_in_utc
+
+FIRST_FILE_DUE: Final = timedelta(minutes=1)  # A small base can be saved before its first log file.
 
 
 class LogVerification(NamedTuple):
@@ -23,9 +28,11 @@ class LogVerification(NamedTuple):
 def check_log(newest: Backup, progress: Callable[[int], None]) -> LogVerification:
     """Check the chain of log files, and the records of the bases that ``newest`` does not share."""
     location = newest.path.parent
+    recorded = recorded_log_end(location)  # Read first, because a service may be running.
     timeline = Timeline(location)
+    of_end = _check_end(location, timeline, recorded)
     if not timeline.last_file:
-        return LogVerification(0, 0, [])
+        return LogVerification(0, 0, of_end)
     files, records, problems = _check_files(
         timeline.files, _first_file(timeline), timeline.last_file, progress
     )
@@ -36,7 +43,19 @@ def check_log(newest: Backup, progress: Callable[[int], None]) -> LogVerificatio
         first, names = _first_file(current), _base_names(current)
         problems = {number: text for number, text in problems.items() if number >= first}
         of_bases = {name: text for name, text in of_bases.items() if name in names}
-    return LogVerification(files, records, [*problems.values(), *of_bases.values()])
+    return LogVerification(files, records, [*problems.values(), *of_bases.values(), *of_end])
+
+
+def _check_end(location: BackupPath, timeline: Timeline, recorded: int) -> list[str]:
+    """Return a problem if the newest log files are missing, but were not pruned."""
+    if timeline.last_file >= max(recorded, 1):
+        return []
+    for _, manifest in readable_manifests(reversed(backups_in(location))):
+        # Compatibility with data of 2fed12b: it did not record the end of the log.
+        if manifest.first_log_file and (recorded or manifest.ended < now_in_utc() - FIRST_FILE_DUE):
+            missing = timeline.last_file + 1 if timeline.last_file else manifest.first_log_file
+            return [str(timeline.files.damage(missing, "is missing, and so are all later ones"))]
+    return []
 
 
 def check_log_of(

@@ -11,6 +11,7 @@ import kvorum
 from kvorum.backup.clocks import CLOCK_TOLERANCE, clock_lead
 from kvorum.backup.create import make_backup, notify_nodes
 from kvorum.backup.data_file import BackupDamaged
+from kvorum.backup.disk_history import open_backup_losses
 from kvorum.backup.files import describe_error, is_full
 from kvorum.backup.location import (
     BackupPath,
@@ -24,6 +25,7 @@ from kvorum.backup.retention import prune
 from kvorum.backup.scheduler import BackupScheduler
 from kvorum.cli.data.backup_continuous import run_service
 from kvorum.cli.data.backup_location import KeyFile, open_location
+from kvorum.cli.data.backup_losses import show_loss
 from kvorum.cli.data.backup_nodes import ClusterTracker
 from kvorum.cli.data.backup_output import (
     file_errors_as,
@@ -210,6 +212,7 @@ def _back_up(
             path, manifest = make_backup(
                 client, folder, software, incomplete, _show_progress, now_in_utc
             )
+            losses = open_backup_losses(folder)
             try:
                 notify_nodes(client, manifest, None if every is None else every.delta)
             except KvorumError as error:
@@ -235,6 +238,8 @@ def _back_up(
         raise CommandFailed(f"{describe_error(error, folder)}{advice}") from None
     show_backup(path, manifest)
     warn_if_no_snapshot(manifest)
+    for loss in losses:
+        show_loss(loss)
     if manifest.partitions_moving:
         out.note(
             f"{manifest.partitions_moving:,} partitions changed too quickly to be copied as of a "

@@ -8,8 +8,11 @@ from kvorum.backup.continuous.losses import open_losses
 from kvorum.backup.continuous.periods import Period
 from kvorum.backup.continuous.timeline import RestorePoint, Timeline
 from kvorum.backup.continuous.verification import LogVerification, check_log, check_log_of
+from kvorum.backup.damage import request_repair
 from kvorum.backup.data_file import BackupDamaged
+from kvorum.backup.disk_history import open_backup_losses
 from kvorum.backup.files import describe_error
+from kvorum.backup.location import BackupPath
 from kvorum.backup.manifest import read_manifest
 from kvorum.backup.repository import (
     PROBLEMS_MAX,
@@ -21,7 +24,7 @@ from kvorum.backup.repository import (
 )
 from kvorum.backup.selection import select
 from kvorum.cli.data.backup_location import KeyFile, open_location
-from kvorum.cli.data.backup_losses import loss_document, show_loss
+from kvorum.cli.data.backup_losses import Loss, loss_document, show_loss
 from kvorum.cli.data.backup_output import (
     Source,
     completeness,
@@ -71,9 +74,8 @@ def verify(
     if checked.damaged:
         raise CommandFailed(
             f"{checked.damaged:,} parts of {opened.path} are damaged; "
-            f"{records_text(checked.records)} passed the check. Start a new backup folder, "
-            "because later backups in this folder would depend on the damaged files. "
-            f"{'; '.join(checked.problems)}"
+            f"{records_text(checked.records)} passed the check. "
+            f"{_arrange_repair(opened.path.parent)}. {'; '.join(checked.problems)}"
         )
     if log.problems:
         raise CommandFailed(
@@ -85,6 +87,19 @@ def verify(
     if log.files:
         files = f"{log.files:,} log file{'' if log.files == 1 else 's'}"
         out.line(f"ok: {records_text(log.records)} in {files}")
+
+
+def _arrange_repair(location: BackupPath) -> str:
+    """Have the next backup repair the damage, and return the advice for the user."""
+    try:
+        request_repair(location)
+    except OSError as error:
+        return (
+            "Later backups would reuse the damaged parts, because the damage could not be recorded "
+            f"({describe_error(error, location)}). Repeat this command with write access, or start "
+            "a new backup folder"
+        )
+    return "Make a new backup in this folder, which copies the damaged parts from the cluster again"
 
 
 def list_backups(
@@ -104,7 +119,8 @@ def list_backups(
     with file_errors_as(folder):
         paths = backups_in(folder)
         timeline = Timeline(folder, list_all=True)
-        periods, losses = list(listed_periods(timeline)), open_losses(timeline)
+        periods = list(listed_periods(timeline))
+        losses: list[Loss] = [*open_losses(timeline), *open_backup_losses(folder)]
     for path in paths:
         try:
             manifest = read_manifest(path)

@@ -1,15 +1,18 @@
-"""Reports the losses of data in a continuous backup, and runs ``kvorum backup accept-loss``."""
+"""Reports the losses of data that backups have noticed, and runs ``kvorum backup accept-loss``."""
 
 from typing import Annotated
 
 from kvorum.backup.continuous.losses import DataLoss, open_losses
 from kvorum.backup.continuous.timeline import Timeline
+from kvorum.backup.disk_history import LossBeforeBackup, open_backup_losses
 from kvorum.backup.repository import find_backup
 from kvorum.cli.data.backup_location import KeyFile, open_location
 from kvorum.cli.data.backup_output import file_errors_as
 from kvorum.cli.framework.common_options import Yes, directory
 from kvorum.cli.framework.output import out, require_consent
 from kvorum.errors import CommandFailed
+
+Loss = DataLoss | LossBeforeBackup
 
 
 def accept_loss(
@@ -26,7 +29,7 @@ def accept_loss(
     with file_errors_as(source):
         find_backup(source)
         timeline = Timeline(source)
-        losses = open_losses(timeline)
+        losses: list[Loss] = [*open_losses(timeline), *open_backup_losses(source)]
     for loss in losses:
         out.note(loss.description)
     if losses:
@@ -39,11 +42,11 @@ def accept_loss(
     out.line("ok: the loss is accepted" if losses else "ok: there is no loss of data to accept")
 
 
-def loss_document(loss: DataLoss) -> dict[str, object]:
-    return {"at": loss.time.isoformat(), "nodes": loss.span.verdict.nodes}
+def loss_document(loss: Loss) -> dict[str, object]:
+    return {"at": loss.time.isoformat(), "nodes": loss.nodes}
 
 
-def show_loss(loss: DataLoss) -> None:
+def show_loss(loss: Loss) -> None:
     out.note(
         f"loss of data: {loss.description}. Restore what you need from an earlier time. --keep "
         "removes neither the last point before the loss nor any later one until you run `kvorum "

@@ -1,0 +1,21 @@
+"""Records how far the log has reached, outside its folder, so that a missing end is noticed."""
+
+from typing import Final
+
+from kvorum.backup.index_file import compress_with_checksum, read_checked
+from kvorum.backup.location import BackupPath
+from kvorum.backup.stores.store import Store
+
+FILE: Final = "kvorum-backup.log-end"
+# A running service updates the file only after this many log files, because buckets charge for
+# each request.
+FILES_PER_UPDATE: Final = 10
+
+
+def record_log_end(store: Store, last_file: int) -> None:
+    store.replace(FILE, compress_with_checksum(b"%d" % last_file))
+
+
+def recorded_log_end(location: BackupPath) -> int:
+    """Return the number of a log file that was saved, or 0. Raises ``BackupDamaged``."""
+    return int(read_checked(location / FILE)) if (location / FILE).is_file() else 0
