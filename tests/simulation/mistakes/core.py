@@ -37,7 +37,7 @@ from kvorum.protocol.hints.eviction import Eviction
 from kvorum.protocol.hints.handoff import Handoff, HintDelivery
 from kvorum.protocol.hints.hint_store import Hints
 from kvorum.protocol.members.failure_detector import FailureDetector
-from kvorum.protocol.replicas import merge_remote, version_writer
+from kvorum.protocol.replicas import merge_remote, record_store, version_writer
 from kvorum.protocol.replicas.catch_up import CatchUp
 from kvorum.protocol.replicas.merge_remote import Merger
 from kvorum.protocol.replicas.reap_generations import ReapGenerations
@@ -282,6 +282,7 @@ def reaps_lww_tombstones_too_early(patch: Patch) -> None:
         return all(Value(value).tombstone for value in split_values(record))
 
     patch.setattr(RecordStore, "is_reapable", is_gone)
+    patch.setattr(record_store, "reapable_at", lambda record, skew: 0)
 
 
 @caught_by("undead", seed=29)

@@ -11,7 +11,8 @@ from kvorum.client.follow import async_worker, worker
 from kvorum.client.ops.requests import make_get
 from kvorum.features.follow.backlog import Backlog, _Partition
 from kvorum.model import consumers
-from kvorum.protocol.replicas.due_work import DueWork
+from kvorum.model.records.liveness import live_until
+from kvorum.model.records.stored_record import record_offset
 from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.requests import put
 from kvorum.simulator.workloads.follow import SimulatedConsumer
@@ -55,14 +56,14 @@ def waits_for_the_repair_of_a_damaged_receipt(patch: Patch) -> None:
 
 
 def is_not_told_of_an_expiry(patch: Patch) -> None:
-    original = DueWork._examine
+    original = Backlog.note_record
 
-    def examine(*arguments: Any) -> None:
-        with patch.context() as silence:
-            silence.setattr(RecordStore, "notify", lambda self, key: None)
-            original(*arguments)
+    def note(self: Backlog, key: bytes) -> None:
+        stored = self._records.get(key)
+        if not stored or not 0 < live_until(stored, record_offset(stored)) <= self._clocks.wall:
+            original(self, key)
 
-    patch.setattr(DueWork, "_examine", examine)
+    patch.setattr(Backlog, "note_record", note)
 
 
 # Rule 2: all scans are due after a start.

@@ -52,9 +52,7 @@ def timestamps_expired_values_again(patch: Patch) -> None:
 
 
 def drops_values_before_they_expire(patch: Patch) -> None:
-    patch.setattr(
-        record_store, "reapable_at", lambda record, skew: 0 if record[1] & EXPIRES else 1 << 63
-    )
+    patch.setattr(record_store, "next_expiry", lambda stored, offset, wall: wall + 1_000_000)
     patch.setattr(
         record_store,
         "is_reapable",
