@@ -17,26 +17,28 @@ from kvorum.model.records.stored_record import partition_key_of, record_of
 from kvorum.simulator.simulation import World
 
 
-def leftovers(world: World, items: int, is_undisturbed: bool) -> Iterator[str]:
-    """Describe what an idle cluster stores needlessly, if each index should have ``items`` entries.
+def leftovers(world: World, items: dict[str, int], is_undisturbed: bool) -> Iterator[str]:
+    """Describe what an idle cluster stores needlessly, given the number of ``items`` by table.
 
     An interrupted call may leave a commit record that never expires, because some lock might still
     refer to it, and a second claim on an entry that is in use. These count only if no call was
     interrupted (``is_undisturbed``).
     """
-    entries: Counter[str] = Counter()
+    entries: Counter[tuple[str, int]] = Counter()
     for table, key, value in _values_on_leaders(world):
         name = parse_storage_name(table)
         if name is None:
             if is_undisturbed and key.startswith(COMMIT_RECORD_PREFIX) and not value.expiry:
                 yield f"left behind: the commit record {value.data!r} never expires"
         elif name.is_index:
-            entries[table] += len(decode_entry(value.data).claims) if is_undisturbed else 1
+            entries[table, items.get(name.table, 0)] += (
+                len(decode_entry(value.data).claims) if is_undisturbed else 1
+            )
         elif lock_of(value.data) is not None:
             yield f"left behind: {key!r} of {table} is still locked"
-    for table, count in entries.items():
-        if count > items:
-            yield f"left behind: the index {table} has {count} entries for {items} items"
+    for (table, expected), count in entries.items():
+        if count > expected:
+            yield f"left behind: the index {table} has {count} entries for {expected} items"
 
 
 def _values_on_leaders(world: World) -> Iterator[tuple[str, bytes, Value]]:

@@ -16,10 +16,13 @@ from kvorum.simulator.plans.generate_multi_region import draw_regions
 from kvorum.simulator.plans.generate_retention import with_small_logs
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork
 from kvorum.simulator.workloads.dynamodb_calls import INDEXED, TABLES
+from kvorum.simulator.workloads.dynamodb_tokens import EXPIRING
 
 REGIONS_SHARE: Final = 0.1
 CALM_SHARE: Final = 0.15  # Share of the plans without faults, in which nothing may be left behind.
 BACKFILL_SHARE: Final = 0.3
+EXPIRY_SHARE: Final = 0.5
+RATE_LIMIT_SHARE: Final = 0.3
 MEMBERS_MAX: Final = 6
 DURATION_MAX_US: Final = 6 * SECOND
 OPERATIONS: Final = 60
@@ -32,7 +35,8 @@ MIX: Final = {
     "get": 2, "update": 6, "replace": 2, "job": 2, "transact": 4, "snapshot": 2, "batch_get": 1,
     "query": 2, "scan": 1,
 }  # fmt: skip
-KINDS: Final = (*MIX, "add_index")
+KINDS: Final = (*MIX, "add_index", "issue", "verify", "enable_ttl", "limit")
+TABLE_NAMES: Final = (*TABLES, EXPIRING)
 
 
 def draw_dynamodb(seed: int) -> Plan:
@@ -46,6 +50,12 @@ def draw_dynamodb(seed: int) -> Plan:
     work, faults = _draw_work(plan, random), _draw_faults(plan, random)
     if random.random() < BACKFILL_SHARE:
         work.append(PlannedWork(random.randrange(plan.duration // 2), 1, "add_index", INDEXED))
+    if random.random() < EXPIRY_SHARE:
+        work += _draw_tokens(plan, random)
+    if random.random() < RATE_LIMIT_SHARE:
+        table = random.choice(work).table
+        at, dice = random.randrange(plan.duration // 2), random.randrange(SEED_RANGE)
+        work.append(PlannedWork(at, 1, "limit", table, dice=dice))
     if random.random() < CALM_SHARE:
         faults, plan.points = [], ()
     plan = replace(
@@ -79,6 +89,17 @@ def _draw_faults(plan: Plan, random: Random) -> list[PlannedFault]:
     if plan.n >= 3 and not plan.regions and not any(fault.kind == "leave" for fault in faults):
         faults += [fault for fault in plan.faults if fault.kind in DISK_LOSSES][:1]
     return faults
+
+
+def _draw_tokens(plan: Plan, random: Random) -> list[PlannedWork]:
+    """Generate calls on the table with a time to live, which is sometimes enabled among them."""
+    work = [
+        replace(call, kind=random.choice(("issue", "issue", "verify")), table=EXPIRING)
+        for call in _draw_work(plan, random)[::2]
+    ]
+    if random.random() < BACKFILL_SHARE:
+        work[0] = replace(work[0], kind="enable_ttl")
+    return work
 
 
 def _draw_work(plan: Plan, random: Random) -> list[PlannedWork]:

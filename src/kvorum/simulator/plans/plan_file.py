@@ -26,7 +26,6 @@ from kvorum.simulator.plans.plan import (
     PlannedWork,
     TablePlan,
 )
-from kvorum.simulator.workloads import dynamodb_calls
 
 DROP: Final = "drop"
 
@@ -172,7 +171,7 @@ def _check(plan: Plan) -> None:
     if plan.backup_service_starts:
         kinds, names = generate_continuous.KINDS, list(TABLES)
     if plan.dynamodb:
-        kinds, names = generate_dynamodb.KINDS, list(dynamodb_calls.TABLES)
+        kinds, names = generate_dynamodb.KINDS, list(generate_dynamodb.TABLE_NAMES)
     for work in plan.work:
         if work.kind not in kinds or work.table not in names:
             raise PlanInvalid(f"unknown operation kind or table: {work.kind} in {work.table}")

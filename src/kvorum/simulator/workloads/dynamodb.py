@@ -3,10 +3,11 @@
 from collections.abc import Awaitable, Callable
 from functools import partial
 from random import Random
-from typing import Final, TypeVar
+from typing import Final
 
 from kvorum.dynamodb.native_port import NativePort
 from kvorum.dynamodb.store.index_maintenance import CLAIM_ABANDONED_AFTER_US
+from kvorum.model.rate_limits import REQUESTS
 from kvorum.simulator.checks.dynamodb_availability import check_catalog_outage
 from kvorum.simulator.checks.dynamodb_history import DynamoHistory
 from kvorum.simulator.checks.dynamodb_leftovers import leftovers
@@ -31,7 +32,9 @@ from kvorum.simulator.workloads.dynamodb_sdk import (
     Sdk,
     definitions,
     run_script,
+    until_done,
 )
+from kvorum.simulator.workloads.dynamodb_tokens import TokenWorkload
 from kvorum.simulator.workloads.key_value import SimulatedClient
 from kvorum.simulator.workloads.stream_consumers import (
     TRIMMED,
@@ -39,10 +42,10 @@ from kvorum.simulator.workloads.stream_consumers import (
     may_exceed_retention,
 )
 
-T = TypeVar("T")
 CONFLICTS: Final = ("TransactionConflictException", "TransactionCanceledException")
 POLL_INTERVAL_US: Final = 300_000
 POLL_TIMEOUT_US: Final = 10 * SECOND
+RATE_LIMITS: Final = (2, 5, 20)  # In requests per second.
 SETTLE_US: Final = SECOND
 # The stream of an idle table counts as fully read after this many empty responses in a row.
 EMPTY_POLLS: Final = 3
@@ -55,6 +58,7 @@ class DynamoWorkload:
         self._world = world
         self._random = world.schedule.random_for("dynamodb")
         self.history = DynamoHistory()
+        self._tokens = TokenWorkload(world)
         self._keys = [f"{table}/k{key}" for table in TABLES for key in range(world.plan.keys)]
         self._indexes = ["by-tag", "by-version"]
         self._applications: list[Sdk] = []
@@ -66,6 +70,8 @@ class DynamoWorkload:
         self._other_consumers: list[StreamConsumer] = []
 
     async def create_tables(self, sdk: Sdk) -> None:
+        if self._tokens.is_used:
+            await self._tokens.create_table(sdk)
         indexes = [index_definition(name) for name in self._indexes]
         await sdk.create_table(
             INDEXED, {"tag": "N", "version": "N"}, GlobalSecondaryIndexes=indexes
@@ -94,7 +100,7 @@ class DynamoWorkload:
         random = Random(work.dice)
         calls = RecordedCalls(sdk, self.history, random)
         in_table = [key for key in self._keys if key.startswith(work.table)]
-        key = in_table[work.key % len(in_table)]
+        key = in_table[work.key % len(in_table)] if in_table else ""
         several = random.sample(self._keys, min(len(self._keys), random.randint(2, 3)))
         index = random.choice(self._indexes)
         kinds: dict[str, Callable[[], Awaitable[object]]] = {
@@ -108,6 +114,10 @@ class DynamoWorkload:
             "query": partial(calls.search, INDEXED, index, random.randrange(TAGS)),
             "scan": partial(calls.search, work.table, index if work.table == INDEXED else ""),
             "add_index": partial(self._add_index, sdk),
+            "issue": partial(self._tokens.issue, sdk, random),
+            "verify": partial(self._tokens.verify, sdk, random),
+            "enable_ttl": partial(self._tokens.enable_ttl, sdk),
+            "limit": partial(self._limit_rate, sdk, work.table, random),
         }
         try:
             await kinds[work.kind]()
@@ -116,8 +126,21 @@ class DynamoWorkload:
             if failure.name not in (*RETRIED, *CONFLICTS, CONDITION_FAILED):
                 self._world.fail(f"unexpected error: {work} has failed with {failure}")
             in_transaction = any(len(write.keys) > 1 for write in self.history.by_key.get(key, ()))
-            if failure.name == CONFLICTS[0] and not in_transaction:
+            if failure.name == CONFLICTS[0] and key and not in_transaction:
                 self._world.fail(f"false conflict: {work} cannot have met a transaction")
+
+    async def _limit_rate(self, sdk: Sdk, table: str, random: Random) -> None:
+        """Limit a table's request rate until the faults end."""
+        limit = random.choice(RATE_LIMITS)
+        await sdk.insist("ConfigureStorage", TableName=table, Limits=[[REQUESTS, limit]])
+        while not self._world.healed:
+            await sdk.sleep(POLL_INTERVAL_US)
+        await self._remove_limits(sdk)
+
+    async def _remove_limits(self, sdk: Sdk) -> None:
+        for work in self._world.plan.work:
+            if work.kind == "limit":
+                await sdk.insist("ConfigureStorage", TableName=work.table, Limits=[[REQUESTS, 0]])
 
     async def _add_index(self, sdk: Sdk) -> None:
         try:
@@ -221,11 +244,13 @@ class DynamoWorkload:
     async def _query_indexes(self, calls: RecordedCalls) -> None:
         for index in self._indexes:
             for tag in range(TAGS):
-                await _until_done(partial(calls.search, INDEXED, index, tag))
+                await until_done(partial(calls.search, INDEXED, index, tag))
 
     async def _read_final_state(self, sdk: Sdk) -> None:
         world, history = self._world, self.history
         calls = RecordedCalls(sdk, history, self._random)
+        await self._remove_limits(sdk)  # A delayed attempt may have set one again.
+        await self._tokens.check_all_expire(sdk, self._random)
         is_undisturbed = (
             not world.fault_injected
             and not world.is_crowded
@@ -239,9 +264,9 @@ class DynamoWorkload:
             self._set_clocks_ahead(2 * CLAIM_ABANDONED_AFTER_US)
             for key in self._keys:
                 if key.startswith(INDEXED):
-                    await _until_done(partial(calls.update, key))
+                    await until_done(partial(calls.update, key))
         for key in dict.fromkeys([*self._keys, *history.by_key]):
-            history.final[key] = await _until_done(partial(calls.get, key))
+            history.final[key] = await until_done(partial(calls.get, key))
             if key.startswith(STREAMED):
                 history.changes.setdefault(key, [])
         empty_polls = 0
@@ -257,15 +282,6 @@ class DynamoWorkload:
             self._set_clocks_ahead(4 * CLAIM_ABANDONED_AFTER_US)
         await self._query_indexes(calls)
         items = sum(key.startswith(INDEXED) and bool(log) for key, log in history.final.items())
-        for problem in [*history.problems(), *leftovers(world, items, is_undisturbed)]:
+        for problem in [*history.problems(), *leftovers(world, {INDEXED: items}, is_undisturbed)]:
             world.fail(problem)
         await check_catalog_outage(world, sdk, STREAMED)
-
-
-async def _until_done(call: Callable[[], Awaitable[T]]) -> T:
-    while True:
-        try:
-            return await call()
-        except CallFailed as failure:
-            if failure.name not in RETRIED:
-                raise

@@ -1,7 +1,7 @@
 """Calls the DynamoDB API from a simulated client, with the retries of an AWS SDK."""
 
-from collections.abc import Callable, Coroutine
-from typing import Any, Final
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, Final, TypeVar
 
 import msgspec
 
@@ -13,6 +13,7 @@ from kvorum.simulator.runtime.coroutine_client import CoroutineClient
 from kvorum.simulator.simulation import World
 from kvorum.wire.messages.dynamodb import DynamoAnswer, DynamoQuery
 
+T = TypeVar("T")
 ATTEMPTS: Final = 6
 FIRST_BACKOFF_US: Final = 50_000
 NO_RESPONSE: Final = "NoResponse"
@@ -68,12 +69,7 @@ class Sdk(CoroutineClient):
 
     async def insist(self, operation: str, **request: Any) -> Any:
         """Repeat a call that is safe to repeat for as long as its errors are temporary."""
-        while True:
-            try:
-                return await self.call(operation, **request)
-            except CallFailed as failure:
-                if failure.name not in RETRIED:
-                    raise
+        return await until_done(lambda: self.call(operation, **request))
 
     async def _attempt(self, query: DynamoQuery) -> tuple[str, Any]:
         """Return the name of the error, which is empty on success, and the response."""
@@ -133,3 +129,12 @@ def run_script(
     if sdk.is_running:
         sdk.kill()
         world.fail(f"unavailable: {script.__name__} does not finish on a healthy cluster")
+
+
+async def until_done(call: Callable[[], Awaitable[T]]) -> T:
+    while True:
+        try:
+            return await call()
+        except CallFailed as failure:
+            if failure.name not in RETRIED:
+                raise
