@@ -28,6 +28,7 @@ from kvorum.dynamodb.schema.request_types import DeleteItem, PutItem, UpdateItem
 from kvorum.dynamodb.schema.request_validation import decode
 from kvorum.dynamodb.store.consumed_capacity import consumed_capacity_of, write_units
 from kvorum.dynamodb.store.index_maintenance import (
+    EXPIRY_GRACE_SECONDS,
     ITEM_END,
     Tokens,
     check_keys,
@@ -426,7 +427,9 @@ def lock_item(value: bytes | None, argument: bytes) -> Changed:
     if request.function == WRITE_INDEXED:
         write = _decode_indexed(request.argument)
         if value is not None:
-            old_expiry = expiry_of(decode_item(value), write.expiry, write.at)
+            # The old item is not being written, so it gets no new grace period.
+            at = write.at - EXPIRY_GRACE_SECONDS
+            old_expiry = expiry_of(decode_item(value), write.expiry, at)
         new, answer, new_expiry = write_indexed(value, request.argument)
     else:
         new, answer, new_expiry = _ITEM_FUNCTIONS[request.function](value, request.argument)

@@ -7,6 +7,7 @@ import msgspec
 from kvorum.dynamodb.api_call import ApiCall, NodeRequest
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.leader_functions import (
+    CHECK_ITEM,
     CLAIM_ENTRY,
     IF_UNCHANGED,
     LOCK_ITEM,
@@ -139,8 +140,8 @@ class PendingWrite:
     def _written_at(self) -> int:
         at = self.call.env.wall // 1_000_000
         # An item that is written with a past expiry time normally stays readable for a short grace
-        # period. A touch has none, because no client expects to read the item back.
-        return at - EXPIRY_GRACE_SECONDS if self.write.function == TOUCH_ITEM else at
+        # period. A touch or a condition check has none, or repeating it would keep the item alive.
+        return at - EXPIRY_GRACE_SECONDS if self.write.function in (TOUCH_ITEM, CHECK_ITEM) else at
 
     def claim_missing(self, missing: Failure) -> list[NodeRequest]:
         """Build the requests that claim the entries that the leader has asked for."""
