@@ -7,11 +7,12 @@ import pytest
 
 from kvorum.model.quorum import Durability
 from kvorum.simulator.plans.generate_dynamodb import draw_dynamodb
-from kvorum.simulator.plans.plan import SECOND, Plan, PlannedWork, TablePlan
+from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork, TablePlan
 from kvorum.simulator.plans.plan_file import read_plan, write_plan
 from kvorum.simulator.run import Run, run_plan
 from kvorum.simulator.workloads.dynamodb_calls import INDEXED, TABLES, appending
 from kvorum.simulator.workloads.dynamodb_sdk import Sdk
+from kvorum.simulator.workloads.dynamodb_tokens import EXPIRING
 from tests.simulation.mistakes import dynamodb as mistakes
 from tests.support.mistake_plans import assert_checker_catches
 from tests.support.seeds import assert_seeds_pass
@@ -30,7 +31,46 @@ def calm_plan(seed: int, kinds: list[str], duration: int = SECOND // 2) -> Plan:
     return replace(plan, clients=1, duration=duration, jitter=3_000, work=tuple(work))
 
 
+def on_table(table: str, plan: Plan) -> Plan:
+    return replace(plan, work=tuple(replace(work, table=table) for work in plan.work))
+
+
+def with_outage(plan: Plan, *nodes: int) -> Plan:
+    faults = [PlannedFault(plan.duration // 2, "kill", node, duration=SECOND) for node in nodes]
+    return replace(plan, duration=2 * SECOND, faults=tuple(faults))
+
+
+def draw_throttled(seed: int) -> Plan:
+    return on_table(EXPIRING, calm_plan(seed, ["limit"] + ["issue"] * 20))
+
+
+PLANS = {
+    mistakes.drops_an_item_that_moves_during_a_query: lambda seed: on_table(
+        INDEXED, calm_plan(seed, ["update", "job"] + ["transact"] * 8 + ["query"] * 80)
+    ),
+    mistakes.needs_the_catalog_for_every_table: lambda seed: replace(
+        calm_plan(seed, ["update"]), members=6
+    ),
+    mistakes.backfills_without_fences: lambda seed: on_table(
+        INDEXED, calm_plan(seed, ["add_index"] + ["job"] * 20, SECOND)
+    ),
+    mistakes.accepts_writes_that_lack_the_time_to_live: lambda seed: on_table(
+        EXPIRING, calm_plan(seed, ["enable_ttl"] + ["issue"] * 20, SECOND)
+    ),
+    mistakes.reports_a_batch_without_progress_as_a_success: lambda seed: with_outage(
+        calm_plan(seed, ["batch_get"] * 10), 1, 2
+    ),
+    mistakes.expires_an_item_only_after_its_unlock: lambda seed: with_outage(
+        on_table(EXPIRING, calm_plan(seed, ["issue"] * 30)), 1
+    ),
+    mistakes.throttles_unlocks: draw_throttled,
+    mistakes.throttles_the_unlock_on_which_expiry_depends: draw_throttled,
+}
+
+
 def draw_for(mistake, seed: int) -> Plan:
+    if mistake in PLANS:
+        return PLANS[mistake](seed)
     if mistake is mistakes.applies_a_retried_call_again:
         return replace(calm_plan(seed, ["update"] * 10), client_timeout=20_000)
     if mistake is mistakes.reports_contention_as_a_conflict:

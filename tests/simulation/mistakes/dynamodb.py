@@ -1,11 +1,15 @@
 """Plausible bugs in the DynamoDB API, each with the checker that must catch it."""
 
+from msgspec.structs import replace
+
 from kvorum.dynamodb import leader_functions
 from kvorum.dynamodb.api_call import ApiCall
-from kvorum.dynamodb.items import transactions
+from kvorum.dynamodb.items import batch, index_reads, transactions
 from kvorum.dynamodb.store import commit_records, writes
 from kvorum.dynamodb.streams import records
 from kvorum.dynamodb.tables import backfill
+from kvorum.features.atomic.description_fences import DescriptionFences
+from kvorum.features.atomic.last_descriptions import LastDescriptions
 from kvorum.features.atomic.mutations import FUNCTIONS, Changed
 
 
@@ -63,7 +67,59 @@ def reports_contention_as_a_conflict(patch):
     patch.setattr(writes, "THROTTLED", writes.CONFLICT)
 
 
+def drops_an_item_that_moves_during_a_query(patch):
+    patch.setattr(index_reads.IndexReader, "finish", _does_nothing)
+
+
+def needs_the_catalog_for_every_table(patch):
+    patch.setattr(LastDescriptions, "find", lambda self, key, on_done: on_done((0, b"")))
+
+
+def backfills_without_fences(patch):
+    patch.setattr(backfill, "raise_fences", _does_nothing)
+
+
+def accepts_writes_that_lack_the_time_to_live(patch):
+    patch.setattr(DescriptionFences, "check", lambda *_: None)
+
+
+def reports_a_batch_without_progress_as_a_success(patch):
+    check = batch._check_some_done
+    patch.setattr(
+        batch,
+        "_check_some_done",
+        lambda failures, count: check([one for one in failures if one.status < 500], count),
+    )
+
+
+def expires_an_item_only_after_its_unlock(patch):
+    lock_of = commit_records.lock_of
+
+    def without_expiry(value):
+        lock = lock_of(value)
+        return lock and replace(lock, new_expiry=0, old_expiry=0)
+
+    patch.setattr(commit_records, "lock_of", without_expiry)
+
+
+def throttles_unlocks(patch):
+    patch.setattr(ApiCall, "unthrottled", lambda call, cleanup: cleanup)
+
+
+def throttles_the_unlock_on_which_expiry_depends(patch):
+    throttles_unlocks(patch)
+    expires_an_item_only_after_its_unlock(patch)
+
+
 MISTAKES = {
+    drops_an_item_that_moves_during_a_query: "index",
+    needs_the_catalog_for_every_table: "unavailable",
+    backfills_without_fences: "index",
+    accepts_writes_that_lack_the_time_to_live: "expiry",
+    reports_a_batch_without_progress_as_a_success: "batch",
+    expires_an_item_only_after_its_unlock: "expiry",
+    throttles_unlocks: "left behind",
+    throttles_the_unlock_on_which_expiry_depends: "expiry",
     reports_contention_as_a_conflict: "false conflict",
     applies_a_retried_call_again: "item",
     commits_without_all_locks: "transaction",

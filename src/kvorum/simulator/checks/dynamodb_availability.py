@@ -5,6 +5,7 @@ The nodes' state is used only to find out where keys are placed.
 
 from typing import Final
 
+from kvorum.dynamodb.stalls import DRAIN_TIME_US
 from kvorum.dynamodb.store.catalog import DESCRIPTION_CACHE_US, DESCRIPTIONS_KEY
 from kvorum.model.dynamodb_names import CATALOG_TABLE
 from kvorum.simulator.simulation import World
@@ -41,6 +42,7 @@ async def check_catalog_outage(world: World, sdk: Sdk, table: str) -> None:
     survivors = [process.node.me for process in world.running if process.node.me not in dead]
     if world.plan.regions or not survivors:
         return
+    await sdk.sleep(2 * DRAIN_TIME_US)  # Nodes refuse writes just after their clocks have jumped.
     sdk.members = survivors[:1]
     storage = (await sdk.insist("DescribeKeys", TableName=table))["Storage"]
     keys = available_keys(world, storage, dead)

@@ -281,6 +281,7 @@ class DynamoWorkload:
             # A late join can interrupt the updates above, and adds a machine with a correct clock.
             self._set_clocks_ahead(4 * CLAIM_ABANDONED_AFTER_US)
         await self._query_indexes(calls)
+        await until_done(partial(self._tokens.verify, sdk, self._random, "Query"))
         items = sum(key.startswith(INDEXED) and bool(log) for key, log in history.final.items())
         for problem in [*history.problems(), *leftovers(world, {INDEXED: items}, is_undisturbed)]:
             world.fail(problem)
