@@ -627,7 +627,8 @@ class AtomicRequests(TableKind):
             if entry:
                 self.env.counters.retries_known += 1
                 self._rebuild_response(request, put, entry)
-                leader.wait_for_commit(request, True)
+                # If the entry is committed, no further commit may come to trigger the response.
+                leader.wait_for_commit(request, log_index > leader.commit_index)
             else:
                 self.finish(request, unknown_frame(request.number, OUTCOME_FORGOTTEN))
             return True
