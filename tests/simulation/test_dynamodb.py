@@ -128,4 +128,6 @@ def test_plan_file_repeats_the_run() -> None:
 def test_checker_catches_the_mistake(mistake, monkeypatch) -> None:
     assert not run_plan(draw_for(mistake, 1)).failures
     mistake(monkeypatch)
-    assert_checker_catches(lambda seed: draw_for(mistake, seed), mistakes.MISTAKES[mistake])
+    assert_checker_catches(
+        lambda seed: draw_for(mistake, seed), mistakes.MISTAKES[mistake], name=mistake.__name__
+    )

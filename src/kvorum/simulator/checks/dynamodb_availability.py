@@ -1,12 +1,13 @@
 """Checks that DynamoDB items stay available while the table descriptions have no majority.
 
-The nodes' state is used only to find out where keys are placed.
+The nodes' state is used only to find out where keys are placed, and whether they are still moving.
 """
 
 from typing import Final
 
 from kvorum.dynamodb.stalls import DRAIN_TIME_US
 from kvorum.dynamodb.store.catalog import DESCRIPTION_CACHE_US, DESCRIPTIONS_KEY
+from kvorum.features.atomic.feature import AtomicTables
 from kvorum.model.dynamodb_names import CATALOG_TABLE
 from kvorum.simulator.simulation import World
 from kvorum.simulator.workloads.dynamodb_sdk import CallFailed, Sdk
@@ -36,13 +37,24 @@ def available_keys(world: World, storage: str, dead: list[int]) -> list[str]:
     return [key for key in keys if 2 * len(set(owners[key]) - set(dead)) > len(owners[key])]
 
 
+async def _await_stable_placement(world: World, sdk: Sdk) -> None:
+    while True:
+        epoch = world.ring.topology.epoch
+        await sdk.sleep(2 * DRAIN_TIME_US)  # Nodes also refuse writes after a jump of their clocks.
+        is_behind = any(one.node.feature(AtomicTables).groups.logs_behind for one in world.running)
+        if world.ring.topology.epoch == epoch and world.ring.is_stable and not is_behind:
+            return
+
+
 async def check_catalog_outage(world: World, sdk: Sdk, table: str) -> None:
     """Kill nodes for good, and use a table without indexes through the rest."""
+    if world.plan.regions or len(world.machines) <= world.plan.n:
+        return
+    await _await_stable_placement(world, sdk)
     dead = catalog_majority(world)
     survivors = [process.node.me for process in world.running if process.node.me not in dead]
-    if world.plan.regions or not survivors:
+    if not survivors:
         return
-    await sdk.sleep(2 * DRAIN_TIME_US)  # Nodes refuse writes just after their clocks have jumped.
     sdk.members = survivors[:1]
     storage = (await sdk.insist("DescribeKeys", TableName=table))["Storage"]
     keys = available_keys(world, storage, dead)
