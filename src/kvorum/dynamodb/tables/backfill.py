@@ -22,7 +22,7 @@ from typing import Final
 import msgspec
 
 from kvorum.dynamodb.api_call import ApiCall, Steps
-from kvorum.dynamodb.errors import Failure
+from kvorum.dynamodb.errors import CONFLICT, THROTTLED, Failure
 from kvorum.dynamodb.leader_functions import TOUCH_ITEM, decode_item, tokens_of
 from kvorum.dynamodb.store.catalog import (
     DESCRIPTION_CACHE_US,
@@ -111,18 +111,19 @@ def fill_if_small(call: ApiCall, record: TableRecord) -> Steps[TableRecord]:
     call.api.backfills.schedule(record.name)
     if catalog.size_of(record.stored_in)[0] > SMALL_TABLE_ITEMS or not is_due(call, record):
         return record
-    try:
-        return (yield from _assist(call, record, STEP_DURATION_US))
-    except Failure as failure:
-        if failure.status < 500:
-            raise
-        # A partition is unavailable. The scheduled backfill logs the cause, and tries again.
-        return record
+    return (yield from _assist(call, record, STEP_DURATION_US))
 
 
 def _assist(call: ApiCall, record: TableRecord, duration: int) -> Steps[TableRecord]:
     """Run the backfill for a waiting request, and return the table description to use."""
-    advanced = yield from run_step(call, record, min(duration, STEP_DURATION_US))
+    try:
+        advanced = yield from run_step(call, record, min(duration, STEP_DURATION_US))
+    except Failure as failure:
+        if failure.status < 500 and failure.name not in (CONFLICT, THROTTLED):
+            raise
+        # The table is not ready yet. The scheduled backfill logs the cause, and tries again.
+        yield from call.pause(WAIT_SECONDS)
+        return record
     return advanced or (yield from call.api.catalog.last_known(call, record.name))
 
 

@@ -253,6 +253,14 @@ def test_small_table_has_time_to_live_enabled_at_once() -> None:
     assert ids(node) == [*range(ITEMS)]
 
 
+def test_status_is_reported_while_a_lock_holds_up_the_backfill() -> None:
+    node = node_with_items(indexed=False)
+    puts = [{"Put": {"TableName": "items", "Item": item(1, "b")}}]
+    suspended(node, 2, "TransactWriteItems", {"TransactItems": puts})
+    add_index(node)
+    assert index_status(node) == "CREATING"
+
+
 def test_first_index_read_after_a_restore_waits_for_the_index_repair() -> None:
     node = node_with_items(indexed=True)
     lose_writes(node, entries=[3, 17], items=[])
