@@ -40,6 +40,10 @@ def with_outage(plan: Plan, *nodes: int) -> Plan:
     return replace(plan, duration=2 * SECOND, faults=tuple(faults))
 
 
+def draw_lost_unlocks(seed: int) -> Plan:
+    return with_outage(on_table(EXPIRING, calm_plan(seed, ["issue"] * 30)), 1)
+
+
 def draw_throttled(seed: int) -> Plan:
     return on_table(EXPIRING, calm_plan(seed, ["limit"] + ["issue"] * 20))
 
@@ -60,9 +64,8 @@ PLANS = {
     mistakes.reports_a_batch_without_progress_as_a_success: lambda seed: with_outage(
         calm_plan(seed, ["batch_get"] * 10), 1, 2
     ),
-    mistakes.expires_an_item_only_after_its_unlock: lambda seed: with_outage(
-        on_table(EXPIRING, calm_plan(seed, ["issue"] * 30)), 1
-    ),
+    mistakes.expires_an_item_only_after_its_unlock: draw_lost_unlocks,
+    mistakes.never_repeats_a_lost_unlock: draw_lost_unlocks,
     mistakes.throttles_unlocks: draw_throttled,
     mistakes.throttles_the_unlock_on_which_expiry_depends: draw_throttled,
 }

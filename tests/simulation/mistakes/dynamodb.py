@@ -7,7 +7,7 @@ from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.items import batch, index_reads, transactions
 from kvorum.dynamodb.store import commit_records, writes
 from kvorum.dynamodb.streams import records
-from kvorum.dynamodb.tables import backfill
+from kvorum.dynamodb.tables import backfill, due_cleanup
 from kvorum.features.atomic.description_fences import DescriptionFences
 from kvorum.features.atomic.last_descriptions import LastDescriptions
 from kvorum.features.atomic.mutations import FUNCTIONS, Changed
@@ -100,6 +100,11 @@ def expires_an_item_only_after_its_unlock(patch):
         return lock and replace(lock, new_expiry=0, old_expiry=0)
 
     patch.setattr(commit_records, "lock_of", without_expiry)
+    never_repeats_a_lost_unlock(patch)
+
+
+def never_repeats_a_lost_unlock(patch):
+    patch.setattr(due_cleanup, "_remove_lock", _does_nothing)
 
 
 def throttles_unlocks(patch):
@@ -118,6 +123,7 @@ MISTAKES = {
     accepts_writes_that_lack_the_time_to_live: "expiry",
     reports_a_batch_without_progress_as_a_success: "batch",
     expires_an_item_only_after_its_unlock: "expiry",
+    never_repeats_a_lost_unlock: "left behind",
     throttles_unlocks: "left behind",
     throttles_the_unlock_on_which_expiry_depends: "expiry",
     reports_contention_as_a_conflict: "false conflict",
