@@ -129,7 +129,7 @@ class ApiCall(ClientChannel):
         # ``_arrived_wall`` is the same moment by the wall clock.
         waited: int = api.stalls.possible_wait()
         self._arrived = env.now - waited
-        self._arrived_wall = env.wall - waited
+        self._arrived_wall = env.system_wall - waited
         self._steps: Steps[bytes] | None = None
         self._cleanups: list[Steps[Any]] = []
         self._number = 0  # The number of the last request to the node.
@@ -249,7 +249,7 @@ class ApiCall(ClientChannel):
     def age(self) -> int:
         """Microseconds since the request arrived, including time when the machine was suspended."""
         env = self.env
-        return max(env.now - self._arrived, env.wall - self._arrived_wall)
+        return max(env.now - self._arrived, env.system_wall - self._arrived_wall)
 
     def count_work(self, size: int) -> Steps[None]:
         """Count processed bytes, and yield to the event loop if there have been many."""

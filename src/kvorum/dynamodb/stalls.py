@@ -32,7 +32,7 @@ class StallDetector:
         """Start watching the event loop."""
         env = self._env
         self._is_started = True
-        self._seen_now, self._seen_wall = env.now, env.wall
+        self._seen_now, self._seen_wall = env.now, env.system_wall
         self._runtime.call_later(TICK_SECONDS, self._tick)
 
     def possible_wait(self) -> int:
@@ -49,7 +49,7 @@ class StallDetector:
     def _check_for_stall(self) -> None:
         env = self._env
         # Use the wall clock too, because the monotonic clock stops while the machine is suspended.
-        gap = max(env.now - self._seen_now, env.wall - self._seen_wall)
-        self._seen_now, self._seen_wall = env.now, env.wall
+        gap = max(env.now - self._seen_now, env.system_wall - self._seen_wall)
+        self._seen_now, self._seen_wall = env.now, env.system_wall
         if gap > self._limit_us:
             self._stall_us, self._drained_at = gap, env.now + DRAIN_TIME_US

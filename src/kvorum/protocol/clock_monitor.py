@@ -1,8 +1,13 @@
-"""Detects clock skew between this node and its peers, and renews the hybrid clock's lease.
+"""Corrects this node's time by the clocks of its peers, and renews the hybrid clock's lease.
 
-Peers report their wall clocks in handshakes and probe acks. If this node's clock differs from their
-median by more than ``max_clock_skew``, the node stops coordinating last-write-wins puts, treats no
-value as expired, and computes the expiry of new values from the peers' clocks.
+Peers report their machines' clocks in handshakes and probe acks. If this node's clock differs from
+their median by more than ``max_clock_skew``, it is **skewed**, and the node stops coordinating
+last-write-wins puts.
+
+If a majority of all these clocks outvotes the node's own, the difference is added to
+``Environment.wall``, so that every stored time and every decision uses the peers' time. If there is
+no such majority, as with a single peer, the time is **untrusted**. The node then treats nothing as
+expired, and computes the expiry of new values from the later clock.
 
 Each peer's clock is stored as an offset from this node's *monotonic* clock, so the value remains
 correct when the wall clock is changed and as time passes. In a large cluster it is enough to keep
@@ -27,6 +32,10 @@ CLOCK_REPORT_LIFETIME_US: Final = 60_000_000  # How long a peer's clock report r
 CLOCKS_MAX: Final = 31  # Maximum number of peers whose clocks are stored.
 # Slower responses are ignored, because they give too imprecise a reading of the peer's clock.
 ROUND_TRIP_MAX_US: Final = 2_000_000
+# A correction follows only larger changes, so that imprecise readings do not make the time jitter.
+CORRECTION_STEP_US: Final = 250_000
+# How far a corrected time can be ahead. Values expire this much later, so that none expires early.
+CORRECTION_ERROR_US: Final = ROUND_TRIP_MAX_US // 2 + CORRECTION_STEP_US
 
 
 class PeerClocks:
@@ -35,6 +44,7 @@ class PeerClocks:
     __slots__ = (
         "_env",
         "_is_outdated",
+        "_is_trusted",
         "_max_clock_skew",
         "_reports",
         "_ring",
@@ -51,6 +61,7 @@ class PeerClocks:
         self._reports: dict[int, tuple[int, int]] = {}
         # Whether the last call of ``check_skew`` found this node's clock to be skewed.
         self._was_skewed = False
+        self._is_trusted = True
         # Whether a peer has reported its clock since the last check for clock skew.
         self._is_outdated = False
         # The wall clock minus the monotonic clock at the last check for clock skew.
@@ -72,7 +83,7 @@ class PeerClocks:
         ahead by now.
         """
         if (
-            wall > self._env.wall
+            wall > self._env.system_wall
             and not self._is_known(member)
             and not self._ring.is_remote(member)
         ):
@@ -94,17 +105,40 @@ class PeerClocks:
     def forget(self, member: int) -> None:
         self._reports.pop(member, None)
 
+    def refresh(self) -> None:
+        """Compare the clocks again if a peer has reported, or if this node's clock has jumped."""
+        if self._is_outdated or self._has_jumped():
+            self.check_skew()
+
+    def _has_jumped(self) -> bool:
+        return abs(self._env.wall - self._env.now - self._wall_base) > self._max_clock_skew
+
     def check_skew(self) -> None:
-        """Compare this node's clock with the peers' clocks. Called periodically."""
+        """Compare this node's clock with the peers' clocks, and update the correction."""
+        env, offsets = self._env, list(self.offsets.values())
         self._is_outdated = False
-        self._was_skewed = is_skewed(list(self.offsets.values()), self._max_clock_skew)
-        self._wall_base = self._env.wall - self._env.now
+        self._was_skewed = is_skewed(offsets, self._max_clock_skew)
+        correction, measured = env.clock_correction, median_offset([*offsets, 0])
+        if abs(measured) > self._max_clock_skew:
+            if abs(measured - correction) > CORRECTION_STEP_US:
+                correction = measured
+        elif self._has_jumped() or (offsets and not self._was_skewed):
+            # Otherwise the correction stays, because losing peers does not repair a clock.
+            correction = 0
+        env.wall += correction - env.clock_correction
+        env.clock_correction = correction
+        self._is_trusted = not is_skewed(self._remaining_offsets(), self._max_clock_skew)
+        self._wall_base = env.wall - env.now
+
+    def _remaining_offsets(self) -> list[int]:
+        """Return how far the peers' clocks are ahead of the corrected time."""
+        return [offset - self._env.clock_correction for offset in self.offsets.values()]
 
     @property
     def offsets(self) -> dict[int, int]:
         """How far each member's recently reported clock is ahead of ours, in microseconds."""
         oldest = self._env.now - CLOCK_REPORT_LIFETIME_US
-        shift = self._env.now - self._env.wall
+        shift = self._env.now - self._env.system_wall
         return {
             member: ahead + shift
             for member, (ahead, heard_at) in self._reports.items()
@@ -119,34 +153,40 @@ class PeerClocks:
     @property
     def ours_is_skewed(self) -> bool:
         """Whether this node's clock is skewed. A large clock jump is detected at once."""
-        moved = self._env.wall - self._env.now - self._wall_base
-        if self._is_outdated or abs(moved) > self._max_clock_skew:
-            self.check_skew()
+        self.refresh()
         return self._was_skewed
 
     @property
     def wall(self) -> int:
-        """The wall time for expiry checks, or 0 if the clock is skewed, so that nothing expires."""
-        return 0 if self.ours_is_skewed else self._env.wall
+        """The wall time for expiry checks, or 0 if it is untrusted, so that nothing expires."""
+        self.refresh()
+        if not self._is_trusted:
+            return 0
+        return self._env.wall - (CORRECTION_ERROR_US if self._env.clock_correction else 0)
+
+    @property
+    def best_guess(self) -> int:
+        """The wall time by the peers' clocks, even if they are no majority."""
+        return self._env.system_wall + self.offset if self.offsets else self._env.wall
 
     @property
     def expired_by(self) -> int:
-        """The time before which values have expired on every node, or 0 if the clock is skewed."""
+        """The time before which values have expired on every node, or 0 if it is untrusted."""
         wall = self.wall
         return wall - self._max_clock_skew if wall else 0
 
     def corrected_ttl(self, ttl: int) -> int:
         """Correct a TTL so that the value lives for ``ttl`` by the peers' clocks. Never returns 0.
 
-        Without the correction, peers could treat a new value as expired if this node's clock is far
-        behind theirs.
+        This matters while the time is untrusted. Peers could otherwise treat a new value as
+        expired, if this node's clock is far behind theirs.
         """
-        if not self.ours_is_skewed:
+        if self.wall:
             return ttl
         # A value that expires late does little harm, but one that expires early is lost. Therefore
         # compute the median clock offset twice, with and without this node's own clock, and use the
         # result that gives the later expiry.
-        offsets = list(self.offsets.values())
+        offsets = self._remaining_offsets()
         return ttl + max(median_offset(offsets), median_offset([*offsets, 0])) or 1
 
 

@@ -156,12 +156,16 @@ class Environment(ABC):
 
     # The monotonic clock in microseconds, set once at the start of each event loop iteration.
     now: int
-    wall: int  # Wall clock in microseconds, set together with ``now``.
+    # The wall clock in microseconds, set together with ``now``. It includes ``clock_correction``.
+    # Before you delete anything because of its age, use ``PeerClocks.wall`` instead.
+    wall: int
     random: "Random"
     # Fault injection points. They are all disabled except in the simulator.
     faults: Faults = NO_FAULTS
 
     def __init__(self, config: "NodeConfig") -> None:
+        # What the peers' clocks add to this machine's clock if that is wrong, and otherwise 0.
+        self.clock_correction = 0
         self.counters = Counters()
         # How many of the records in ``counters.replica_puts`` arrived in bulk.
         self.bulk_puts = 0
@@ -187,6 +191,11 @@ class Environment(ABC):
         # sets it.
         self.peers: PeerNetwork | None = None
         self._config = config
+
+    @property
+    def system_wall(self) -> int:
+        """The machine's own wall clock, without the correction."""
+        return self.wall - self.clock_correction
 
     def random_of(self, feature: str) -> "Random":
         """Return a feature's random generator, which is separate from that of the core protocol."""

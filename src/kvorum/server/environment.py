@@ -94,7 +94,7 @@ class ServerEnvironment(Environment):
     def read_clocks(self) -> None:
         """Read the system clocks. Called once per event loop iteration."""
         # In this order, a freeze between the two cannot give a put a timestamp after its deadline.
-        self.wall = time.time_ns() // 1000
+        self.wall = time.time_ns() // 1000 + self.clock_correction
         self.now = time.monotonic_ns() // 1000
 
     @override

@@ -67,6 +67,7 @@ class NodeDriver:
         if not self.under_way:
             self.under_way = True
             self.env.read_clocks()
+            self.node.clocks.refresh()
             self.loop.call_soon(self._end)
 
     def _end(self) -> None:
@@ -79,6 +80,7 @@ class NodeDriver:
             # The process may have been frozen between reading its clocks and reading its input. A
             # put that has expired meanwhile must not replace the newer writes in that input.
             env.read_clocks()
+            node.clocks.refresh()
         arrived = self.arrived
         self.arrived = []
         for connection, data in arrived:

@@ -63,8 +63,9 @@ def test_ttl_corrected_for_skew_never_becomes_zero(
     assert clocks.corrected_ttl(HOUR) == HOUR, "no correction without skew"
     for member in (2, 3):
         clocks.on_response(member, env.now, env.wall - HOUR)
+    clocks.on_response(4, env.now, env.wall - SKEW)
     assert clocks.ours_is_skewed
-    assert clocks.corrected_ttl(HOUR) == 1, "a TTL of 0 would mean no expiry"
+    assert clocks.corrected_ttl(SKEW) == 1, "a TTL of 0 would mean no expiry"
 
 
 def test_ttl_is_not_shortened_because_a_single_peer_has_a_slow_clock() -> None:

@@ -104,7 +104,7 @@ def release_unused(
     values = yield from call.send_all(
         [call.get_request(table.id, table.schema.key_of(entry.key)) for entry in entries.values()]
     )
-    wall = call.env.wall
+    wall = call.node.clocks.wall
 
     def unused() -> list[list[str]]:
         return [

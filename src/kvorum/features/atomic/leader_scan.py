@@ -64,7 +64,9 @@ def scan_on_leader(core: Core, leader: RaftLeader, payload: bytes) -> bytes:
     end = min(end, core.ring.partition_range(log.partition)[1])
     # Read a few more records than wanted, because each unapplied entry may delete one.
     most = ROWS_MAX if wanted == DEFAULT else max(1, min(wanted + len(unapplied), WANTED_MAX))
-    chunk = core.replica.chunks.read_live(table_id, start, end, reverse != 0, core.env.wall, most)
+    chunk = core.replica.chunks.read_live(
+        table_id, start, end, reverse != 0, core.clocks.wall, most
+    )
     if chunk.damaged:
         raise NotWritten(
             OVERLOADED,
@@ -82,7 +84,7 @@ def scan_on_leader(core: Core, leader: RaftLeader, payload: bytes) -> bytes:
     for key, stored in stored_records.items():
         if key[TABLE_ID_OFFSET:SECOND_HASH_OFFSET] == table_id:
             record = record_of(stored)
-            if is_alive(record) and not expires_by(record, core.env.wall):
+            if is_alive(record) and not expires_by(record, core.clocks.wall):
                 rows.append((key, record if has_records else Value(record[HEAD_BYTES:]).data))
     return _as_record(
         LeaderScanResult(

@@ -36,7 +36,7 @@ def prefetch_scan(core: Core, groups: RaftGroups, payload: bytes, wait: Wait) ->
         end = min(end, core.ring.partition_range(core.ring.partition_of_engine_key(key))[1])
         reverse = r != 0
         if reverse or start[:TABLE_ID_OFFSET] == end[:TABLE_ID_OFFSET]:
-            core.replica.chunks.prefetch(start, end, reverse, wait, core.env.wall)
+            core.replica.chunks.prefetch(start, end, reverse, wait, core.clocks.wall)
         else:
             core.replica.chunks.prefetch_table(table_id, start, end, wait)
 

@@ -603,7 +603,7 @@ class AtomicRequests(TableKind):
         Clients see the delete only after it is committed.
         """
         record = self._newest_record(key, leader)
-        if record and expires_by(record, self.env.wall):
+        if record and expires_by(record, self._core.clocks.wall):
             log_index = leader.log.last_index + 1
             index = next_record_index(record, leader.log.next_record_index)
             tombstone = pack_value(

@@ -281,7 +281,7 @@ class FailureDetector:
     def on_probe(self, member: int, probe: Probe) -> ProbeAck:
         """Return the ack for a probe."""
         news = self._gossip.news_for(member)
-        return ProbeAck(probe.number, probe.sent_at, self._core.env.wall, news)
+        return ProbeAck(probe.number, probe.sent_at, self._core.env.system_wall, news)
 
     def on_ack(self, member: int, ack: ProbeAck) -> None:
         """Handle an ack, and relay it if the probe was made on behalf of another member."""

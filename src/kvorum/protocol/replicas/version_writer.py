@@ -94,6 +94,7 @@ from kvorum.model.records.version_vector import (
     make_dot,
 )
 from kvorum.model.tables import TableSettings
+from kvorum.protocol.clock_monitor import PeerClocks
 from kvorum.protocol.replicas.catch_up import CatchUp
 from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.shared_state import SharedState
@@ -211,6 +212,7 @@ class VersionWriter:
 
     __slots__ = (
         "_catch_up",
+        "_clocks",
         "_env",
         "_record_bytes_max",
         "_records",
@@ -222,10 +224,13 @@ class VersionWriter:
         "plain_clock",
     )
 
-    def __init__(self, shared: SharedState, records: RecordStore, catch_up: CatchUp) -> None:
+    def __init__(
+        self, shared: SharedState, records: RecordStore, catch_up: CatchUp, clocks: PeerClocks
+    ) -> None:
         clock = shared.clock
         self._shared = shared
         self._catch_up = catch_up
+        self._clocks = clocks
         self._env = shared.env
         self._store = shared.store
         self._records = records
@@ -491,7 +496,7 @@ class VersionWriter:
             clock,
             wall + ttl if ttl else 0,
             put.put_id,
-            wall,
+            self._clocks.wall,
         )
         self._check_elements(max(record, read, key=len), new_record, table)
         return CreatedVersion(dot, clock, encode_stored_record(dot, put.partition_key, new_record))

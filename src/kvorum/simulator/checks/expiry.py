@@ -51,8 +51,8 @@ class ExpiryChecker:
         ttl = version.write.table.ttl_seconds * SECOND
         wall = process.env.wall
         clocks = process.node.clocks
-        if clocks.ours_is_skewed:
-            offsets = list(clocks.offsets.values())
+        if not clocks.wall:
+            offsets = [each - process.env.clock_correction for each in clocks.offsets.values()]
             wall += max(median_offset(offsets), median_offset([*offsets, 0]))
         expected = wall + ttl if ttl and not value.tombstone else 0
         if value.expiry != expected:

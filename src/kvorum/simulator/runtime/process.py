@@ -251,7 +251,8 @@ class Process:
         """Run one event loop iteration. If ``result`` is given, it is called before any input."""
         env = self.env
         env.now = self.steady()
-        env.wall = self.machine.wall()
+        env.wall = self.machine.wall() + env.clock_correction
+        self.node.clocks.refresh()
         messages, units = self.messages, self.node.background.spent
         overlay = self.store.buffer.bytes
         try:
@@ -447,7 +448,8 @@ class Process:
         self._syncing = None
         env = self.env
         env.now = self.steady()
-        env.wall = self.machine.wall()
+        env.wall = self.machine.wall() + env.clock_correction
+        self.node.clocks.refresh()
         if ticket is not None:
             error = None
             try:

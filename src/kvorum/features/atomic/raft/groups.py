@@ -339,8 +339,7 @@ class RaftGroups:
 
         The local clock may be wrong, so the time is corrected using the clocks of the other nodes.
         """
-        now = self.env.wall + self._clocks.offset
-        return min(max(now, 1), START_INDEX_MAX)
+        return min(max(self._clocks.best_guess, 1), START_INDEX_MAX)
 
     def epoch_of(self, partition: int) -> int:
         """Return the topology version (epoch) in which a Raft group's members last changed."""
@@ -929,7 +928,7 @@ class RaftGroups:
                 self.env.send(leader_id, RaftWakeUp(partition))
         oldest_put_time = self._put_id_time() - put_id_lifetime_us
         is_busy = log.compact(oldest_put_time, self.log_bytes_max) or self._needs_leader(log)
-        is_busy |= self.retention.enforce(log, self.env.wall, len(self._logs))
+        is_busy |= self.retention.enforce(log, self._clocks.wall, len(self._logs))
         is_busy |= log.history.joined_at != 0
         if not is_busy and (leader is None or leader.followers_are_current):
             self.active_logs.pop(partition, None)

@@ -1,0 +1,79 @@
+"""One node's wrong clock changes no result, because the node uses the time of its peers."""
+
+import pytest
+
+from kvorum.testing import Cluster
+from tests.unit.features.atomic.test_change_feed import all_groups
+
+KEYS = [b"k%02d" % number for number in range(12)]
+MONTH = 30 * 86_400
+ERRORS = pytest.mark.parametrize("error_seconds", [60, -60, MONTH, -MONTH])
+
+
+@pytest.fixture
+def cluster():
+    with Cluster() as cluster:
+        yield cluster
+
+
+def table_of(cluster, resolution):
+    client = cluster.client()
+    client.create_table("things", resolution=resolution, ttl_seconds=15)
+    return client.sets("things") if resolution == "set" else client.table("things")
+
+
+def present(table):
+    return [key for key in KEYS if table.get(key)]
+
+
+@ERRORS
+@pytest.mark.parametrize("resolution", ["atomic", "siblings", "lww"])
+def test_values_expire_neither_early_nor_late(cluster, resolution, error_seconds):
+    table = table_of(cluster, resolution)
+    table.set_many(dict.fromkeys(KEYS[::2], b"before"))
+    cluster.clock("b", error_seconds, at_once=True)
+    table.set_many(dict.fromkeys(KEYS[1::2], b"after"))
+    cluster.sleep(10)
+    assert present(table) == KEYS
+    cluster.sleep(8)
+    assert present(table) == []
+
+
+@pytest.mark.parametrize("dead", ["", "c"], ids=["corrected", "untrusted"])
+@pytest.mark.parametrize("resolution", ["atomic", "siblings", "set"])
+def test_fast_clock_destroys_nothing(cluster, resolution, dead):
+    table = table_of(cluster, resolution)
+    for key in KEYS:
+        table[key].add("first") if resolution == "set" else table.put(key, b"first")
+    if dead:
+        cluster.kill(dead)
+    cluster.clock("b", MONTH)
+    for key in KEYS:
+        if resolution == "set":
+            table[key].add("second")
+            assert len(table[key].read()) == 2
+        else:
+            assert table.touch(key, ttl_seconds=15)
+            assert table.get(key).value == b"first"
+
+
+@ERRORS
+def test_stored_changes_keep_all_replicas(cluster, error_seconds):
+    cluster.clock("b", error_seconds)
+    for groups in all_groups(cluster):
+        groups.log_bytes_max = 1
+    table = table_of(cluster, "atomic")
+    table.set_many(dict.fromkeys(KEYS, bytes(10_000)))
+    cluster.sleep(4)
+    for status in cluster.client().statuses().values():
+        assert status.change_bytes > len(KEYS) * 10_000
+
+
+def test_correction_outlasts_the_peers_and_ends_when_the_clock_is_set(cluster):
+    table = table_of(cluster, "siblings")
+    cluster.clock("a", MONTH)
+    table.put("key", b"value", ttl_seconds=60, w=3)
+    cluster.kill("bc")
+    assert table.get("key", r=1)
+    cluster.clock("a", 100)
+    assert not table.get("key", r=1)
