@@ -166,6 +166,15 @@ groups:
           action: "Start the backup service. If the cluster needs no backups, remove this rule."
           runbook: docs/operate/alerts.md#kvorumbackupmissing
 
+      - alert: KvorumDiskHung
+        expr: kvorum_sync_hung_seconds > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} has finished no sync for {{ $value | humanizeDuration }}"
+          action: "Check the disk or volume. Do not restart other nodes until it works or the node has been replaced."
+          runbook: docs/operate/alerts.md#kvorumdiskhung
+
       - alert: KvorumClockOff
         expr: abs(kvorum_clock_offset_seconds) > 1
         for: 5m

@@ -83,7 +83,9 @@ def _outage_seen_by(
     reached = {report.member for report in reports}
     for report in reports:
         reached.update(peer.member for peer in report.peers if peer.connected and not peer.silent)
-    available = reached - {answer.member for answer in answers.values() if not answer.writable}
+    available = reached - {
+        answer.member for answer in answers.values() if not answer.writable or answer.sync_hung
+    }
 
     entries = entries_of(topology, primary)
     # A node that omits the list of its complete replicas is not catching up.

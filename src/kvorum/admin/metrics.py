@@ -178,6 +178,13 @@ GAUGES: Final = (
         MICROSECONDS,
     ),
     Gauge(
+        "sync_hung",
+        "sync_hung_seconds",
+        "for how long no sync of the write-ahead log has finished although data is waiting; 0 "
+        "during the first 5 seconds",
+        MICROSECONDS,
+    ),
+    Gauge(
         "backup_ended",
         "backup_ended_seconds",
         "Unix time at which the last complete backup ended; 0 if there was none",

@@ -16,7 +16,13 @@ from kvorum.admin.json_views import counted, duration_text
 from kvorum.admin.rebalance_progress import moves_of, partitions_catching_up
 from kvorum.admin.region_status import STARTUP_GRACE_US
 from kvorum.admin.replication_lag import lag_into
-from kvorum.admin.status import error_text, raft_problem_text, resync_text, rollback_text
+from kvorum.admin.status import (
+    error_text,
+    hung_disk_text,
+    raft_problem_text,
+    resync_text,
+    rollback_text,
+)
 from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.errors import KvorumError
 from kvorum.model.cluster.regions import region_name, views_of
@@ -96,6 +102,8 @@ def _epoch_obstacles(topology: Topology, status: StatusAnswer) -> Iterator[str]:
 def _node_obstacles(status: StatusAnswer) -> Iterator[str]:
     if not status.writable:
         yield f"refuses writes: {status.unwritable_reason}"
+    if status.sync_hung:
+        yield hung_disk_text(status)
     if status.uptime < STARTUP_GRACE_US:
         # A node that has just started can report itself as healthy although it has missed writes.
         # It finds out about missed writes only after it has heard from its peers.

@@ -95,6 +95,8 @@ def faults_of(answer: StatusAnswer | KvorumError, absent: Container[str] = ()) -
     faults = []
     if not answer.writable:
         faults.append(f"refuses writes: {answer.unwritable_reason}")
+    if answer.sync_hung:
+        faults.append(hung_disk_text(answer))
     if answer.rollback_detected:
         faults.append(rollback_text(answer))
     if answer.copy_awaits:
@@ -138,6 +140,13 @@ def faults_of(answer: StatusAnswer | KvorumError, absent: Container[str] = ()) -
             "internal_error in its log, and please report the bug"
         )
     return faults
+
+
+def hung_disk_text(answer: StatusAnswer) -> str:
+    return (
+        f"has a disk that hangs: no sync has finished for {duration_text(answer.sync_hung)}, so "
+        "its writes are not durable; check the disk"
+    )
 
 
 def rollback_text(answer: StatusAnswer) -> str:

@@ -64,7 +64,7 @@ def request_restart(
     # remains on a failed machine would block all restarts.
     if holder != name and holder in answers:
         return [f"node {holder} is stopping"]
-    is_broken = name in answers and not answers[name].writable
+    is_broken = name in answers and (not answers[name].writable or answers[name].sync_hung > 0)
     can_wait = len(topology.members) >= MEMBERS_MIN and not is_broken
     if can_wait and (obstacles := temporary_obstacles(topology, statuses)):
         return obstacles

@@ -57,6 +57,7 @@ def create_raft_groups(
         awaited_witnesses=core.rollbacks.awaited,
         peer_features=core.peer_features,
         clocks=core.clocks,
+        sync_watch=core.sync_watch,
         on_leader=on_leader,
         on_leader_known_to=on_leader_known_to,
     )

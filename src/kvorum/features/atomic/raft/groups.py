@@ -28,7 +28,7 @@ they have been in sync and have completed anti-entropy with the current primary 
 **Leadership transfer.** The first owner of a partition should be its leader, so that all nodes have
 an equal load. Any other leader transfers the leadership back to it, for one partition in each probe
 interval. A leader that the other owners find slow (``features/slow_peers.py``) hands its partitions
-to the next owner, many at a time.
+to the next owner, many at a time. A leader whose disk hangs steps down.
 """
 
 from collections import deque
@@ -71,6 +71,7 @@ from kvorum.protocol.peer_features import PeerFeatures
 from kvorum.protocol.replicas.catch_up import CatchUp
 from kvorum.protocol.replicas.partition_state import WRITABLE_STATES, Partitions, ReplicaRole
 from kvorum.protocol.requests.replica_set import ReplicaSets
+from kvorum.protocol.sync_watch import SyncWatch
 from kvorum.protocol.timers import Timers
 from kvorum.storage.store import Store
 from kvorum.wire.batch_client import LATER, MALFORMED, NOT_READY, OK, RECORD
@@ -137,6 +138,7 @@ class RaftGroups:
         "_remote_logs",
         "_store",
         "_stored_states",
+        "_sync_watch",
         "_timers",
         "active_leaders",
         "active_logs",
@@ -173,6 +175,7 @@ class RaftGroups:
         awaited_witnesses: dict[int, None],
         peer_features: PeerFeatures,
         clocks: PeerClocks,
+        sync_watch: SyncWatch,
         on_leader: Callable[[RaftLog], None],
         on_leader_known_to: Callable[[RaftLog, int], None],
     ) -> None:
@@ -198,6 +201,7 @@ class RaftGroups:
         self._handshakes = handshakes
         self._awaited_witnesses = awaited_witnesses  # See ``Rollbacks.awaited``.
         self._clocks = clocks
+        self._sync_watch = sync_watch
         self._on_leader = on_leader
         self._on_leader_known_to = on_leader_known_to
         # The keys are the members with which this process has completed a handshake.
@@ -441,10 +445,15 @@ class RaftGroups:
     def must_hand_over(self, partition: int) -> bool:
         """Return whether requests should go to the other owners, because this node cannot lead.
 
-        Such a node rejects AppendEntries, so it would never learn of a leader by waiting.
+        Such a node cannot campaign and may reject AppendEntries, so it would not learn
+        of a leader by waiting.
         """
         return (
-            (self._store.buffer.has_storage_fault or self._awaits_witness(partition))
+            (
+                self._store.buffer.has_storage_fault
+                or self._sync_watch.hung_us > 0
+                or self._awaits_witness(partition)
+            )
             and len(self.ring.owners(partition)) > 1
             and not self.primary_region.missing_majority(partition)
         )
@@ -526,6 +535,7 @@ class RaftGroups:
             or self.primary_region.missing_majority(partition)
             or (not log.is_voting and self._partitions.behind[partition])
             or not log.is_readable
+            or self._sync_watch.hung_us
         ):
             return
         self.step_down(log)
@@ -950,6 +960,9 @@ class RaftGroups:
         """Hand one leadership to its preferred leader, or many if this node is slow."""
         transfers = 0
         for partition, leader in list(self.leaders.items()):
+            if self._sync_watch.hung_us and self.must_hand_over(partition):
+                self.step_down(leader.log)
+                continue
             first_owner = self.primary_region.preferred_leader(partition)
             if first_owner != self.me and leader.can_transfer_to(first_owner):
                 self.step_down(leader.log)
