@@ -42,6 +42,7 @@ class PeerClocks:
     """Tracks the peers' wall clocks, and decides whether this node's clock is skewed."""
 
     __slots__ = (
+        "_advanced_at",
         "_env",
         "_is_outdated",
         "_is_trusted",
@@ -62,6 +63,7 @@ class PeerClocks:
         # Whether the last call of ``check_skew`` found this node's clock to be skewed.
         self._was_skewed = False
         self._is_trusted = True
+        self._advanced_at = -1  # When the wall clock last jumped forward.
         # Whether a peer has reported its clock since the last check for clock skew.
         self._is_outdated = False
         # The wall clock minus the monotonic clock at the last check for clock skew.
@@ -118,7 +120,16 @@ class PeerClocks:
         env, offsets = self._env, list(self.offsets.values())
         self._is_outdated = False
         self._was_skewed = is_skewed(offsets, self._max_clock_skew)
-        correction, measured = env.clock_correction, median_offset([*offsets, 0])
+        if self._has_jumped() and env.wall - env.now > self._wall_base:
+            # The machine may have been suspended, which stops the monotonic clock. The earlier
+            # reports would then turn a correct time into an old one.
+            self._advanced_at = env.now
+        fresh = [
+            offset
+            for member, offset in self.offsets.items()
+            if self._reports[member][1] > self._advanced_at
+        ]
+        correction, measured = env.clock_correction, median_offset([*fresh, 0])
         if abs(measured) > self._max_clock_skew:
             if abs(measured - correction) > CORRECTION_STEP_US:
                 correction = measured

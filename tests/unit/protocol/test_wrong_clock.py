@@ -77,3 +77,14 @@ def test_correction_outlasts_the_peers_and_ends_when_the_clock_is_set(cluster):
     assert table.get("key", r=1)
     cluster.clock("a", 100)
     assert not table.get("key", r=1)
+
+
+def test_changes_are_not_backdated_after_the_machine_was_suspended(cluster):
+    table = table_of(cluster, "atomic")
+    for node, groups in zip("abc", all_groups(cluster), strict=True):
+        groups.log_bytes_max = 1
+        cluster.clock(node, MONTH, at_once=True)
+    table.set("key", bytes(10_000))
+    cluster.sleep(4)
+    with table.changes("new", timeout_seconds=1) as feed:
+        assert next(feed).value == bytes(10_000)

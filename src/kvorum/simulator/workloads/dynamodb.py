@@ -237,9 +237,12 @@ class DynamoWorkload:
             process.node.feature(NativePort).has_pending_requests for process in self._world.running
         )
 
-    def _set_clocks_ahead(self, skew_us: int) -> None:
+    async def _set_clocks_ahead(self, sdk: Sdk, skew_us: int) -> None:
         for machine in self._world.all_machines.values():
             machine.skew = skew_us
+        # A node trusts its new time only when it has probed its peers again.
+        probes = len(self._world.machines) + 1
+        await sdk.sleep(probes * self._world.plan.config.probe_interval_ms * 1000)
 
     async def _query_indexes(self, calls: RecordedCalls) -> None:
         for index in self._indexes:
@@ -261,7 +264,7 @@ class DynamoWorkload:
         if not is_undisturbed:
             await self._query_indexes(calls)  # The updates below would hide a missing entry.
             # Later calls remove what an interrupted call has left, once it is old enough.
-            self._set_clocks_ahead(2 * CLAIM_ABANDONED_AFTER_US)
+            await self._set_clocks_ahead(sdk, 2 * CLAIM_ABANDONED_AFTER_US)
             for key in self._keys:
                 if key.startswith(INDEXED):
                     await until_done(partial(calls.update, key))
@@ -279,7 +282,7 @@ class DynamoWorkload:
         world.count("dynamodb streams " + ("trimmed" if self._is_trimmed else "read to the end"))
         if not is_undisturbed:
             # A late join can interrupt the updates above, and adds a machine with a correct clock.
-            self._set_clocks_ahead(4 * CLAIM_ABANDONED_AFTER_US)
+            await self._set_clocks_ahead(sdk, 4 * CLAIM_ABANDONED_AFTER_US)
         await self._query_indexes(calls)
         await until_done(partial(self._tokens.verify, sdk, self._random, "Query"))
         items = sum(key.startswith(INDEXED) and bool(log) for key, log in history.final.items())
