@@ -29,7 +29,7 @@ from struct import Struct
 from typing import Final, NamedTuple
 from zlib import crc32
 
-from kvorum.storage.engine import StorageError
+from kvorum.storage.engine import RECOVERY_ADVICE, StorageError
 from kvorum.storage.filesystem import FileSystem
 
 SEGMENT_MAGIC: Final = b"kvolog"
@@ -132,12 +132,10 @@ def _damaged(name: str, offset: int, reason: str) -> WalCorrupt:
         repair_step = f"remove {name}"
     return WalCorrupt(
         f"{name} is damaged at byte {offset}: {reason}. The damaged part may contain "
-        "acknowledged writes, so the node refuses to start. Check the disk, then restore this "
-        "data directory from a backup. If you have no backup, you can discard the rest of the "
-        "write-ahead log. This loses the discarded writes unless another replica has them. To "
-        f"do so, keep a copy of the log files, {repair_step}, remove the later log files and the "
-        "file 'clean-stop', and start the node. The other replicas then send the node the "
-        "records that it lacks."
+        "acknowledged writes, so the node refuses to start. Check the disk. "
+        f"{RECOVERY_ADVICE} Only in a cluster of one node, you can instead give up the rest of the "
+        f"write-ahead log and its writes: keep a copy of the log files, {repair_step}, remove the "
+        "later log files and the file 'clean-stop', and start the node."
     )
 
 

@@ -13,16 +13,11 @@ from struct import Struct
 from struct import error as struct_error
 from typing import Final, NamedTuple
 
-from kvorum.storage.engine import EngineFailed
+from kvorum.storage.engine import RECOVERY_ADVICE, EngineFailed
 
 PAGE_HEADER_BYTES: Final = 16
 NUMBER_BYTES: Final = 8
 NO_PAGE: Final = (1 << 64) - 1
-RECOVERY_ADVICE: Final = (
-    "Restore the data directory from a backup. If you have no backup, move the directory away "
-    "(do not delete it) and start the node with an empty one. The node then receives its data "
-    "from the other replicas."
-)
 _META_MAGIC: Final = 0xBEEFC0DE
 BRANCH, _LEAF, _OVERFLOW = 1, 2, 4  # Page flags.
 IN_OVERFLOW_PAGES, _IS_TREE = 1, 2  # Node flags, which say how the node's value is stored.

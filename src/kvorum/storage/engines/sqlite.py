@@ -23,6 +23,7 @@ from typing import ClassVar, Final
 
 from kvorum.overrides import override
 from kvorum.storage.engine import (
+    RECOVERY_ADVICE,
     SAMPLE,
     SCAN_BYTES,
     Capabilities,
@@ -229,4 +230,4 @@ def check_length(path: str) -> None:
         detail = f"it has {os.path.getsize(path)} bytes and should have {expected}"
     else:
         detail = "it ends within its header"
-    raise EngineFailed(f"{path} is truncated: {detail}. Restore the data directory from a backup")
+    raise EngineFailed(f"{path} is truncated: {detail}. {RECOVERY_ADVICE}")
