@@ -36,7 +36,7 @@ send as much as their budget allows would overload the node that receives.
 One iteration does at most ``STEP_US_MAX`` of background work, and the next step waits until the
 share has earned enough time. On a busy machine every iteration is late. The time that was earned
 during such a delay is kept, because repairs would otherwise almost stop, but it is spent in steps
-of the usual length.
+of the usual length. Only a task with deadlines, such as expiry, spends that time at once.
 """
 
 from abc import ABC, abstractmethod
@@ -100,6 +100,9 @@ BYTES_SHIFT: Final = 9
 
 class Task(ABC):
     """Background work that is done in small steps."""
+
+    # Whether the task needs its share even if long iterations leave room for only a few steps.
+    has_deadlines = False
 
     @abstractmethod
     def work_for(self, allowance: int) -> int:
@@ -230,6 +233,7 @@ class BackgroundScheduler:
             self._tokens = min(self._tokens, STEP_UNITS_MAX)
         self._refill(now)
         self.stepped_at = now
+        self._make_up_for_delay(now)
         self._step()
         self._armed = False
         if self._active:
@@ -242,7 +246,7 @@ class BackgroundScheduler:
 
     def _step(self) -> None:
         """Let the tasks work in turn, until the budget or the time of one step is used up."""
-        env, active = self._shared.env, self._active
+        active = self._active
         left_us = IDLE_STEP_US_MAX if self.share > self._share_max else STEP_US_MAX
         # No call starts in the second half of a step, because a call can take longer than planned.
         reserve_us = left_us // 2
@@ -251,35 +255,49 @@ class BackgroundScheduler:
         for _ in range(STEPS_PER_ITERATION_MAX):
             if self._tokens <= 0 or left_us < reserve_us or not active:
                 return
-            task = active.popleft()
-            waits = self._shared.store.buffer.background_waits
-            self.last_task = type(task).__name__
-            began, allowance = env.cpu_time(), self._tokens
-            unit_ns = self._unit_ns.get(type(task), UNIT_NS_FIRST)
-            if began >= 0:
-                # A whole step may overdraw the budget, because fewer calls have less overhead.
-                allowance = left_us * 1000 // unit_ns
-            try:
-                cost = units = task.work_for(allowance)
-            except Exception as error:
-                task.on_error(error)
-                continue
-            is_waiting = self._shared.store.buffer.background_waits != waits
-            if began >= 0:
-                cost = env.cpu_time() - began
-                left_us -= cost
-                is_waiting |= units == allowance and cost < WAITING_US_MAX
-                if 2 * units >= allowance and not is_waiting:
-                    measured = min(max(cost * 1000 // units, UNIT_NS_MIN), UNIT_NS_MAX)
-                    # The estimate rises quickly and falls slowly, to err toward short steps.
-                    weight = 4 if measured > unit_ns else 1
-                    self._unit_ns[type(task)] = unit_ns + (measured - unit_ns) * weight // 8
-            self._tokens -= cost
-            self.spent += cost
-            if units and task not in active:
-                active.append(task)
+            used_us, is_waiting = self._run(active.popleft(), left_us)
+            left_us -= used_us
             if is_waiting:
                 return  # A read in a thread, for example, cannot finish in this step.
+
+    def _make_up_for_delay(self, now: int) -> None:
+        """Give the tasks with deadlines the time that was earned while this step was overdue."""
+        earned_us = min((now - self._due) * self.share // FULL_SHARE, URGENT_STEP_US_MAX)
+        if earned_us > 2 * STEP_US_MAX and self._tokens > 0:
+            for task in [task for task in self._active if task.has_deadlines]:
+                self._active.remove(task)
+                self._run(task, earned_us - STEP_US_MAX)
+            self._tokens = max(self._tokens, STEP_UNITS_MIN)  # The other tasks keep their step.
+
+    def _run(self, task: Task, left_us: int) -> tuple[int, bool]:
+        """Call a task once. Return the measured time, if any, and whether the task is waiting."""
+        env, active = self._shared.env, self._active
+        waits = self._shared.store.buffer.background_waits
+        self.last_task = type(task).__name__
+        began, allowance = env.cpu_time(), self._tokens
+        unit_ns = self._unit_ns.get(type(task), UNIT_NS_FIRST)
+        if began >= 0:
+            # A whole step may overdraw the budget, because fewer calls have less overhead.
+            allowance = left_us * 1000 // unit_ns
+        try:
+            cost = units = task.work_for(allowance)
+        except Exception as error:
+            task.on_error(error)
+            return 0, False
+        is_waiting = self._shared.store.buffer.background_waits != waits
+        if began >= 0:
+            cost = env.cpu_time() - began
+            is_waiting |= units == allowance and cost < WAITING_US_MAX
+            if 2 * units >= allowance and not is_waiting:
+                measured = min(max(cost * 1000 // units, UNIT_NS_MIN), UNIT_NS_MAX)
+                # The estimate rises quickly and falls slowly, to err toward short steps.
+                weight = 4 if measured > unit_ns else 1
+                self._unit_ns[type(task)] = unit_ns + (measured - unit_ns) * weight // 8
+        self._tokens -= cost
+        self.spent += cost
+        if units and task not in active:
+            active.append(task)
+        return cost if began >= 0 else 0, is_waiting
 
     def _refill(self, now: int) -> None:
         earned = (now - self._refilled_at) * self.share // FULL_SHARE

@@ -280,3 +280,23 @@ def test_urgent_work_gets_its_share_although_iterations_are_long(monkeypatch):
     assert 0.27 < share_when_saturated() < 0.33
     scenario.background.set_urgent(False)
     assert share_when_saturated() < 0.06
+
+
+def test_task_with_deadlines_gets_its_share_although_iterations_are_long(monkeypatch):
+    class Expiry(Task):
+        has_deadlines, spent = True, 0
+
+        def work_for(self, allowance: int) -> int:
+            self.spent += allowance
+            return allowance
+
+    scenario, expiry, other = SchedulerScenario(), Expiry(), FixedWork(10**9, step_cost=200)
+    monkeypatch.setattr(scenario.env, "cpu_time", lambda: expiry.spent + 10**9 - other.left)
+    scenario.background.wake(expiry)
+    scenario.background.wake(other)
+    for _ in range(500):
+        scenario.env.latencies.append(LOW_LATENCY_US)
+        scenario.env.now += 20_000
+        scenario.timers.fire(scenario.env.now)
+    assert 0.8 * MAX_SHARE < expiry.spent * FULL_SHARE / (10 * SECOND) <= MAX_SHARE
+    assert len(other.allowances) >= 500

@@ -83,6 +83,9 @@ EXAMINE_COST: Final = 2
 # If tombstone removal in a partition keeps removing nothing, the pause between attempts grows to at
 # most this many times ``reap_interval_ms``.
 BACKOFF_INTERVALS_MAX: Final = 64
+# The tombstones of atomic tables wait minutes for log compaction. A partition that has only those
+# pauses for one interval for each of them, up to this limit, instead of rereading them constantly.
+WAITING_INTERVALS_MAX: Final = 16
 
 
 # The phases of a tombstone removal round, in order.
@@ -302,7 +305,7 @@ class ReapRounds(Task):
         after = self._read_to.pop((queue, partition), b"")
         rows = records.due.read(queue, partition, limit, after)
         keys: list[bytes] = []
-        read = size = 0
+        read = size = waiting = 0
         for row in rows:
             read += 1
             stored = records.get(row.key)
@@ -313,8 +316,13 @@ class ReapRounds(Task):
                 records.due.remove(RETIRE, 0, row.key)
             if stored and self._kind_allows_reaping(row.key, stored[record_offset(stored) :]):
                 keys.append(row.key)
+            elif stored:
+                waiting += 1
             if len(keys) >= most or size >= BYTES_MAX:
                 break
+        if waiting and not keys:
+            pause_us = min(waiting, WAITING_INTERVALS_MAX) * self._interval_us
+            self._backoffs[partition] = ReapBackoff(1, self._core.env.now + pause_us)
         if read < len(rows) or read == limit:
             self._read_to[queue, partition] = rows[read - 1].position
         elif after and not keys:

@@ -45,6 +45,8 @@ class _Passes:
 class DueWork(Task):
     """The background task that reads the due index."""
 
+    has_deadlines = True
+
     def __init__(
         self,
         shared: SharedState,
@@ -59,7 +61,7 @@ class DueWork(Task):
         self._background = background
         self._examining = _Passes(EXAMINE, self._examine)
         self._passes = [self._examining]
-        self._examined_to = 0  # The latest time of any ``EXAMINE`` row that was handled.
+        self._latest_wall = 0  # Values that expire by this time may have lost their rows.
         self._recount_at = 0
         self._recounting: Iterator[int] = iter(())
 
@@ -69,10 +71,9 @@ class DueWork(Task):
     def on_probe_interval(self) -> None:
         """Begin or resume all work that is due."""
         index, wall = self._index, self._clocks.wall
-        if 0 < wall < self._examined_to:
-            # The clock was set back, so some values will expire a second time.
-            self._examined_to = 0
-            index.rebuild_at = b""
+        if 0 < wall < self._latest_wall:
+            index.rebuild_at = b""  # The clock was set back, so values may expire a second time.
+        self._latest_wall = wall or self._latest_wall
         index.update_marker()
         for passes in self._passes:
             self._begin_passes(passes)
@@ -98,9 +99,12 @@ class DueWork(Task):
     def work_for(self, allowance: int) -> int:
         if not self._shared.store.writable:
             return 0
-        most = min(allowance // RECORD_RECEIVED + 1, ROWS_MAX)
+        most, cost = min(allowance // RECORD_RECEIVED + 1, ROWS_MAX), 0
         try:
-            return self._advance_next_pass(most) + self._rebuild(most) or next(self._recounting, 0)
+            # A pass often has a single row. Other tasks would crowd out steps as small as that.
+            while cost < allowance and (step := self._advance_next_pass(most)):
+                cost += step
+            return cost + self._rebuild(most) or next(self._recounting, 0)
         except EngineFailed:
             return 0  # The rows remain, and the next probe interval resumes the work.
 
@@ -149,7 +153,7 @@ class DueWork(Task):
             if stored is not None:
                 records.notify(row.key)  # A value may have expired.
                 records.schedule(row.key, stored)
-        self._examined_to = max(self._examined_to, rows[-1].at)
+        self._latest_wall = max(self._latest_wall, rows[-1].at)
         done(True)
 
     def _recount(self, partitions: list[int]) -> Iterator[int]:
