@@ -115,7 +115,8 @@ class Machine:
         self.is_declared_lost = False  # Whether the member's region has been declared lost.
         self.paused = False
         self.when_resumed: list[Callable[[], None]] = []
-        self.skew = 0  # The error of the wall clock, in microseconds.
+        self._skew = 0
+        self.was_clock_set_back = False
         self.slowness = 1  # The factor by which disk syncs are slowed down.
         self.copies: list[AcknowledgedCopy] = []
         # By partition: when the member last started or stopped receiving the partition's writes as
@@ -155,7 +156,17 @@ class Machine:
         return self.world.schedule.random_for(f"ids/{self.member}").randbytes(size)
 
     def wall(self) -> int:
-        return EPOCH + self.world.schedule.now + self.skew
+        return EPOCH + self.world.schedule.now + self._skew
+
+    @property
+    def skew(self) -> int:
+        """The error of the wall clock, in microseconds."""
+        return self._skew
+
+    @skew.setter
+    def skew(self, skew: int) -> None:
+        self.was_clock_set_back |= skew < self._skew
+        self._skew = skew
 
     def note(self, text: str) -> None:
         self.world.schedule.note(f"{self.name}: {text}")

@@ -50,7 +50,7 @@ FLUSH_SLICE_DELAY_US: Final = 200  # The delay between two chunks of a memtable 
 ENGINE_FULL_PAUSE_US: Final = 100_000
 
 # Log events that no injected fault can explain. If a node logs one, the simulation fails.
-UNEXPECTED_EVENTS: Final = ("bad_frames", "client_cut_off", "due_rows_restored")
+UNEXPECTED_EVENTS: Final = ("bad_frames", "client_cut_off")
 ALIVE: Final = 0
 DIES_BEFORE_LOG: Final = 1
 DIES_AFTER_LOG: Final = 2
@@ -93,6 +93,8 @@ class SimulatedEnvironment(Environment):
         self._process.machine.note(f"{event} {detail}" if detail else event)
         if event in UNEXPECTED_EVENTS:
             self._process.report_failure(f"{event}: {detail}")
+        if event == "due_rows_restored" and not machine.was_clock_set_back:
+            machine.world.fail(f"due index: the scrub of {machine.name} has restored missing rows")
         if event == "generations_adopted":
             machine.world.observer.on_generations_adopted(self._process)
         if event == "topology_in_force":
