@@ -85,6 +85,13 @@ coverage: setup
 	$(BIN)/coverage report --include='src/kvorum/features/*,src/kvorum/storage/*'
 	$(BIN)/coverage report --include='src/kvorum/model/*,src/kvorum/protocol/*' --fail-under=95
 
+# Mutation testing, by default of the code that deletes data. See docs/internals/testing.md.
+SAMPLE ?= 200
+SEED ?= $(FRESH_SEED)
+.PHONY: mutate
+mutate: setup
+	@$(BIN)/python -m scripts.mutation $(FILES) --sample $(SAMPLE) --seed $(SEED) --tests $(TESTS)
+
 system-packages:
 	@scripts/system-packages
 
