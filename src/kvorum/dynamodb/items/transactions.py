@@ -187,6 +187,7 @@ def _conclude(
     may_have_expired = not committed and call.age >= TOKEN_LIFETIME_US
     unlocking = _unlock(call, pending, table, decision, committed)
     # Readers see a committed item through its lock, but its stream record exists only afterwards.
+    # If the stream were disabled or the table deleted before the unlock, that record would be lost.
     if gives_way or (committed and any(entry.write.table.streams for entry in pending)):
         yield from call.unthrottled(unlocking)
     else:
