@@ -258,6 +258,8 @@ class Retention:
                 history.reset_sizes()
             log.retained_bytes = max(0, log.retained_bytes - len(entry))
             history.first_index = log.first_stored_index = index + 1
+        if log.first_stored_index > log.compacted_index:
+            log.retained_bytes = 0  # The sizes of damaged entries could not be subtracted.
         if log.first_stored_index > first:
             if not history.joined_at:  # The horizons are also the progress of a running copy.
                 self._forget_unread_horizons(log)
