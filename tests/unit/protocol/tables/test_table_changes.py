@@ -11,6 +11,7 @@ from kvorum.model.quorum import Durability, Resolution
 from kvorum.model.records.record import first_record
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.model.tables import DEFAULT_TABLE, DEFAULT_TABLE_ID, TableRegistry, TableSettings
+from kvorum.model.users import AclRegister
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.batch_client import OK
 from kvorum.wire.messages import (
@@ -357,3 +358,12 @@ def test_table_change_does_not_wait_for_a_member_that_has_left() -> None:
         assert harness.client.take() == []
         harness.confirm_tables(member)
     assert pending_response(harness).unreached == []
+
+
+def test_member_confirms_a_change_of_users_only_when_it_is_on_disk() -> None:
+    harness = OneNode().connect()
+    revocation = AclRegister("shop", base=1, first=2, last=2, version=(5, 2))
+    assert harness.node.on_control(2, TablesUpdate(7, [], [revocation])) is None
+    assert (2, TablesUpdated(7)) not in harness.env.sent
+    harness.sync()
+    assert (2, TablesUpdated(7)) in harness.env.sent
