@@ -14,6 +14,7 @@ from random import Random
 import pytest
 
 from kvorum.server.disk.engine_registry import open_engine
+from kvorum.simulator.exemptions import Exemption
 from kvorum.storage.engine import EngineFailed, EngineFull
 from tests.support.processes.engine_child import batch, classify_records, fill
 from tests.support.processes.mariadb import MariaDb, database_of, running_mariadb
@@ -251,12 +252,15 @@ def filled(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[str
 
 
 @pytest.mark.long
-def test_flipped_bit_never_yields_a_wrong_value(filled: tuple[str, Path]) -> None:
+def test_flipped_bit_never_yields_a_wrong_value(filled: tuple[str, Path], record_property) -> None:
     name, folder = filled
     with start("damage", name, str(folder), "1", str(FLIPS)) as child:
         lines = child.stdout.read().splitlines()
     assert len(lines) == FLIPS
     assert not [line for line in lines if "wrong" in line]
+    hidden = [line for line in lines if "missing" in line]
+    record_property(Exemption.UNNOTICED_DAMAGE.label, len(hidden))
+    assert not hidden or name != "rocksdb", "RocksDB has checksums for its keys and structures too"
     assert [line for line in lines if "noticed" in line or "refused" in line]
 
 

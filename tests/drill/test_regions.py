@@ -60,6 +60,7 @@ def test_regions_accept_writes_during_a_network_partition_and_converge() -> None
         cluster.wait_until_alike(wanted, EQUAL_SECONDS)
         writers, healed = write_during_network_partition(cluster)
         for writer in writers:
+            # ``Exemption.FAILED_REQUEST`` covers the writes that were in progress on a killed node.
             assert len(writer.failed) * 20 <= len(writer.requests), writer.failed[0]
         wanted = joined(wanted, *(writer.left for writer in writers))
         assert [] in wanted.values(), "nothing was deleted"

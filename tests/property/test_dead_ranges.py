@@ -1,14 +1,12 @@
 """Skipping remembered tombstones never changes what a range read returns."""
 
-from unittest.mock import patch
-
 from hypothesis import given
 from hypothesis import strategies as st
 
 from kvorum.model.records.record import first_record
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.protocol.replicas import dead_ranges
+from kvorum.thresholds import lowered
 from tests.support.fakes.recording import OneNode
 from tests.support.records import dot, value
 
@@ -19,7 +17,7 @@ reads = st.tuples(spans, st.booleans(), st.sampled_from([5, 15]), st.integers(1,
 
 
 @given(steps=st.lists(st.tuples(writes, reads), max_size=25))
-@patch.multiple(dead_ranges, RECORDS_MIN=1, RANGES_MAX=3)
+@lowered({"dead_range_records": 1, "dead_ranges_max": 3})
 def test_reads_return_exactly_the_live_records(steps):
     harness = OneNode(count=1, n=1, durable=False)
     records, chunks = harness.node.records, harness.node.replica.chunks

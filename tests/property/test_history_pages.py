@@ -6,7 +6,6 @@ from unittest.mock import patch
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum.features.atomic.raft import history_pages
 from kvorum.features.atomic.raft.entry import FIRST_ENTRY_ID, encode_entry
 from kvorum.features.atomic.raft.history import read_spared
 from kvorum.features.atomic.raft.history_pages import HistoryPage, extent_of, store_page
@@ -19,6 +18,7 @@ from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_recor
 from kvorum.model.tables import TableRegistry
 from kvorum.storage.engines.memory import MemoryEngine
 from kvorum.storage.store import open_store
+from kvorum.thresholds import HISTORY_PAGE_ENTRIES
 
 TABLES = [b"table-%02d" % number for number in range(3)]
 START = 100
@@ -56,7 +56,7 @@ class Replica:
         """Return whether the source had anything to add."""
         before = extent_of(self.log)
         page = HistoryPage(source.store, UNREAD, source.log, before)
-        with patch.object(history_pages, "PAGE_ENTRIES", 3):
+        with patch.object(HISTORY_PAGE_ENTRIES, "value", 3):
             assert page.read()
         store_page(self.store, self.log, page.extent, page.entries)
         return page.extent != before

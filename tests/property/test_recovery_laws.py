@@ -13,6 +13,7 @@ from kvorum.storage.engine import Ranges, Rows
 from kvorum.storage.engines.memory import DurableMemoryEngine
 from kvorum.storage.flush import drain, sync_now
 from kvorum.storage.store import open_store
+from kvorum.thresholds import FLUSH_CHUNK_RECORDS
 from tests.support.fakes.recording import OneNode
 from tests.support.fakes.summaries import assert_summary_matches_records
 from tests.support.records import dot, value
@@ -44,7 +45,7 @@ class CrashingNode:
             commit(engine, drops, keys, puts)
 
         patch.setattr(DurableMemoryEngine, "commit", counted)
-        patch.setattr(flush, "CHUNK_RECORDS", 4)
+        patch.setattr(FLUSH_CHUNK_RECORDS, "value", 4)
 
     def write(self) -> None:
         """Create, overwrite, delete or remove some records, or drop a partition."""

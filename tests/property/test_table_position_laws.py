@@ -23,6 +23,7 @@ from kvorum.storage.engines.memory import MemoryEngine
 from kvorum.storage.identity import Identity
 from kvorum.storage.store import Store
 from kvorum.storage.write_buffer import VolatileBuffer
+from kvorum.thresholds import lowered
 from tests.support.records import dot, value
 
 TABLES = (b"table  a", b"table  b")
@@ -138,13 +139,15 @@ KEY = SPACE_RECORDS + bytes(16) + TABLES[0] + bytes(8)
 def test_table_scan_and_statistics_match_the_model(
     limits: tuple[int, int], seek_rows: int, steps: list[tuple[str, Any]]
 ) -> None:
-    with thresholds(
-        POSITIONS_MAX=limits[0],
-        UNSLICED_MAX=limits[1],
-        FRESH_MAX=1,
-        POSITIONS_PER_CHECK=1,
-        SMALL_TABLE_POSITIONS=1,
-        SEEK_ROWS=seek_rows,
+    with (
+        lowered({"positions_max": limits[0]}),
+        thresholds(
+            UNSLICED_MAX=limits[1],
+            FRESH_MAX=1,
+            POSITIONS_PER_CHECK=1,
+            SMALL_TABLE_POSITIONS=1,
+            SEEK_ROWS=seek_rows,
+        ),
     ):
         state = StoreWithModel()
         for step, argument in [*steps, ("scan", 1000)]:

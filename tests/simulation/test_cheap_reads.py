@@ -16,6 +16,7 @@ from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork,
 from kvorum.simulator.run import run_plan
 from kvorum.simulator.workloads.dynamodb import DynamoWorkload
 from kvorum.simulator.workloads.dynamodb_calls import INDEXED, TABLES
+from kvorum.thresholds import DEAD_RANGE_RECORDS
 from tests.support.mistake_plans import assert_checker_catches
 from tests.support.plans import draw_ranges
 from tests.support.seeds import assert_seeds_pass
@@ -27,7 +28,7 @@ pytestmark = [pytest.mark.long, pytest.mark.pure]
 def skip_single_tombstones(monkeypatch):
     """Simulated tables are too small for the long runs of tombstones that nodes normally skip."""
     plan_probe = RangePage.plan_probe
-    monkeypatch.setattr(dead_ranges, "RECORDS_MIN", 1)
+    monkeypatch.setattr(DEAD_RANGE_RECORDS, "value", 1)
     monkeypatch.setattr(RangePage, "plan_probe", lambda page, core, _: plan_probe(page, core, True))
 
 

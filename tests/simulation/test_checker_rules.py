@@ -16,6 +16,8 @@ from kvorum.model.records.reapable import without_actors
 from kvorum.model.records.stored_record import record_of
 from kvorum.protocol.replicas.partition_state import NOT_READY
 from kvorum.simulator.checks.writability import WritabilityChecker
+from kvorum.simulator.exemptions import Exemption
+from kvorum.simulator.runtime.machine import Damage
 from kvorum.simulator.runtime.process import Process
 from kvorum.simulator.simulation import World
 from tests.support.scripts import Stage
@@ -135,7 +137,7 @@ def test_checker_tolerates_record_loss_on_an_in_memory_node_after_hint_eviction(
     for owner in stage.world.ring.owners_of_engine_key(key):
         process = stage.world.process(owner)
         process.machine.volatile = True
-        process.began_at = stage.world.schedule.now + (1 if since else -1)
+        process.machine.damage.append(Damage(stage.world.schedule.now + (1 if since else -1)))
     stage.world.history._check_evicted_hint(fallback, key, hint)
     shed = [] if since else ["hint shed"]
     assert stage.failed_checkers == shed
@@ -150,7 +152,8 @@ def test_only_a_restarted_in_memory_node_may_quarantine_records(
     stage, key, _, _ = deleted_everywhere()
     process = stage.world.process(stage.world.ring.owners_of_engine_key(key)[0])
     process.machine.volatile = volatile
-    process.machine.stopped_at = 0 if ended else -1
+    if ended:
+        process.machine._note_stop(process)
     process.node.partitions.current[stage.world.ring.partition_of_engine_key(key)] = NOT_READY
     process.store.delete(key)
     expected = [] if volatile and ended else ["set aside"]
@@ -302,11 +305,12 @@ def test_wiped_region_may_refuse_puts_until_the_other_region_is_declared_lost() 
     stage.play("cluster a b c d n=2 r=2 w=2 regions=eu,us", "put a k=1", "pass 1s")
     checker = WritabilityChecker(stage.world)
     stage.play("wipe a", "wipe c")
-    assert checker._choose([]), "eu can learn the generation from us"
+    (write,) = checker._choose([])
+    assert not checker._exemption(stage.world.ring, write, []), "eu can ask us for the generation"
     for node in (2, 4):
         stage.world.machines[node].kill()
         stage.world.machines[node].should_run = False
-    assert not checker._choose([])
+    assert checker._exemption(stage.world.ring, write, []) is Exemption.EMPTY_REPLICAS
 
 
 def test_checker_does_not_expect_a_destroyed_region_to_accept_writes() -> None:

@@ -324,7 +324,7 @@ def test_rolling_restart_leaves_no_gap_and_needs_no_new_base():
 
 def test_stored_plan_replays_its_seed():
     stored = read_plan(write_plan(draw_continuous(28), []))
-    assert run_plan(stored).digest == run_continuous(28).digest
+    assert run_plan(stored).digest == run_plan(draw_continuous(28)).digest
 
 
 @pytest.mark.long
@@ -336,9 +336,9 @@ def test_restore_points_keep_the_promise_for_a_few_seeds():
 
 @pytest.mark.long
 def test_service_covers_its_own_side_if_two_regions_declare_each_other_lost():
-    assert not run_continuous(20356).failures
+    assert not run_plan(draw_continuous(20356)).failures
 
 
 @pytest.mark.long
 def test_entry_that_a_restarted_leader_has_lost_causes_no_lasting_gap():
-    assert not run_continuous(732098).failures
+    assert not run_plan(draw_continuous(732098)).failures

@@ -17,7 +17,7 @@ from kvorum.model.consumers import DELIVERED_DOT, NO_VALUE
 from kvorum.model.quorum import Durability
 from kvorum.simulator.plans.generate_follow import draw_follow
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedWork, TablePlan
-from kvorum.simulator.run import run_follow
+from kvorum.simulator.run import run_follow, run_plan
 from kvorum.simulator.simulation import World
 from kvorum.simulator.trace import Trace
 from kvorum.testing import Cluster
@@ -224,7 +224,7 @@ def test_copy_equals_the_table_for_a_few_seeds() -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [41, 2036])
 def test_failed_reads_of_the_engine_neither_hide_a_key_nor_stop_an_owner(seed: int) -> None:
-    assert run_follow(seed).failures == []
+    assert run_plan(draw_follow(seed)).failures == []
 
 
 @pytest.mark.parametrize(

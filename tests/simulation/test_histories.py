@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 import pytest
 
-from kvorum.features.tombstones.reap_rounds import KEYS_MAX, ReapRound, ReapRounds
+from kvorum.features.tombstones.reap_rounds import ReapRound, ReapRounds
 from kvorum.model.records.record import Value, split_values
 from kvorum.model.records.stored_record import record_of
 from kvorum.protocol.replicas import merge_remote
@@ -20,6 +20,7 @@ from kvorum.protocol.replicas.reap_generations import ReapGenerations
 from kvorum.protocol.replicas.version_writer import VersionWriter
 from kvorum.protocol.requests.replica_handler import ReplicaHandler
 from kvorum.storage.write_buffer import WriteBuffer
+from kvorum.thresholds import REAP_KEYS_MAX
 from kvorum.wire.messages.reaping import GenerationQuery, ReapPrepare, ReapPrepareResponse
 from tests.simulation.mistakes.core import (
     Mistake,
@@ -96,7 +97,7 @@ def reaps_without_unreachable_owners(patch: Patch) -> None:
 
     def begin(self: ReapRounds, partition: int) -> int:
         core = self._core
-        keys, read = self._candidates(REAP, partition, KEYS_MAX)
+        keys, read = self._candidates(REAP, partition, REAP_KEYS_MAX.value)
         links, ring, me = core.env.links, core.ring, self.me
         owners = [
             owner for owner in ring.owners(partition) if owner == me or links[owner].connected

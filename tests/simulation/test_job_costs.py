@@ -19,6 +19,7 @@ from kvorum.protocol.replicas import table_stats
 from kvorum.protocol.replicas.due_work import DueWork
 from kvorum.testing import Cluster
 from kvorum.testing import cluster as cluster_module
+from kvorum.thresholds import POSITIONS_MAX
 from tests.support.command_line import connect_commands_to, kvorum
 from tests.support.job_costs import KEYS, VALUES, Scale, Scenario, count_costs
 
@@ -195,7 +196,6 @@ def test_jobs_that_read_whole_merkle_leaves_are_detected(monkeypatch: pytest.Mon
         work._index.rebuild_at = b""
 
     monkeypatch.setattr(DueWork, "_examine", examine_and_read_all_records)
-    for name in ("POSITIONS_MAX", "SMALL_TABLE_POSITIONS", "POSITIONS_PER_CHECK"):
-        monkeypatch.setattr(table_stats, name, 0)
+    monkeypatch.setattr(POSITIONS_MAX, "value", 0)
     expected = {"catch up after a restart", "remove expired values", "keys", "drop a table"}
     assert expected <= set(jobs_that_grow_with("records"))

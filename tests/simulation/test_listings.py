@@ -22,6 +22,7 @@ from kvorum.simulator.plans.plan import (
     TablePlan,
 )
 from kvorum.simulator.run import run_plan
+from kvorum.thresholds import RECORD_PAGE_BYTES
 from tests.simulation.mistakes.core import Mistake, Patch
 from tests.support.mistake_plans import assert_checker_catches
 from tests.support.seeds import first_seed
@@ -30,7 +31,7 @@ from tests.support.seeds import first_seed
 @pytest.fixture(autouse=True)
 def small_pages(monkeypatch: Patch) -> None:
     """Make the few records of a simulation fill several pages, as a large table does."""
-    monkeypatch.setattr(record_pages, "PAGE_BYTES_MAX", 400)
+    monkeypatch.setattr(RECORD_PAGE_BYTES, "value", 400)
     monkeypatch.setattr(record_pages, "ROWS_MAX", 2)
     monkeypatch.setattr(record_listing, "SPARSE_FRACTION", 1000)
     monkeypatch.setattr("kvorum.client.listing.PAGE_KEYS", 7)

@@ -15,6 +15,7 @@ from kvorum.simulator.plans.generate import draw_plan
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedWork, TablePlan
 from kvorum.simulator.simulation import World
 from kvorum.simulator.trace import Trace
+from kvorum.thresholds import BULK_RECORDS_MIN
 from tests.support.seeds import assert_seeds_pass
 
 RECORDS: Final = 300
@@ -25,8 +26,8 @@ STEP_US: Final = 5_000
 def shrink_queries(patch: pytest.MonkeyPatch) -> None:
     """Make a few records enough for everything that happens in a large refill."""
     patch.setattr(merkle_diff, "KEYS_MAX", 2)
-    patch.setattr(merkle_diff, "BULK_RECORDS_MIN", 1)
-    patch.setattr(responder, "BULK_RECORDS_MIN", 1)
+    patch.setattr(BULK_RECORDS_MIN, "value", 1)
+    patch.setattr(BULK_RECORDS_MIN, "value", 1)
     patch.setattr(responder, "BULK_RECORDS_MAX", 2)
 
 

@@ -1,10 +1,20 @@
 """Every guarantee holds for a fixed set of seeds, with all the faults that they generate."""
 
+from itertools import product
+
 import pytest
 
 from kvorum.operating_system import usable_cores
+from kvorum.simulator.plans.generate_continuous import draw_continuous
+from kvorum.simulator.plans.generate_dynamodb import draw_dynamodb
+from kvorum.simulator.plans.generate_feeds import draw_feeds
+from kvorum.simulator.plans.generate_follow import draw_follow
+from kvorum.simulator.plans.generate_forgetting import draw_forgetting
+from kvorum.simulator.plans.generate_listings import draw_listings
 from kvorum.simulator.plans.generate_multi_region import draw_regions
-from kvorum.simulator.run import Result, Totals, run_seed, run_seeds
+from kvorum.simulator.plans.generate_thresholds import with_small_thresholds
+from kvorum.simulator.run import Result, Totals, run_plan, run_seed, run_seeds
+from kvorum.thresholds import CONSTANTS
 from tests.simulation.mistakes.core import PlanGenerator
 from tests.support.plans import (
     draw_afters,
@@ -24,6 +34,17 @@ SEEDS_PER_BATCH = 5
 MANY_SEEDS = 400
 OPERATIONS_MIN = 150  # The minimum average per seed.
 FAULTS_MIN = 5
+FULLY_CHECKED_SHARE_MIN = 0.8
+OTHER_WORKLOADS = (
+    draw_dynamodb,
+    draw_feeds,
+    draw_follow,
+    draw_listings,
+    draw_continuous,
+    draw_forgetting,
+    draw_ranges,
+)
+OTHER_SEEDS_MAX = 60
 PROCESSES = max(2, usable_cores())
 
 
@@ -56,6 +77,15 @@ def test_guarantees_hold_for_many_seeds() -> None:
     assert not totals.points_never_hit, "each fault point of the code is hit by some seed"
     assert totals.counts["quorums healed"] * 3 >= totals.seeds, "too few partial heals"
     assert totals.counts["put ok"] * 2 > totals.operations // 4, "too few puts succeeded"
+    assert totals.fully_checked_share >= FULLY_CHECKED_SHARE_MIN, totals.exemptions
+    # The other workloads run for as long as some threshold has not been crossed.
+    for seed, draw in product(range(first, first + OTHER_SEEDS_MAX), OTHER_WORKLOADS):
+        plan, missing = with_small_thresholds(draw(seed)), totals.thresholds_never_crossed
+        if any(name in plan.thresholds or name not in CONSTANTS for name in missing):
+            result = run_plan(plan)
+            assert not result.failures, f"{draw.__name__}({seed})"
+            totals.add(result)
+    assert not totals.thresholds_never_crossed
 
 
 @pytest.mark.long

@@ -20,13 +20,13 @@ pytestmark = pytest.mark.long
 REPLACEMENT = (PlannedFault(3 * SECOND, "replace_all"),)
 
 
-def stream(seed):
+def stream(seed, retained_bytes=3_000_000):
     plan = calm_plan(seed, ["update"] * 40, 4 * SECOND)
-    return replace(plan, log_bytes_max=1, retained_bytes_max=3_000_000)
+    return replace(plan, thresholds={"raft_log_bytes": 1, "retained_changes_bytes": retained_bytes})
 
 
 def trimmed_stream(seed):
-    return replace(stream(seed), retained_bytes_max=10_000)
+    return stream(seed, 10_000)
 
 
 def moving_stream(seed):
@@ -34,7 +34,7 @@ def moving_stream(seed):
 
 
 def feeds(seed):
-    return replace(stream(seed), dynamodb=False, feeds=True, work=(), retained_bytes_max=52_000)
+    return replace(stream(seed, 52_000), dynamodb=False, feeds=True, work=())
 
 
 def moving_feeds(seed):

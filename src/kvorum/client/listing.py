@@ -205,7 +205,7 @@ class RangeWalk:
         self._query = query  # The query for the next page.
         self._remaining = None if limit is None else integer_argument("limit", limit, 0)
         self._codec = codec
-        self._caveats = ReadCaveats(table)
+        self.caveats = ReadCaveats(table)
         # The table id from the first page. A different id on a later page means that the table was
         # dropped and created again.
         self._table_id = b""
@@ -230,7 +230,7 @@ class RangeWalk:
         is_reported = answer.flags & MAY_MISS and any(
             frame_flags(payload) & MAY_MISS for _, payload in answer.rows
         )
-        self._caveats.add(answer.flags & ~MAY_MISS if is_reported else answer.flags)
+        self.caveats.add(answer.flags & ~MAY_MISS if is_reported else answer.flags)
         if self._query.reverse:
             self._query.end = answer.resume
         else:

@@ -19,8 +19,6 @@ LOCK_SEPARATOR: Final = b"\0"
 COMMITTED: Final = b"committed"
 ABORTED: Final = b"aborted"
 COMMIT_RECORD_PREFIX: Final = b"transaction "
-# A transaction that is still undecided after this time is aborted. The value allows for clock skew.
-TRANSACTION_TIMEOUT_US: Final = 20_000_000
 # How long a client token remains valid for idempotent retries. A commit record expires this long
 # after the last lock of its transaction was removed.
 TOKEN_LIFETIME_US: Final = 600_000_000

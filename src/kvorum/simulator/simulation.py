@@ -20,6 +20,7 @@ from kvorum.model.cluster.topology import (
     make_topology,
     topology_hash,
 )
+from kvorum.simulator.checks.data_loss import DataLoss
 from kvorum.simulator.checks.expiry import ExpiryChecker
 from kvorum.simulator.checks.forgetting import check_forgotten_members
 from kvorum.simulator.checks.history import History
@@ -29,6 +30,7 @@ from kvorum.simulator.checks.liveness import LivenessChecker
 from kvorum.simulator.checks.lost_regions import LostRegionChecker
 from kvorum.simulator.checks.rollbacks import RollbackChecker
 from kvorum.simulator.checks.wiped_region import WipedRegionChecker
+from kvorum.simulator.exemptions import Exemption, ExemptionLog
 from kvorum.simulator.observer import SimulationObserver
 from kvorum.simulator.plans.plan import FIRST_CLIENT, Plan
 from kvorum.simulator.runtime.machine import Machine
@@ -95,6 +97,8 @@ class World:
         self._until = until
         self.schedule = Schedule(plan.seed, trace)
         self.failures: list[str] = []
+        self.exemptions = ExemptionLog()
+        self.data_loss = DataLoss(self)
         self.counts: Counter[str] = Counter()
         self.counters: Counter[str] = Counter()  # The sums of the node counters of all processes.
         self.faults: Counter[str] = Counter()
@@ -120,6 +124,7 @@ class World:
             default.w,
             default.durability,
         )
+        self.topologies_seen = {topology_hash(self.founding): self.founding}  # By their hashes.
         # The first region's ring under the newest topology that any node has.
         self.ring = Ring(self.founding)
         # The rings of the other regions under the same topology.
@@ -223,6 +228,7 @@ class World:
             # cluster.
             return
         document = topology_hash(topology)
+        self.topologies_seen[document] = topology
         known, holders = self._topologies.get(topology.epoch, (document, {}))
         if known != document:
             if any(not holder.has_forgotten(at) for holder, at in holders.items()):
@@ -230,6 +236,7 @@ class World:
                     f"forked: two different topologies have been applied for epoch {topology.epoch}"
                 )
             else:
+                self.exemptions.use(Exemption.LOST_METADATA)
                 self._replace_lost_topology(topology)
             holders = {}
         process = machine.process
@@ -406,6 +413,11 @@ class World:
         if checker == self._until:
             raise InvariantViolated
 
+    def fail_unless(self, exemption: Exemption | None, subject: str, text: str) -> None:
+        """Record a failure, unless an exemption excuses the key or table ``subject``."""
+        if not self.exemptions.use(exemption, subject):
+            self.fail(text)
+
     def count(self, what: str) -> None:
         self.counts[what] += 1
 
@@ -449,13 +461,6 @@ class World:
                     machine.kill()
             machine.start()
 
-    @property
-    def may_forget_tables(self) -> bool:
-        """Whether lost disks or regions may have had the only copies of some table settings."""
-        return self.lost_regions.may_have_tables or any(
-            machine.destroyed_at >= 0 or machine.volatile for machine in self.all_machines.values()
-        )
-
     def read_behind(self, found: Found) -> list[Machine]:
         """Return the replicas that served a get, if the get's result was marked as incomplete.
 
@@ -464,11 +469,6 @@ class World:
         return [
             self.all_machines[member] for member in found.replicas if found.may_miss_acknowledged
         ]
-
-    @property
-    def may_lie_about_disks(self) -> bool:
-        """Whether a disk was rolled back or corrupted, so that synced writes may have been lost."""
-        return any(fault in self.faults for fault in ("rolled_back_disk", "rot"))
 
     @property
     def is_crowded(self) -> bool:

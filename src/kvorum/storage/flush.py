@@ -20,8 +20,8 @@ from kvorum.storage.write_buffer import (
     add_checksum,
     strip_checksum,
 )
+from kvorum.thresholds import FLUSH_CHUNK_RECORDS
 
-CHUNK_RECORDS: Final = 1024
 CHUNK_BYTES: Final = 1 << 20
 
 # The flush marker records in the engine how far the write-ahead log has been flushed. It consists
@@ -106,7 +106,8 @@ class MemtableFlush:
         for key in self._keys:
             self._chunk.append(key)
             size += len(key) + len(self._entries[key])
-            if len(self._chunk) == CHUNK_RECORDS or size >= CHUNK_BYTES:
+            if len(self._chunk) == FLUSH_CHUNK_RECORDS.value or size >= CHUNK_BYTES:
+                FLUSH_CHUNK_RECORDS.note(size < CHUNK_BYTES)
                 break
 
     def _step_drop(self) -> None:
@@ -114,7 +115,7 @@ class MemtableFlush:
         to be dropped.
         """
         lo, hi = self._drops[0]
-        rows = self._engine.scan(lo, hi, CHUNK_RECORDS)
+        rows = self._engine.scan(lo, hi, FLUSH_CHUNK_RECORDS.value)
         if rows:
             middle = rows[-1][0] + b"\0"
             self._engine.commit([(lo, middle)], [], [])

@@ -16,8 +16,8 @@ import msgspec
 
 from kvorum.storage.filesystem import FileSystem
 from kvorum.storage.wal_replay import segment_name, segment_number
+from kvorum.thresholds import RETAINED_WAL_BYTES
 
-RETAINED_BYTES_MAX: Final = 1 << 30
 # Segments are kept only while the disk has this much free space. Waiting for a write to fail would
 # not be enough, because some engines refuse writes for a while after that.
 FREE_BYTES_MIN: Final = 256 << 20
@@ -54,7 +54,7 @@ class WalRetention:
     def __init__(self, files: FileSystem, readers: Readers | None = None) -> None:
         self._files = files
         self.readers = readers or Readers()
-        self.bytes_max = RETAINED_BYTES_MAX
+        self.bytes_max = RETAINED_WAL_BYTES.value
         self._sizes = {number: files.size(retained_name(number)) for number in self._on_disk()}
         for name in self.take_surplus():
             files.remove(name)
@@ -97,6 +97,7 @@ class WalRetention:
             excess = max(self.size - self.bytes_max, FREE_BYTES_MIN - self._files.free_space())
         except OSError:
             excess = self.size  # The disk might be full.
+        RETAINED_WAL_BYTES.note(self.size > self.bytes_max)
         first_needed, names = self.first_needed, []
         for number in list(self._sizes):
             if number >= first_needed and excess <= 0:

@@ -52,14 +52,12 @@ from kvorum.storage.prefetch import Prefetcher, Wait
 from kvorum.storage.sorted_keys import SortedKeys
 from kvorum.storage.wal import WalSyncTicket, WriteAheadLog
 from kvorum.storage.wal_replay import DELETE, DROP, PUT
+from kvorum.thresholds import FLUSH_BYTES, OVERLAY_BYTES_MAX, QUARANTINE_MAX
 
 # A memtable value which means that the key was deleted. It hides any older value in the frozen
 # memtable or the engine.
 DELETED: Final = b""
 QUARANTINED: Final = b""  # The result of `get` for a record that exists but is damaged.
-# The write buffer remembers the keys of at most this many damaged records. Further damaged records
-# are only counted.
-QUARANTINE_MAX: Final = 4096
 # Recent engine reads are cached, because most keys are read twice in quick succession: by a
 # client's get, and again by the following put.
 # The cache consists of a current and a previous dict, each with up to this many keys.
@@ -252,7 +250,7 @@ class WriteBuffer:
         self.failed: EngineFailed | None = None
         self._quarantine: dict[bytes, None] = {}
         # Damaged keys, in the order of their discovery.
-        self._damaged_keys: deque[bytes] = deque(maxlen=QUARANTINE_MAX)
+        self._damaged_keys: deque[bytes] = deque(maxlen=QUARANTINE_MAX.value)
         self.quarantine_count = 0
         # The runtime sets this if it can read from the engine in other threads.
         self.prefetcher: Prefetcher | None = None
@@ -560,7 +558,7 @@ class WriteBuffer:
         self._old_cache.pop(key, None)
         if key not in self._quarantine:
             self.quarantine_count += 1
-            if len(self._quarantine) >= QUARANTINE_MAX:
+            if QUARANTINE_MAX.is_reached_by(len(self._quarantine)):
                 del self._quarantine[next(iter(self._quarantine))]
             self._quarantine[key] = None
             self._damaged_keys.append(key)
@@ -622,6 +620,7 @@ class WriteBuffer:
             return self.failed or EngineFull(away)
         if self.bytes < self.limit_bytes:
             return None
+        OVERLAY_BYTES_MAX.note()
         if self.flush_error is not None:
             return EngineFull(f"the write buffer is full: {self.flush_error}")
         return FlushTooSlow(
@@ -677,6 +676,7 @@ class WriteBuffer:
             return False
         assert self.written_position <= self.position, "the WAL is never ahead of the memtable"
         frozen = self._active
+        FLUSH_BYTES.note(frozen.bytes >= self.freeze_bytes)
         frozen.state = MemtableState.FROZEN
         # Sort all keys now, on the event loop, because the flush will read them from another
         # thread.

@@ -21,6 +21,7 @@ from kvorum.model.records.record import (
 from kvorum.model.records.stored_record import record_of
 from kvorum.protocol.replicas import record_store
 from kvorum.protocol.replicas.record_store import RecordStore
+from kvorum.thresholds import EXPIRED_DATA_GRACE_US
 from tests.simulation.mistakes.core import Mistake, Patch
 from tests.simulation.regions.test_histories import SIX, SPLIT_REGIONS
 from tests.support.scripts import Stage, scenario_failures
@@ -31,7 +32,7 @@ LONG = "x" * SIZE
 
 @pytest.fixture(autouse=True)
 def _no_grace_period(monkeypatch: Patch) -> None:
-    monkeypatch.setattr(record_store, "EXPIRED_DATA_GRACE_US", 0)
+    monkeypatch.setattr(EXPIRED_DATA_GRACE_US, "value", 0)
 
 
 def timestamps_expired_values_again(patch: Patch) -> None:

@@ -28,7 +28,7 @@ def test_checker_tolerates_refused_requests_while_replicas_are_initializing():
 def test_checker_reports_refused_requests_once_replicas_have_initialized(monkeypatch):
     check_error = InvariantChecker.check_error
 
-    def judge_as_begun_later(checks, what, error, key, started_at):
+    def judge_as_begun_later(checks, what, error, key, started_at, table=""):
         # Check the same refusal after all owners have initialized, as if its request began then.
         schedule = checks._world.schedule
         schedule.after(300_000, lambda: check_error(checks, what, error, key, schedule.now))

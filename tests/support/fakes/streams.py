@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from kvorum.features.atomic.feature import AtomicTables
-from kvorum.features.atomic.raft.retention import RETENTION_US
+from kvorum.thresholds import RETENTION_US
 from tests.support.fakes.dynamodb import DynamoNode, table
 
 BOTH = "NEW_AND_OLD_IMAGES"
@@ -40,7 +40,7 @@ class StreamedTable:
         groups = self.node.one.node.feature(AtomicTables).groups
         for log in groups._logs.values():
             log.compact(0, -1)
-            groups.retention.enforce(log, groups.env.wall + 2 * RETENTION_US, 1)
+            groups.retention.enforce(log, groups.env.wall + 2 * RETENTION_US.value, 1)
             assert log.first_stored_index > log.last_index
 
     def set_stream(self, enabled: bool, **view: str) -> None:

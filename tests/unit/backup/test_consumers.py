@@ -13,9 +13,9 @@ from kvorum.backup.files import ALIASES
 from kvorum.backup.index_file import read_checked
 from kvorum.backup.repository import Backup, check_backup, find_backup
 from kvorum.backup.restore import Restore
-from kvorum.features.backup import reader
 from kvorum.protocol.replicas import scanner
 from kvorum.testing import Cluster
+from kvorum.thresholds import BACKUP_PAGE_ROWS
 from kvorum.triggers import DeadLetters, run_trigger
 
 
@@ -113,7 +113,7 @@ def test_receipt_and_its_record_can_be_on_different_pages(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, buffer_bytes: int
 ) -> None:
     monkeypatch.setattr(scanner, "READ_BYTES", 1)
-    monkeypatch.setattr(reader, "PAGE_ROWS_MAX", 1)
+    monkeypatch.setattr(BACKUP_PAGE_ROWS, "value", 1)
     monkeypatch.setattr(leaf_reader, "BUFFER_BYTES_MAX", buffer_bytes)
     assert back_up(cluster, tmp_path)[0] == len(KEYS)
 

@@ -11,11 +11,11 @@ from kvorum.backup import leaf_reader
 from kvorum.backup.create import make_backup
 from kvorum.backup.repository import Backup, check_backup
 from kvorum.errors import Overloaded
-from kvorum.features.backup import reader
 from kvorum.features.backup.reader import BackupReader
 from kvorum.model.key_hashing import SORT_KEY_OFFSET
 from kvorum.protocol.replicas import scanner
 from kvorum.testing import Cluster
+from kvorum.thresholds import BACKUP_PAGE_ROWS
 from kvorum.wire.messages.backup import CopyQuery
 
 # The records of one partition key are in the same leaf, so these leaves have 1 to 6 records.
@@ -33,7 +33,7 @@ def cluster() -> Iterator[Cluster]:
 def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let a page have two records, and a request three leaves."""
     monkeypatch.setattr(scanner, "READ_BYTES", 1)
-    monkeypatch.setattr(reader, "PAGE_ROWS_MAX", 2)
+    monkeypatch.setattr(BACKUP_PAGE_ROWS, "value", 2)
     monkeypatch.setattr(leaf_reader, "LEAVES_PER_REQUEST", 3)
 
 

@@ -13,6 +13,7 @@ from kvorum.client.record_listing import HELD_PAGES_MAX, PARALLEL_PAGES, RecordW
 from kvorum.client.telemetry.operation_names import operation_name
 from kvorum.features.listing import record_pages
 from kvorum.testing import Cluster
+from kvorum.thresholds import RECORD_PAGE_BYTES
 from kvorum.wire.messages.record_pages import RecordPageQuery
 from tests.support.older_nodes import withdraw_support
 
@@ -21,7 +22,7 @@ VALUES = {b"key-%d" % number: b"value-%d" % number for number in range(200)}
 
 @pytest.fixture(autouse=True)
 def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(record_pages, "PAGE_BYTES_MAX", 2000)
+    monkeypatch.setattr(RECORD_PAGE_BYTES, "value", 2000)
     monkeypatch.setattr(record_pages, "ROWS_MAX", 4)
     monkeypatch.setattr("kvorum.client.listing.PAGE_KEYS", 25)
 

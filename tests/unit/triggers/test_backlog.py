@@ -1,7 +1,7 @@
 """The backlog of a trigger on an atomic table is exact only if all changes were counted."""
 
 from kvorum.admin.consumer_status import log_triggers
-from kvorum.features.atomic import change_reader
+from kvorum.thresholds import CHANGES_PAGE_BYTES
 from kvorum.triggers import run_trigger
 
 
@@ -18,5 +18,5 @@ def test_count_that_stops_before_the_end_of_the_log_is_a_lower_bound(
     cluster.sleep(1)
     assert backlogs(client) == [(3, True)]
 
-    monkeypatch.setattr(change_reader, "RESPONSE_BYTES", 1)
+    monkeypatch.setattr(CHANGES_PAGE_BYTES, "value", 1)
     assert backlogs(client) == [(1, False)]

@@ -10,6 +10,7 @@ from kvorum.cli.framework.output import out
 from kvorum.errors import CommandFailed, SettingsInvalid
 from kvorum.fault_points import POINTS
 from kvorum.operating_system import usable_cores
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.generate import draw_plan
 from kvorum.simulator.plans.generate_backup import draw_backup
 from kvorum.simulator.plans.generate_continuous import draw_continuous
@@ -19,6 +20,7 @@ from kvorum.simulator.plans.generate_follow import draw_follow
 from kvorum.simulator.plans.generate_forgetting import draw_forgetting
 from kvorum.simulator.plans.generate_listings import draw_listings
 from kvorum.simulator.plans.generate_multi_region import draw_regions
+from kvorum.simulator.plans.generate_thresholds import with_small_thresholds
 from kvorum.simulator.plans.plan import Plan
 from kvorum.simulator.plans.plan_file import PlanInvalid, read_plan, write_plan
 from kvorum.simulator.plans.shrink import Shrinker
@@ -38,6 +40,7 @@ from kvorum.simulator.run import (
     run_seed,
     run_seeds,
 )
+from kvorum.thresholds import THRESHOLDS
 
 FAILURES_SHOWN = 20
 SEEDS = 100
@@ -196,7 +199,7 @@ def simulate(
         if output is not None:
             _check_output(output)
         draw, _ = VARIANTS[option]
-        plan = draw(seed or 0) if plan_file is None else _read(plan_file)
+        plan = with_small_thresholds(draw(seed or 0)) if plan_file is None else _read(plan_file)
         _run_one(plan, trace, shrink, output)
         return
     if shrink or output is not None or trace:
@@ -333,10 +336,25 @@ def _show_one(result: Result, trace: bool) -> None:
         f"{result.operations} operations, {sum(result.faults.values())} faults, "
         f"{result.virtual_microseconds / 1e6:.1f} virtual seconds, trace hash {result.digest}"
     )
+    _show_exemptions(result)
     for failure in result.failures:
         out.line(failure)
     if result.failures:
         raise CommandFailed(f"seed {result.seed} failed")
+
+
+def _show_exemptions(stats: RunStats) -> None:
+    rows = [
+        [one.label, str(stats.exemptions[one.label]), one.link]
+        for one in Exemption
+        if stats.exemptions[one.label]
+    ]
+    if rows:
+        out.table(["exemption", ">uses", "manual"], rows)
+    out.line(
+        f"{stats.fully_checked_keys} of {stats.keys} keys ({stats.fully_checked_share:.1%}) were "
+        "fully checked, without an exemption"
+    )
 
 
 def _figures(stats: RunStats) -> dict[str, Any]:
@@ -346,6 +364,11 @@ def _figures(stats: RunStats) -> dict[str, Any]:
         "faults": stats.faults,
         "fault_points": stats.points,
         "counters": stats.counters,
+        "exemptions": {one.label: stats.exemptions[one.label] for one in Exemption},
+        "keys": stats.keys,
+        "fully_checked_keys": stats.fully_checked_keys,
+        "fully_checked_share": stats.fully_checked_share,
+        "threshold_crossings": {name: stats.crossings[name] for name in THRESHOLDS},
         "inside_the_promise": stats.inside,
         "lost_outside_the_promise": stats.outside_promise,
     }
@@ -378,9 +401,11 @@ def _show_many(totals: Totals, seconds: float) -> None:
     for what, number, counts in (
         ("fault", ">times", totals.faults),
         ("fault point", ">hits", points),
+        ("threshold", ">crossings", {name: totals.crossings[name] for name in THRESHOLDS}),
         ("outcome", ">times", totals.counts),
     ):
         out.table([what, number], [[name, str(counts[name])] for name in sorted(counts)])
+    _show_exemptions(totals)
     out.line(
         f"{totals.seeds} seeds ({totals.inside} of them within the fault model that the "
         f"guarantees cover), {totals.operations} operations, {totals.fault_count} faults, "

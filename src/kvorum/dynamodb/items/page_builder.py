@@ -18,10 +18,8 @@ from kvorum.dynamodb.schema.item_json import attributes_in, estimated_size
 from kvorum.dynamodb.schema.request_types import Page
 from kvorum.dynamodb.store.catalog import DynamoTable, SecondaryIndex
 from kvorum.dynamodb.store.consumed_capacity import READ_BYTES, consumed_capacity_of, read_units
+from kvorum.thresholds import ITEM_PAGE_BYTES, SKIPPED_MAX
 
-PAGE_BYTES_MAX: Final = 1 << 20
-# A page ends early after this many index entries without an item, or as much work on tombstones.
-SKIPPED_MAX: Final = 16_384
 # Evaluating this many operators or functions takes about as long as decoding an item.
 CALLS_AT_ONCE: Final = 2
 # Items are decoded in groups of this size, which are usually too small to need a thread.
@@ -126,7 +124,7 @@ class PageBuilder:
                 if self._request.select != "COUNT":
                     self._items.append(msgspec.Raw(json))
             size = self._size + self._fetched_size
-            if self._scanned_count == self.limit or size >= PAGE_BYTES_MAX:
+            if self._scanned_count == self.limit or ITEM_PAGE_BYTES.is_reached_by(size):
                 self.is_full = True
                 return
 
@@ -146,7 +144,7 @@ class PageBuilder:
 
     def limit_work(self, call: ApiCall, position: bytes) -> None:
         """End the page if it has skipped too much. ``position`` is where the read has arrived."""
-        if self.skipped < SKIPPED_MAX:
+        if not SKIPPED_MAX.is_reached_by(self.skipped):
             return
         if self._last:
             self.is_full = True

@@ -14,7 +14,6 @@ from kvorum.dynamodb.expressions.parser import OperatorCall as Test
 from kvorum.dynamodb.items import operations as items
 from kvorum.dynamodb.items import query, transactions
 from kvorum.dynamodb.items.batch import DUPLICATES
-from kvorum.dynamodb.items.page_builder import PAGE_BYTES_MAX
 from kvorum.dynamodb.leader_functions import encode, encode_in_order
 from kvorum.dynamodb.partiql.parser import parse_statement
 from kvorum.dynamodb.partiql.translate import Expressions, Statement
@@ -36,6 +35,7 @@ from kvorum.dynamodb.store.catalog import DynamoTable
 from kvorum.dynamodb.store.consumed_capacity import CapacityTotals
 from kvorum.dynamodb.tables.backfill import index_of
 from kvorum.model.users import AccessLevel
+from kvorum.thresholds import ITEM_PAGE_BYTES
 
 WRITES: Final[dict[str, type[Write]]] = {
     "INSERT": PutItem,
@@ -240,7 +240,7 @@ def _select(
                 return response
         if remaining is not None:
             remaining -= page.scanned_count
-        if position.start is not None or remaining == 0 or size >= PAGE_BYTES_MAX:
+        if position.start is not None or remaining == 0 or ITEM_PAGE_BYTES.is_reached_by(size):
             response["NextToken"] = urlsafe_b64encode(msgspec.msgpack.encode(position)).decode()
             if position.start is not None:
                 response["LastEvaluatedKey"] = position.start

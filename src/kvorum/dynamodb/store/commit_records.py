@@ -7,14 +7,8 @@ import msgspec
 from kvorum.dynamodb.api_call import ApiCall, NodeRequest, Steps
 from kvorum.dynamodb.leader_functions import DECIDE, UNLOCK_ITEM
 from kvorum.dynamodb.store.index_maintenance import StorageKey
-from kvorum.model.dynamodb_locks import (
-    ABORTED,
-    TRANSACTION_TIMEOUT_US,
-    commit_record_key,
-    is_committed,
-    lock_of,
-    unlocked,
-)
+from kvorum.model.dynamodb_locks import ABORTED, commit_record_key, is_committed, lock_of, unlocked
+from kvorum.thresholds import TRANSACTION_TIMEOUT_US
 
 
 def read_decisions(call: ApiCall, lock_times: dict[bytes, int]) -> Steps[dict[bytes, bytes]]:
@@ -38,7 +32,7 @@ def read_decisions(call: ApiCall, lock_times: dict[bytes, int]) -> Steps[dict[by
     timed_out = [
         transaction
         for transaction, at in lock_times.items()
-        if transaction not in decisions and abs(wall - at) > TRANSACTION_TIMEOUT_US
+        if transaction not in decisions and TRANSACTION_TIMEOUT_US.is_exceeded_by(abs(wall - at))
     ]
     answers = yield from call.send_all(
         [

@@ -10,7 +10,7 @@ from kvorum.dynamodb.store.bulk_reads import scan_all
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.log_survey import LogSurvey
 from kvorum.features.atomic.raft.entry import log_key, parse_log_key
-from kvorum.features.atomic.raft.retention import RETENTION_US
+from kvorum.thresholds import RETENTION_US
 from kvorum.wire.client_frames import DEFAULT, LEADER_SCAN, get_frame
 from kvorum.wire.scan_result import LeaderScanResult, decode_scan_result
 
@@ -89,7 +89,7 @@ class LogEntryReader:
 
     def _has_expired(self, read: LeaderScanResult) -> bool:
         """Return whether the changes that a read lacks are too old for any replica to keep."""
-        return 0 < read.gap_time < self._call.node.clocks.wall - RETENTION_US
+        return 0 < read.gap_time < self._call.node.clocks.wall - RETENTION_US.value
 
 
 def start_of(read: LeaderScanResult) -> int:

@@ -27,12 +27,10 @@ from kvorum.dynamodb.tables.stream_specification import STREAM_RETENTION_SECONDS
 from kvorum.features.atomic.raft.entry import changes_of, parse_log_key
 from kvorum.model.dynamodb_names import STREAM_ORDER_PREFIX
 from kvorum.model.records.causal_context import context_clock
+from kvorum.thresholds import CHECKPOINT_EVERY
 
 SHARD_PARTITIONS: Final = 1024  # Maximum number of partitions whose logs form one shard.
 DAY_US: Final = 86_400_000_000
-# At least one in this many pages (stored batches of changes) is a checkpoint, which records the
-# position in every Raft log.
-CHECKPOINT_EVERY: Final = 16
 # A page (stored batch of changes) is always a checkpoint if more than this time has passed since
 # the previous page.
 CHECKPOINT_GAP_US: Final = 600_000_000
@@ -111,7 +109,8 @@ class ShardOrder:
         """
         before = last.page
         is_checkpoint = is_checkpoint or (
-            before.since + 1 >= CHECKPOINT_EVERY or time - before.time > CHECKPOINT_GAP_US
+            CHECKPOINT_EVERY.is_reached_by(before.since + 1)
+            or time - before.time > CHECKPOINT_GAP_US
         )
         page = OrderPage(
             # Base the sequence numbers on a time one day in the future. They must exceed the

@@ -46,6 +46,7 @@ from kvorum.dynamodb.tables.index_repair import Claim, remove_orphans, restore_c
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.model.dynamodb_locks import Lock, lock_of, unlocked
 from kvorum.model.users import AccessLevel
+from kvorum.thresholds import BACKFILL_ITEMS
 from kvorum.wire.scan_result import LeaderScanResult
 
 # How long a backfill (the pass that indexes existing items) works before it saves its position.
@@ -56,10 +57,7 @@ INDEX_WAIT_US: Final = 20_000_000  # How long a read waits for an incomplete ind
 SMALL_TABLE_ITEMS: Final = 1_000
 # A read of an incomplete index fails without waiting if the table has at least this many items.
 LARGE_TABLE_ITEMS: Final = 100_000
-# The items of several partitions are gathered until they reach one of these limits, so that they
-# share their round trips and syncs.
-BATCH_ITEMS: Final = 256
-BATCH_BYTES: Final = 1 << 20
+BATCH_BYTES: Final = 1 << 20  # A batch also ends when its items reach this size.
 # How often to check whether another API call has finished indexing a batch of the same table's
 # items.
 WAIT_SECONDS: Final = 0.05
@@ -289,7 +287,7 @@ def _visit_items(
     def take(read: LeaderScanResult) -> Steps[bool]:
         nonlocal position, has_time
         values.extend([value for _, value in read.rows])
-        if len(values) >= BATCH_ITEMS or sum(map(len, values)) >= BATCH_BYTES:
+        if BACKFILL_ITEMS.is_reached_by(len(values)) or sum(map(len, values)) >= BATCH_BYTES:
             yield from update_batch()
         position = read.end
         has_time = env.now < until

@@ -24,15 +24,13 @@ from kvorum.features.atomic.raft.entry import (
 from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.history import read_spared
 from kvorum.features.atomic.raft.log import RaftLog
-from kvorum.features.atomic.raft.retention import RETENTION_US
 from kvorum.model.records.stored_record import record_offset
 from kvorum.model.tables import TableSettings
 from kvorum.protocol.core import Core
 from kvorum.storage.engine import EngineFailed
+from kvorum.thresholds import CHANGES_PAGE_BYTES, RETENTION_US
 from kvorum.wire.messages.changes import GONE, NO_ANSWER, NOW, OLDEST, ChangesAnswer
 
-# The approximate limit on the size of the changes in one response.
-RESPONSE_BYTES: Final = 256 << 10
 # The approximate limit on the bytes of Raft log entries that are read for one response. A log is
 # shared by all atomic tables, so most entries may be irrelevant to the consumer.
 READ_BYTES: Final = 1 << 20
@@ -56,7 +54,9 @@ class _Read:
 
     @property
     def is_full(self) -> bool:
-        return self.response_bytes >= RESPONSE_BYTES or self.read_bytes >= READ_BYTES
+        return (
+            CHANGES_PAGE_BYTES.is_reached_by(self.response_bytes) or self.read_bytes >= READ_BYTES
+        )
 
     def add(self, partition: int, index: int, entry: bytes) -> None:
         time, expired = term_and_time(entry)[1], entry[1] & EXPIRED != 0
@@ -109,7 +109,7 @@ class ChangeReader:
         return log.is_voting and log.applied_index == log.last_index
 
     def _has_joined_recently(self, log: RaftLog) -> bool:
-        return log.history.joined_at > self._core.env.wall - RETENTION_US
+        return log.history.joined_at > self._core.env.wall - RETENTION_US.value
 
     def _read_log(self, read: _Read, log: RaftLog | None, index: int) -> int:
         """Add one log's changes after ``index`` to the response, and return the new index."""

@@ -6,7 +6,7 @@ from typing import Final
 from msgspec import DecodeError
 
 from kvorum.errors import BadRequest
-from kvorum.model.dynamodb_locks import TRANSACTION_TIMEOUT_US, lock_of
+from kvorum.model.dynamodb_locks import lock_of
 from kvorum.model.dynamodb_names import (
     CATALOG_TABLE,
     FUNCTION_PREFIX,
@@ -19,6 +19,7 @@ from kvorum.model.records.record import HEAD_BYTES, VALUE_HEAD_BYTES, Value
 from kvorum.model.records.stored_record import record_offset
 from kvorum.model.tables import TableSettings
 from kvorum.protocol.replicas.due_index import UNLOCK
+from kvorum.thresholds import TRANSACTION_TIMEOUT_US
 from kvorum.wire.client_frames import CHANGE, WHOLE_RECORD, PutRequest
 
 # An index entry is compared with its item this long after it was written. The time must exceed
@@ -54,9 +55,9 @@ def unlock_due_at(table: TableSettings, stored: bytes, wall: int) -> tuple[int, 
         return None  # A restore can store any bytes, and applying them must not stop the node.
     if lock is None:
         return None
-    if not 0 <= lock.at <= wall + TRANSACTION_TIMEOUT_US:
+    if not 0 <= lock.at <= wall + TRANSACTION_TIMEOUT_US.value:
         return UNLOCK, 0  # The lock was made with a wrong clock.
-    times = (lock.at + TRANSACTION_TIMEOUT_US, lock.old_expiry, lock.new_expiry)
+    times = (lock.at + TRANSACTION_TIMEOUT_US.value, lock.old_expiry, lock.new_expiry)
     return UNLOCK, min([time for time in times if time > 0])
 
 

@@ -23,7 +23,6 @@ from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.history import LogHistory
 from kvorum.features.atomic.raft.history_pages import HistoryPage, extent_of, store_page
 from kvorum.features.atomic.raft.log import RaftLog
-from kvorum.features.atomic.raft.retention import RETENTION_US
 from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import (
     BYTES_SHIFT,
@@ -35,6 +34,7 @@ from kvorum.protocol.background_scheduler import (
 from kvorum.protocol.core import Core
 from kvorum.protocol.peer_queries import NoResponse
 from kvorum.storage.engine import EngineFailed
+from kvorum.thresholds import RETENTION_US
 from kvorum.wire.messages.log_history import HistoryExtent, HistoryQuery, HistoryResponse
 
 # Pages share the control connection with the failure detector, so few of them may be in flight.
@@ -185,7 +185,7 @@ class HistoryTransfers(Task):
         missing = self.missing_sources(log)
         # The start was dated by the steady clock, which is as wrong as the machine's clock was.
         now = min(self._core.clocks.wall, self._core.handshakes.steady)
-        has_expired = log.history.joined_at < now - RETENTION_US
+        has_expired = log.history.joined_at < now - RETENTION_US.value
         if not missing or any(transfer.exhausted.values()) or has_expired:
             log.complete_history()
         else:

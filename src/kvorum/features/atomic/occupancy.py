@@ -28,12 +28,10 @@ from kvorum.model.records.stored_record import record_of
 from kvorum.protocol.core import Core
 from kvorum.protocol.peer_queries import NoResponse
 from kvorum.storage.engine import EngineFailed
+from kvorum.thresholds import OCCUPIED_MAX
 from kvorum.wire.messages.listing import Standing
 from kvorum.wire.messages.occupancy import OccupancyQuery, OccupancyResponse
 
-# A response ends after this many partitions with records. This limits the cost of a query for a
-# large table, of which the scan might read only one page.
-OCCUPIED_MAX: Final = 128
 # The maximum number of partitions without a value that a member reads for one query.
 EMPTY_READS_MAX: Final = 16
 # How long a query waits for the members of this region, and for those of another region.
@@ -159,7 +157,7 @@ class OccupancyQueries:
         end_of_ring = ring.partition_range(ring.partitions - 1)[1]
         found: list[int] = []
         partition = first
-        while partition < ring.partitions and len(found) < OCCUPIED_MAX:
+        while partition < ring.partitions and not OCCUPIED_MAX.is_reached_by(len(found)):
             runs = table_stats.runs(table_id, ring.partition_range(partition)[0], end_of_ring, 1)
             if not runs:
                 return found, ring.partitions

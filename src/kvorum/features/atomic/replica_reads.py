@@ -30,13 +30,12 @@ from kvorum.protocol.environment import count_duration
 from kvorum.protocol.internal_errors import contain
 from kvorum.protocol.replicas.scanner import ROWS_MAX
 from kvorum.storage.engine import EngineFailed
+from kvorum.thresholds import REPLICA_READ_BYTES
 from kvorum.wire.messages.replica_reads import ReplicaReadQuery, ReplicaReadResponse
 from kvorum.wire.scan_result import LeaderScanResult, encode_scan_result
 
 READS_MAX: Final = 256  # In one call of ``ReplicaReads.read``.
-# A member stops reading once its results exceed this size, or once it has scanned this many rows.
-RESPONSE_BYTES: Final = 384 << 10
-SCANNED_ROWS_MAX: Final = 1024
+SCANNED_ROWS_MAX: Final = 1024  # A member stops reading once it has scanned this many rows.
 
 
 class ReplicaReads:
@@ -126,7 +125,7 @@ class ReplicaReads:
                     result = self._serve(groups.loaded(partition), query.table_id, start, end)
                 results.append(result)
                 size += len(result or b"")
-                if size > RESPONSE_BYTES or self._scanned_rows > SCANNED_ROWS_MAX:
+                if REPLICA_READ_BYTES.is_exceeded_by(size) or self._scanned_rows > SCANNED_ROWS_MAX:
                     break
         except EngineFailed:
             log_ends.clear()  # The leaders serve the reads, or report the failure.

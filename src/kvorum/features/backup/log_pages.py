@@ -4,8 +4,6 @@ Only the frames' headers are examined. The client verifies the checksums, which 
 time and covers the network too.
 """
 
-from typing import Final
-
 from msgspec.structs import replace
 
 from kvorum.storage.wal_replay import (
@@ -16,9 +14,8 @@ from kvorum.storage.wal_replay import (
     segment_header,
 )
 from kvorum.storage.wal_retention import WalRetention
+from kvorum.thresholds import WAL_PAGE_BYTES
 from kvorum.wire.messages.backup_log import FramesAnswer, FramesQuery, LogState
-
-PAGE_BYTES: Final = 256 << 10  # A page is larger only if it consists of a single frame.
 
 
 def read_page(segments: WalRetention, query: FramesQuery) -> FramesAnswer:
@@ -31,8 +28,13 @@ def read_page(segments: WalRetention, query: FramesQuery) -> FramesAnswer:
     if len(header) < SEGMENT_HEADER_BYTES:
         return unreadable
     is_last_segment = after.segment == until.segment
-    wanted = min(PAGE_BYTES, until.offset - after.offset) if is_last_segment else PAGE_BYTES
+    wanted = (
+        min(WAL_PAGE_BYTES.value, until.offset - after.offset)
+        if is_last_segment
+        else WAL_PAGE_BYTES.value
+    )
     data = segments.read(after.segment, after.offset, wanted)
+    WAL_PAGE_BYTES.note(len(data) == WAL_PAGE_BYTES.value)
     size, entries, unpack = 0, after.entries, frame_header.unpack_from
     while size + FRAME_HEADER_BYTES <= len(data):
         magic, length, _, first, _, count = unpack(data, size)

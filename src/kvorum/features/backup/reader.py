@@ -32,6 +32,7 @@ from kvorum.protocol.replicas.partition_state import ReplicaUse
 from kvorum.protocol.replicas.scanner import ROWS_MAX, Scanner
 from kvorum.protocol.request_handlers import RequestHandler
 from kvorum.storage.engine import EngineFailed
+from kvorum.thresholds import BACKUP_PAGE_ROWS
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import Message, StatusAnswer, TablesUpdate
 from kvorum.wire.messages.backup import (
@@ -45,7 +46,6 @@ from kvorum.wire.messages.backup import (
 )
 from kvorum.wire.messages.listing import Standing
 
-PAGE_ROWS_MAX: Final = 2_000
 PAGE_BYTES_MAX: Final = 512 << 10
 PAGES_MAX: Final = 64  # Maximum number of pages that are being read at the same time.
 BACKUPS_MAX: Final = 16  # The number of recent backups whose ids are remembered.
@@ -196,7 +196,7 @@ class BackupReader(Task, Feature):
                 high = SPACE_HINTS + high[1:] if end < LEAVES else BEYOND_HINTS
             scanner.begin(low, high)
             while not scanner.done:
-                if len(rows) >= PAGE_ROWS_MAX or size >= PAGE_BYTES_MAX:
+                if BACKUP_PAGE_ROWS.is_reached_by(len(rows)) or size >= PAGE_BYTES_MAX:
                     self._send_page(
                         request, query, rows, SPACE_RECORDS + scanner.at[1:], unreliable
                     )

@@ -26,6 +26,7 @@ from kvorum.protocol.replicas.scanner import ROWS_MAX
 from kvorum.protocol.replicas.table_scanner import TableScanner
 from kvorum.protocol.shared_state import SharedState
 from kvorum.storage.engine import EngineFailed
+from kvorum.thresholds import CONSUMER_NOTES_MAX
 from kvorum.wire.messages.consumers import Candidate, LocalCandidates
 
 # One request compares at most this many keys beyond its limit. Background work does the rest.
@@ -116,6 +117,7 @@ class Backlog(Task):
         elif len(partition.written) + len(partition.changed) >= partition.notes_max:
             if key not in partition.written:
                 partition.overflow()
+                CONSUMER_NOTES_MAX.note()
             return
         partition.written[key] = None
 

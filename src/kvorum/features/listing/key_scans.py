@@ -27,6 +27,7 @@ from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
 from kvorum.protocol.replicas.scanner import ROWS_MAX
 from kvorum.protocol.replicas.table_scanner import TableScanner
 from kvorum.storage.engine import EngineFailed
+from kvorum.thresholds import KEY_PAGE_BYTES
 from kvorum.wire.messages.listing import (
     PAGE_KEYS_MAX,
     KeyScanQuery,
@@ -35,7 +36,6 @@ from kvorum.wire.messages.listing import (
     Standing,
 )
 
-PAGE_BYTES_MAX: Final = 256 << 10  # A scan ends when its keys exceed this many bytes.
 EXAMINED_MAX: Final = 4096  # Approximate maximum number of records that one scan examines.
 SCANS_MAX: Final = 256  # A node refuses scans for other members while this many are in progress.
 # After a scan has skipped sort keys, it reads only this many records, because the next key probably
@@ -67,7 +67,7 @@ class _Scan:
         return (
             (len(self.ranges) == len(self.query.ranges) and self.is_between_ranges)
             or self.count >= self.query.limit
-            or self.size > PAGE_BYTES_MAX
+            or KEY_PAGE_BYTES.is_exceeded_by(self.size)
             or self.cost >= EXAMINED_MAX * RECORD_READ
         )
 

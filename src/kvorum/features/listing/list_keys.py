@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from kvorum.errors import BadRequest, Overloaded, QuorumNotMet, Refused
 from kvorum.features.listing.key_quorum import Quorum, Segment
-from kvorum.features.listing.key_scans import EXAMINED_MAX, PAGE_BYTES_MAX, KeyScans
+from kvorum.features.listing.key_scans import EXAMINED_MAX, KeyScans
 from kvorum.features.listing.key_survey import KeySurvey
 from kvorum.features.listing.older_nodes import serve_older_node
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
@@ -32,6 +32,7 @@ from kvorum.protocol.feature import Feature, MessageHandler
 from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
 from kvorum.protocol.local_get import GetResult, local_get
 from kvorum.protocol.request_handlers import RequestHandler, readers
+from kvorum.thresholds import KEY_PAGE_BYTES
 from kvorum.wire.client_frames import DEFAULT, FALLBACK_READ, MAY_MISS, get_frame
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import Message
@@ -181,7 +182,7 @@ class KeyPage:
             if len(self._keys) > self._query.limit:
                 self._end_before(self._keys[self._query.limit])
                 break
-            if self._size > PAGE_BYTES_MAX:
+            if KEY_PAGE_BYTES.is_exceeded_by(self._size):
                 break
         if self._has_room and not (survey.is_cut_short or self._problem):
             self.survey()
@@ -193,7 +194,7 @@ class KeyPage:
         return (
             self._end < SPACE_HINTS
             and len(self._keys) < self._query.limit
-            and self._size <= PAGE_BYTES_MAX
+            and not KEY_PAGE_BYTES.is_exceeded_by(self._size)
             and self._core.env.now < self._deadline
         )
 

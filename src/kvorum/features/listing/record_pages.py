@@ -51,6 +51,7 @@ from kvorum.protocol.request_handlers import RequestHandler, readers
 from kvorum.protocol.requests.get import response_frame
 from kvorum.protocol.requests.quorum_read import RESPONSE_FLAGS
 from kvorum.storage.engine import EngineFailed
+from kvorum.thresholds import LISTED_RECORD_BYTES, RECORD_PAGE_BYTES
 from kvorum.wire.codec import encode
 from kvorum.wire.framing import LENGTH_BYTES
 from kvorum.wire.messages import Message
@@ -64,7 +65,6 @@ from kvorum.wire.messages.record_pages import (
     RecordRow,
 )
 
-PAGE_BYTES_MAX: Final = 512 << 10  # A page is complete as soon as its rows have this many bytes.
 # A page is also complete when its scan has cost this many units of background work, so that the
 # client sees progress even if few records match.
 SCAN_COST_MAX: Final = 4096 * RECORD_READ
@@ -73,7 +73,6 @@ SCAN_COST_MAX: Final = 4096 * RECORD_READ
 CHECK_COST_MAX: Final = 2 * SCAN_COST_MAX
 # A check is also refused when the keys that the page lacks exceed this many bytes.
 OTHER_BYTES_MAX: Final = 128 << 10
-RECORD_BYTES_MAX: Final = 64 << 10  # The client reads a larger record with a get.
 ROW_COST: Final = 3  # The cost of encoding one record for the client, in units of background work.
 CHECK_TIMEOUT_US: Final = 2_000_000  # How long to wait for the other owners to check a page.
 # Maximum number of pages that this node reads for its clients at the same time. Checks on behalf of
@@ -110,7 +109,10 @@ class _Page:
     @property
     def fill(self) -> int:
         """How full the page is, in thousandths."""
-        return max(self.size * FULL_PAGE // PAGE_BYTES_MAX, self.cost * FULL_PAGE // SCAN_COST_MAX)
+        RECORD_PAGE_BYTES.note(self.size >= RECORD_PAGE_BYTES.value)
+        return max(
+            self.size * FULL_PAGE // RECORD_PAGE_BYTES.value, self.cost * FULL_PAGE // SCAN_COST_MAX
+        )
 
 
 class _Check:
@@ -324,7 +326,7 @@ class RecordPages(Task, Feature):
                 continue
             payload = b""
             page.row_of_hash[entry_hash(key, stored)] = len(rows)
-            if len(stored) <= RECORD_BYTES_MAX:
+            if not LISTED_RECORD_BYTES.is_exceeded_by(len(stored)):
                 frame = response_frame(
                     core, table, 0, flags, page.replica_ids, key, stored[offset:]
                 )

@@ -18,7 +18,7 @@ The chunks of an atomic table are read from the Raft leader instead, as its gets
 
 Range reads are foreground work, but have their own limits. A node starts at most one chunk per
 event loop iteration, however many range reads are in progress, and a page ends at ``PAGE_ROWS_MAX``
-rows or ``PAGE_BYTES_MAX`` bytes.
+rows or ``RANGE_PAGE_BYTES`` bytes.
 
 No storage state is kept between two chunks. If the table is dropped, the next chunk is refused.
 Restored records are read like any others, and clocks matter only for values that expire.
@@ -63,6 +63,7 @@ from kvorum.protocol.requests.replica_set import ReplicaSet
 from kvorum.protocol.requests.validation import bad_get
 from kvorum.storage.engine import EngineFailed
 from kvorum.storage.prefetch import Wait
+from kvorum.thresholds import RANGE_PAGE_BYTES
 from kvorum.wire.batch_client import MALFORMED, PEER_WAIT_US, Link, ReplyHandler, pack_range
 from kvorum.wire.client_frames import DEFAULT, LEADER_SCAN, WHOLE_RECORD, get_frame
 from kvorum.wire.codec import encode
@@ -82,7 +83,6 @@ from kvorum.wire.messages.ranges import (
 from kvorum.wire.scan_result import decode_scan_result
 
 PAGE_ROWS_MAX: Final = 1000
-PAGE_BYTES_MAX: Final = 1 << 20  # A page is complete as soon as its rows exceed this many bytes.
 # Maximum number of records that are read for one page, including deleted records.
 RECORDS_EXAMINED_MAX: Final = 4096
 
@@ -182,7 +182,7 @@ class RangePage:
     @property
     def is_full(self) -> bool:
         """Whether no further row fits on the page."""
-        return len(self.rows) >= self.query.limit or self.size > PAGE_BYTES_MAX
+        return len(self.rows) >= self.query.limit or RANGE_PAGE_BYTES.is_exceeded_by(self.size)
 
     @property
     def done(self) -> bool:

@@ -38,6 +38,7 @@ from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel, begin_request
 from kvorum.protocol.replicas.partition_state import ReplicaRole, is_agreed
 from kvorum.protocol.tables.table_service import CONFIRM_TIMEOUT_US
+from kvorum.thresholds import REPLACE_AFTER_S
 from kvorum.wire.messages.membership_changes import (
     JoinQuery,
     MemberChange,
@@ -228,6 +229,7 @@ class RebalanceController:
             for member in members.gone
             if members.since(member) <= limit and member in in_reach
         ]
+        REPLACE_AFTER_S.note(bool(dead))
         return tuple(sorted(dead))
 
     def _regions_in_reach(self, silent: Collection[int]) -> dict[str, None]:

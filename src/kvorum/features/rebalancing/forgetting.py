@@ -33,6 +33,7 @@ from kvorum.model.cluster.topology import Member, Topology
 from kvorum.protocol.core import Core
 from kvorum.protocol.peer_queries import NoResponse
 from kvorum.protocol.replicas.partition_state import WRITABLE_STATES, ReplicaRole
+from kvorum.thresholds import FORGET_AFTER_S
 from kvorum.wire.messages.membership_changes import ForgetQuery, ForgetResponse
 
 # A check reads all assignments, so it is repeated at most this often, unless the period is shorter.
@@ -155,6 +156,7 @@ class Forgetting:
         self._obstacles.pop(member, None)
         lost = msgspec.structs.replace(member, state="lost")
         members = [lost if other.id == member.id else other for other in topology.members]
+        FORGET_AFTER_S.note()
         core.env.report("forgetting_member", member=member.id)
         self._controller.paxos.propose(
             successor_of(topology, core.me, members, absent=self._controller.find_dead())

@@ -48,6 +48,7 @@ from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.due_index import REAP, RETIRE
 from kvorum.protocol.replicas.reap_generations import make_generation, number_of, raised_by
 from kvorum.storage.engine import EngineFailed
+from kvorum.thresholds import REAP_KEYS_MAX, REAP_ROUNDS_MAX
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.reaping import (
     GenerationQuery,
@@ -62,16 +63,11 @@ from kvorum.wire.messages.reaping import (
     ReapPrepareResponse,
 )
 
-# Maximum number of keys in one round of tombstone removal. The limit is low because each node reads
-# all keys of a round in one event loop iteration.
-KEYS_MAX: Final = 64
 # This many rows of the due index are read for each key that a round can take, because some rows are
 # outdated or must wait.
 ROWS_PER_KEY: Final = 4
 # No more keys are added to a round of tombstone removal once this many bytes have been read for it.
 BYTES_MAX: Final = 1 << 20
-# Maximum number of tombstone removal rounds that this node coordinates at the same time.
-ROUNDS_MAX: Final = 16
 # A round of tombstone removal is aborted if it takes longer than this.
 ROUND_TIMEOUT_US: Final = 5_000_000
 # Owners take turns, so that their rounds of tombstone removal do not collide. Before starting a
@@ -228,7 +224,11 @@ class ReapRounds(Task):
     @override
     def work_for(self, allowance: int) -> int:
         """Examine one partition, and start a tombstone removal round for it if one is due."""
-        if not self._to_examine or len(self._rounds) >= ROUNDS_MAX or not self._core.store.writable:
+        if (
+            not self._to_examine
+            or REAP_ROUNDS_MAX.is_reached_by(len(self._rounds))
+            or not self._core.store.writable
+        ):
             return 0
         partition = next(iter(self._to_examine))
         del self._to_examine[partition]
@@ -266,8 +266,9 @@ class ReapRounds(Task):
         core = self._core
         others = [each for each in core.ring.all_holders(partition) if each != self.me]
         missing = [each for each in others if not core.env.links[each].connected]
-        most = 1 if missing else KEYS_MAX
+        most = 1 if missing else REAP_KEYS_MAX.value
         keys, read = self._candidates(REAP, partition, most)
+        REAP_KEYS_MAX.note(len(keys) == REAP_KEYS_MAX.value)
         if len(keys) < most:
             more, also_read = self._candidates(RETIRE, partition, most - len(keys))
             keys, read = list(dict.fromkeys(keys + more)), read + also_read
@@ -433,7 +434,7 @@ class ReapRounds(Task):
             or not core.store.writable
             or prepare.epoch != core.ring.last_epoch(partition)
             or not core.ring.is_settled_everywhere(partition)
-            or len(prepare.keys) > KEYS_MAX
+            or REAP_KEYS_MAX.is_exceeded_by(len(prepare.keys))
             or prepare.dropped >= prepare.generation
         ):
             return None

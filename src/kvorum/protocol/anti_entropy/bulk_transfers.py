@@ -15,8 +15,6 @@ from typing import Final, NamedTuple
 
 from kvorum.protocol.shared_state import SharedState
 
-# A query counts as a bulk transfer if the peer sends at least this many records in response.
-BULK_RECORDS_MIN: Final = 64
 # A claim expires after this time. It is longer than a peer may work on one query.
 CLAIM_US: Final = 2_000_000
 WAIT_US: Final = 5_000  # How long a waiting diff pauses before it checks again.

@@ -43,7 +43,7 @@ from typing import Final, TypeAlias, TypeVar
 
 from kvorum.model.key_hashing import SORT_KEY_OFFSET, SPACE_RECORDS, table_id_of
 from kvorum.model.merkle import LEAVES, MerkleTrees, entry_hash, leaf_of, leaf_start, spans_of
-from kvorum.protocol.anti_entropy.bulk_transfers import BULK_RECORDS_MIN, WAIT_US, BulkTransfers
+from kvorum.protocol.anti_entropy.bulk_transfers import WAIT_US, BulkTransfers
 from kvorum.protocol.anti_entropy.missed_writes import MissedWrites
 from kvorum.protocol.anti_entropy.repair_batch import RepairBatch
 from kvorum.protocol.background_scheduler import (
@@ -63,6 +63,7 @@ from kvorum.protocol.replicas.scanner import READ_BYTES, Scanner
 from kvorum.protocol.shared_state import SharedState
 from kvorum.storage.engine import EngineFailed
 from kvorum.storage.scan_window import Scan
+from kvorum.thresholds import BULK_RECORDS_MIN, BUSY_ROUNDS_MAX, REPAIR_BYTES_MAX
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.anti_entropy import (
     BlocksQuery,
@@ -110,15 +111,9 @@ SUBRANGES_COST_MAX: Final = 50_000
 # If a Merkle leaf differs between two replicas, it is compared again after this delay, because the
 # difference might be caused by a write that is still in flight.
 RECHECK_DELAY_US: Final = 400_000
-# A Merkle leaf that keeps changing during a comparison is skipped until the next comparison. After
-# being skipped this many times, the leaf is compared key by key anyway.
-BUSY_ROUNDS_MAX: Final = 6
 PREFETCHED_ROWS: Final = 256  # About as many records as one step reads at most.
 # A node works on the records of one query for at most this long, and then sends what it has.
 QUERY_US_MAX: Final = 1_000_000
-# The limit on the records that are sent for one query. It bounds the memory that a bulk transfer of
-# large records needs on both nodes.
-QUERY_BYTES_MAX: Final = 4 << 20
 PREFETCHED_KEYS: Final = 32  # The records of missed writes are read in groups of this size.
 QUERY_COST: Final = 30
 # A query that compares keys may always spend this many units of background work on reading records,
@@ -258,7 +253,7 @@ class ReplicaReader:
         env, buffer = self.env, self.shared.store.buffer
         deadline, cost, size = env.now + QUERY_US_MAX, 0, 0
         for index, key in enumerate(keys):
-            if size >= QUERY_BYTES_MAX or env.now > deadline:
+            if REPAIR_BYTES_MAX.is_reached_by(size) or env.now > deadline:
                 return keys[:index]
             if index % PREFETCHED_KEYS == 0:
                 cold = keys[index : index + PREFETCHED_KEYS]
@@ -522,7 +517,7 @@ class MerkleDiff:
             hashes.append(entry_hash(key, stored) if stored else 0)
             return 0
 
-        yield from self._wait_for_turn(keys[0], keys[-1], len(keys) >= BULK_RECORDS_MIN)
+        yield from self._wait_for_turn(keys[0], keys[-1], BULK_RECORDS_MIN.is_reached_by(len(keys)))
         keys = yield from reader.visit_keys(keys, lambda: self._allowance, add_hash)
         self._bulk_records_max = len(keys)
         query = MissedKeysQuery(self.number, keys, pack_hashes(hashes))
@@ -597,7 +592,9 @@ class MerkleDiff:
         too many diffs.
         """
         busy_leaves = self._busy_leaves
-        if difference not in (0, before) and busy_leaves.get(leaf, 0) < BUSY_ROUNDS_MAX:
+        if difference not in (0, before) and not BUSY_ROUNDS_MAX.is_reached_by(
+            busy_leaves.get(leaf, 0)
+        ):
             busy_leaves[leaf] = busy_leaves.get(leaf, 0) + 1
             self._mark_uncertain(leaf)
             return False
@@ -654,7 +651,7 @@ class MerkleDiff:
                 # otherwise repeat the same query forever.
                 raise InvalidDiffResponse
             start = response.end
-            is_bulk = response.sent >= BULK_RECORDS_MIN
+            is_bulk = BULK_RECORDS_MIN.is_reached_by(response.sent)
             leaves_max = _next_leaves_max(queried, response.end, is_bulk and start < end)
             yield from self._send(response, 2 * KEYS_MAX * self._size_factor)
             if (

@@ -16,6 +16,7 @@ from typing import Final
 from kvorum.model.merkle import leaf_of
 from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.shared_state import SharedState
+from kvorum.thresholds import MISSED_KEYS_BYTES_MAX
 
 KEY_OVERHEAD_BYTES: Final = 80  # The memory that a remembered key takes beyond its length.
 # The total length of the keys that one query compares. Between regions, where round trips are slow,
@@ -53,7 +54,9 @@ class MissedWrites:
     def _on_write(self, key: bytes) -> None:
         leaf, size = leaf_of(key), len(key) + KEY_OVERHEAD_BYTES
         for member in self._peers.get(leaf >> self._partition_shift, ()):
-            if member in self._unavailable and self.bytes + size <= self._bytes_max:
+            if member in self._unavailable and not MISSED_KEYS_BYTES_MAX.note(
+                self.bytes + size > self._bytes_max
+            ):
                 keys = self._keys.setdefault(member, {}).setdefault(leaf >> self._block_shift, {})
                 if key not in keys:
                     keys[key] = None

@@ -11,14 +11,12 @@ from functools import partial
 from typing import Final
 
 from kvorum.model.merkle import LEAVES, entry_hash, hash_of_empty, leaf_of, spans_of
-from kvorum.protocol.anti_entropy.bulk_transfers import BULK_RECORDS_MIN
 from kvorum.protocol.anti_entropy.merkle_diff import (
     BLOCKS_MAX,
     BULK_LEAVES_ACCEPTED_MAX,
     BULK_RECORDS_MAX,
     KEYS_MAX,
     LEAVES_MAX,
-    QUERY_BYTES_MAX,
     QUERY_COST,
     QUERY_US_MAX,
     SIZE_FACTOR_MAX,
@@ -34,6 +32,7 @@ from kvorum.protocol.anti_entropy.merkle_diff import (
 from kvorum.protocol.anti_entropy.repair_batch import RepairBatch
 from kvorum.protocol.background_scheduler import RUN_RECEIVED
 from kvorum.storage.engine import EngineFailed
+from kvorum.thresholds import BULK_RECORDS_MIN, REPAIR_BYTES_MAX
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.anti_entropy import (
     BlocksQuery,
@@ -277,7 +276,7 @@ class AntiEntropyResponder:
             )
             cost += reader.add_sorted(batch, _differing(rows, theirs, wanted, hashes))
             remaining -= len(rows)
-            is_full = remaining <= 0 or batch.size >= QUERY_BYTES_MAX
+            is_full = remaining <= 0 or REPAIR_BYTES_MAX.is_reached_by(batch.size)
             if end >= query.end or is_full or reader.env.now - began > QUERY_US_MAX:
                 break
             yield cost or 1
@@ -308,7 +307,7 @@ class AntiEntropyResponder:
             self._active_at[member] = self.reader.env.now
             response.sent, response.failed = batch.sent, batch.failed
             self.reader.env.send(member, response)
-            if batch.sent >= BULK_RECORDS_MIN and not query.keys:
+            if BULK_RECORDS_MIN.is_reached_by(batch.sent) and not query.keys:
                 self._on_refilling(member)
 
 

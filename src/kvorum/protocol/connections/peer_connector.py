@@ -31,6 +31,7 @@ from kvorum.model.cluster.topology import Member
 from kvorum.overrides import override
 from kvorum.protocol.connections.session import SessionConnection
 from kvorum.protocol.environment import ClientChannel, PeerNetwork
+from kvorum.thresholds import IDLE_PEER_US, QUEUED_MESSAGES_MAX
 from kvorum.wire.batch_client import Link
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import (
@@ -59,11 +60,6 @@ WAITING_RETRY_US: Final = 50_000
 # A missing connection is logged only after this time, because the other nodes may start a little
 # later than this one.
 LOG_FAILURE_AFTER_US: Final = 5_000_000
-# In a large cluster, some members are connected only when needed. Such a connection is closed after
-# this time without a message.
-IDLE_TIMEOUT_US: Final = 60_000_000
-# Maximum number of messages that are queued while a connection is being opened on demand.
-QUEUED_MESSAGES_MAX: Final = 64
 
 
 class Connector:
@@ -188,13 +184,15 @@ class Connector:
         """Schedule a check that closes an on-demand connection once it is idle."""
         if not self._has_idle_check and self.member.id in self.peers.env.on_demand:
             self._has_idle_check = True
-            self.peers.later(self.used_at + IDLE_TIMEOUT_US - self.peers.env.now, self._check_idle)
+            self.peers.later(
+                self.used_at + IDLE_PEER_US.value - self.peers.env.now, self._check_idle
+            )
 
     def _check_idle(self) -> None:
         self._has_idle_check = False
         if self._is_closed:
             return
-        is_idle = self.peers.env.now - self.used_at >= IDLE_TIMEOUT_US
+        is_idle = IDLE_PEER_US.is_reached_by(self.peers.env.now - self.used_at)
         if is_idle and self.member.id in self.peers.env.on_demand:
             self.peers.forget(self)
         else:
@@ -205,9 +203,8 @@ class Connector:
 
         Returns False if the message cannot be queued.
         """
-        if (
-            self.member.id not in self.peers.env.on_demand
-            or len(self._queued) >= QUEUED_MESSAGES_MAX
+        if self.member.id not in self.peers.env.on_demand or QUEUED_MESSAGES_MAX.is_reached_by(
+            len(self._queued)
         ):
             return False
         self._queued.append(encode(message))

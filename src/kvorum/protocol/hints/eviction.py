@@ -19,9 +19,9 @@ from kvorum.protocol.peer_queries import NoResponse
 from kvorum.protocol.replicas.partition_state import Partitions
 from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.shared_state import SharedState
+from kvorum.thresholds import EVICTED_HINTS_MAX, HINT_BYTES_MAX
 from kvorum.wire.messages.handoff import CoverageQuery, CoverageResponse
 
-HINTS_PER_QUERY_MAX: Final = 64  # Maximum number of hints in one query.
 # No more hints are added to a query once their total size has reached this many bytes.
 BYTES_PER_QUERY_MAX: Final = 1 << 20
 RESPONSE_TIMEOUT_US: Final = 1_000_000  # How long to wait for the owners' responses.
@@ -124,7 +124,9 @@ class Eviction:
         """Take the next hints for ``owner``, and ask which replicas already have those writes."""
         shared = self._shared
         begin = self._cursors.get(owner, 0)
-        chosen = self._hints.backlogs[owner].oldest_keys(begin, HINTS_PER_QUERY_MAX)
+        chosen = self._hints.backlogs[owner].oldest_keys(begin, EVICTED_HINTS_MAX.value)
+        HINT_BYTES_MAX.note(bool(chosen))
+        EVICTED_HINTS_MAX.note(len(chosen) == EVICTED_HINTS_MAX.value)
         if not chosen:
             self._cursors[owner] = 0
             if owner not in self._evicted_for:

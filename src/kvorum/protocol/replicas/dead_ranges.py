@@ -13,10 +13,8 @@ from typing import Final
 from kvorum.model.records.liveness import is_live
 from kvorum.model.records.stored_record import record_offset
 from kvorum.protocol.replicas.record_store import RecordStore
+from kvorum.thresholds import DEAD_RANGE_RECORDS, DEAD_RANGES_MAX
 
-# A new range needs this many dead records. Fewer are cheaper to read than to track.
-RECORDS_MIN: Final = 16
-RANGES_MAX: Final = 1024  # For each table. The least recently used half is discarded beyond this.
 TABLES_MAX: Final = 64
 
 
@@ -54,7 +52,7 @@ class _TableRanges:
         first, end = bisect_left(self._lows, low), bisect_right(self._lows, high)
         if first and self._ranges[first - 1].high >= low:
             first -= 1
-        if first == end and count < RECORDS_MIN:
+        if first == end and not DEAD_RANGE_RECORDS.is_reached_by(count):
             return
         for other in self._ranges[first:end]:
             low, high, since = min(low, other.low), max(high, other.high), max(since, other.since)
@@ -75,8 +73,10 @@ class _TableRanges:
     def _replace(self, first: int, end: int, ranges: list[_Range]) -> None:
         self._ranges[first:end] = ranges
         self._lows[first:end] = [one.low for one in ranges]
-        if len(self._ranges) > RANGES_MAX:
-            recent = sorted(self._ranges, key=lambda one: -one.last_use)[: RANGES_MAX // 2]
+        if DEAD_RANGES_MAX.is_exceeded_by(len(self._ranges)):
+            recent = sorted(self._ranges, key=lambda one: -one.last_use)[
+                : DEAD_RANGES_MAX.value // 2
+            ]
             self._ranges = sorted(recent, key=lambda one: one.low)
             self._lows = [one.low for one in self._ranges]
 
@@ -102,7 +102,7 @@ class DeadRanges:
         """Note that a range has only ``count`` dead records, which have expired by ``since``."""
         table = self._tables.get(table_id)
         if table is None:
-            if count < RECORDS_MIN:
+            if not DEAD_RANGE_RECORDS.is_reached_by(count):
                 return
             if len(self._tables) >= TABLES_MAX:
                 oldest = next(iter(self._tables))

@@ -21,6 +21,7 @@ from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.replicas.scanner import CHUNK_COST, ROWS_MAX, Scanner
 from kvorum.protocol.shared_state import SharedState
 from kvorum.storage.engine import EngineFailed
+from kvorum.thresholds import RUNNING_DUE_CALLS_MAX
 
 # A handler receives a partition and some of its due rows. At once or later, it calls the third
 # argument with whether the pass should continue.
@@ -29,7 +30,6 @@ DueHandler = Callable[[int, list[DueRow], Callable[[bool], None]], None]
 FIRST_ROWS: Final = 8  # A pass begins with few rows, because its handler may still be blocked.
 EXAMINE_INTERVAL_US: Final = 125_000  # The delay with which ``follow()`` learns of an expiry.
 RECOUNT_INTERVAL_US: Final = 1_800_000_000  # How often the lengths of reap queues are corrected.
-RUNNING_MAX: Final = 16  # The number of unfinished calls of one handler.
 
 
 class _Passes:
@@ -110,7 +110,7 @@ class DueWork(Task):
 
     def _advance_next_pass(self, most: int) -> int:
         for passes in self._passes:
-            if passes.ready and len(passes.running) < RUNNING_MAX:
+            if passes.ready and not RUNNING_DUE_CALLS_MAX.is_reached_by(len(passes.running)):
                 self._passes.remove(passes)
                 self._passes.append(passes)
                 return CHUNK_COST + RECORD_RECEIVED * self._advance(passes, most)

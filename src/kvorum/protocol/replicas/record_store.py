@@ -50,14 +50,12 @@ from kvorum.protocol.replicas.catch_up import CatchUp
 from kvorum.protocol.replicas.due_index import EXAMINE, EXPIRE, REAP, RETIRE, DueIndex, DueRow
 from kvorum.protocol.replicas.table_stats import TableStatsIndex
 from kvorum.protocol.shared_state import SharedState
+from kvorum.thresholds import EXPIRED_DATA_GRACE_US
 
 NOT_DUE: Final = -1  # Takes the place of a queue for a record that needs no work.
 # A record that is unreadable, or whose table is not known yet, is examined again after this time.
 EXAMINE_AGAIN_US: Final = 2_000_000
 TYPE_LENGTH_OFFSET: Final = 61  # Where a last-write-wins record has the length of its content type.
-# The contents of an expired value are kept this long before they may be discarded to save space.
-# The clocks of two regions must differ by less than this.
-EXPIRED_DATA_GRACE_US: Final = 3_600_000_000
 # Record flags which indicate that the record can be removed, either now or when it expires.
 REAPABLE_FLAGS: Final = EXPIRES | HAS_TOMBSTONE
 
@@ -271,7 +269,7 @@ class RecordStore:
         if queue == REAP and self._shared.ring.remote_entries:
             offset, skew = record_offset(stored), self._max_clock_skew
             if is_live(stored, offset, 0):  # The data must go even if a region blocks the reaping.
-                drop_at = reapable_at(stored[offset:], skew) + skew + EXPIRED_DATA_GRACE_US
+                drop_at = reapable_at(stored[offset:], skew) + skew + EXPIRED_DATA_GRACE_US.value
                 self.due.add(EXAMINE, max(drop_at, self._clocks.wall + EXAMINE_AGAIN_US), key)
 
     def get_if_due(self, queue: int, row: DueRow) -> bytes | None:
@@ -326,12 +324,13 @@ class RecordStore:
             not record_flags(copy, at) & EXPIRES
             or not is_reapable(
                 copy[at:],
-                self._clocks.expired_by - EXPIRED_DATA_GRACE_US,
+                self._clocks.expired_by - EXPIRED_DATA_GRACE_US.value,
                 self._max_clock_skew,
             )
             or self._shared.kind_of(key) is not None
         ):
             return copy
+        EXPIRED_DATA_GRACE_US.note()
         return copy[:at] + without_data(copy[at:])
 
     def drop_data(self, key: bytes, held: bytes) -> bytes:

@@ -26,13 +26,11 @@ from kvorum.protocol.replicas.table_positions import (
     key_at,
     prefix_of_bound,
 )
+from kvorum.thresholds import POSITIONS_MAX
 
 FIRST_KEY: Final = SPACE_RECORDS + b"\0\0"
 # Number of records that can be read sequentially in the time that one seek takes.
 SEEK_ROWS: Final = 8
-# The number of ring positions that are tracked individually, for all tables together. Each takes
-# about 12 bytes of memory, and 4 bytes in the stored summary.
-POSITIONS_MAX: Final = 1 << 20
 # A table with at most this many positions always keeps them, because a bitmap would save little.
 SMALL_TABLE_POSITIONS: Final = 4096
 POSITIONS_PER_CHECK: Final = 16_384  # The limit is enforced after this many new positions.
@@ -91,7 +89,9 @@ class TableStatsIndex:
         """
         if not self.is_exact:
             return
-        room = POSITIONS_MAX // 2 - sum([each.positions.count for each in self._tables.values()])
+        room = POSITIONS_MAX.value // 2 - sum(
+            [each.positions.count for each in self._tables.values()]
+        )
         is_needed = False
         for stats in sorted(self._tables.values(), key=attrgetter("records")):
             if stats.positions.is_bitmap and stats.records <= room:
@@ -144,13 +144,14 @@ class TableStatsIndex:
         if stats.exact is not None:
             stats.exact.add(key)
         self._unchecked += 1
-        if self._unchecked < POSITIONS_PER_CHECK:
+        if self._unchecked < POSITIONS_PER_CHECK and self._unchecked < POSITIONS_MAX.value:
             return
         self._unchecked = 0
         tables = [each.positions for each in self._tables.values()]
-        large = [positions for positions in tables if positions.count > SMALL_TABLE_POSITIONS]
+        small = min(SMALL_TABLE_POSITIONS, POSITIONS_MAX.value)
+        large = [positions for positions in tables if positions.count > small]
         large.sort(key=attrgetter("count"))
-        while sum([positions.count for positions in large]) > POSITIONS_MAX:
+        while POSITIONS_MAX.is_exceeded_by(sum([positions.count for positions in large])):
             large.pop().switch_to_bitmap()
 
     def scanned(self, rows: list[tuple[bytes, bytes]], start: bytes, end: bytes) -> int:

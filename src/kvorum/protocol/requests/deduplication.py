@@ -7,8 +7,8 @@ Every put that can still be accepted is therefore also remembered. A client that
 promptly needs only a few entries.
 
 Other clients, such as HTTP clients that choose their own put ids, leave many entries behind. Beyond
-``LIVE_MAX``, finished puts and their clients move to archives (``put_archive.py``), and a lookup
-moves them back.
+``LIVE_PUTS_MAX``, finished puts and their clients move to archives (``put_archive.py``), and a
+lookup moves them back.
 """
 
 from collections import OrderedDict
@@ -17,6 +17,7 @@ from struct import Struct
 from typing import Final
 
 from kvorum.protocol.requests.put_archive import Archive, PutCodec
+from kvorum.thresholds import LIVE_PUTS_MAX, RETRY_WINDOW_MS
 
 # One periodic sweep for expired puts examines up to this many clients and puts, or 1/128 of all
 # remembered puts if that is more. This exceeds the number of puts that arrive between two sweeps,
@@ -26,7 +27,6 @@ SWEEP_SHIFT: Final = 7
 # Puts are forgotten once their client confirms that it has received the responses. One call forgets
 # at most this many puts, and later calls forget the rest.
 SETTLED_PER_CALL_MAX: Final = 1000
-LIVE_MAX: Final = 1024  # Archiving begins if more puts or more clients than this are objects.
 # After this many additions, up to ``ARCHIVE_STEPS`` clients and puts are examined for archiving.
 ARCHIVE_INTERVAL: Final = 16
 ARCHIVE_STEPS: Final = 64
@@ -229,6 +229,7 @@ class PutIds:
             if puts and steps >= steps_max:
                 return  # The next sweep continues with this client.
             if client_puts.added_at <= limit:
+                RETRY_WINDOW_MS.note()
                 self.count -= client_puts.put is not None
                 # The client's latest put has expired. Its earlier puts are older and have already
                 # been removed, so forget the client.
@@ -240,7 +241,9 @@ class PutIds:
     def _archive_some(self, now: int) -> None:
         """Archive a bounded number of puts and clients, if too many are objects."""
         steps = ARCHIVE_STEPS
-        while steps > 0 and max(self.count - self._archived_count, len(self._clients)) > LIVE_MAX:
+        while steps > 0 and LIVE_PUTS_MAX.is_exceeded_by(
+            max(self.count - self._archived_count, len(self._clients))
+        ):
             if not self._archive_queue:
                 self._archive_queue = list(self._clients)
                 self._archive_queue.reverse()

@@ -34,10 +34,9 @@ from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.partition_state import is_agreed
 from kvorum.protocol.topology.diff import apply_change, make_change
 from kvorum.storage.store import Store
+from kvorum.thresholds import DIFF_BASES_MAX
 from kvorum.wire.messages.gossip import TopologyDelta, TopologyPull, TopologyPush
 
-# Number of recent topologies from which a diff to the newest topology can be computed.
-DIFF_BASES_MAX: Final = 16
 # Number of neighbors to which a node in a large cluster immediately pushes a new topology.
 PUSH_FANOUT: Final = 4
 
@@ -166,7 +165,7 @@ class TopologySync:
             # the complete topology. A diff would not tell them which regions were declared lost.
             self._members.clear()
         self._members[self.newest.epoch] = self.newest.members
-        if len(self._members) > DIFF_BASES_MAX:
+        if DIFF_BASES_MAX.is_exceeded_by(len(self._members)):
             del self._members[next(iter(self._members))]
         self._changes.clear()
         self.newest = topology

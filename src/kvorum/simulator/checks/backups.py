@@ -13,6 +13,8 @@ from kvorum.model.key_hashing import table_id_of
 from kvorum.model.records.merge import values_by_dot
 from kvorum.model.records.record import Value, order_of
 from kvorum.simulator.checks.key_history import KeyHistory, Write
+from kvorum.simulator.exemptions import Exemption
+from kvorum.simulator.workloads.atomic_table import TABLE
 from kvorum.simulator.workloads.collections import Addition
 
 if TYPE_CHECKING:
@@ -32,37 +34,60 @@ def check_complete_backup(world: "World", backup: FinishedBackup, is_healed: boo
     """Check a backup that has just ended. ``is_healed`` says that all nodes were available."""
     listed = {table["id"] for table in backup.manifest.tables}
 
-    def is_table_lost(key: bytes) -> bool:
-        return world.may_forget_tables and table_id_of(key).hex() not in listed
+    def lost_table(key: bytes, name: str) -> Exemption | None:
+        return None if table_id_of(key).hex() in listed else world.data_loss.of_table(name)
 
     for key, history in world.history.keys.items():
-        if history.versions[0].write.table.name in world.checks.drop_begun or is_table_lost(key):
+        if history.versions[0].write.table.name in world.checks.drop_begun:
             continue
         record = backup.rows[key].record if key in backup.rows else b""
         for write in history.acked:
-            if write.acked_at < backup.began_at and _is_promised(world, write, is_healed):
+            if write.acked_at < backup.began_at:
                 world.count("writes checked in backups")
                 if not _contains(history, record, write, backup.began_at):
-                    world.fail(f"backup: a complete backup lacks {write.text}")
-    atomic = world.atomic
-    if atomic is not None and not atomic.may_have_lost_commits:
+                    is_revived = _contains(
+                        history, record, write, backup.began_at, history.brought_back
+                    )
+                    world.fail_unless(
+                        lost_table(key, write.table.name)
+                        or Exemption.REVIVED_VALUE.when(is_revived)
+                        or Exemption.BACKUP_BELOW_QUORUM.when(
+                            not _is_promised(world, write, is_healed)
+                        ),
+                        write.name,
+                        f"backup: a complete backup lacks {write.text}",
+                    )
+    if (atomic := world.atomic) is not None:
         for commit in atomic.acknowledged:
-            if commit.acked_at < backup.began_at and not is_table_lost(commit.key):
+            if commit.acked_at < backup.began_at:
                 world.count("atomic writes checked in backups")
                 row = backup.rows.get(commit.key)
                 index = order_of(row.record)[0] if row else atomic.reaped.get(commit.key, -1)
                 if index < commit.index:
-                    world.fail(f"backup: a complete backup lacks the atomic write {commit.text}")
+                    world.fail_unless(
+                        lost_table(commit.key, TABLE) or world.data_loss.of_atomic_key(commit.key),
+                        atomic.name_of(commit.key),
+                        f"backup: a complete backup lacks the atomic write {commit.text}",
+                    )
+
     names = {table["name"] for table in backup.manifest.tables}
-    for name in sorted({addition.table for addition in promised_additions(world, backup)} - names):
-        world.fail(f"backup: a complete backup lacks the table {name}")
+    for addition in earlier_additions(world, backup):
+        if addition.table not in names and is_missing_wrongly(world, addition):
+            world.fail(f"backup: a complete backup lacks the table {addition.table}")
 
 
-def promised_additions(world: "World", backup: FinishedBackup) -> list[Addition]:
-    """Return the writes to sets, maps and counters that a complete backup must contain."""
-    if world.collections is None or world.may_forget_tables or world.ring.topology.removals:
-        return []
-    return [write for write in world.collections.acknowledged if write.acked_at < backup.began_at]
+def is_missing_wrongly(world: "World", write: Addition) -> bool:
+    """Return whether a backup should have had a write to a set, map or counter that it lacks."""
+    exemption = Exemption.FAILOVER.when(bool(world.ring.topology.removals))
+    if world.data_loss.has_occurred(write.table_created_at, write.key):
+        exemption = Exemption.BACKUP_BELOW_QUORUM
+    return not world.exemptions.use(exemption, write.table)
+
+
+def earlier_additions(world: "World", backup: FinishedBackup) -> list[Addition]:
+    """Return the writes to sets, maps and counters that were acknowledged before a backup."""
+    writes = world.collections.acknowledged if world.collections else []
+    return [write for write in writes if write.acked_at < backup.began_at]
 
 
 def _is_promised(world: "World", write: Write, is_healed: bool) -> bool:
@@ -74,7 +99,9 @@ def _is_promised(world: "World", write: Write, is_healed: bool) -> bool:
     return len(holders) >= (1 if is_healed else min(write.table.w, world.plan.n))
 
 
-def _contains(history: KeyHistory, record: bytes, write: Write, began_at: int) -> bool:
+def _contains(
+    history: KeyHistory, record: bytes, write: Write, began_at: int, ignored: int = 0
+) -> bool:
     """Return whether a record has seen a write, or the write's tombstone has been removed."""
     seen = history.mask_of_record(record) if record else 0
     if any(seen & version.bit for version in write.versions):
@@ -86,6 +113,6 @@ def _contains(history: KeyHistory, record: bytes, write: Write, began_at: int) -
         for version in history.versions
         if version.dot in values and not Value(values[version.dot]).tombstone
     )
-    live &= ~history.brought_back
+    live &= ~ignored
     reaped = history.reaped_since(began_at)
     return any(reaped & version.bit and not live & version.past for version in write.versions)

@@ -10,6 +10,7 @@ from kvorum.model.merkle import MerkleTrees
 from kvorum.model.records.stored_record import record_of
 from kvorum.protocol.replicas.table_stats import TableStatsIndex
 from kvorum.simulator.checks.history import History
+from kvorum.simulator.exemptions import Exemption
 
 if TYPE_CHECKING:
     from kvorum.simulator.runtime.machine import Machine
@@ -34,6 +35,7 @@ def differences(world: "World", history: History) -> list[str]:
     epoch = world.ring.epoch
     if world.has_lost_topology:
         epoch = max((running.node.ring.epoch for running in world.running), default=epoch)
+        world.exemptions.use(Exemption.LOST_METADATA.when(epoch != world.ring.epoch))
     for machine in world.machines.values():
         process = machine.process
         if process is None:

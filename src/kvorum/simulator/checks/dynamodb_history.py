@@ -21,6 +21,7 @@ from kvorum.simulator.checks.linearizable import (
     HistoryOperation,
     linearizability_error,
 )
+from kvorum.simulator.exemptions import Exemption, ExemptionLog
 
 Log = tuple[int, ...]  # The numbers in an item. An absent item has none.
 
@@ -62,7 +63,8 @@ class Search:
 class DynamoHistory:
     """The history of one simulation. It must end with a read of every item."""
 
-    def __init__(self) -> None:
+    def __init__(self, exemptions: ExemptionLog | None = None) -> None:
+        self._exemptions = exemptions or ExemptionLog()
         self.writes: list[Write] = []
         self.by_key: dict[str, list[Write]] = {}
         self.reads: list[Read] = []
@@ -76,6 +78,7 @@ class DynamoHistory:
         """Record that a client is about to send a write."""
         write = Write(len(self.writes), keys, now)
         self.writes.append(write)
+        self._exemptions.keys.update(keys)
         for key in keys:
             self.by_key.setdefault(key, []).append(write)
         return write
@@ -142,7 +145,8 @@ class DynamoHistory:
         possible = self._versions(key)[first : last + 1]
         keys = {search.key_of(key, log) if log else None for log in possible}
         is_one_query = search.is_query and len(search.pages) == 1
-        if (is_one_query or len(keys) == 1) and None not in keys and len(returned) != 1:
+        exemption = Exemption.MOVING_ITEM.when(len(keys) > 1 and not is_one_query)
+        if None not in keys and len(returned) != 1 and not self._exemptions.use(exemption, key):
             yield (
                 f"index: {search.description} from {read.began} to {read.ended} returned {key} "
                 f"{len(returned)} times, although it had one of {possible}"

@@ -10,6 +10,7 @@ from kvorum.model.records.hybrid_clock import median_offset
 from kvorum.model.records.record import Value
 from kvorum.protocol.clock_monitor import ROUND_TRIP_MAX_US
 from kvorum.simulator.checks.key_history import WrittenVersion
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.runtime.machine import EPOCH
 
@@ -37,7 +38,11 @@ class ExpiryChecker:
         """The largest difference that the injected faults can have caused between two clocks."""
         return self._max_ahead_us + self._max_behind_us
 
-    def _latest_clock(self) -> int:
+    def may_be_older(self, written_at: int, age_us: int) -> bool:
+        """Return whether some node's clock may have shown that a write is older than ``age_us``."""
+        return self._world.schedule.now + self.clock_spread_us - written_at > age_us
+
+    def latest_clock(self) -> int:
         """Return the highest time that any node's wall clock could currently show."""
         return EPOCH + self._world.schedule.now + self._max_ahead_us
 
@@ -86,25 +91,26 @@ class ExpiryChecker:
             return
         if ended:
             self._world.count("values that had expired")
-            if expiry > self._latest_clock():
-                early = expiry - self._latest_clock()
+            if expiry > self.latest_clock():
+                early = expiry - self.latest_clock()
                 self._world.fail(
                     f"expired early: a get of {name} reports {version.write.text} as expired "
                     f"{early} us before any clock reaches its expiry time"
                 )
-        elif expiry <= EPOCH + started_at - self._max_behind_us and self._clocks_are_allowed:
+        elif expiry <= EPOCH + started_at - self._max_behind_us:
             late = EPOCH + started_at - self._max_behind_us - expiry
-            self._world.fail(
+            self._world.fail_unless(
+                self.wrong_clock,
+                name,
                 f"outlived: a get of {name} returned {version.write.text}, although it began "
-                f"{late} us after every clock had passed the expiry time"
+                f"{late} us after every clock had passed the expiry time",
             )
 
     @property
-    def _clocks_are_allowed(self) -> bool:
-        """Whether all clocks are within the allowed skew. A node beyond it does not
-        expire values.
-        """
-        return "clock_far_off" not in self._world.faults
+    def wrong_clock(self) -> Exemption | None:
+        """The exemption that applies once clocks have differed by more than the allowed skew."""
+        allowed_us = self._world.plan.config.max_clock_skew_ms * 1_000
+        return Exemption.WRONG_CLOCK.when(self.clock_spread_us > allowed_us)
 
     def check_discarded_data(
         self, process: "Process", before: dict[bytes, bytes], after: dict[bytes, bytes]
@@ -129,8 +135,8 @@ class ExpiryChecker:
             return
         self._world.count("expired values reaped")
         waits_until = value.expiry + self._world.plan.config.max_clock_skew_ms * 1_000
-        if waits_until > self._latest_clock():
-            early = waits_until - self._latest_clock()
+        if waits_until > self.latest_clock():
+            early = waits_until - self.latest_clock()
             self._world.fail(
                 f"reaped early: {process.machine.name} removed {text} {early} us too early"
             )

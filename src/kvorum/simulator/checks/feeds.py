@@ -11,6 +11,9 @@ from typing import TYPE_CHECKING, Final
 
 from kvorum.client.changes import Change
 from kvorum.errors import KvorumError
+from kvorum.model.key_hashing import engine_key
+from kvorum.simulator.exemptions import Exemption
+from kvorum.thresholds import RETAINED_CHANGES_BYTES, RETENTION_US
 
 if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
@@ -25,7 +28,8 @@ class FeedWrite:
     table_id: bytes
     sent_at: int
     acked_at: int
-    expiring_key: bytes = b""  # Its key, if it has a time to live.
+    key: bytes
+    expires: bool
 
 
 @dataclass(slots=True)
@@ -62,22 +66,21 @@ class FeedChecker:
         """Return whether a table's changes may need more than their share of a node's space."""
         size = self._sent_bytes[table]
         needed = sum(min(size, other) for other in self._sent_bytes.values())
-        return 0 < self._world.plan.retained_bytes_max < needed
+        return needed > RETAINED_CHANGES_BYTES.value
 
-    @property
-    def may_have_forked_logs(self) -> bool:
-        """Whether lost disks may have made Raft forget entries or reuse their indexes."""
+    def _trimming(self, table: str, written_at: int = 0) -> Exemption | None:
+        is_old = self._world.expiry.may_be_older(written_at, RETENTION_US.value)
+        return Exemption.TRIMMED_CHANGES.when(is_old or self.may_exceed_retention(table))
+
+    def _lost_log(self, table_id: bytes, key: bytes) -> Exemption | None:
+        """Return why a key's Raft log may have forgotten entries or reused their indexes."""
         world = self._world
-        lost = sum(
-            machine.destroyed_at >= 0 or machine.volatile
-            for machine in world.all_machines.values()
-            if not machine.is_declared_lost
-        )
-        return "rolled_back_disk" in world.faults or lost > world.plan.n // 2
+        return world.data_loss.of_atomic_key(engine_key(world.ring.hash_key, table_id, key, b""))
 
     @property
-    def has_lost_region(self) -> bool:
-        return "lose_region" in self._world.faults or "give_up_region" in self._world.faults
+    def _failover(self) -> Exemption | None:
+        faults = self._world.faults
+        return Exemption.FAILOVER.when("lose_region" in faults or "give_up_region" in faults)
 
     def on_change(self, subscription: Subscription, change: Change[bytes]) -> None:
         world, value = self._world, change.data or b""
@@ -87,12 +90,18 @@ class FeedChecker:
             subscription.expired_keys.add(change.key)
         elif not value.startswith(subscription.table.encode()):
             world.fail(f"{prefix}, which belongs to another table")
-        if not self.may_have_forked_logs and not self.has_lost_region:
-            if change.index <= subscription.indexes.get(change.key, 0):
-                world.fail(f"{prefix} twice or out of order")
-            write = self.acknowledged.get(value)
-            if not subscription.from_oldest and write and write.acked_at < subscription.opened_at:
-                world.fail(f"{prefix}, which was acknowledged before the feed was opened")
+        write, problem = self.acknowledged.get(value), ""
+        if change.index <= subscription.indexes.get(change.key, 0):
+            problem = f"{prefix} twice or out of order"
+        elif not subscription.from_oldest and write and write.acked_at < subscription.opened_at:
+            problem = f"{prefix}, which was acknowledged before the feed was opened"
+        if problem:
+            loss = (
+                self._lost_log(write.table_id, write.key) if write else world.data_loss.of_any_log()
+            )
+            world.fail_unless(
+                loss or self._failover, f"{subscription.table}/{change.key.decode()}", problem
+            )
         subscription.indexes[change.key] = change.index
         subscription.values.add(value)
 
@@ -100,9 +109,11 @@ class FeedChecker:
         """Check that a reported gap has one of the causes that ``docs/limitations.md`` lists."""
         world = self._world
         world.count("feed gaps reported")
-        may_have_lost_logs = self.has_lost_region or self.may_have_forked_logs
-        if not (may_have_lost_logs or self.may_exceed_retention(subscription.table)):
-            world.fail(f"feed: a consumer of {subscription.table} got a gap without cause: {error}")
+        world.fail_unless(
+            self._failover or world.data_loss.of_any_log() or self._trimming(subscription.table),
+            subscription.table,
+            f"feed: a consumer of {subscription.table} got a gap without cause: {error}",
+        )
 
     def check_complete(
         self, subscription: Subscription, table_id: bytes, surviving: set[bytes]
@@ -112,25 +123,23 @@ class FeedChecker:
         ``surviving`` has the values that the table holds now. Others may be lost with a region.
         """
         assert subscription.started_at is not None
-        if self.may_have_forked_logs:
-            return
         self._world.count("feeds checked")
-        has_all = subscription.from_oldest and not (
-            self.has_lost_region or self.may_exceed_retention(subscription.table)
-        )
-        since = -1 if has_all else subscription.started_at
-        self.check_received(
-            subscription,
-            {
-                value
-                for value, write in self.acknowledged.items()
-                if write.table_id == table_id and write.sent_at > since
-                if value in surviving or not self.has_lost_region
-            },
-        )
-
-    def check_received(self, subscription: Subscription, values: set[bytes]) -> None:
-        if missing := list(values - subscription.values):
+        table, missing = subscription.table, []
+        for value, write in self.acknowledged.items():
+            is_earlier = write.sent_at <= subscription.started_at
+            is_expected = write.table_id == table_id and (
+                subscription.from_oldest or not is_earlier
+            )
+            if value in subscription.values or not is_expected:
+                continue
+            exemption = self._lost_log(table_id, write.key)
+            if is_earlier or value not in surviving:
+                exemption = exemption or self._failover
+            if is_earlier:
+                exemption = exemption or self._trimming(table, write.sent_at)
+            if not self._world.exemptions.use(exemption, f"{table}/{write.key.decode()}"):
+                missing.append(value)
+        if missing:
             self._world.fail(
                 f"feed: a consumer of {subscription.table} got no error, but missed "
                 f"{len(missing)} changes: {_shown(missing)}"
@@ -138,7 +147,12 @@ class FeedChecker:
 
     def check_expired(self, subscription: Subscription, writes: Iterable[FeedWrite]) -> None:
         """Check that a consumer of the whole feed has seen the expiry of each expiring write."""
-        keys = {write.expiring_key for write in writes if write.expiring_key}
-        missing = list(keys - subscription.expired_keys)
-        if missing and not self.may_exceed_retention(subscription.table):
-            self._world.fail(f"feed: the expiry of {_shown(missing)} was not delivered in time")
+        for write in writes:
+            if write.expires and write.key not in subscription.expired_keys:
+                self._world.fail_unless(
+                    self._lost_log(write.table_id, write.key)
+                    or self._failover
+                    or self._trimming(subscription.table, write.sent_at),
+                    f"{subscription.table}/{write.key.decode()}",
+                    f"feed: the expiry of {write.key.decode()} was not delivered in time",
+                )

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from kvorum.model.cluster.regions import holders
 from kvorum.model.cluster.topology import Topology
+from kvorum.simulator.exemptions import Exemption
 
 if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
@@ -27,4 +28,5 @@ def check_forgotten_members(world: "World", before: Topology, after: Topology) -
         machine = world.all_machines.get(member.id)
         for copy in machine.copies if machine else ():
             write = copy.version.write
-            copy.alive = copy.alive and write.disks_of(write.w) > 1
+            if copy.alive and write.disks_of(write.w) <= 1:
+                copy.alive, write.loss = False, Exemption.FORGOTTEN_NODE

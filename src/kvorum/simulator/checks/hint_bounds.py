@@ -3,6 +3,7 @@
 from typing import TYPE_CHECKING
 
 from kvorum.model.records.hint import Hint
+from kvorum.simulator.exemptions import Exemption
 
 if TYPE_CHECKING:
     from kvorum.simulator.runtime.process import Process
@@ -24,6 +25,7 @@ def check_hint_bounds(
         # a partition move: hints for a former owner are then readdressed to the current owners,
         # even if that exceeds their limit.
         full = hint is not None and _grows_full_backlog(process, key, before, hint)
+        process.world.exemptions.use(Exemption.READDRESSED_HINTS.when(not full))
     if hints.bytes > config.hint_bytes_max or full:
         process.world.fail(
             f"hint bounds: {process.machine.name} holds {hints.bytes} bytes of hints, "

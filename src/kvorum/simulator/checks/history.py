@@ -29,6 +29,7 @@ from kvorum.simulator.checks.merge_laws import MergeLaws
 from kvorum.simulator.checks.node_invariants import check_memory_bounds, check_not_stuck
 from kvorum.simulator.checks.outcomes import OutcomeObserver
 from kvorum.simulator.checks.write_order import WriteOrderChecker
+from kvorum.simulator.exemptions import Exemption
 from kvorum.wire.client_frames import PutRequest
 
 if TYPE_CHECKING:
@@ -62,6 +63,7 @@ class History(OutcomeObserver):
     def sent(self, write: Write) -> None:
         self.writes[write.put_id] = write
         self.order.on_call(write)
+        self._world.exemptions.keys.add(write.name)
 
     @override
     def on_turn(self, process: "Process", overlay_before: int) -> None:
@@ -179,10 +181,7 @@ class History(OutcomeObserver):
             self._world.formatter.forgotten(machine.name, key, old)
         partition = node.ring.partition_of_engine_key(key)
         if node.partitions.current[partition] < 0:
-            # A node without a disk restarts with an empty store.
-            restarted_empty = machine.volatile and machine.stopped_at >= 0
-            is_excused = restarted_empty or self._world.has_missed_its_removal(machine, partition)
-            if machine.destroyed_at < 0 and not is_excused:
+            if not (machine.damage_to() or self._world.has_missed_its_removal(machine, partition)):
                 self._world.fail(
                     f"set aside: {machine.name} set its records aside as stale, although it "
                     "never lost data"
@@ -319,15 +318,12 @@ class History(OutcomeObserver):
         for owner in (*ring.write_replicas(number), *ring.keepers(number)):
             machine = self._world.all_machines[owner]
             running = machine.process
-            if running is None or machine.destroyed_at >= 0:
+            if running is None or machine.damage_to(key, asked_at):
                 # Count this owner, because it might still have had the record when the fallback
                 # node queried it.
                 on_owners, on_disk = on_owners + 1, on_disk + 1
                 continue
             if self._missing_at(running, key, record):
-                # Also count an in-memory owner that has restarted since the fallback node queried
-                # it, because it might have had the record before the restart.
-                on_owners += machine.volatile and running.began_at > asked_at
                 continue
             on_owners += 1
             if not machine.volatile and not self._is_unsynced(running, record):
@@ -388,7 +384,10 @@ class History(OutcomeObserver):
         ):
             return
         running = owner.process
-        intact = not owner.volatile and owner.destroyed_at < 0
+        # The owner cannot have received the record before its newest value was written.
+        versions = [self.dots[dot] for dot in self._dots_of(record) if dot in self.dots]
+        written_at = max((version.created_at for version in versions), default=0)
+        intact = not owner.volatile and not owner.damage_to(key, written_at)
         if (
             running is not None
             and intact
@@ -532,10 +531,11 @@ class History(OutcomeObserver):
         value = Value(version.encoded)
         if history and history.reaped & version.bit and not value.tombstone and not value.expiry:
             machine = process.machine
-            if machine.is_declared_lost or machine.has_lost(history.reaped_at(version.bit)):
-                return
-            self._world.fail(
-                f"undead: {process.machine.name} stored {version.write.text}, which was reaped"
+            self._world.fail_unless(
+                Exemption.FAILOVER.when(machine.is_declared_lost)
+                or Exemption.REVIVED_VALUE.when(machine.has_lost(history.reaped_at(version.bit))),
+                version.write.name,
+                f"undead: {process.machine.name} stored {version.write.text}, which was reaped",
             )
 
     def _on_new_version(
@@ -576,10 +576,12 @@ class History(OutcomeObserver):
         world.expiry.check_new_value(process, version)
         if not history.lww:
             self._record_causal_past(process, history, version, old, record)
-        elif version.order < history.reaped_order and "clock_far_off" not in world.faults:
-            world.fail(
+        elif version.order < history.reaped_order:
+            world.fail_unless(
+                world.expiry.wrong_clock,
+                write.name,
                 f"overtaken: {process.machine.name} gave {write.text} an earlier timestamp than "
-                "a reaped value, so replicas that still have that value will ignore the write"
+                "a reaped value, so replicas that still have that value will ignore the write",
             )
         world.schedule.note(f"{process.machine.name} mints {dot.hex()} for {write.text}")
 
@@ -717,6 +719,8 @@ class History(OutcomeObserver):
         The loss covers one key if ``key`` is given, everything written after ``since`` if that is
         given, and otherwise all data.
         """
+        if self._world.atomic is not None:
+            self._world.atomic.check_before_loss()
         for copy in machine.copies:
             if (not key or copy.version.write.key == key) and copy.taken_at > since:
                 copy.alive = False

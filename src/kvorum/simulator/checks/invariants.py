@@ -81,7 +81,6 @@ client saw refused, and ``miscounted`` (``request_counts.py``) reports request c
 from the responses that clients were sent.
 """
 
-from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
 from kvorum.client.results import Found, Sibling, Stored
@@ -94,6 +93,7 @@ from kvorum.model.records.record import Value, order_of, split_values
 from kvorum.simulator.checks.convergence import differences, record_at
 from kvorum.simulator.checks.history import History
 from kvorum.simulator.checks.key_history import AcknowledgedCopy, KeyHistory, Write, WrittenVersion
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND, TablePlan
 from kvorum.simulator.refusal_causes import RefusalCause
 from kvorum.simulator.runtime.machine import EPOCH
@@ -310,6 +310,11 @@ class InvariantChecker:
 
     # Checks that run when the client receives a response.
 
+    def is_checked(self, coordinator: int, subject: str) -> bool:
+        """Return False for a response from a region that was declared lost, and exempt its key."""
+        is_lost = self._world.all_machines[coordinator].is_declared_lost
+        return not self._world.exemptions.use(Exemption.FAILOVER.when(is_lost), subject)
+
     def check_put(self, write: Write, stored: Stored) -> None:
         history = self._history.keys.get(write.key)
         if history is None or not write.versions:
@@ -338,8 +343,13 @@ class InvariantChecker:
         self, key: bytes, table: TablePlan, name: str, started_at: int, found: Found
     ) -> None:
         dropped_at = self.dropped_at.get(table.name, started_at)
-        if started_at > dropped_at and not self._world.may_forget_tables:
-            self._world.fail(f"undead: {name} was read although all nodes have dropped its table")
+        if started_at > dropped_at:
+            has_lost_drop = bool(self._world.all_machines[found.coordinator].damage_to())
+            self._world.fail_unless(
+                Exemption.LOST_METADATA.when(has_lost_drop),
+                name,
+                f"undead: {name} was read although all nodes have dropped its table",
+            )
         history = self._history.keys.get(key)
         siblings = found.siblings
         if history is None:
@@ -368,33 +378,32 @@ class InvariantChecker:
             self._world.wiped_regions.check_get(
                 history, name, found.coordinator, started_at, known | reaped
             )
-        if not found.may_miss_acknowledged:
-            ring = self._world.ring_of_member(found.replicas[0])
-            owners_read = len(
-                [replica for replica in found.replicas if replica in ring.owners_of_engine_key(key)]
-            )
-            self.check_quorum_overlap(
-                history, name, started_at, ring, owners_read, known | reaped, True
-            )
-        for copy in self._seen_by(history, started_at, found):
+        ring = self._world.ring_of_member(found.replicas[0])
+        owners_read = sum(replica in ring.owners_of_engine_key(key) for replica in found.replicas)
+        self.check_quorum_overlap(
+            history,
+            name,
+            started_at,
+            ring,
+            owners_read,
+            known | reaped,
+            True,
+            found.may_miss_acknowledged,
+        )
+        for copy in history.held_before(started_at, found.replicas):
             if not (known | reaped) & copy.version.bit:
-                self._world.fail(
+                self._world.fail_unless(
+                    self._still_a_hint(copy, found),
+                    name,
                     f"stale: a get of {name} at {found.replicas} misses {copy.version.write.text}, "
-                    f"which {copy.machine.name} holds"
+                    f"which {copy.machine.name} holds",
                 )
 
-    def _seen_by(
-        self, history: KeyHistory, started_at: int, found: Found
-    ) -> Iterator[AcknowledgedCopy]:
-        """Yield the acknowledged copies of writes that a get must have seen.
-
-        If the get reports that it may be incomplete, the copies on a new owner are excluded,
-        because that node might still store those writes as hints rather than as records.
-        """
+    def _still_a_hint(self, copy: AcknowledgedCopy, found: Found) -> Exemption | None:
+        """A new owner may still store its copy as a hint, if the get says that it is incomplete."""
         admitted = found.may_miss_acknowledged or found.fallback_read
-        for copy in history.held_before(started_at, found.replicas):
-            if not (admitted and copy.machine.took_over(history.key, copy.taken_at)):
-                yield copy
+        is_new_owner = copy.machine.took_over(copy.version.write.key, copy.taken_at)
+        return Exemption.STALE_READ.when(admitted and is_new_owner)
 
     def check_omitted_keys(
         self,
@@ -404,18 +413,17 @@ class InvariantChecker:
         started_at: int,
         ring: Ring,
         r: int,
+        may_miss: bool = False,
     ) -> None:
         """Check that a range read omitted only keys that have been deleted."""
-        if table.ttl_seconds or table.name in self.drop_begun:
+        if table.name in self.drop_begun:
             return
         for key, history in self._history.keys.items():
-            if not key.startswith(prefix) or key in shown or history.lww:
-                continue
-            gone = history.superseded | history.reaped
-            for version in history.versions:
-                if version.write.tombstone:
-                    gone |= version.bit
-            self.check_quorum_overlap(history, "an omitted key", started_at, ring, r, gone)
+            if key.startswith(prefix) and key not in shown:
+                gone = history.possibly_deleted(self._world.expiry.latest_clock())
+                self.check_quorum_overlap(
+                    history, "an omitted key", started_at, ring, r, gone, may_miss=may_miss
+                )
 
     def check_quorum_overlap(
         self,
@@ -426,13 +434,13 @@ class InvariantChecker:
         asked: int,
         covered: int,
         by_present_owners: bool = False,
+        may_miss: bool = False,
     ) -> None:
         """Check that a read returned every write whose quorum overlaps the read's quorum.
 
-        ``asked`` is the number of owners that were read.
+        ``asked`` is the number of owners that were read. ``may_miss`` says that the read was
+        flagged as incomplete, or may have gone to former owners.
         """
-        if self._world.may_lie_about_disks:
-            return
         owners = ring.owners_of_engine_key(history.key)
         partition = ring.partition_of_engine_key(history.key)
         entry = ring.entries[partition]
@@ -470,9 +478,12 @@ class InvariantChecker:
                     and not covered & version.bit
                     and any(c.alive and c.machine.member in holders for c in copies)
                 ):
-                    self._world.fail(
+                    self._world.fail_unless(
+                        Exemption.STALE_READ.when(may_miss)
+                        or self._world.data_loss.unnoticed(history.key, write.sent_at),
+                        write.name,
                         f"missed: a read of {name} at {asked} owners misses {write.text}, which "
-                        f"{sorted(holders)} acknowledged"
+                        f"{sorted(holders)} acknowledged",
                     )
 
     def _shown(
@@ -497,11 +508,13 @@ class InvariantChecker:
 
     def _check_live_values(self, history: KeyHistory, name: str, covered: int, shown: int) -> None:
         expected = history.expected(covered)
-        undead = shown & ~expected & ~history.brought_back
+        undead = shown & ~expected
         if undead:
-            self._world.fail(
+            self._world.fail_unless(
+                Exemption.REVIVED_VALUE.when(not undead & ~history.brought_back),
+                name,
                 f"undead: {name} returns {history.names_of(undead)} together with a value that "
-                "supersedes it"
+                "supersedes it",
             )
         hidden = expected & ~shown & ~history.reaped
         for version in history.versions:
@@ -524,32 +537,43 @@ class InvariantChecker:
         if len(siblings) > 1:
             self._world.fail(f"siblings: {name} is last-write-wins but has {len(siblings)} values")
         order = (siblings[0].clock, siblings[0].dot) if siblings else (0, b"")
-        for copy in self._seen_by(history, started_at, found):
+        for copy in history.held_before(started_at, found.replicas):
             if (
                 copy.version.order > order
                 and not history.reaped_since(started_at) & copy.version.bit
             ):
-                self._world.fail(
+                self._world.fail_unless(
+                    self._still_a_hint(copy, found),
+                    name,
                     f"stale: a get of {name} at {found.replicas} returned an older value than "
-                    f"{copy.version.write.text}, which {copy.machine.name} holds"
+                    f"{copy.version.write.text}, which {copy.machine.name} holds",
                 )
 
-    def check_error(self, what: str, error: KvorumError, key: bytes, started_at: int) -> None:
+    def check_error(
+        self, what: str, error: KvorumError, key: bytes, started_at: int, table: str = ""
+    ) -> None:
         """Check that a request's error is justified.
 
         Before the first fault, the only valid causes are resource limits and a lack of disks.
         """
         world = self._world
-        # Dropping a table fails its open requests with various errors. Reaching a limit can also
-        # leave the outcome of open puts unknown.
-        is_expected = isinstance(error, Overloaded | Throttled | TooManySiblings) or bool(
-            self.drop_begun
+        # Dropping a table fails its open requests with various errors.
+        if isinstance(error, TooManySiblings) or table in self.drop_begun:
+            return
+        is_overloaded = isinstance(error, Overloaded | Throttled) or (
+            isinstance(error, OutcomeUnknown) and world.is_crowded
         )
-        is_expected = is_expected or (isinstance(error, OutcomeUnknown) and world.is_crowded)
-        is_expected = is_expected or self._is_refused_before_first_sync(error)
-        is_expected = is_expected or self._is_refused_while_initializing(error, key, started_at)
-        if world.plan.patient and not (world.fault_injected or is_expected or world.plan.volatile):
-            world.fail(f"unavailable: {what} failed although no fault was injected: {error}")
+        world.fail_unless(
+            Exemption.OVERLOAD.when(is_overloaded)
+            or Exemption.NEW_REGIONS.when(self._is_refused_before_first_sync(error))
+            or Exemption.NEW_REGIONS.when(
+                self._is_refused_while_initializing(error, key, started_at)
+            )
+            or Exemption.FAILED_REQUEST.when(world.fault_injected or not world.plan.patient)
+            or Exemption.MEMORY_ENGINE.when(bool(world.plan.volatile)),
+            "",
+            f"unavailable: {what} failed although no fault was injected: {error}",
+        )
 
     def _is_refused_before_first_sync(self, error: KvorumError) -> bool:
         """Return whether a read was refused because a new cluster's regions had not synced yet.
@@ -621,7 +645,7 @@ class InvariantChecker:
                 for machine in self._owners(history)
                 if (record := record_at(machine, key)) and self._is_reapable(record)
             ]
-            if holders and table not in self.drop_begun and not self.is_corrupt_everywhere(name):
+            if holders and table not in self.drop_begun and not self.excuse_corruption(name):
                 problems.append(
                     f"the deleted or expired key {name} is still stored on {', '.join(holders)}"
                 )
@@ -648,7 +672,7 @@ class InvariantChecker:
             first = history.versions[0].write
             if first.table.doomed:
                 continue
-            if first.table.name in self.lost_tables or self.is_corrupt_everywhere(first.name):
+            if first.table.name in self.lost_tables or self.excuse_corruption(first.name):
                 outside += len(history.acked)
                 continue
             record = self._check_replicas_equal(history)
@@ -668,13 +692,19 @@ class InvariantChecker:
             if reaped & version.bit or (record and self._history.covers(record, version))
         ]
         for copy in write.copies:
-            if copy.alive and copy.version not in covered and not self.was_lost_with_memory(copy):
+            if (
+                copy.alive
+                and copy.version not in covered
+                and not self._world.exemptions.use(
+                    Exemption.MEMORY_ENGINE.when(self.was_lost_with_memory(copy)), write.name
+                )
+            ):
                 self._world.fail(
                     f"lost: {write.text} is missing, although it was acknowledged and "
                     f"{copy.machine.name} held it"
                 )
                 return False
-        return not covered
+        return self._world.exemptions.use(write.loss.when(not covered), write.name)
 
     def was_lost_with_memory(self, copy: AcknowledgedCopy) -> bool:
         """Return whether a write was lost because its partition moved to in-memory owners.
@@ -688,34 +718,34 @@ class InvariantChecker:
             world.all_machines[owner].stopped_at >= handed_at for owner in owners
         )
 
-    def is_corrupt_everywhere(self, name: str) -> bool:
-        """Return whether a key's record is corrupt on some owner, and intact on none.
+    def excuse_corruption(self, name: str) -> bool:
+        """Exempt a key and return True if its record is corrupt on some owner, and intact on none.
 
         A read that needs all owners fails for such a key until the key is written again.
         """
         for history in self._history.keys.values():
             if history.versions[0].write.name == name:
                 stored = [machine.stored(history.key) for machine in self._owners(history)]
-                return b"" in stored and not any(stored)
+                exemption = Exemption.CORRUPT_EVERYWHERE.when(b"" in stored and not any(stored))
+                return self._world.exemptions.use(exemption, name)
         return False
 
     def _owners(self, history: KeyHistory) -> "list[Machine]":
         return [self._world.all_machines[owner] for owner in self._world.owners_of(history.key)]
 
     def check_table_dropped(self, name: str) -> None:
-        """Check that no records of a dropped table remain.
-
-        The check is skipped if nodes may have lost the table's settings.
-        """
-        if self._world.may_forget_tables:
-            return
+        """Check that no records of a dropped table remain."""
         for history in self._history.keys.values():
             first = history.versions[0].write
             if first.table.name != name:
                 continue
             for machine in self._owners(history):
                 if machine.stored(history.key) is not None:
-                    self._world.fail(f"undead: {machine.name} still holds {first.name}")
+                    self._world.fail_unless(
+                        self._world.data_loss.of_table(name),
+                        name,
+                        f"undead: {machine.name} still holds {first.name}",
+                    )
 
     def _check_replicas_equal(self, history: KeyHistory) -> bytes:
         """Check that all owners have the same record for a key, and return that record."""

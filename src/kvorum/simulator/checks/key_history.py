@@ -14,6 +14,7 @@ from kvorum.model.quorum import disk_acks_needed
 from kvorum.model.records.merge import as_tombstone, dot_set_of
 from kvorum.model.records.record import Value, order_of
 from kvorum.model.records.version_vector import DotSet
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import TablePlan
 
 if TYPE_CHECKING:
@@ -92,6 +93,7 @@ class Write:
     copies: list[AcknowledgedCopy] = field(default_factory=list)
     text: str = ""
     retry: bool | None = None  # The caller's option of that name.
+    loss: Exemption = Exemption.LOST_REPLICAS  # Applies if none of the copies is left.
 
     def precedes(self, other: "Write") -> bool:
         """Return whether this write was acknowledged before ``other`` began."""
@@ -246,6 +248,20 @@ class KeyHistory:
             if covered >> version.index & 1:
                 past |= version.past
         return covered & ~past
+
+    def possibly_deleted(self, wall: int) -> int:
+        """Return the bit mask of the writes that a delete, or an expiry by ``wall``, may hide."""
+        ended = [
+            version
+            for version in self.versions
+            if version.write.tombstone or 0 < Value(version.encoded).expiry <= wall
+        ]
+        if not ended:
+            return 0
+        if self.lww:
+            last = max(version.order for version in ended)
+            return sum(version.bit for version in self.versions if version.order <= last)
+        return self.superseded | self.reaped | sum(version.bit for version in ended)
 
     def names_of(self, mask: int) -> str:
         return ", ".join(

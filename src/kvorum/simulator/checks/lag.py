@@ -17,6 +17,7 @@ from kvorum.model.cluster.regions import region_name, working_region
 from kvorum.model.records.record import order_of
 from kvorum.model.records.stored_record import record_of
 from kvorum.simulator.checks.key_history import OK, Write
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND
 
 if TYPE_CHECKING:
@@ -38,6 +39,8 @@ class _Acknowledged:
 
     put_id: bytes
     text: str
+    name: str  # The name of its key.
+    key: bytes
     origin: "Machine"
     sent_at: int
     acked_at: int
@@ -100,13 +103,9 @@ class LagChecker:
             # A node has restarted and may have lost writes, so check all writes again.
             checked = set()
         self._checked[target] = processes, checked
-        destroyed_at = max(
-            max(machine.destroyed_at, machine.stopped_at if machine.volatile else -1)
-            for machine in world.all_machines.values()
-        )
         for write in self._writes(checked):
             origin = write.origin
-            if origin.region == target or origin.is_declared_lost or write.sent_at <= destroyed_at:
+            if origin.region == target or origin.is_declared_lost:
                 # Skip this write from now on, because the reported replication lag makes no
                 # guarantee about it.
                 checked.add(write.put_id)
@@ -116,10 +115,13 @@ class LagChecker:
             checked.add(write.put_id)
             world.count("writes checked against the lag")
             if not any(write.is_at(process) for process in processes):
-                world.fail(
+                may_be_lost = world.data_loss.has_occurred(write.sent_at, write.key)
+                world.fail_unless(
+                    Exemption.LOST_REPLICAS.when(may_be_lost),
+                    write.name,
                     f"lag: {reporter} reports {(world.schedule.now - watermark) / SECOND:.3f} s, "
                     f"but {region_name(target)} lacks {write.text}, which was acknowledged "
-                    f"{(world.schedule.now - write.acked_at) / SECOND:.3f} s ago"
+                    f"{(world.schedule.now - write.acked_at) / SECOND:.3f} s ago",
                 )
 
     def _writes(self, skipped: set[bytes]) -> Iterator[_Acknowledged]:
@@ -133,16 +135,22 @@ class LagChecker:
                 yield _Acknowledged(
                     write.put_id,
                     write.text,
+                    write.name,
+                    write.key,
                     world.all_machines[surviving[0].member],
                     write.sent_at,
                     write.acked_at,
                     partial(self._holds, write),
                 )
-        for atomic in world.atomic.acknowledged if world.atomic is not None else ():
+        if world.atomic is None:
+            return
+        for atomic in world.atomic.acknowledged:
             if atomic.put_id not in skipped:
                 yield _Acknowledged(
                     atomic.put_id,
                     atomic.text,
+                    world.atomic.name_of(atomic.key),
+                    atomic.key,
                     atomic.leader,
                     atomic.sent_at,
                     atomic.acked_at,

@@ -14,6 +14,7 @@ from kvorum.client.results import Found
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.key_hashing import SORT_KEY_OFFSET, engine_key, table_id_of
 from kvorum.simulator.checks.key_history import KeyHistory
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import TablePlan
 
 if TYPE_CHECKING:
@@ -51,11 +52,7 @@ class ListingChecker:
         if key <= next(reversed(self.listed), b""):
             world.fail(f"listing: {name} is listed twice or out of order")
         self.listed[key] = found
-        if (
-            found
-            and not table.atomic
-            and not world.all_machines[found.coordinator].is_declared_lost
-        ):
+        if found and not table.atomic and world.checks.is_checked(found.coordinator, name):
             world.checks.check_get(key, table, name, self._started_at, found)
 
     def check_omitted(self) -> None:
@@ -66,13 +63,10 @@ class ListingChecker:
             return
         # Responses do not say which replicas were read for an omitted key. The ring tells, provided
         # that one region has served the listing, and that all nodes had the same topology.
-        if (
-            table.ttl_seconds
-            or table.doomed
-            or ring is None
-            or any(other is not ring for other in self._rings)
-            or not world.agrees_since(self._started_at)
-        ):
+        if table.doomed:
+            return
+        if ring is None or any(other is not ring for other in self._rings):
+            world.exemptions.use(Exemption.STALE_READ, table.name)
             return
         world.count("listings checked for omissions")
         for key, history in world.history.keys.items():
@@ -86,21 +80,29 @@ class ListingChecker:
 
     def _check_omitted_key(self, history: KeyHistory, ring: Ring) -> None:
         world, name = self._world, history.versions[0].write.name
-        deleted = _possibly_deleted(history)
+        deleted = history.possibly_deleted(world.expiry.latest_clock())
         owners = ring.owners_of_engine_key(history.key)
         is_everywhere = all(any(history.held_before(self._started_at, (one,))) for one in owners)
-        if is_everywhere and not deleted and not world.plan.regions:
-            world.fail(f"listing: {name} is omitted, although all its owners have it")
-        if not self._has_warned:
-            world.checks.check_quorum_overlap(
-                history, f"{name} in a listing", self._started_at, ring, self._r, deleted
+        has_moved = not world.agrees_since(self._started_at)
+        if is_everywhere and not deleted:
+            world.fail_unless(
+                Exemption.STALE_READ.when(has_moved),
+                name,
+                f"listing: {name} is omitted, although all its owners have it",
             )
+        world.checks.check_quorum_overlap(
+            history,
+            f"{name} in a listing",
+            self._started_at,
+            ring,
+            self._r,
+            deleted,
+            may_miss=self._has_warned or has_moved,
+        )
 
     def _check_atomic(self) -> None:
         world, atomic = self._world, self._world.atomic
         assert atomic is not None
-        if atomic.may_have_lost_commits:
-            return
         world.count("listings of the atomic table checked")
         latest = {
             write.key: write
@@ -116,15 +118,8 @@ class ListingChecker:
             else:
                 is_current = any(states)
             if not is_current:
-                world.fail(f"listing: the atomic table is listed as it was before {write.text}")
-
-
-def _possibly_deleted(history: KeyHistory) -> int:
-    """Return the bit mask of the writes of a key that a listing may omit because of a delete."""
-    deletes = [version for version in history.versions if version.write.tombstone]
-    if not deletes:
-        return 0
-    if history.lww:
-        last = max(version.order for version in deletes)
-        return sum(version.bit for version in history.versions if version.order <= last)
-    return history.superseded | history.reaped | sum(version.bit for version in deletes)
+                world.fail_unless(
+                    world.data_loss.of_atomic_key(key),
+                    atomic.name_of(key),
+                    f"listing: the atomic table is listed as it was before {write.text}",
+                )

@@ -31,6 +31,7 @@ from kvorum.client.core.node_connection import IDLE_AFTER_US
 from kvorum.client.ops.requests import Get, Put
 from kvorum.errors import QuorumNotMet
 from kvorum.protocol.replicas.reap_generations import CONFIRM_TIMEOUT_US
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.wire.client_frames import READ_FIRST
 
@@ -167,16 +168,18 @@ class LivenessChecker:
                 f"although {needed} nodes have been reachable for {took // 1000} ms: "
                 f"{request.error}"
             )
-        if isinstance(request, Put) and (
+        is_in_doubt = isinstance(request, Put) and (
             operation.started_at < max(since, self._failed_at + FAILURE_NOTICED_US)
             or self._went_to_recently_seen_node(operation.client, request)
-        ):
-            return
+        )
         began = max(operation.started_at, since, self._failed_at)
         if isinstance(request, Put) and request.connection is not None:
             began = max(began, self._waited_at.get(request.connection.member, 0))
         took = self._world.schedule.now - began
         if took > LIMIT_US * max(needed - 1, 1) and operation not in self._reported:
+            if is_in_doubt:
+                self._world.exemptions.use(Exemption.WAITING_PUT.when(request.done))
+                return
             self._reported[operation] = None
             self._world.fail(
                 f"not prompt: {operation.kind} {operation.name} of {operation.client.name} has "

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvorum.model.cluster.topology import Topology
 from kvorum.simulator.checks.key_history import AcknowledgedCopy, WrittenVersion
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND
 
 if TYPE_CHECKING:
@@ -156,3 +157,4 @@ def _forget_copies(machine: "Machine") -> None:
     for copy in machine.copies:
         if copy in copy.version.write.copies:
             copy.version.write.copies.remove(copy)
+            copy.version.write.loss = Exemption.FAILOVER

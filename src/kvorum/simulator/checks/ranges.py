@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kvorum.client.arguments import BYTES
 from kvorum.client.listing import PAGE_ROWS, RangeWalk, range_query
-from kvorum.client.ops.requests import Request, decode_found, make_get
+from kvorum.client.ops.requests import Request, make_get
 from kvorum.simulator.checks.key_history import Write
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.workloads.key_value import SimulatedClient
 
@@ -76,7 +77,9 @@ class RangeAgreement:
         for _ in range(ATTEMPTS):
             by_gets = self._read_by_gets(client, records)
             if by_gets is None:
-                return  # The gets failed, so there is nothing to compare the range read with.
+                # The gets failed, so there is nothing to compare the range read with.
+                world.exemptions.use(Exemption.FAILED_REQUEST, *(one.name for one in records))
+                return
             by_range = self._read_by_range(client, records[0])
             if by_range == by_gets:
                 world.count(f"ranges compared with gets {situation}")
@@ -102,13 +105,16 @@ class RangeAgreement:
     def _read_by_range(self, client: SimulatedClient, record: Write) -> Values | None:
         table, key, _ = _names(record)
         query = range_query(key, None, None, False, None, None)
-        page = RangeWalk(table, query, PAGE_ROWS, BYTES).next_page()
-        if not self._send(client, page):
-            return None
-        return {
-            sort_key: sorted(decode_found(payload).values)
-            for sort_key, payload in page.outcome().rows
-        }
+        walk = RangeWalk(table, query, PAGE_ROWS, BYTES)
+        walk.caveats.warn = lambda _: self._world.count("range warnings")
+        values: Values = {}
+        while not walk.done:
+            page = walk.next_page()
+            if not self._send(client, page):
+                return None
+            for _, sort_key, found in walk.read_page(page.outcome()):
+                values[sort_key] = sorted(found.values)
+        return values
 
 
 def _names(write: Write) -> tuple[str, str, str]:

@@ -18,7 +18,7 @@ def check_get_after(
 ) -> None:
     """Check that the response to a get of ``key`` includes every write in the context ``after``."""
     history = world.history.keys.get(key)
-    if history is None or world.may_lie_about_disks or world.checks.drop_begun:
+    if history is None or name.partition("/")[0] in world.checks.drop_begun:
         return
     for version in _missing(history, started_at, after, found.context):
         holders = [
@@ -31,9 +31,11 @@ def check_get_after(
         ]
         names = [machine.name for machine in holders if not machine.is_declared_lost]
         if names:
-            world.fail(
+            world.fail_unless(
+                world.data_loss.unnoticed(key, version.created_at),
+                name,
                 f"unseen: a get of {name} after {version.write.text} did not see that write on the "
-                f"replicas {found.replicas}, although {names[0]} has it"
+                f"replicas {found.replicas}, although {names[0]} has it",
             )
 
 

@@ -10,10 +10,11 @@ from typing import TYPE_CHECKING, Any
 
 from kvorum.client.ops.requests import Request
 from kvorum.errors import Conflict, Refused
-from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
+from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS, engine_key
 from kvorum.model.records.hint import stored_record_of_hint
 from kvorum.model.records.record import Value, split_values
 from kvorum.model.records.stored_record import record_of
+from kvorum.simulator.exemptions import Exemption
 
 if TYPE_CHECKING:
     from kvorum.simulator.runtime.process import Process
@@ -61,19 +62,20 @@ class RefusedWriteChecker:
         request, node = self._refused.get(put_id), self._stored_by.get(put_id)
         if request is None or node is None:
             return
-        if isinstance(request.error, Conflict) and self._may_have_lost_commits():
-            return
-        self._world.fail(
+        self._world.fail_unless(
+            self._lost_commits(request) if isinstance(request.error, Conflict) else None,
+            f"{request.table}/{request.partition_key.decode()}",
             f"refused visible: {node} stores a write to {request.table}/"
-            f"{request.partition_key.decode()} that its client saw refused: {request.error}"
+            f"{request.partition_key.decode()} that its client saw refused: {request.error}",
         )
 
-    def _may_have_lost_commits(self) -> bool:
-        """Return whether data loss could have left a Raft leader without committed log entries.
+    def _lost_commits(self, request: Request[Any]) -> Exemption | None:
+        """Return how data loss could have left a Raft leader without committed log entries.
 
         If a client retries a put that had been committed, such a leader can wrongly report a
         conflict.
         """
         world = self._world
         has_failed_over = bool(world.ring.topology.removals)
-        return has_failed_over or (world.atomic is not None and world.atomic.may_have_lost_commits)
+        key = engine_key(world.ring.hash_key, request.table_id, request.partition_key, b"")
+        return Exemption.FAILOVER.when(has_failed_over) or world.data_loss.of_atomic_key(key)

@@ -13,11 +13,13 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvorum.dynamodb.leader_functions import decode_item
 from kvorum.model.dynamodb_locks import lock_of
+from kvorum.model.key_hashing import engine_key, table_id_of
 from kvorum.model.quorum import ResolutionName
 from kvorum.model.records.crdt_counter import total_of
 from kvorum.model.records.crdt_set_map import unpack_field
 from kvorum.model.records.liveness import NEVER
 from kvorum.model.records.record import Value, split_values
+from kvorum.simulator.exemptions import Exemption
 
 if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
@@ -43,6 +45,10 @@ class Key(NamedTuple):
 
     table: str
     name: bytes
+
+    @property
+    def label(self) -> str:
+        return f"{self.table}/{self.name.decode()}"
 
 
 @dataclass
@@ -79,6 +85,7 @@ class RestorePointChecker:
         self.writes.append(write)
         for key in keys:
             self.by_key.setdefault(key, []).append(write)
+            self._world.exemptions.keys.add(key.label)
         return write
 
     def numbers_in(self, key: Key, record: bytes) -> set[int]:
@@ -117,9 +124,9 @@ class RestorePointChecker:
         ]
         for write in self.writes:
             has_item = [write.number in found[key] for key in write.keys if key in found]
-            if len(has_item) > 1 and any(has_item) and not self._may_be_lost(write, ended):
+            if len(has_item) > 1 and any(has_item):
                 world.count("transactions checked in restore points")
-                if write.is_aborted or not all(has_item):
+                if (write.is_aborted or not all(has_item)) and not self._excuse(write, ended):
                     problems.append(f"restore splits: {write} is in the items {has_item}")
         for problem in problems:
             world.fail(f"{problem}, at the point from {began} to {ended}")
@@ -131,18 +138,21 @@ class RestorePointChecker:
         for write in begun:
             if write.acked_at >= began:
                 continue
-            if self._may_be_lost(write, ended):
-                self._world.count("writes exempt in restore points")
-                continue
             self._world.count("writes checked in restore points")
             for number in sorted(found & write.removes):
-                if not self._may_be_lost(self.writes[number], ended):
+                if not (self._excuse(write, ended) or self._excuse(self.writes[number], ended)):
                     yield f"restore revives: {key} has the value {number} despite {write}"
-            if write.number not in found and not _may_be_absent(write, begun, found):
+            if write.number not in found and not (
+                _may_be_absent(write, begun, found) or self._excuse(write, ended)
+            ):
                 yield f"restore lacks: {write} is not among {sorted(found)}"
 
-    def _may_be_lost(self, write: NumberedWrite, ended: int) -> bool:
-        """Return whether the cluster itself may have lost a write by the time ``ended``."""
+    def _excuse(self, write: NumberedWrite, ended: int) -> bool:
+        labels = [key.label for key in write.keys]
+        return self._world.exemptions.use(self._loss_of(write, ended), *labels)
+
+    def _loss_of(self, write: NumberedWrite, ended: int) -> Exemption | None:
+        """Return how the cluster itself may have lost a write by the time ``ended``, if it may."""
         world = self._world
         is_atomic = TABLES[write.keys[0].table] == "atomic"
         lost_regions = {machine.region for machine in world.lost_regions.machines.values()}
@@ -150,13 +160,23 @@ class RestorePointChecker:
         if 0 <= world.lost_regions.declared_at <= ended and (
             is_atomic or write.acked_at == NEVER or write.region in lost_regions
         ):
-            return True
+            return Exemption.FAILOVER
         # A disk that has lost data can take a copy of the write with it, and leave fewer copies
         # than the write quorum. No backup can know of that.
-        machines = world.all_machines.values()
-        if "rot" in world.faults:
-            return any(machine.destroyed_at >= write.began_at for machine in machines)
-        return any(write.began_at <= at <= ended for each in machines for _, at in each.losses)
+        damage = [one for machine in world.all_machines.values() for one in machine.damage]
+        return Exemption.BACKUP_BELOW_QUORUM.when(
+            any(
+                write.began_at <= one.at <= ended and self._affects(one.key, write)
+                for one in damage
+            )
+        )
+
+    def _affects(self, damaged: bytes, write: NumberedWrite) -> bool:
+        """A transaction also depends on its commit record, whose key its client does not know."""
+        if not damaged or len(write.keys) > 1:
+            return True
+        hash_key = self._world.ring.hash_key
+        return damaged == engine_key(hash_key, table_id_of(damaged), write.keys[0].name, b"")
 
     def check_equal(self, restored: dict[Key, bytes], live: dict[Key, bytes]) -> None:
         """Check that a point at which the cluster was idle has the cluster's acknowledged values.

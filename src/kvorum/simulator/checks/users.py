@@ -18,6 +18,7 @@ from kvorum.model.tables import DEFAULT_TABLE
 from kvorum.model.users import AccessLevel
 from kvorum.protocol.connections.authorization import Caller
 from kvorum.protocol.request_handlers import RequiredRight
+from kvorum.simulator.exemptions import Exemption
 
 if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
@@ -79,6 +80,7 @@ class UserChecks:
     def __init__(self, world: "World") -> None:
         self._world = world
         self.changes: list[UserEdit] = []
+        self._allows_losses = True  # Whether a member may lose a change with its disk.
 
     def check_response(self, login: UserKey, member: int, asked_at: int, admitted: bool) -> None:
         """Check whether a member was right to admit or refuse a request sent at ``asked_at``."""
@@ -114,11 +116,22 @@ class UserChecks:
         A change to the user counts only if at least one of the members in ``witnesses`` certainly
         knew of that change.
         """
-        if admitted:
-            if reason := self._must_refuse(login, witnesses, asked_at):
-                self._world.fail(f"let in: {name} has served {login.name}, {reason}")
-        elif self._must_admit(login, witnesses, asked_at):
-            self._world.fail(f"locked out: {name} has refused {login.name}, who may read")
+        if problem := self._problem(login, witnesses, asked_at, admitted, name):
+            self._world.fail(problem)
+            return
+        self._allows_losses = False
+        needs_exemption = bool(self._problem(login, witnesses, asked_at, admitted, name))
+        self._allows_losses = True
+        self._world.exemptions.use(Exemption.LOST_METADATA.when(needs_exemption))
+
+    def _problem(
+        self, login: UserKey, witnesses: tuple[int, ...], asked_at: int, admitted: bool, name: str
+    ) -> str:
+        if admitted and (reason := self._must_refuse(login, witnesses, asked_at)):
+            return f"let in: {name} has served {login.name}, {reason}"
+        if not admitted and self._must_admit(login, witnesses, asked_at):
+            return f"locked out: {name} has refused {login.name}, who may read"
+        return ""
 
     def _must_refuse(self, login: UserKey, witnesses: tuple[int, ...], asked_at: int) -> str:
         """Return why the access key must be refused, or an empty string if it can be accepted."""
@@ -175,5 +188,4 @@ class UserChecks:
     def _may_have_lost(self, member: int, moment: int) -> bool:
         """Return whether a member may have lost data that it wrote at ``moment`` or later."""
         machine = self._world.all_machines[member]
-        lost_at = max(machine.power_lost_at, machine.destroyed_at)
-        return lost_at >= moment or (machine.volatile and machine.stopped_at >= moment)
+        return self._allows_losses and bool(machine.damage_to(since=moment))

@@ -27,6 +27,7 @@ from kvorum.errors import (
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.quorum import disk_acks_needed
 from kvorum.simulator.checks.key_history import Write
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import FIRST_CLIENT, SECOND, TablePlan
 from kvorum.simulator.workloads.key_value import SimulatedClient, WorkloadOperation
 
@@ -163,29 +164,11 @@ class WritabilityChecker:
 
     def _may_be_put(self, ring: Ring, key: bytes, table: TablePlan, gone: list[int]) -> bool:
         world = self._world
-        if table.doomed or (table.lww and "clock_far_off" in world.faults):
-            # Skip this key, because a put is allowed to fail here. The put would need a later
-            # timestamp than that of the stored value, and that timestamp can be hours in the
-            # future.
+        if table.doomed:
             return False
         partition = ring.partition_of_engine_key(key)
         listed = ring.preference_list(partition)
         present = [replica for replica in listed if self._comes_back(replica, gone)]
-        if len(present) == 1 and len(listed) > 1 and self._is_new(present[0], partition):
-            # Skip this key, because a put is allowed to fail here. A node with an empty store
-            # cannot accept writes until another replica has told it about past tombstone removals.
-            return False
-        if all(self._is_new(replica, partition) for replica in present) and (
-            world.lost_regions.machines
-            or any(
-                not any(self._comes_back(owner, gone) for owner in remote_ring.owners(partition))
-                for remote_ring in world.remote_rings
-            )
-        ):
-            # Skip this key, because a put is allowed to fail here. All available replicas in this
-            # region are new, and must first learn about past tombstone removals. The only region
-            # that knows about those removals might be unavailable.
-            return False
         owners = ring.owners(partition)
         counting = [member for member in present if member in owners]
         bounds = world.plan.config
@@ -200,6 +183,25 @@ class WritabilityChecker:
                 # new owners.
                 return False
         return self._are_enough(counting, table, len(owners))
+
+    def _exemption(self, ring: Ring, write: Write, gone: list[int]) -> Exemption | None:
+        """Return why a put may fail although a write quorum is available, if it may."""
+        world = self._world
+        if write.table.lww and world.expiry.wrong_clock:
+            # The put needs a later timestamp than the stored value, which can be hours ahead.
+            return world.expiry.wrong_clock
+        partition = ring.partition_of_engine_key(write.key)
+        listed = ring.preference_list(partition)
+        present = [replica for replica in listed if self._comes_back(replica, gone)]
+        # An empty replica must learn of past tombstone removals from another replica or region.
+        lacks_region = bool(world.lost_regions.machines) or any(
+            not any(self._comes_back(owner, gone) for owner in remote_ring.owners(partition))
+            for remote_ring in world.remote_rings
+        )
+        return Exemption.EMPTY_REPLICAS.when(
+            all(self._is_new(replica, partition) for replica in present)
+            and (len(present) == 1 < len(listed) or lacks_region)
+        )
 
     def _comes_back(self, member: int, gone: list[int]) -> bool:
         """Return whether a member will be running after the first stage of healing.
@@ -220,8 +222,7 @@ class WritabilityChecker:
         machine = self._world.all_machines[member]
         process = machine.process
         return (
-            machine.volatile
-            or machine.destroyed_at >= 0
+            bool(machine.damage_to())
             or process is None
             or partition in process.node.partitions.initializing
         )
@@ -236,7 +237,7 @@ class WritabilityChecker:
             refused = [
                 (write, error)
                 for write, put in zip(chosen, puts, strict=True)
-                if (error := put.error) is not None and not self._is_expected(error)
+                if (error := put.error) is not None and not self._is_expected(write, error)
             ]
             if strict:
                 for write, error in refused:
@@ -269,10 +270,14 @@ class WritabilityChecker:
         assert isinstance(request, Put)
         return request
 
-    def _is_expected(self, error: KvorumError) -> bool:
-        return isinstance(error, LIMIT_ERRORS) or (
-            isinstance(error, UnknownTable) and self._world.may_forget_tables
-        )
+    def _is_expected(self, write: Write, error: KvorumError) -> bool:
+        if isinstance(error, LIMIT_ERRORS):
+            return True
+        world, gone = self._world, [machine.member for machine in self._unavailable]
+        if isinstance(error, UnknownTable):
+            return world.exemptions.use(world.data_loss.of_table(write.table.name, gone))
+        rings = [world.ring, *self._rings_in_use(gone)]
+        return any(world.exemptions.use(self._exemption(ring, write, gone)) for ring in rings)
 
     def _rings_in_use(self, gone: list[int]) -> list[Ring]:
         """Return the rings of the available nodes, if none of them knows the newest topology.

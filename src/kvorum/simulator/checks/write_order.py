@@ -21,12 +21,11 @@ from kvorum.client.results import Found, Stored
 from kvorum.model.records.causal_context import context_clock, context_dots
 from kvorum.model.records.hybrid_clock import LEASE_SPAN_US
 from kvorum.simulator.checks.key_history import REFUSED, Write
+from kvorum.simulator.exemptions import Exemption
 
 if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
 
-# The faults after which every acknowledged write is still on the nodes that acknowledged it.
-DELAYING_FAULTS: Final = frozenset(("pause", "isolate", "slow_disk", "clock_skew", "clock_step"))
 # Each restart can move a node's clock a little beyond its lease, so allow for more than one span.
 RESTART_LEAD_US: Final = 2 * LEASE_SPAN_US
 
@@ -63,7 +62,11 @@ class WriteOrderChecker:
                 elif later.put_id not in clocks:
                     self._check_replacement(earlier, later, found)
                 elif self._must_replace(later, earlier):
-                    self._world.fail(f"not replaced: {later.text} has left {earlier.text}")
+                    self._world.fail_unless(
+                        self._why_not_replaced(earlier),
+                        name,
+                        f"not replaced: {later.text} has left {earlier.text}",
+                    )
 
     def _check_timestamps(self, earlier: Write, clock: int, later: Write) -> None:
         """Check a get that returned ``earlier``. It may be stale, but ``later`` must win."""
@@ -71,10 +74,14 @@ class WriteOrderChecker:
             return
         spread = self._world.expiry.clock_spread_us
         since = later.sent_at - spread - RESTART_LEAD_US
-        if later.sent_at - earlier.acked_at >= spread and not any(
+        are_close = later.sent_at - earlier.acked_at < spread or any(
             since <= at <= earlier.acked_at for at in self._restarts
-        ):
-            self._world.fail(f"reordered: {earlier.text} hides the later {later.text}")
+        )
+        self._world.fail_unless(
+            Exemption.CLOCK_ORDER.when(are_close),
+            later.name,
+            f"reordered: {earlier.text} hides the later {later.text}",
+        )
 
     def _check_replacement(self, earlier: Write, later: Write, found: Found[Any]) -> None:
         """Check a get that lacks ``later``. Unless it is stale, a third write must explain it."""
@@ -89,14 +96,17 @@ class WriteOrderChecker:
             self._world.fail(f"reordered: {earlier.text} has replaced the later {later.text}")
 
     def _must_replace(self, later: Write, earlier: Write) -> bool:
-        world, table = self._world, later.table
-        plan = world.plan
-        has_fallbacks = table.sloppy and plan.members > plan.n
-        return (
-            later.read_first
-            and later.client == earlier.client
-            and not earlier.retry
-            and table.r + earlier.w > plan.n
-            and not (has_fallbacks or plan.regions or world.points)
-            and DELAYING_FAULTS.issuperset(world.faults)
+        quorums_overlap = later.table.r + earlier.w > self._world.plan.n
+        return later.read_first and later.client == earlier.client and quorums_overlap
+
+    def _why_not_replaced(self, earlier: Write) -> Exemption | None:
+        world, plan = self._world, self._world.plan
+        has_fallbacks = earlier.table.sloppy and len(world.all_machines) > plan.n
+        has_moved = world.ring.partition_of_engine_key(earlier.key) in world.moved_at
+        owners = [world.all_machines[owner] for owner in world.owners_of(earlier.key)]
+        may_have_lost_it = any(
+            max(one.stopped_at, one.destroyed_at) >= earlier.sent_at for one in owners
+        )
+        return Exemption.DUPLICATE_SIBLING.when(bool(earlier.retry)) or Exemption.STALE_READ.when(
+            has_fallbacks or has_moved or may_have_lost_it or bool(plan.regions)
         )

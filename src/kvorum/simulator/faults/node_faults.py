@@ -14,6 +14,7 @@ from collections.abc import Callable
 from random import Random
 from typing import Final
 
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.faults.membership_changes import MEMBERSHIP_FAULTS
 from kvorum.simulator.faults.network_faults import NETWORK_FAULTS
 from kvorum.simulator.faults.region_faults import REGION_FAULTS
@@ -157,7 +158,7 @@ def wiped_disk(world: World, fault: PlannedFault, random: Random) -> str:
     machine.wipe()
     # Every node has lost the topology that declared a region lost. An operator would start the
     # wiped node with a saved copy of that topology, so do the same.
-    if world.has_lost_removals:
+    if world.exemptions.use(Exemption.LOST_METADATA.when(world.has_lost_removals)):
         machine.topology = world.ring.topology
     world.until_healed(fault.duration, machine.start)
     return machine.name

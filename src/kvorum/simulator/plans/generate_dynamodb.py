@@ -13,7 +13,7 @@ from msgspec import structs
 from kvorum.config import NodeConfig
 from kvorum.simulator.plans.generate import INSIDE, SEED_RANGE, draw_fault, draw_plan
 from kvorum.simulator.plans.generate_multi_region import draw_regions
-from kvorum.simulator.plans.generate_retention import with_small_logs
+from kvorum.simulator.plans.generate_thresholds import with_small_logs
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork
 from kvorum.simulator.workloads.dynamodb_calls import INDEXED, TABLES
 from kvorum.simulator.workloads.dynamodb_tokens import EXPIRING

@@ -11,7 +11,7 @@ from msgspec import structs
 
 from kvorum.simulator.plans.generate import draw_fault, draw_plan
 from kvorum.simulator.plans.generate_multi_region import LOG_LOSSES, draw_regions
-from kvorum.simulator.plans.generate_retention import with_small_logs
+from kvorum.simulator.plans.generate_thresholds import with_small_logs
 from kvorum.simulator.plans.plan import Plan
 
 REGIONS_SHARE: Final = 0.35  # Share of the plans with two regions.

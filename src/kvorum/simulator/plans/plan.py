@@ -85,10 +85,8 @@ class Plan:
     config: NodeConfig = field(default_factory=NodeConfig)
     freeze_bytes: int = 1 << 20
     limit_bytes: int = 4 << 20
-    # The size at which a Raft log is compacted, and each node's space for the compacted entries.
-    # With 0, nodes keep their default.
-    log_bytes_max: int = 0
-    retained_bytes_max: int = 0
+    # Other values for the constants in ``kvorum.thresholds``, by name.
+    thresholds: dict[str, int] = field(default_factory=dict)
     delay: int = 1_000  # The minimum network delay.
     jitter: int = 0
     # Members and clients are assigned to these zones round-robin. Empty if there are no zones.

@@ -26,6 +26,7 @@ from kvorum.simulator.plans.plan import (
     PlannedWork,
     TablePlan,
 )
+from kvorum.thresholds import CONSTANTS
 
 DROP: Final = "drop"
 
@@ -91,6 +92,8 @@ def _scalar(value: Any) -> str:
         return f'"{value}"'
     if isinstance(value, NodeConfig):
         return _inline(value)
+    if isinstance(value, dict):
+        return "{" + ", ".join(f"{name} = {_scalar(one)}" for name, one in value.items()) + "}"
     assert isinstance(value, tuple), value
     return "[" + ", ".join(map(_scalar, value)) + "]"
 
@@ -182,6 +185,13 @@ def _check(plan: Plan) -> None:
             )
         if min(fault.at, fault.duration) < 0:
             raise PlanInvalid(f"at and duration of {fault.kind} must not be below 0")
+    for name, value in plan.thresholds.items():
+        if name not in CONSTANTS:
+            raise PlanInvalid(
+                f"unknown threshold {name}; the valid ones are {', '.join(CONSTANTS)}"
+            )
+        if value < (least := min((1, *CONSTANTS[name].small_values))):
+            raise PlanInvalid(f"the threshold {name} must not be below {least}")
     for point in plan.points:
         if point not in POINTS:
             raise PlanInvalid(f"unknown fault point {point}")

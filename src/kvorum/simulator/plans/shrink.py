@@ -2,9 +2,9 @@
 
 The shrinker first removes everything that comes after the failure. It then reduces the nodes,
 tables, clients, keys, values, settings and duration, which makes later trials cheaper. Finally it
-removes faults, operations and enabled fault points: half of them at a time, then a quarter, and so
-on down to single entries (delta debugging, Zeller and Hildebrandt 2002). These steps are repeated
-until nothing more can be removed.
+removes faults, operations, fault points and thresholds: half of them at a time, then a quarter, and
+so on down to single entries (delta debugging, Zeller and Hildebrandt 2002). These steps are
+repeated until nothing more can be removed.
 
 Two failures count as the same if the same checker reports them. Other failures that a smaller plan
 may cause are ignored.
@@ -19,7 +19,7 @@ from kvorum.simulator.plans.plan import SECOND, Plan
 from kvorum.simulator.run import STARTUP_US, Result, run_plan
 from kvorum.simulator.simulation import checker_of
 
-ENTRIES: Final = ("faults", "work", "points")
+ENTRIES: Final = ("faults", "work", "points", "thresholds")
 ROUNDS_MAX: Final = 8  # Shrinking usually finishes after two or three rounds.
 SHORTEST_TAIL_US: Final = SECOND // 10
 EXCEPTION: Final = "exception"
@@ -92,8 +92,10 @@ class Shrinker:
         while size:
             start = 0
             while start < len(getattr(self.plan, name)):
-                entries: tuple[Any, ...] = getattr(self.plan, name)
-                changed: dict[str, Any] = {name: entries[:start] + entries[start + size :]}
+                whole = getattr(self.plan, name)
+                entries = list(whole.items() if isinstance(whole, dict) else whole)
+                del entries[start : start + size]
+                changed: dict[str, Any] = {name: type(whole)(entries)}
                 if not self._try(replace(self.plan, **changed)):
                     start += size
             size //= 2

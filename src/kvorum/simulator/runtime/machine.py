@@ -17,6 +17,7 @@ from kvorum.overrides import override
 from kvorum.protocol.replicas.catch_up import mark_first_store
 from kvorum.protocol.replicas.record_summary import update_summary
 from kvorum.protocol.topology.sync import newest_topology
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.runtime.disk import Disk
 from kvorum.simulator.runtime.fault_points import SimulatedFaults
 from kvorum.simulator.runtime.process import Process
@@ -85,6 +86,15 @@ class Snapshot(NamedTuple):
     taken_at: int
     # The time intervals whose writes the disk had already lost when the backup was taken.
     losses: list[tuple[int, int]]
+    is_image: bool
+
+
+class Damage(NamedTuple):
+    """An event in which a machine has lost data that it had stored."""
+
+    at: int
+    key: bytes = b""  # The engine key of the record, if only one was affected.
+    is_image: bool = False  # Whether a disk image was restored, which the node cannot notice.
 
 
 class Machine:
@@ -134,6 +144,7 @@ class Machine:
         self.may_lack_synced_writes = False
         # The time intervals (start, end) whose writes this disk has lost.
         self.losses: list[tuple[int, int]] = []
+        self.damage: list[Damage] = []
         self.destroyed_at = -1  # When the disk last lost synced data, or -1.
 
     def put_in_force(self, topology: Topology) -> None:
@@ -224,6 +235,7 @@ class Machine:
             if self.log_damaged:
                 self.note(f"gets a new disk: {error}")
                 world.count("damaged logs noticed")
+                world.exemptions.use(Exemption.REPLACED_BY_OPERATOR)
                 self.wipe()
                 self.start()
                 return
@@ -275,9 +287,15 @@ class Machine:
         if process is None:
             return
         self.note("loses power" if power else "is killed")
+        self._note_stop(process)
         process.leave(power)
         process.store.close_abruptly()
         self.process = None
+
+    def _note_stop(self, process: Process) -> None:
+        self.world.exemptions.use(Exemption.RESTARTED_BY_OPERATOR.when(bool(process.store.failed)))
+        if self.volatile:
+            self.damage.append(Damage(self.world.schedule.now))
 
     def stop(self) -> None:
         """Shut the node down gracefully, so that it first responds to its open requests."""
@@ -290,6 +308,7 @@ class Machine:
         if process is None or self.paused:
             return False
         clean = process.stop_clean()
+        self._note_stop(process)
         self.note("stops cleanly" if clean else "stops without a clean-stop marker")
         self.stopped_at = self.world.schedule.now
         self.world.observer.on_death(self, False)
@@ -331,7 +350,9 @@ class Machine:
         process = self.process
         if process is not None and process.store.written_position < process.store.position:
             moment = process.logged_at
-        return Snapshot(self.disk.copied(image), dict(self.engine.records), moment, self.losses[:])
+        return Snapshot(
+            self.disk.copied(image), dict(self.engine.records), moment, self.losses[:], image
+        )
 
     def restore(self, snapshot: Snapshot) -> None:
         """Roll the disk back to a snapshot, as restoring a backup would."""
@@ -345,7 +366,7 @@ class Machine:
         # Restoring the backup undoes any data loss that happened after the backup was taken. Reset
         # the list of losses to the one that was saved with the backup.
         self.losses = snapshot.losses[:]
-        self._destroyed(snapshot.taken_at)
+        self._destroyed(snapshot.taken_at, snapshot.is_image)
         self.world.observer.on_restored(self, snapshot.taken_at)
 
     def flip_log_bit(self, random: Random) -> str:
@@ -361,12 +382,17 @@ class Machine:
         self._destroyed()
         return f"{name} at {at}"
 
-    def _destroyed(self, since: int = -1) -> None:
+    def _destroyed(self, since: int = -1, is_image: bool = False) -> None:
         """Record that the disk has lost everything that was written after ``since``."""
         now = self.world.schedule.now
         self.destroyed_at = now
         self.losses.append((since, now))
+        self.damage.append(Damage(now, is_image=is_image))
         self.world.observer.on_destroyed(self, since=since)
+
+    def damage_to(self, key: bytes = b"", since: int = 0) -> list[Damage]:
+        """Return the events from ``since`` on that affected the whole store, or this record."""
+        return [one for one in self.damage if one.at >= since and one.key in (b"", key)]
 
     def has_lost(self, moment: int) -> bool:
         """Return whether the disk has lost the data that was written at ``moment``."""
@@ -391,4 +417,5 @@ class Machine:
         stored[at] ^= 1 << self.random.randrange(8)
         self.engine.records[key] = bytes(stored)
         self.destroyed_at = self.world.schedule.now
+        self.damage.append(Damage(self.destroyed_at, SPACE_RECORDS + key[1:]))
         self.world.observer.on_destroyed(self, SPACE_RECORDS + key[1:])

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Topology
+from kvorum.simulator.exemptions import ExemptionLog
 from kvorum.simulator.observer import SimulationObserver
 from kvorum.simulator.plans.plan import Plan
 from kvorum.simulator.reporter import Reporter
@@ -27,6 +28,7 @@ class NodeWorld(ClientWorld, Reporter, Protocol):
     observer: SimulationObserver
     all_machines: "dict[int, Machine]"
     points_open: bool
+    exemptions: ExemptionLog
 
     def on_topology(self, machine: "Machine", topology: Topology) -> None:
         """Record that a node has applied a topology."""

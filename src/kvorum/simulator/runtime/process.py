@@ -17,7 +17,6 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
 from kvorum.config import NodeConfig
-from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.registry import FEATURES
 from kvorum.model.cluster.peer_selection import on_demand_members
 from kvorum.model.cluster.ring import Ring
@@ -29,6 +28,7 @@ from kvorum.protocol.connections.session import RefusedWrites
 from kvorum.protocol.environment import Environment
 from kvorum.protocol.node import Node
 from kvorum.protocol.topology.sync import newest_topology
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECRET
 from kvorum.simulator.runtime.connections import (
     SimulatedConnection,
@@ -93,7 +93,9 @@ class SimulatedEnvironment(Environment):
         self._process.machine.note(f"{event} {detail}" if detail else event)
         if event in UNEXPECTED_EVENTS:
             self._process.report_failure(f"{event}: {detail}")
-        if event == "due_rows_restored" and not machine.was_clock_set_back:
+        if event == "due_rows_restored" and not machine.world.exemptions.use(
+            Exemption.WRONG_CLOCK.when(machine.was_clock_set_back)
+        ):
             machine.world.fail(f"due index: the scrub of {machine.name} has restored missing rows")
         if event == "generations_adopted":
             machine.world.observer.on_generations_adopted(self._process)
@@ -155,7 +157,6 @@ class Process:
         self._after_turn: list[Callable[[], None]] = []
         self._timer_slack = machine.world.plan.timer_slack
         self._gather = machine.world.plan.gather
-        self.began_at = self.schedule.now
         self._started_at = self.schedule.now - machine.random.randrange(1, 1 << 32)
         self.topology: Topology = newest_topology(store, machine.topology)
         self.world.observer.watch(self)
@@ -169,10 +170,6 @@ class Process:
             FEATURES,
             given=machine.topology,
         )
-        if size := self.world.plan.log_bytes_max:
-            self.node.feature(AtomicTables).groups.log_bytes_max = size
-        if size := self.world.plan.retained_bytes_max:
-            self.node.feature(AtomicTables).groups.retention.bytes_max = size
         self.accepted: InboundSessions = InboundSessions(self.node, config)
         if machine.world.plan.users:
             self.accepted.access = Access(self.node, (SECRET,), True)

@@ -12,7 +12,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
 from kvorum.client.arguments import PutOptions
-from kvorum.client.ops.requests import Get, Put, Request, make_delete, make_get, make_put
+from kvorum.client.ops.requests import Put, Request, make_delete, make_get, make_put
 from kvorum.errors import Conflict, KvorumError, OutcomeUnknown, UnknownTable
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET, engine_key
@@ -29,6 +29,7 @@ from kvorum.simulator.checks.linearizable import (
     HistoryOperation,
     linearizability_error,
 )
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND, PlannedWork, TablePlan
 from kvorum.simulator.workloads.change_feed import FeedConsumer
 from kvorum.storage.flush import sync_now
@@ -212,6 +213,8 @@ class AtomicWorkload:
         world.count(f"atomic {operation.kind}")
         operation.began = world.schedule.now
         self._histories.setdefault(key, []).append(operation)
+        self._keys[key] = engine_key(world.ring.hash_key, TABLE_ID, key.encode(), b"")
+        world.exemptions.keys.add(f"{TABLE}/{key}")
         asked = PendingOperation(client, key, operation, request, swaps)
         self._open[asked] = None
         client.ask(request, lambda: self._on_answer(asked))
@@ -226,10 +229,6 @@ class AtomicWorkload:
         world.checks.check_deadline(name, operation.began)
         world.history.refused_writes.on_outcome(request)
         error = request.error
-        if isinstance(request, Get | Put) and request.table_id:
-            self._keys[key] = engine_key(
-                world.ring.hash_key, request.table_id, request.partition_key, b""
-            )
         if error is None or isinstance(error, Conflict):
             operation.ended = world.schedule.now
             self._note(asked, error)
@@ -290,9 +289,11 @@ class AtomicWorkload:
         index = order_of(record)[0]
         known = self._applied.setdefault((key, index), (record, name))
         self._first_applied.setdefault(written_by(record)[0], (index, process.machine))
-        if known[0] != record and not self.may_have_lost_commits:
-            self._world.fail(
-                f"split log: {name} applied a different record at log index {index} than {known[1]}"
+        if known[0] != record:
+            self._world.fail_unless(
+                self._world.data_loss.of_atomic_key(key),
+                self.name_of(key),
+                f"split log: {name} applied another record at log index {index} than {known[1]}",
             )
 
     def on_delete(self, key: bytes, stored: bytes | None) -> None:
@@ -331,20 +332,28 @@ class AtomicWorkload:
             if process.node.feature(AtomicTables).requests.in_flight
         ]
 
-    @property
-    def may_have_lost_commits(self) -> bool:
-        """Whether so many disks have lost data that a committed Raft entry could have been lost.
+    def name_of(self, key: bytes) -> str:
+        """Return the name of an engine key, with its table."""
+        return next(f"{TABLE}/{name}" for name, other in self._keys.items() if other == key)
 
-        A single rolled-back disk is enough, because a node that was restored from a disk image
-        votes until it meets a peer that knew its later state.
-        """
-        world = self._world
-        if "rolled_back_disk" in world.faults:
-            return True
-        lost = sum(
-            machine.destroyed_at >= 0 or machine.volatile for machine in world.all_machines.values()
-        )
-        return lost > world.plan.n // 2
+    def check_before_loss(self) -> None:
+        """Check the histories so far, which a loss of data at this moment cannot excuse."""
+        for name, key in sorted(self._keys.items()):
+            if not self._world.data_loss.of_atomic_key(key, before=self._world.schedule.now):
+                self._check_history(name, None)
+
+    def _records_of(self, key: bytes) -> list[tuple[int, bytes]]:
+        applied = self._applied.items()
+        return sorted((index, record) for (other, index), (record, _) in applied if other == key)
+
+    def _check_history(self, name: str, exemption: Exemption | None) -> None:
+        history = self._histories[name]
+        writes = [written_by(record) for _, record in self._records_of(self._keys[name])]
+        # The table has no time to live, so every change must come from a client's call.
+        if not {put_id for put_id, _ in writes} <= {operation.put_id for operation in history}:
+            self._world.fail(f"not atomic: {name}: the owners applied a write that no client made")
+        if text := linearizability_error(writes, history):
+            self._world.fail_unless(exemption, f"{TABLE}/{name}", f"not atomic: {name}: {text}")
 
     # Final checks.
 
@@ -363,29 +372,19 @@ class AtomicWorkload:
                     break
                 world.schedule.run_until(world.schedule.now + SECOND // 2)
             else:
-                if isinstance(asked.request.error, UnknownTable) and world.may_forget_tables:
+                is_unknown = isinstance(asked.request.error, UnknownTable)
+                if is_unknown and world.exemptions.use(world.data_loss.of_table(TABLE), TABLE):
                     return
-                if "rot" in world.faults and self.may_have_lost_commits:
-                    # Do not report the failed read, because bit rot could have corrupted every
-                    # replica of the key.
-                    continue
-                world.fail(f"unavailable: {name} of the atomic table cannot be read")
+                world.fail_unless(
+                    world.data_loss.of_unreadable_atomic_key(self._keys[name]),
+                    f"{TABLE}/{name}",
+                    f"unavailable: {name} of the atomic table cannot be read",
+                )
         world.schedule.run_until(world.schedule.now + TIMEOUT_US, lambda: not self._busy)
         if self._busy:
             world.fail(f"stuck: {', '.join(self._busy)} have open requests for the atomic table")
-        if self.may_have_lost_commits:
-            return
-        written: dict[bytes, list[tuple[int, bytes]]] = {}
-        for (key, index), (record, _) in sorted(self._applied.items()):
-            written.setdefault(key, []).append((index, record))
         if self._feed is not None:
+            written = {key: self._records_of(key) for key in self._keys.values()}
             self._feed.check_final_state(reader, written, sorted(self._keys.items()))
-        for name, history in sorted(self._histories.items()):
-            writes = [
-                written_by(record) for _, record in written.get(self._keys.get(name, b""), [])
-            ]
-            # The table has no time to live, so every change must come from a client's call.
-            if not {put_id for put_id, _ in writes} <= {operation.put_id for operation in history}:
-                world.fail(f"not atomic: {name}: the owners applied a write that no client made")
-            if text := linearizability_error(writes, history):
-                world.fail(f"not atomic: {name}: {text}")
+        for name, key in sorted(self._keys.items()):
+            self._check_history(name, world.data_loss.of_atomic_key(key))

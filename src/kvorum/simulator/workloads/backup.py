@@ -19,6 +19,7 @@ from kvorum.backup.state import BackupState
 from kvorum.errors import TRANSIENT_ERRORS, CommandFailed
 from kvorum.model.key_hashing import table_id_of
 from kvorum.simulator.checks.backups import FinishedBackup, check_complete_backup
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.runtime.blocking_client import BlockingClient, ClientKilled
 from kvorum.simulator.simulation import World
@@ -56,8 +57,12 @@ class BackupWorkload:
         world = self._world
         outcome = self.back_up(world.schedule.now + FINAL_TIMEOUT_US, is_healed=True)
         is_damaged = any(process.store.buffer.quarantined() for process in world.running)
-        if outcome != "complete" and not is_damaged:
-            world.fail(f"no backup: the backup of the healed cluster is {outcome}")
+        if outcome != "complete":
+            world.fail_unless(
+                Exemption.BACKUP_OF_DAMAGE.when(is_damaged),
+                "",
+                f"no backup: the backup of the healed cluster is {outcome}",
+            )
         if self._complete:
             path = self._random.choice(list(self._complete))
             backup = self._complete[path]

@@ -71,14 +71,17 @@ class FeedConsumer:
             limit, lambda: self._empty_responses > 1 or self._fatal_error is not None
         )
         if self._fatal_error is not None:
-            if not world.may_forget_tables:
-                world.fail(f"feed: {self._fatal_error}")
+            world.fail_unless(
+                world.data_loss.of_any_log(), self._table, f"feed: {self._fatal_error}"
+            )
             return
         for name, key in names:
             received, rows = self._received.get(key, []), applied.get(key, [])
             if received != rows:
                 missing = [index for index, _ in rows if index not in dict(received)]
-                world.fail(
+                world.fail_unless(
+                    world.data_loss.of_atomic_key(key),
+                    f"{self._table}/{name}",
                     f"feed: the changes received for {name} differ from the applied ones; "
-                    f"missing log indexes: {missing}"
+                    f"missing log indexes: {missing}",
                 )

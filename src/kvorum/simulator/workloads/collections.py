@@ -30,6 +30,8 @@ class Addition(NamedTuple):
     table: str
     number: int
     acked_at: int
+    key: bytes  # The engine key.
+    table_created_at: int
 
 
 class CollectionWorkload:
@@ -60,19 +62,24 @@ class CollectionWorkload:
     async def _write(self, process: CoroutineClient, kind: ResolutionName) -> None:
         world = self._world
         await process.sleep(self._random.randrange(world.plan.duration // 2 + 1))
+        created_at = world.schedule.now
         try:
             options = TableOptions(resolution=kind, durability="all")
-            await process.run(make_create_table(kind, options))
+            created = await process.run(make_create_table(kind, options))
         except KvorumError:
             world.count("collection tables not created")
             return
+        key = engine_key(world.ring.hash_key, created.tables[0].id, KEY, b"")
+        world.exemptions.keys.add(f"{kind}/{KEY.decode()}")
         for number in range(WRITES):
             try:
                 await _add(process, kind, number)
             except KvorumError:
                 world.count("collection writes failed")
             else:
-                self.acknowledged.append(Addition(kind, number, world.schedule.now))
+                self.acknowledged.append(
+                    Addition(kind, number, world.schedule.now, key, created_at)
+                )
             await process.sleep(self._random.randrange(world.plan.duration // WRITES + 1))
 
 

@@ -30,6 +30,7 @@ from kvorum.simulator.checks.backups import FinishedBackup
 from kvorum.simulator.checks.convergence import record_at
 from kvorum.simulator.checks.default_restore import is_skipped_silently, omitted_writes
 from kvorum.simulator.checks.restore_points import ITEM_TABLES, TABLES, Key, RestorePointChecker
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.faults.membership_changes import recover
 from kvorum.simulator.plans.plan import SECOND, PlannedWork
 from kvorum.simulator.runtime.blocking_client import BlockingClient, ClientKilled
@@ -136,9 +137,12 @@ class ContinuousBackupWorkload:
         if self.reported_at > idle_at:
             unchanged = dict(sorted(before.items() & self._live_records().items()))
             self.checker.check_equal(self._restore(self._point_at(self.reported_at)), unchanged)
-        elif not any(process.store.buffer.quarantined() for process in world.running):
-            world.fail(
-                f"not restorable: the healed cluster has {Timeline(self.location).gaps()[-1:]}"
+        else:
+            is_damaged = any(process.store.buffer.quarantined() for process in world.running)
+            world.fail_unless(
+                Exemption.BACKUP_OF_DAMAGE.when(is_damaged),
+                "",
+                f"not restorable: the healed cluster has {Timeline(self.location).gaps()[-1:]}",
             )
         self.check_points()
         points = list(Timeline(self.location).points())
@@ -201,8 +205,12 @@ class ContinuousBackupWorkload:
                 restored, at, note = choice
                 wanted = {key: saved[key] for key in saved if not tables or key.table in tables}
                 for write in omitted_writes(self.checker, restored, wanted, until):
-                    if is_skipped_silently(write, at, note):
-                        self._world.fail(f"restore is stale: the state of {at} lacks {write}")
+                    if write.began_at > at:
+                        self._world.fail_unless(
+                            Exemption.FINAL_GAP.when(not is_skipped_silently(write, at, note)),
+                            write.keys[0].label,
+                            f"restore is stale: the state of {at} lacks {write}",
+                        )
 
     def _default_choice(self, tables: list[str]) -> tuple[dict[Key, bytes], int, str] | None:
         """Return the records, time and note of a restore without a time, unless it is refused."""

@@ -11,6 +11,7 @@ from kvorum.model.rate_limits import REQUESTS
 from kvorum.simulator.checks.dynamodb_availability import check_catalog_outage
 from kvorum.simulator.checks.dynamodb_history import DynamoHistory
 from kvorum.simulator.checks.dynamodb_leftovers import leftovers
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.faults.membership_changes import recover
 from kvorum.simulator.plans.plan import SECOND, PlannedWork
 from kvorum.simulator.simulation import World
@@ -39,7 +40,7 @@ from kvorum.simulator.workloads.key_value import SimulatedClient
 from kvorum.simulator.workloads.stream_consumers import (
     TRIMMED,
     StreamConsumer,
-    may_exceed_retention,
+    excuse_trim,
 )
 
 CONFLICTS: Final = ("TransactionConflictException", "TransactionCanceledException")
@@ -57,7 +58,7 @@ class DynamoWorkload:
     def __init__(self, world: World) -> None:
         self._world = world
         self._random = world.schedule.random_for("dynamodb")
-        self.history = DynamoHistory()
+        self.history = DynamoHistory(world.exemptions)
         self._tokens = TokenWorkload(world)
         self._keys = [f"{table}/k{key}" for table in TABLES for key in range(world.plan.keys)]
         self._indexes = ["by-tag", "by-version"]
@@ -178,7 +179,7 @@ class DynamoWorkload:
             )
         except CallFailed as failure:
             self._is_trimmed = True
-            if failure.name != TRIMMED or not may_exceed_retention(self._world):
+            if failure.name != TRIMMED or not excuse_trim(self._world):
                 self._world.fail(f"stream: the consumer has failed with {failure}")
             return False
         self._iterator = page["NextShardIterator"]
@@ -262,6 +263,7 @@ class DynamoWorkload:
             and not any(world.counts[f"dynamodb {error}"] for error in UNCERTAIN)
         )
         if not is_undisturbed:
+            world.exemptions.use(Exemption.INTERRUPTED_CALL)
             await self._query_indexes(calls)  # The updates below would hide a missing entry.
             # Later calls remove what an interrupted call has left, once it is old enough.
             await self._set_clocks_ahead(sdk, 2 * CLAIM_ABANDONED_AFTER_US)

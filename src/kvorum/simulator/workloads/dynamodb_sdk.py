@@ -7,6 +7,7 @@ import msgspec
 
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.errors import KvorumError
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.runtime.client_io import SimulatedIoAdapter
 from kvorum.simulator.runtime.coroutine_client import CoroutineClient
@@ -58,9 +59,6 @@ class Sdk(CoroutineClient):
                 ):
                     world.fail(f"batch: {operation} has succeeded without processing anything")
                 return document
-            if error == "ResourceNotFoundException" and _empty_disks(world) > 1:
-                # Two nodes with empty disks can tell each other that there are no tables.
-                error = "ServiceUnavailable"
             is_uncertain |= error in UNCERTAIN
             if error not in RETRIED:
                 break
@@ -82,7 +80,15 @@ class Sdk(CoroutineClient):
         except KvorumError as error:
             return NO_RESPONSE, str(error)
         document = msgspec.json.decode(answer.body)
-        return "" if answer.status == 200 else document["__type"].rpartition("#")[2], document
+        name = "" if answer.status == 200 else document["__type"].rpartition("#")[2]
+        if name == "ResourceNotFoundException":
+            # Two nodes with empty disks can tell each other that there are no tables.
+            empty = _empty_disks(self._world)
+            if self._world.exemptions.use(
+                Exemption.EMPTY_CATALOG.when(target in empty and len(empty) > 1)
+            ):
+                name = "ServiceUnavailable"
+        return name, document
 
     async def create_table(self, name: str, types: dict[str, str], **options: Any) -> None:
         """Create a table with the partition key ``id``. ``types`` has its indexes' attributes."""
@@ -104,10 +110,10 @@ def _size(batch: dict[str, Any]) -> int:
     return sum(len(part["Keys"] if isinstance(part, dict) else part) for part in batch.values())
 
 
-def _empty_disks(world: World) -> int:
-    """Count the nodes that have joined or have lost their disks."""
+def _empty_disks(world: World) -> list[int]:
+    """Return the members that have joined or have lost their disks."""
     machines = world.all_machines.values()
-    return sum(one.member > world.plan.members or one.destroyed_at >= 0 for one in machines)
+    return [one.member for one in machines if one.member > world.plan.members or one.damage_to()]
 
 
 def key_schema(*names: str) -> list[dict[str, str]]:

@@ -64,6 +64,7 @@ class TokenWorkload:
         for key in keys:
             until = (EPOCH + sdk.now()) // SECOND + random.choice(LIFETIMES_SECONDS)
             tokens[key] = Token(until * SECOND - EPOCH)
+            self._world.exemptions.keys.add(f"{EXPIRING}/{key}")
             item = {"id": {"S": key}, "tag": {"N": "0"}, "until": {"N": str(until)}}
             puts.append({"TableName": EXPIRING, "Item": item})
         if len(puts) == 1:
@@ -100,10 +101,15 @@ class TokenWorkload:
         else:
             tag = {"ComparisonOperator": "EQ", "AttributeValueList": [{"N": "0"}]}
             query = {"IndexName": "by-tag", "KeyConditions": {"tag": tag}}
-            response = await sdk.call(
-                operation, TableName=EXPIRING, **(query if operation == "Query" else {})
-            )
-            keys, items = list(tokens), response["Items"]
+            request: dict[str, Any] = query if operation == "Query" else {}
+            items = []
+            while True:
+                response = await sdk.call(operation, TableName=EXPIRING, **request)
+                items += response["Items"]
+                if "LastEvaluatedKey" not in response:
+                    break
+                request["ExclusiveStartKey"] = response["LastEvaluatedKey"]
+            keys = list(tokens)
         found = {item["id"]["S"] for item in items if item}
         for key in keys:
             tokens[key].record_read(began, sdk.now(), key in found)

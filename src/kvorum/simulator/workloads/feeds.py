@@ -199,7 +199,8 @@ class FeedsWorkload:
         def on_done() -> None:
             world.schedule.note(f"put {table}-{number} to {key.decode()}: {put.error or 'ok'}")
             if put.error is None:
-                write = FeedWrite(put.table_id, sent_at, world.schedule.now, key if ttl else b"")
+                write = FeedWrite(put.table_id, sent_at, world.schedule.now, key, ttl != 0)
+                world.exemptions.keys.add(f"{table}/{key.decode()}")
                 self._checker.acknowledged[value] = write
 
         self._random.choice(self._clients).ask(put, on_done)
@@ -225,8 +226,9 @@ class FeedsWorkload:
         for name in TABLES:
             table = world.running[0].node.registry.by_name(name)
             if table is None:
-                if not world.may_forget_tables:
-                    world.fail(f"feed: the table {name} no longer exists")
+                world.fail_unless(
+                    world.data_loss.of_table(name), name, f"feed: the table {name} no longer exists"
+                )
                 continue
             surviving = self._current_values(client, name)
             for reader in self._readers:
@@ -242,7 +244,7 @@ class FeedsWorkload:
                 if newcomer.drain(connected):
                     checker.check_complete(newcomer.subscription, table.id, surviving)
                 connected.call_session(lambda session: session.close())
-        if not checker.may_have_forked_logs and not checker.has_lost_region:
+        if world.running[0].node.registry.by_name(EXPIRING):
             self._check_expiries(client)
 
     def _check_expiries(self, client: SimulatedClient) -> None:

@@ -20,8 +20,9 @@ from kvorum.client.follow.results import LatestChange
 from kvorum.client.ops.requests import Get, make_get
 from kvorum.errors import KvorumError
 from kvorum.model.consumers import ConsumerId, internal_table_id
-from kvorum.model.key_hashing import SPACE_RECORDS, table_id_of
+from kvorum.model.key_hashing import SPACE_RECORDS, engine_key, table_id_of
 from kvorum.simulator.checks.lost_deliveries import Delivery, LostDeliveryChecker
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.runtime.coroutine_client import CoroutineClient
 from kvorum.simulator.workloads.key_value import SimulatedClient, key_name
@@ -177,7 +178,9 @@ class SimulatedConsumer:
             elif get.error is not None:
                 problems.append(f"{name} cannot be read: {get.error}")
             elif (values := tuple(sorted(get.outcome().data))) != self.copy.get(key, ()):
-                if self._is_forgotten(key):
+                if self._world.exemptions.use(
+                    Exemption.LOST_RECEIPT.when(self._is_forgotten(key)), name
+                ):
                     self.excused.append(key)
                     continue
                 problems.append(
@@ -193,9 +196,10 @@ class SimulatedConsumer:
         """Return whether the table itself has no intact replica of a key."""
         world = self._world
         if world.atomic is not None and self._is_atomic:
-            has_rotted = "rot" in world.faults and world.atomic.may_have_lost_commits
-            return has_rotted and get.error is not None
-        return world.checks.is_corrupt_everywhere(name)
+            key = engine_key(world.ring.hash_key, get.table_id, get.partition_key, b"")
+            exemption = world.data_loss.of_unreadable_atomic_key(key)
+            return get.error is not None and world.exemptions.use(exemption, name)
+        return world.checks.excuse_corruption(name)
 
     def _is_forgotten(self, key: RecordKey) -> bool:
         index = self._indexes.get(key)
@@ -295,4 +299,4 @@ class FollowWorkload:
         """Return whether the table itself was lost, in which case its workers raise an error."""
         world = self._world
         is_known = any(process.node.registry.by_name(table) for process in world.running)
-        return world.may_forget_tables and not is_known
+        return not is_known and world.exemptions.use(world.data_loss.of_table(table), table)

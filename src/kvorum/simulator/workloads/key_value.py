@@ -312,7 +312,9 @@ class SimulatedClient(SimulatedIoAdapter):
         if error is not None:
             self.world.count(f"get {type(error).__name__}")
             key = self._engine_key(request)
-            self.world.checks.check_error(operation.name, error, key, operation.started_at)
+            self.world.checks.check_error(
+                operation.name, error, key, operation.started_at, operation.table.name
+            )
             self.world.schedule.note(f"{self.name} {operation.kind} {operation.name}: {error}")
             return
         found = request.outcome()
@@ -326,7 +328,7 @@ class SimulatedClient(SimulatedIoAdapter):
             return
         shown = b", ".join(sibling.value or b"-" for sibling in found.siblings)[:80].decode()
         self.world.schedule.note(f"{self.name} {operation.kind} {operation.name}: [{shown}]")
-        if self._is_checked(found.coordinator):
+        if self.world.checks.is_checked(found.coordinator, operation.name):
             self.world.checks.check_get(
                 key, operation.table, operation.name, operation.started_at, found
             )
@@ -335,13 +337,6 @@ class SimulatedClient(SimulatedIoAdapter):
             operation.kind = "merge"
             value = self._value(operation.random)
             self.call_session(lambda session: self._put(operation, found.context, value))
-
-    def _is_checked(self, coordinator: int) -> bool:
-        """Return whether the checkers should see a response from this coordinator.
-
-        Responses from a region that was declared lost are not checked.
-        """
-        return not self.world.all_machines[coordinator].is_declared_lost
 
     def _check_range(
         self,
@@ -360,7 +355,7 @@ class SimulatedClient(SimulatedIoAdapter):
             found = decode_found(payload)
             name = f"{table.name}/{partition_key}"
             name += f"/{sort_key.decode()}" if sort_key else ""
-            if self._is_checked(found.coordinator):
+            if world.checks.is_checked(found.coordinator, name):
                 world.checks.check_get(prefix + sort_key, table, name, operation.started_at, found)
             self.contexts[name] = found.context
         world.schedule.note(f"{self.name} range {operation.name}: {len(shown)} rows")
@@ -369,11 +364,12 @@ class SimulatedClient(SimulatedIoAdapter):
         # the read could have gone to former owners with outdated data.
         ring = self.ring_that_answered(request)
         agreed = world.agrees_since(operation.started_at)
-        if ring is None or not agreed:
-            return
-        if answer.resume is None and not answer.flags & (MAY_MISS | FALLBACK_READ):
+        if answer.resume is None:
+            may_miss = ring is None or not agreed or bool(answer.flags & (MAY_MISS | FALLBACK_READ))
             r = min(request.query.r or table.r, world.plan.n)
-            world.checks.check_omitted_keys(prefix, shown, table, operation.started_at, ring, r)
+            world.checks.check_omitted_keys(
+                prefix, shown, table, operation.started_at, ring or world.ring, r, may_miss
+            )
 
     def ring_that_answered(self, request: Request[Any]) -> Ring | None:
         """Return the ring of the region that served a range read, or None if the region is unknown.
@@ -384,7 +380,10 @@ class SimulatedClient(SimulatedIoAdapter):
         """
         if not self.world.plan.regions:
             return self.world.ring
-        if request.connection is None or not self._is_checked(request.connection.member):
+        if (
+            request.connection is None
+            or self.world.all_machines[request.connection.member].is_declared_lost
+        ):
             return None
         return self.world.ring_of_member(request.connection.member)
 
@@ -406,14 +405,18 @@ class SimulatedClient(SimulatedIoAdapter):
             write.outcome = OK
             write.acked_at = world.schedule.now
             stored = put.outcome()
-            if self._is_checked(stored.coordinator):
+            if world.checks.is_checked(stored.coordinator, write.name):
                 world.checks.check_put(write, stored)
             self.contexts[operation.name] = stored.context
         elif isinstance(error, OutcomeUnknown):
             write.outcome = UNKNOWN
-            world.checks.check_error(write.text, error, self._engine_key(put), operation.started_at)
+            world.checks.check_error(
+                write.text, error, self._engine_key(put), operation.started_at, write.table.name
+            )
         else:
-            world.checks.check_error(write.text, error, self._engine_key(put), operation.started_at)
+            world.checks.check_error(
+                write.text, error, self._engine_key(put), operation.started_at, write.table.name
+            )
             write.outcome = REFUSED
             if write.versions:
                 world.fail(

@@ -17,7 +17,7 @@ from kvorum.model.key_hashing import SORT_KEY_OFFSET, engine_key, table_id_of
 from kvorum.model.records.crdt_counter import is_cleared
 from kvorum.model.records.merge import merge
 from kvorum.model.records.record import Value, split_values
-from kvorum.simulator.checks.backups import FinishedBackup, promised_additions
+from kvorum.simulator.checks.backups import FinishedBackup, earlier_additions, is_missing_wrongly
 from kvorum.simulator.checks.convergence import record_at
 from kvorum.simulator.faults.node_faults import inject_fault
 from kvorum.simulator.plans import generate, generate_multi_region
@@ -132,7 +132,9 @@ def _values(record: bytes) -> list[bytes]:
 
 
 def _missing_additions(source: World, world: World, backup: FinishedBackup) -> list[str]:
-    promised = promised_additions(source, backup)
+    # ``check_complete_backup`` has dealt with the tables that the backup lacks.
+    names = {table["name"] for table in backup.manifest.tables}
+    promised = [write for write in earlier_additions(source, backup) if write.table in names]
     try:
         with _connect(world) as client:
             tables = sorted({write.table for write in promised})
@@ -142,5 +144,5 @@ def _missing_additions(source: World, world: World, backup: FinishedBackup) -> l
     return [
         f"the restored {write.table} lacks write {write.number}"
         for write in promised
-        if write.number not in found[write.table]
+        if write.number not in found[write.table] and is_missing_wrongly(source, write)
     ]

@@ -6,9 +6,12 @@ handle a trim like the KCL, which starts over only if GetShardIterator reports i
 
 from typing import Final
 
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.simulation import World
+from kvorum.simulator.workloads.dynamodb_calls import STREAMED
 from kvorum.simulator.workloads.dynamodb_sdk import CallFailed, Sdk
+from kvorum.thresholds import RETAINED_CHANGES_BYTES, RETENTION_US
 
 TRIMMED: Final = "TrimmedDataAccessException"
 # An upper bound on the Raft entries that one successful call leaves on a node.
@@ -18,10 +21,11 @@ FRUITLESS_RESTARTS_MAX: Final = 5
 PAUSES_US: Final = (SECOND // 10, SECOND, 3 * SECOND)
 
 
-def may_exceed_retention(world: World) -> bool:
-    """Return whether the clients' calls may have filled a node's space for changes."""
-    limit = world.plan.retained_bytes_max
-    return 0 < limit < CALL_BYTES_MAX * world.counts["dynamodb ok"]
+def excuse_trim(world: World) -> bool:
+    """Exempt the stream and return True if it may have exceeded the limits on stored changes."""
+    may_exceed = CALL_BYTES_MAX * world.counts["dynamodb ok"] > RETAINED_CHANGES_BYTES.value
+    may_exceed |= world.expiry.may_be_older(0, RETENTION_US.value)
+    return world.exemptions.use(Exemption.TRIMMED_CHANGES.when(may_exceed), STREAMED)
 
 
 class StreamConsumer:
@@ -51,7 +55,7 @@ class StreamConsumer:
         self._rewind()
         while await self._poll(sdk, 1000):
             await sdk.sleep(PAUSES_US[0])
-        if self._received != expected and not may_exceed_retention(self._world):
+        if self._received != expected and not excuse_trim(self._world):
             self._world.fail(
                 f"stream: a consumer got no error, but its {len(self._received)} records differ "
                 f"from the {len(expected)} that another consumer received"
@@ -83,7 +87,7 @@ class StreamConsumer:
 
     def _recover(self, failure: CallFailed) -> bool:
         world = self._world
-        if failure.name != TRIMMED or not may_exceed_retention(world):
+        if failure.name != TRIMMED or not excuse_trim(world):
             world.fail(f"stream: a consumer has failed with {failure}")
             return False
         world.count("dynamodb stream trims reported")

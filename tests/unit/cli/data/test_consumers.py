@@ -11,6 +11,7 @@ from kvorum import Client, Overloaded
 from kvorum.features.follow import backlog
 from kvorum.model.trigger_state import state_key
 from kvorum.testing import Cluster
+from kvorum.thresholds import CHANGES_PAGE_BYTES
 from kvorum.triggers import run_trigger
 from kvorum.triggers.source_table import find_table
 from tests.support.command_line import Terminal, connect_commands_to
@@ -141,7 +142,7 @@ def test_trigger_on_an_atomic_table_is_listed_with_its_unhandled_changes(
     assert b"consumer trigger/mail of table jobs: backlog 3," in terminal.stdout
     assert listed("--table", "default") == []
     with monkeypatch.context() as patch:
-        patch.setattr("kvorum.features.atomic.change_reader.RESPONSE_BYTES", 1)
+        patch.setattr(CHANGES_PAGE_BYTES, "value", 1)
         assert listed("--table", "jobs") == [b"jobs\ttrigger/mail\tat least 1\tunknown"]
     key = state_key(find_table(client, "jobs").id)
     client.table("kvorum.leases").set(key, b"not a position", sort_key="mail/")

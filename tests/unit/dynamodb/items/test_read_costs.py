@@ -17,6 +17,7 @@ from kvorum.dynamodb.tables import due_cleanup
 from kvorum.features.atomic.replica_reads import ReplicaReads
 from kvorum.protocol.replicas.due_index import CONFIRM
 from kvorum.protocol.requests import range_chunks
+from kvorum.thresholds import SKIPPED_MAX
 from tests.support.due_rows import queued_keys
 from tests.support.fakes.dynamodb import DynamoNode, defined, index, refused, stored_values, table
 from tests.support.fakes.scanned_rows import scanned_rows
@@ -126,7 +127,7 @@ def test_stream_poll_reads_only_the_logs_with_changes():
 
 @pytest.mark.parametrize("cause", ["deleted", "expired"])
 def test_page_ends_after_bounded_work_and_the_next_continues(cause, monkeypatch):
-    monkeypatch.setattr(page_builder, "SKIPPED_MAX", 10)
+    monkeypatch.setattr(SKIPPED_MAX, "value", 10)
     monkeypatch.setattr(range_chunks, "SEARCH_CHUNKS_MAX", 1)
     jobs, gone = Jobs(), [*range(70), *range(71, 141)]
     jobs.put(range(141))

@@ -10,9 +10,9 @@ from kvorum.features.atomic.change_reader import SUCCESSOR_WAIT_US
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.history_transfer import HistoryTransfers
 from kvorum.features.atomic.raft.groups import RaftGroups
-from kvorum.features.atomic.raft.retention import RETENTION_US
 from kvorum.model.keyspace import SPACE_LOG
 from kvorum.testing import Cluster
+from kvorum.thresholds import RETENTION_US
 from kvorum.wire.messages.changes import GONE, NOW
 
 KEYS = [b"k%02d" % number for number in range(20)]
@@ -186,7 +186,7 @@ def test_only_the_largest_table_loses_changes(cluster: Cluster) -> None:
         drain(cluster, "billing", "cache")
 
 
-@pytest.mark.parametrize(("bytes_max", "later_us"), [(0, 0), (50_000, 2 * RETENTION_US)])
+@pytest.mark.parametrize(("bytes_max", "later_us"), [(0, 0), (50_000, 2 * RETENTION_US.value)])
 def test_spared_entries_are_discarded_in_their_turn(
     cluster: Cluster, bytes_max: int, later_us: int
 ) -> None:

@@ -2,10 +2,10 @@
 
 import pytest
 
-from kvorum.features.atomic import occupancy
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.occupancy import LOCAL_TIMEOUT_US, Occupancy
 from kvorum.features.rebalancing.transitions import successor_of
+from kvorum.thresholds import OCCUPIED_MAX
 from kvorum.wire.client_frames import TOMBSTONE
 from kvorum.wire.messages.occupancy import OccupancyQuery, OccupancyResponse
 from tests.support.fakes.announcements import learn_peer
@@ -165,7 +165,7 @@ def test_responses_for_another_topology_are_not_used() -> None:
 def test_response_for_a_large_table_covers_only_the_next_partitions(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(occupancy, "OCCUPIED_MAX", 2)
+    monkeypatch.setattr(OCCUPIED_MAX, "value", 2)
     seats = Seats()
     partitions = sorted({seats.put(b"%d" % number) for number in range(8)})
     seats.cluster.live(2)

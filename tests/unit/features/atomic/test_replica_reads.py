@@ -2,11 +2,10 @@
 
 import pytest
 
-from kvorum.features.atomic import replica_reads
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.log_survey import MUST_READ
 from kvorum.features.atomic.occupancy import LOCAL_TIMEOUT_US
-from kvorum.features.atomic.raft import log
+from kvorum.thresholds import REPLICA_READ_BYTES, TRACKED_TABLES_MAX
 from kvorum.wire.client_frames import TOMBSTONE
 from kvorum.wire.messages.replica_reads import ReplicaReadQuery
 from tests.support.fakes.announcements import learn_peer
@@ -125,7 +124,7 @@ def test_damaged_record_is_not_reported_as_missing():
 
 def test_full_response_leaves_later_reads_without_a_result(monkeypatch):
     seats, _ = with_applied_value()
-    monkeypatch.setattr(replica_reads, "RESPONSE_BYTES", 1)
+    monkeypatch.setattr(REPLICA_READ_BYTES, "value", 1)
     assert seats.read(1, [b"alice", b"bob"]) == {0: b"ann"}
 
 
@@ -138,6 +137,6 @@ def test_survey_skips_only_the_entries_of_other_tables(monkeypatch):
     # These positions belong to another log, so reading must report that changes are gone.
     assert seats.skippable(1, partition, end + 1, quiet) == MUST_READ
     assert seats.skippable(1, partition, end - 100, quiet) == MUST_READ
-    monkeypatch.setattr(log, "TRACKED_TABLES_MAX", 0)
+    monkeypatch.setattr(TRACKED_TABLES_MAX, "value", 0)
     seats.put()
     assert seats.skippable(1, partition, end) == MUST_READ

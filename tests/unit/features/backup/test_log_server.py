@@ -6,13 +6,13 @@ import pytest
 from msgspec.structs import replace
 
 from kvorum.errors import BAD_REQUEST, OVERLOADED
-from kvorum.features.backup.log_pages import PAGE_BYTES
 from kvorum.features.backup.log_server import READERS_MAX
 from kvorum.model.keyspace import KEY_NOTE_REAPED, KEY_NOTE_SKIPPED, SPACE_HINTS
 from kvorum.model.records.hint import Hint
 from kvorum.storage.wal_records import Logged, decode_frames
 from kvorum.storage.wal_replay import FRAME_HEADER_BYTES, WalCorrupt
 from kvorum.storage.wal_retention import FREE_BYTES_MIN, RETAINED_PREFIX
+from kvorum.thresholds import WAL_PAGE_BYTES
 from kvorum.wire.messages import ControlRefused
 from kvorum.wire.messages.backup_log import LogAnswer, LogQuery, LogState
 from tests.support.fakes.recording import OneNode
@@ -31,7 +31,7 @@ def retained(one):
     return [name for name in one.disk.names() if name.startswith(RETAINED_PREFIX)]
 
 
-@pytest.mark.parametrize("size", [1, PAGE_BYTES // 3, 2 * PAGE_BYTES])
+@pytest.mark.parametrize("size", [1, WAL_PAGE_BYTES.value // 3, 2 * WAL_PAGE_BYTES.value])
 def test_log_is_read_across_pages_segments_and_clean_restarts(one, size):
     write(one, b"before")
     start = poll(one).end

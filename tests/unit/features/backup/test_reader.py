@@ -7,10 +7,11 @@ import pytest
 
 from kvorum.errors import BAD_REQUEST, OVERLOADED
 from kvorum.features.backup.last_backup import LastBackup
-from kvorum.features.backup.reader import PAGE_ROWS_MAX, PAGES_MAX
+from kvorum.features.backup.reader import PAGES_MAX
 from kvorum.model.merkle import LEAVES, entry_hash, leaf_of
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, local_dot_of
 from kvorum.storage.engine import EngineFailed
+from kvorum.thresholds import BACKUP_PAGE_ROWS
 from kvorum.wire.messages import ControlRefused
 from kvorum.wire.messages.backup import CopyAnswer, CopyQuery, HashesAnswer, HashesQuery
 from tests.support.fakes.recording import OneNode, RecordingPort
@@ -49,14 +50,14 @@ def rejection_text(harness: OneNode, query: CopyQuery, code: int = OVERLOADED) -
 
 
 def test_backup_pages_match_the_reported_merkle_hashes() -> None:
-    harness = node_with_records(PAGE_ROWS_MAX + 100)
+    harness = node_with_records(BACKUP_PAGE_ROWS.value + 100)
     response = read_page(harness, ALL_LEAVES)
-    assert len(response.rows) >= PAGE_ROWS_MAX
+    assert len(response.rows) >= BACKUP_PAGE_ROWS.value
     rest = read_page(harness, ALL_LEAVES, response.next)
     assert rest.next == b""
     rows = response.rows + rest.rows
     assert [row[0] for row in rows] == sorted({row[0] for row in rows})
-    assert len(rows) == PAGE_ROWS_MAX + 100
+    assert len(rows) == BACKUP_PAGE_ROWS.value + 100
     assert {local_dot_of(stored) for _, stored in rows} == {NO_LOCAL_DOT}
     by_leaf: dict[int, list[int]] = {}
     for key, stored in rows:

@@ -5,15 +5,11 @@ import pytest
 from kvorum.client.ops.requests import decode_found
 from kvorum.errors import BAD_REQUEST, OVERLOADED, UNKNOWN_TABLE
 from kvorum.features.listing import record_pages
-from kvorum.features.listing.record_pages import (
-    CHECK_TIMEOUT_US,
-    PAGES_MAX,
-    RECORD_BYTES_MAX,
-    RecordPages,
-)
+from kvorum.features.listing.record_pages import CHECK_TIMEOUT_US, PAGES_MAX, RecordPages
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.storage.engine import EngineFailed
+from kvorum.thresholds import LISTED_RECORD_BYTES, RECORD_PAGE_BYTES
 from kvorum.wire.messages import ControlRefused
 from kvorum.wire.messages.record_pages import (
     FULL_PAGE,
@@ -84,13 +80,13 @@ def test_record_that_differs_between_owners_has_no_value(outdated: int) -> None:
 
 def test_large_record_is_left_to_a_get() -> None:
     cluster = filled(keys=[])
-    cluster[2].put(b"large", bytes(RECORD_BYTES_MAX), durability=0)
+    cluster[2].put(b"large", bytes(LISTED_RECORD_BYTES.value), durability=0)
     cluster.settle()
     assert read(cluster, query()).rows == [(b"large", b"", b"")]
 
 
 def test_full_page_ends_early_and_the_next_one_continues(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(record_pages, "PAGE_BYTES_MAX", 500)
+    monkeypatch.setattr(RECORD_PAGE_BYTES, "value", 500)
     monkeypatch.setattr(record_pages, "ROWS_MAX", 2)
     cluster = filled()
     pages = [read(cluster, query())]

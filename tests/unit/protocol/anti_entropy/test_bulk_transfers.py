@@ -7,11 +7,11 @@ from kvorum.model.merkle import leaf_start
 from kvorum.model.records.record import first_record
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.protocol.anti_entropy import responder
 from kvorum.protocol.anti_entropy.bulk_transfers import CLAIM_US, BulkTransfers
 from kvorum.protocol.anti_entropy.merkle_diff import BULK_LEAVES_SENT_MAX, KEYS_MAX
 from kvorum.protocol.anti_entropy.responder import AntiEntropyResponder, DiffQuery
 from kvorum.storage.flush import drain
+from kvorum.thresholds import REPAIR_BYTES_MAX
 from kvorum.wire.messages.anti_entropy import AntiEntropyDigest, RecordsQuery
 from tests.support.fakes.recording import OneNode
 from tests.support.fakes.wired_nodes import Cluster
@@ -133,7 +133,7 @@ def test_query_lists_few_leaves_if_the_peer_can_send_only_a_few(
 
 
 def test_response_with_large_records_is_limited_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(responder, "QUERY_BYTES_MAX", 10_000)
+    monkeypatch.setattr(REPAIR_BYTES_MAX, "value", 10_000)
     refill = Refill(monkeypatch, first_record(value(dot(8, 1), bytes(1_000))))
     refill.connect(1)
     while len(refill.queries) < 2:

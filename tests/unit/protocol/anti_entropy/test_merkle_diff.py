@@ -13,7 +13,6 @@ from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_recor
 from kvorum.protocol.anti_entropy.merkle_diff import (
     BASE_ROUND_TRIP_US,
     BLOCKS_MAX,
-    BUSY_ROUNDS_MAX,
     KEYS_MAX,
     LEAVES_MAX,
     QUERY_COST,
@@ -22,6 +21,7 @@ from kvorum.protocol.anti_entropy.merkle_diff import (
     ReplicaReader,
     pack_hashes,
 )
+from kvorum.thresholds import BUSY_ROUNDS_MAX
 from kvorum.wire.batch_client import NOT_ASSIGNED, OK, OP_PUT
 from kvorum.wire.messages.anti_entropy import (
     AntiEntropyMessage,
@@ -264,7 +264,7 @@ def report_leaf_twice(scenario: DiffScenario, first: int, second: int | None) ->
 def test_merkle_leaf_that_keeps_changing_is_eventually_compared_key_by_key() -> None:
     harness = OneNode().connect()
     busy_leaves: dict[int, int] = {}
-    for rounds in range(BUSY_ROUNDS_MAX):
+    for rounds in range(BUSY_ROUNDS_MAX.value):
         scenario = DiffScenario(busy_leaves=busy_leaves, harness=harness)
         report_leaf_twice(scenario, 1, 2)
         assert scenario.next_query() is None

@@ -4,11 +4,11 @@ from itertools import pairwise
 
 from kvorum.protocol.connections.peer_connector import (
     HANDSHAKE_POLL_US,
-    IDLE_TIMEOUT_US,
     LOG_FAILURE_AFTER_US,
     Connector,
 )
 from kvorum.protocol.connections.session import SessionConnection
+from kvorum.thresholds import IDLE_PEER_US
 from kvorum.wire.batch_client import OK, STALLED_AFTER_US
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import ROLE_CONTROL, ROLE_DATA
@@ -233,11 +233,11 @@ def test_on_demand_connection_is_closed_after_idle_timeout() -> None:
     peers.send(3, MoveProgressQuery())
     (connection,) = peers.dialled
     connection.connector.on_welcomed(connection)
-    peers.wait(IDLE_TIMEOUT_US // 2)
+    peers.wait(IDLE_PEER_US.value // 2)
     peers.send(3, MoveProgressQuery())
-    peers.wait(IDLE_TIMEOUT_US - 1)
+    peers.wait(IDLE_PEER_US.value - 1)
     assert not connection.closed
-    peers.wait(IDLE_TIMEOUT_US)
+    peers.wait(IDLE_PEER_US.value)
     assert connection.closed
     assert peers.dialled == [connection], "the connection is not reopened"
 

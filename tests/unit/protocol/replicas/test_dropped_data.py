@@ -14,7 +14,7 @@ from kvorum.model.records.crdt_set_map import (
 from kvorum.model.records.merge import lacks_data, without_data
 from kvorum.model.records.record import Value, first_record, lww_record, pack_value, split_values
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record, record_of
-from kvorum.protocol.replicas.record_store import EXPIRED_DATA_GRACE_US
+from kvorum.thresholds import EXPIRED_DATA_GRACE_US
 from tests.support.fakes.recording import OneNode
 from tests.support.records import dot
 
@@ -48,7 +48,7 @@ def test_expired_map_regains_all_fields_if_another_replica_extended_it() -> None
     harness = OneNode()
     session = map_record(harness, b"cart", b"name")
     longer = map_record(
-        harness, b"page", before=session, expiry=harness.env.wall + EXPIRED_DATA_GRACE_US
+        harness, b"page", before=session, expiry=harness.env.wall + EXPIRED_DATA_GRACE_US.value
     )
     key = harness.hold(record=without_data(session))
     receive(harness, key, longer)
@@ -62,7 +62,7 @@ def test_merge_does_not_resurrect_the_purged_data_of_an_expired_value(
     make: Callable[[bytes], bytes],
 ) -> None:
     harness = OneNode()
-    expired_at = harness.env.wall - 2 * EXPIRED_DATA_GRACE_US
+    expired_at = harness.env.wall - 2 * EXPIRED_DATA_GRACE_US.value
     with_data = make(pack_value(dot(1, 1), 5, expired_at, bytes(16), False, b"text/plain", b"book"))
     key = harness.hold(record=without_data(with_data))
     receive(harness, key, with_data)

@@ -9,9 +9,9 @@ from kvorum.model.keyspace import BEYOND_DUE, SPACE_DUE
 from kvorum.model.records.liveness import is_live
 from kvorum.model.records.stored_record import record_offset
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.protocol.replicas import record_store
 from kvorum.protocol.replicas.due_index import EXAMINE
 from kvorum.storage.engine import MAX_KEY_BYTES, EngineFailed
+from kvorum.thresholds import EXPIRED_DATA_GRACE_US
 from kvorum.wire.client_frames import READ_FIRST, TOMBSTONE
 from tests.support.due_rows import queued_keys
 from tests.support.fakes.recording import OneNode
@@ -86,7 +86,7 @@ def test_all_expired_records_are_removed() -> None:
 def test_data_of_expired_values_is_dropped_while_a_region_is_unavailable(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(record_store, "EXPIRED_DATA_GRACE_US", SECOND)
+    monkeypatch.setattr(EXPIRED_DATA_GRACE_US, "value", SECOND)
     cluster = Cluster(2, 1, config=QUICK, regions=("eu", "us"))
     cluster.stop(2)
     for first in (0, MANY):

@@ -11,9 +11,9 @@ from kvorum.model.merkle import LEAF_BYTES, LEAVES, MerkleTrees, leaf_of
 from kvorum.model.records.record import first_record
 from kvorum.protocol.background_scheduler import STEP_UNITS_MAX
 from kvorum.protocol.replicas.scrub import STEP_LEAVES, VERIFICATION_DELAY_MAX_US, Scrub
-from kvorum.storage import write_buffer
 from kvorum.storage.engine import EngineFailed, Rows
 from kvorum.storage.flush import drain
+from kvorum.thresholds import QUARANTINE_MAX
 from tests.support.fakes.recording import OneNode
 from tests.support.records import dot, value
 
@@ -236,7 +236,7 @@ def test_scrub_finishes_when_corrupt_records_overflow_the_quarantine(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A corrupt record that no longer fits in the quarantine must not restart the scrub forever."""
-    monkeypatch.setattr(write_buffer, "QUARANTINE_MAX", 16)
+    monkeypatch.setattr(QUARANTINE_MAX, "value", 16)
     scenario = ScrubScenario(200)
     for key in scenario.keys[:100]:
         scenario.harness.damage(key)

@@ -10,6 +10,7 @@ from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.replicas import table_stats
 from kvorum.protocol.replicas.table_positions import TablePositions, prefix_of, prefix_of_bound
 from kvorum.protocol.replicas.table_stats import TableStatsIndex
+from kvorum.thresholds import POSITIONS_MAX
 from tests.support.fakes.recording import OneNode
 from tests.support.job_costs import UNRELATED
 
@@ -20,7 +21,7 @@ def keys_of(table_id: bytes, count: int) -> list[bytes]:
 
 
 def test_only_the_largest_table_loses_its_exact_positions(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(table_stats, "POSITIONS_MAX", 30_000)
+    monkeypatch.setattr(POSITIONS_MAX, "value", 30_000)
     monkeypatch.setattr(table_stats, "SEEK_ROWS", 0)
     small, large = keys_of(b"small id", 10_000), keys_of(b"large id", 25_000)
     before, restarted = TableStatsIndex(), TableStatsIndex()

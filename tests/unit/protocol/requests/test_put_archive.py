@@ -6,27 +6,28 @@ import pytest
 
 from kvorum.errors import BAD_REQUEST
 from kvorum.model.quorum import Durability
-from kvorum.protocol.requests.deduplication import LIVE_MAX, PUT_FORWARDED, SETTLED
+from kvorum.protocol.requests.deduplication import PUT_FORWARDED, SETTLED
 from kvorum.protocol.requests.put import PutCoordinator
+from kvorum.thresholds import LIVE_PUTS_MAX
 from kvorum.wire.batch_client import OK
 from tests.support.fakes.recording import CLIENT_ID, OneNode
 
 
 def crowd(one: OneNode) -> None:
     """Remember so many other puts that all earlier finished ones are archived."""
-    for number in range(3 * LIVE_MAX):
+    for number in range(3 * LIVE_PUTS_MAX.value):
         one.node.requests.put_ids.add(b"%08d" % number, 1, PUT_FORWARDED, one.env.now)
 
 
 @pytest.mark.parametrize("clients", [1, 100, 10**6])
 def test_remembered_puts_leave_a_bounded_number_of_objects(clients: int) -> None:
     one = OneNode(count=1, n=1, durable=False)
-    for number in range(3 * LIVE_MAX):
+    for number in range(3 * LIVE_PUTS_MAX.value):
         one.put(b"k%d" % number, durability=0, client_id=b"%08d" % (number % clients))
     requests = one.node.requests
-    assert requests.put_ids.count == 3 * LIVE_MAX
+    assert requests.put_ids.count == 3 * LIVE_PUTS_MAX.value
     live = [o for o in gc.get_objects() if type(o) is PutCoordinator and o.requests is requests]
-    assert len(live) < 1.2 * LIVE_MAX
+    assert len(live) < 1.2 * LIVE_PUTS_MAX.value
     for _ in range(10):
         requests.put_ids.sweep(one.env.now + 2 * requests.put_ids.window_us)
     assert requests.put_ids.count == 0
@@ -93,10 +94,10 @@ def test_retry_of_an_archived_put_asks_again_for_a_missing_sync_ack() -> None:
 def test_archived_puts_are_settled_and_an_archived_client_rejects_duplicates() -> None:
     one = OneNode()
     put_ids = one.node.requests.put_ids
-    for counter in range(1, 2 * LIVE_MAX):
+    for counter in range(1, 2 * LIVE_PUTS_MAX.value):
         put_ids.add(CLIENT_ID, counter, PUT_FORWARDED, one.env.now)
     for _ in range(100):
-        put_ids.recall(CLIENT_ID, 2 * LIVE_MAX, 2 * LIVE_MAX)
+        put_ids.recall(CLIENT_ID, 2 * LIVE_PUTS_MAX.value, 2 * LIVE_PUTS_MAX.value)
     assert put_ids.count == 0
     one.env.now += put_ids.window_us
     crowd(one)

@@ -14,7 +14,7 @@ from kvorum.model.cluster.topology import (
 )
 from kvorum.model.cluster.topology_history import with_note
 from kvorum.protocol.topology.diff import apply_change, make_change
-from kvorum.protocol.topology.sync import DIFF_BASES_MAX
+from kvorum.thresholds import DIFF_BASES_MAX
 from kvorum.wire.messages.gossip import (
     Probe,
     PushPull,
@@ -75,7 +75,7 @@ def node_at(topology: Topology) -> OneNode:
 def test_full_topology_is_sent_only_to_members_that_cannot_use_a_diff() -> None:
     first = next_epoch(some_topology(4, 3))
     epochs = [first]
-    for _ in range(DIFF_BASES_MAX + 1):
+    for _ in range(DIFF_BASES_MAX.value + 1):
         epochs.append(next_epoch(epochs[-1]))
     new = node_at(first)
     new.learn(*epochs[1:])

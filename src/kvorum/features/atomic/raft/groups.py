@@ -74,6 +74,7 @@ from kvorum.protocol.requests.replica_set import ReplicaSets
 from kvorum.protocol.sync_watch import SyncWatch
 from kvorum.protocol.timers import Timers
 from kvorum.storage.store import Store
+from kvorum.thresholds import RAFT_LOG_BYTES
 from kvorum.wire.batch_client import LATER, MALFORMED, NOT_READY, OK, RECORD
 from kvorum.wire.messages.raft import (
     RaftMessage,
@@ -103,9 +104,6 @@ ELECTION_BACKOFFS_MAX: Final = 5
 # microseconds, and this value corresponds to the year 2112. It is half of the largest integer that
 # JavaScript represents exactly.
 START_INDEX_MAX: Final = 1 << 52
-# A Raft log that exceeds this many bytes is compacted, even if an unavailable replica has not
-# received the affected entries yet.
-LOG_BYTES_MAX: Final = 16 << 20
 LOGS_PER_CHECK: Final = 32  # The number of logs that are checked in one event loop iteration.
 # A batch also ends after this many elections. Each costs all replicas several messages and writes,
 # and a join needs one for every partition that moves. Elections for requests are not limited.
@@ -145,7 +143,6 @@ class RaftGroups:
         "config",
         "env",
         "leaders",
-        "log_bytes_max",
         "me",
         "primary_region",
         "replica_sets",
@@ -234,7 +231,6 @@ class RaftGroups:
         self._failed_elections: dict[int, int] = {}
         self._election_timeout_us = ELECTION_TIMEOUT_US
         self.retention = retention
-        self.log_bytes_max: int = LOG_BYTES_MAX
         end = SPACE_RAFT_STATE + b"\xff" * 3
         for key, state in self._store.scan(SPACE_RAFT_STATE, end, self.ring.partitions + 1):
             partition = int.from_bytes(key[len(SPACE_RAFT_STATE) :], "big")
@@ -937,7 +933,7 @@ class RaftGroups:
             elif self._is_stalled(log):
                 self.env.send(leader_id, RaftWakeUp(partition))
         oldest_put_time = self._put_id_time() - put_id_lifetime_us
-        is_busy = log.compact(oldest_put_time, self.log_bytes_max) or self._needs_leader(log)
+        is_busy = log.compact(oldest_put_time, RAFT_LOG_BYTES.value) or self._needs_leader(log)
         is_busy |= self.retention.enforce(log, self._clocks.wall, len(self._logs))
         is_busy |= log.history.joined_at != 0
         if not is_busy and (leader is None or leader.followers_are_current):

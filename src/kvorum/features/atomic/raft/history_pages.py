@@ -12,11 +12,10 @@ from kvorum.features.atomic.raft.history import Horizon, spared_key
 from kvorum.features.atomic.raft.log import RaftLog
 from kvorum.features.atomic.raft.unread_changes import UnreadChanges
 from kvorum.storage.store import Store
+from kvorum.thresholds import HISTORY_PAGE_BYTES, HISTORY_PAGE_ENTRIES
 from kvorum.wire.messages.log_history import HistoryExtent
 
 OTHER_TABLES: Final = b""  # The key of the horizon that applies to all unlisted tables.
-PAGE_ENTRIES: Final = 256
-PAGE_BYTES: Final = 64 << 10
 
 PageEntries = list[tuple[bytes, int, bytes]]  # See ``HistoryResponse.entries``.
 
@@ -137,13 +136,16 @@ class HistoryPage:
         self._lower(table_id, reached)
 
     def _is_full(self) -> bool:
-        return self.read_count >= PAGE_ENTRIES or self.read_bytes >= PAGE_BYTES
+        has_all_entries = HISTORY_PAGE_ENTRIES.is_reached_by(self.read_count)
+        return has_all_entries or HISTORY_PAGE_BYTES.is_reached_by(self.read_bytes)
 
     def _scan(self, low: bytes, high: bytes) -> list[tuple[int, bytes]]:
         """Return the last entries in a range of keys with their indexes, until the page is full."""
         entries = []
         while not self._is_full() and (
-            rows := self._store.scan(low, high, PAGE_ENTRIES, True, PAGE_BYTES)
+            rows := self._store.scan(
+                low, high, HISTORY_PAGE_ENTRIES.value, True, HISTORY_PAGE_BYTES.value
+            )
         ):
             entries += [(int.from_bytes(key[-8:], "big"), entry) for key, entry in rows]
             self.read_count += len(rows)

@@ -42,14 +42,13 @@ from kvorum.model.records.record import NO_PUT_ID
 from kvorum.overrides import override
 from kvorum.protocol.durability_queue import AwaitsDisk
 from kvorum.protocol.requests.replica_set import RemoteReplica, ReplicaSet
+from kvorum.thresholds import APPEND_BYTES_MAX
 from kvorum.wire.batch_client import ReplyHandler, pack_append_entries
 from kvorum.wire.messages.raft import RequestVote, RequestVoteResponse
 
 if TYPE_CHECKING:
     from kvorum.features.atomic.raft.groups import RaftGroups
 
-# Once an AppendEntries request has reached this many bytes, no further entry is added.
-APPEND_BYTES_MAX: Final = 64 << 10
 # A heartbeat is first sent to just enough followers for a majority. If they do not acknowledge it
 # within this time, it is sent to all followers.
 HEARTBEAT_ALL_AFTER_US: Final = 10_000
@@ -471,7 +470,7 @@ class RaftLeader:
         size = 0
         is_compacted = first <= log.compacted_index
         limit = log.compacted_index if is_compacted else log.last_index
-        while first + len(entries) <= limit and size < APPEND_BYTES_MAX:
+        while first + len(entries) <= limit and not APPEND_BYTES_MAX.is_reached_by(size):
             entry = log.entry_at(first + len(entries))
             if not entry:
                 return b"", 0

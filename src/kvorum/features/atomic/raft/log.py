@@ -60,20 +60,17 @@ from kvorum.model.records.record import NO_PUT_ID
 from kvorum.model.records.stored_record import record_offset
 from kvorum.storage.engine import EngineFailed
 from kvorum.storage.store import Store
+from kvorum.thresholds import RAFT_LOG_BYTES, SAVE_AFTER_ENTRIES, TRACKED_TABLES_MAX
 
 if TYPE_CHECKING:
     from kvorum.features.atomic.raft.leader import RaftLeader
 
 NO_LEADER_ID: Final = 0  # The value of a leader's member id while no leader is known.
 NEVER: Final = -1  # The value of a time or epoch field whose event has not happened yet.
-# The applied index is saved to disk whenever this many entries have been applied. After a restart,
-# the entries since the last save are applied again, which is harmless.
-SAVE_AFTER_ENTRIES: Final = 256
 SCAN_ENTRIES: Final = 1024
 # The log is compacted in batches. While the log is receiving writes, each batch has at least this
 # many entries.
 COMPACTION_ENTRIES_MIN: Final = 64
-TRACKED_TABLES_MAX: Final = 128  # The number of tables whose last change a log remembers.
 
 # The layout of a log's persistent state. The fields are ``term``, ``compacted_index``,
 # ``compacted_term``, ``applied_index``, ``in_sync_epoch`` + 1, ``is_voting`` and
@@ -434,7 +431,7 @@ class RaftLog:
         changes = changes_among(entry, records)
         if changes:
             self._last_changes[changes[0][0][TABLE_ID_OFFSET:SECOND_HASH_OFFSET]] = index
-            if len(self._last_changes) > TRACKED_TABLES_MAX:
+            if TRACKED_TABLES_MAX.is_exceeded_by(len(self._last_changes)):
                 self._track_changes_after(index)
             stored = changes[0][1]
             record_index = index_of(stored, record_offset(stored))
@@ -517,7 +514,7 @@ class RaftLog:
         assert 0 <= count <= len(self.unapplied), "entries are applied in order, within the log"
         del self.unapplied[:count]
         self.applied_index += count
-        if self.applied_index - self._saved_applied_index >= SAVE_AFTER_ENTRIES:
+        if SAVE_AFTER_ENTRIES.is_reached_by(self.applied_index - self._saved_applied_index):
             self.save()
 
     def compact(self, before: int, bytes_max: int) -> bool:
@@ -558,6 +555,7 @@ class RaftLog:
             is_old = expired > 0 and points[0].index <= self.min_match_index
             if not is_old and self.size_bytes <= bytes_max:
                 break
+            RAFT_LOG_BYTES.note(not is_old)
             point = points.popleft()
             self.compacted_index, self.compacted_term = point.index, point.term
             self.size_bytes -= point.size_bytes

@@ -16,15 +16,11 @@ from kvorum.model.key_hashing import TABLE_ID_BYTES
 from kvorum.model.records.liveness import NEVER
 from kvorum.storage.engine import EngineFailed
 from kvorum.storage.store import Store
+from kvorum.thresholds import RETAINED_CHANGES_BYTES, RETENTION_US
 
-# Applied Raft log entries stay on disk for one day, so that change feed consumers can read them.
-RETENTION_US: Final = 86_400_000_000
-# Entries expire in steps of this length. If they expired continuously, a consumer that starts with
-# the oldest change would lose the next ones before its second request.
-EXPIRY_STEP_US: Final = 600_000_000
-# The limit on the total size of the old Raft log entries that one node keeps for change feed
-# consumers.
-RETAINED_BYTES_MAX: Final = 1 << 30
+# Entries expire in this many steps per retention period. If they expired continuously, a consumer
+# that starts with the oldest change would lose the next ones before its second request.
+EXPIRY_STEPS: Final = 144
 # The limit with the memory engine. It is small because the entries outlive their tables, so that a
 # test suite which creates and deletes tables would fill any limit.
 VOLATILE_RETAINED_BYTES_MAX: Final = 32 << 20
@@ -58,7 +54,9 @@ class Retention:
         self.unread = unread
         # The sizes of the logs that have not been checked since the start, by partition.
         self._unopened: dict[int, int] = {}
-        self.bytes_max: int = VOLATILE_RETAINED_BYTES_MAX if store.volatile else RETAINED_BYTES_MAX
+        self.bytes_max: int = RETAINED_CHANGES_BYTES.value
+        if store.volatile:
+            self.bytes_max = min(self.bytes_max, VOLATILE_RETAINED_BYTES_MAX)
         self._bytes = 0  # The sum of ``accounted_bytes`` over all logs.
         # The sums of ``accounted_table_bytes`` over all logs, by ``_share_key``.
         self._table_bytes: dict[bytes, int] = {}
@@ -73,7 +71,7 @@ class Retention:
 
     def enforce(self, log: RaftLog, wall: int, log_count: int) -> bool:
         """Discard a batch of a log's expired or excess entries. Return whether work remains."""
-        before = wall - wall % EXPIRY_STEP_US - RETENTION_US
+        before = wall - wall % max(RETENTION_US.value // EXPIRY_STEPS, 1) - RETENTION_US.value
         self._account(log)
         has_more = False
         excess: dict[bytes, int] = {}
@@ -161,7 +159,7 @@ class Retention:
         busy partitions can therefore use most of the space.
         """
         excess: dict[bytes, int] = {}
-        if self._bytes > self.bytes_max:
+        if RETAINED_CHANGES_BYTES.note(self._bytes > self.bytes_max):
             share = fair_share(list(self._table_bytes.values()), self.bytes_max)
             for key, size in log.accounted_table_bytes.items():
                 surplus = min(self._table_bytes[key] - share, size - share // log_count)
@@ -278,7 +276,7 @@ class Retention:
         table = log.history.table(table_id)
         if index <= log.history.counted_index:
             table.log_bytes = max(0, table.log_bytes - len(entry))
-        is_due = not table_id or time < before or table_id in excess
+        is_due = not table_id or RETENTION_US.note(time < before) or table_id in excess
         if is_due and not table.spared_bytes:
             log.record_discarded(table_id, Horizon(index, time))
             _reduce(excess, table_id, len(entry))

@@ -6,7 +6,6 @@ from msgspec.structs import replace
 from kvorum.client.ops.requests import decode_failure, decode_stored
 from kvorum.errors import OVERLOADED
 from kvorum.features.atomic.feature import AtomicTables
-from kvorum.features.atomic.raft import leader as lead
 from kvorum.features.atomic.raft.append_entries import (
     IN_SYNC,
     LOG_MISMATCH,
@@ -28,6 +27,7 @@ from kvorum.protocol.node import SWEEP_INTERVAL_US
 from kvorum.protocol.replicas.reap_generations import make_generation
 from kvorum.protocol.requests.forward import Forwarder
 from kvorum.storage.engine import EngineFull
+from kvorum.thresholds import APPEND_BYTES_MAX, RETAINED_CHANGES_BYTES
 from kvorum.wire.batch_client import LATER, MALFORMED, OK, OP_APPEND_ENTRIES, RECORD
 from kvorum.wire.client_frames import DEFAULT, TOMBSTONE, WHOLE_RECORD
 from kvorum.wire.framing import GET_OK, PUT_OK, UNKNOWN
@@ -120,7 +120,7 @@ def test_entries_of_earlier_terms_commit_only_with_entry_of_current_term(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """An entry of an earlier term can be overwritten even if a majority has it (figure 8)."""
-    monkeypatch.setattr(lead, "APPEND_BYTES_MAX", 1)  # Send each entry in its own request.
+    monkeypatch.setattr(APPEND_BYTES_MAX, "value", 1)  # Send each entry in its own request.
     harness, log = follower()
     receive_entries(harness, IN_SYNC, 1)
     harness.disconnect(3)
@@ -204,7 +204,7 @@ def test_raft_log_applies_pending_entries_before_jumping_to_a_higher_index(
 
 
 def test_leader_sends_nothing_after_stepping_down(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(lead, "APPEND_BYTES_MAX", 1)
+    monkeypatch.setattr(APPEND_BYTES_MAX, "value", 1)
     harness, log = follower()
     receive_entries(harness, IN_SYNC, 1)
     win_election(harness, log)
@@ -386,7 +386,7 @@ def test_applied_entries_are_kept_for_change_feeds_up_to_a_per_node_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Consumers can read old changes even if one partition uses nearly all of the space."""
-    monkeypatch.setattr("kvorum.features.atomic.raft.retention.RETAINED_BYTES_MAX", 40_000)
+    monkeypatch.setattr(RETAINED_CHANGES_BYTES, "value", 40_000)
     harness = OneNode(count=1, n=1)
     harness.node.tables.learn([SEATS])
     for partition in range(harness.ring.partitions):

@@ -1,0 +1,76 @@
+"""Decides from the injected faults whether a loss of data excuses a key or a table."""
+
+from collections.abc import Container
+from typing import TYPE_CHECKING
+
+from kvorum.model.cluster.regions import entries_of
+from kvorum.model.tables import DEFAULT_TABLE
+from kvorum.simulator.checks.key_history import FOREVER
+from kvorum.simulator.exemptions import Exemption
+
+if TYPE_CHECKING:
+    from kvorum.simulator.runtime.machine import Machine
+    from kvorum.simulator.simulation import World
+
+
+class DataLoss:
+    """Relates the damage that each machine has suffered to the data that it was responsible for."""
+
+    def __init__(self, world: "World") -> None:
+        self._world = world
+
+    def _replicas(self, partition: int) -> "list[Machine]":
+        """Return the machines that have owned or received a partition at any time."""
+        world, members = self._world, set[int]()
+        for topology in world.topologies_seen.values():
+            for region in topology.regions:
+                entry = entries_of(topology, region)[partition]
+                members.update(entry.owners, entry.others)
+        return [machine for machine in world.all_machines.values() if machine.member in members]
+
+    def of_log(self, partition: int, key: bytes = b"", before: int = FOREVER) -> Exemption | None:
+        """Return why a Raft group may have lost commits, or its record of ``key``, if it may."""
+        regions: list[str] = []
+        for machine in self._replicas(partition):
+            damage = [one for one in machine.damage_to(key) if one.at < before]
+            if any(one.is_image for one in damage):
+                return Exemption.ROLLED_BACK_VOTER
+            if damage and not machine.is_declared_lost:
+                regions.append(machine.region)
+        most = max(map(regions.count, regions), default=0)
+        return Exemption.LOST_REPLICAS.when(most > self._world.plan.n // 2)
+
+    def of_atomic_key(self, key: bytes, before: int = FOREVER) -> Exemption | None:
+        return self.of_log(self._world.ring.partition_of_engine_key(key), key, before)
+
+    def of_any_log(self) -> Exemption | None:
+        """Like ``of_log``, for a change feed, which fails if one of its partitions does."""
+        return next(filter(None, map(self.of_log, range(self._world.ring.partitions))), None)
+
+    def of_unreadable_atomic_key(self, key: bytes) -> Exemption | None:
+        machines = self._world.all_machines.values()
+        has_rotted = any(one.key == key for machine in machines for one in machine.damage)
+        return Exemption.CORRUPT_EVERYWHERE.when(has_rotted and bool(self.of_atomic_key(key)))
+
+    def of_table(self, name: str, gone: Container[int] = ()) -> Exemption | None:
+        """Return why a table from before the first fault may be known to no member but ``gone``."""
+        world = self._world
+        if name == DEFAULT_TABLE:
+            return None
+        if world.lost_regions.may_have_tables:
+            return Exemption.FAILOVER
+        founders = [one for one in world.machines.values() if one.member <= world.plan.members]
+        return Exemption.LOST_METADATA.when(
+            self.has_occurred(0) and all(one.damage_to() or one.member in gone for one in founders)
+        )
+
+    def has_occurred(self, since: int, key: bytes = b"", until: int = FOREVER) -> bool:
+        """Return whether any node has lost its disk, or its record of ``key``, in a period."""
+        machines = self._world.all_machines.values()
+        return any(since <= one.at <= until for each in machines for one in each.damage_to(key))
+
+    def unnoticed(self, key: bytes, since: int) -> Exemption | None:
+        """Return whether a key's replica may lack a write of the time ``since`` unknowingly."""
+        replicas = self._replicas(self._world.ring.partition_of_engine_key(key))
+        damage = [one for machine in replicas for one in machine.damage_to(key) if one.at >= since]
+        return Exemption.UNNOTICED_DAMAGE.when(any(one.is_image or one.key for one in damage))

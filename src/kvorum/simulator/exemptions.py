@@ -1,0 +1,190 @@
+"""Every case in which a test accepts less than the guarantees, and where the manual admits it.
+
+A checker first finds a violation, and only then asks whether an exemption covers that key at that
+time. ``checks/data_loss.py`` answers this for lost disks. A run counts the uses of each exemption.
+"""
+
+from collections import Counter
+from enum import Enum, unique
+
+
+@unique
+class Exemption(Enum):
+    """A published limitation: a section of the manual, and a quotation from that section."""
+
+    # Losses that no replication can prevent.
+
+    # A write whose acknowledged copies were all destroyed, or a Raft log that lost its majority.
+    LOST_REPLICAS = (
+        "operate/disaster-recovery.md#recovery-points",
+        "Writes that had not reached the third replica are lost",
+    )
+    # A table, a user's change or a topology, on the nodes that have lost it with their data.
+    LOST_METADATA = (
+        "limitations.md#ways-to-lose-data",
+        "Table settings, users and the topology can be lost too",
+    )
+    # A write whose partition has moved to nodes without disks, which have all stopped since. Also a
+    # request that fails for lack of disks.
+    MEMORY_ENGINE = ("operate/engines.md#storage-engines", "The node loses all data when it stops")
+    # A key that has no intact replica left.
+    CORRUPT_EVERYWHERE = (
+        "limitations.md#ways-to-lose-data",
+        "A record that is corrupt on all replicas cannot be read",
+    )
+    # The writes and responses of a region that was declared lost.
+    FAILOVER = ("limitations.md#ways-to-lose-data", "loses the writes within the replication lag")
+    # A write that asked for one disk, on a member that the cluster has forgotten.
+    FORGOTTEN_NODE = (
+        "operate/cluster.md#remove-dead-nodes-automatically",
+        "this loses writes that were only on that node's disk",
+    )
+
+    # A node that keeps running with a bad disk or clock.
+
+    # The atomic keys of a node's partitions, from the moment at which its disk image is restored.
+    ROLLED_BACK_VOTER = (
+        "operate/failures.md#a-disk-was-rolled-back",
+        "the node can vote in Raft elections without the writes that it had acknowledged",
+    )
+    # A write that a replica has lost without knowing it. The engine tests count missing rows here.
+    UNNOTICED_DAMAGE = (
+        "limitations.md#ways-to-lose-data",
+        "A node does not notice all damage to its files",
+    )
+    # A deleted value, on replicas whose disks no longer record the removal of its tombstone.
+    REVIVED_VALUE = (
+        "operate/failures.md#copies-that-were-set-aside",
+        "can hold values that were deleted long ago",
+    )
+    # The simulator gives a new disk to a node that refuses to start with a damaged log.
+    REPLACED_BY_OPERATOR = (
+        "operate/failures.md#a-node-does-not-start",
+        "If the files are damaged, replace the node",
+    )
+    # The simulator restarts a node whose sync has failed.
+    RESTARTED_BY_OPERATOR = (
+        "operate/failures.md#disks",
+        "Check the disk, and then restart the node",
+    )
+    # Expiry and last-write-wins keys, once clocks have differed by more than the allowed skew.
+    # Also expiry that has to wait for the scrub, on a node whose clock was set back.
+    WRONG_CLOCK = ("limitations.md#ways-to-lose-data", "A wrong clock is not always corrected")
+
+    # The order and visibility of writes.
+
+    # Two writes of a last-write-wins key that are closer together than their nodes' clocks.
+    CLOCK_ORDER = ("operate/failures.md#clocks", "A write can lose to an earlier one")
+    # A write with ``retry=True`` that a later write has not replaced.
+    DUPLICATE_SIBLING = (
+        "reference/python.md#errors-and-retries",
+        "It can appear as a sibling of a later write",
+    )
+    # A read that fallback nodes, recovering owners or another region may have served.
+    STALE_READ = (
+        "limitations.md#consistency-and-availability",
+        "a read can miss an acknowledged write",
+    )
+    # An item whose index key changes during a Scan, or during a Query of several pages.
+    MOVING_ITEM = (
+        "limitations.md#data-model",
+        "can miss or repeat an item whose index key changes meanwhile",
+    )
+
+    # Availability.
+
+    # A request that fails after a fault. Drills and the soak test accept such errors too.
+    FAILED_REQUEST = (
+        "operate/availability.md#availability",
+        "A write that is in progress when a failure begins can have an unknown outcome",
+    )
+    # A request that fails on a node which has reached one of its limits.
+    OVERLOAD = ("operate/availability.md#slow-nodes-and-overload", "The client raises `Overloaded`")
+    # A slow put that was sent around the time of a failure.
+    WAITING_PUT = (
+        "reference/python.md#errors-and-retries",
+        "A waiting write is resent only to the same node",
+    )
+    # A request in the first seconds of a cluster whose regions were started by hand.
+    NEW_REGIONS = (
+        "operate/regions.md#create-a-cluster-with-regions",
+        "For the first few seconds, the nodes refuse writes",
+    )
+    # A put for which only replicas with empty disks are available.
+    EMPTY_REPLICAS = (
+        "operate/availability.md#other-operations",
+        "A node with an empty disk accepts writes only after",
+    )
+    # A DynamoDB call on a node with a new disk, if there is a second such node.
+    EMPTY_CATALOG = (
+        "dynamodb.md#consistency-and-availability",
+        "New nodes that can reach only each other report all tables as missing",
+    )
+
+    # Consumers.
+
+    # The changes of a table that may have exceeded the limit on their size or age.
+    TRIMMED_CHANGES = ("changes.md#how-long-changes-are-kept", "Nodes keep changes for one day")
+    # A key whose last delivery the cluster has forgotten (``checks/lost_deliveries.py``).
+    LOST_RECEIPT = (
+        "changes.md#after-a-loss-of-data",
+        "The keys that the consumer received last may then stay wrong",
+    )
+
+    # Backups.
+
+    # A write that is on fewer nodes than its table's write quorum.
+    BACKUP_BELOW_QUORUM = (
+        "operate/backup.md#incomplete-backups",
+        "the backup lacks it without being marked incomplete",
+    )
+    # The backup of a healed cluster that still has corrupt records.
+    BACKUP_OF_DAMAGE = ("operate/backup.md#incomplete-backups", "or had damaged records")
+    # The writes in a brief gap at the end of a backup, which the restore has mentioned.
+    FINAL_GAP = ("operate/restore.md#choose-what-to-restore", "the command only prints a note")
+
+    # Disk space.
+
+    # The hints for one owner, after a partition has moved.
+    READDRESSED_HINTS = (
+        "reference/settings.md#replication-and-repair",
+        "Rebalancing can cause the limit to be exceeded",
+    )
+    # Commit records and index entries, in a run in which a DynamoDB call may have been interrupted.
+    INTERRUPTED_CALL = (
+        "dynamodb.md#transactions",
+        "can also leave a small commit record that never expires",
+    )
+
+    def __init__(self, link: str, quotation: str) -> None:
+        self.link = link
+        self.quotation = quotation
+
+    @property
+    def label(self) -> str:
+        """The exemption's name in reports."""
+        return self.name.lower()
+
+    def when(self, applies: bool) -> "Exemption | None":
+        return self if applies else None
+
+
+class ExemptionLog:
+    """The exemptions that one run has used, and the keys that have needed none."""
+
+    def __init__(self) -> None:
+        self.uses: Counter[str] = Counter()  # By label.
+        self.keys: set[str] = set()  # All keys of the workloads, each as ``table/key``.
+        self._excused: set[str] = set()
+
+    def use(self, exemption: Exemption | None, *subjects: str) -> bool:
+        """Record that an exemption, if there is one, excuses these keys or whole tables."""
+        if exemption is None:
+            return False
+        self.uses[exemption.label] += 1
+        self._excused.update(subjects)
+        return True
+
+    @property
+    def fully_checked_keys(self) -> int:
+        return sum(self._excused.isdisjoint((key, key.partition("/")[0])) for key in self.keys)

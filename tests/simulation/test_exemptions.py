@@ -1,0 +1,81 @@
+"""Every exemption is a published limitation, and covers no more than its cause."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from kvorum.model.key_hashing import engine_key
+from kvorum.model.quorum import Durability
+from kvorum.simulator.exemptions import Exemption, ExemptionLog
+from kvorum.simulator.plans.plan import SECOND, Plan, TablePlan
+from kvorum.simulator.simulation import World
+from kvorum.simulator.trace import Trace
+
+ROOT = Path(__file__).parents[2]
+
+
+def section(link: str) -> str:
+    """Return the text under a heading of the manual, without links and line breaks."""
+    page, anchor = link.split("#")
+    parts = re.split(r"^#+ (.*)$", (ROOT / "docs" / page).read_text(encoding="utf-8"), flags=re.M)
+    anchors = [re.sub(r"[^\w -]", "", title).lower().replace(" ", "-") for title in parts[1::2]]
+    text = parts[2::2][anchors.index(anchor)]
+    return " ".join(re.sub(r"\[([^]]*)]\([^)]*\)", r"\1", text).split())
+
+
+@pytest.mark.parametrize("exemption", Exemption)
+def test_manual_states_the_limitation(exemption: Exemption) -> None:
+    assert exemption.quotation in section(exemption.link)
+
+
+def test_every_exemption_is_needed_by_some_checker() -> None:
+    files = (ROOT / "src" / "kvorum" / "simulator").rglob("*.py")
+    source = "".join(file.read_text(encoding="utf-8") for file in files)
+    assert set(re.findall(r"Exemption\.([A-Z_]+)", source)) == set(Exemption.__members__)
+
+
+def test_excused_keys_and_tables_are_not_fully_checked() -> None:
+    log = ExemptionLog()
+    log.keys.update(("a/1", "a/2", "b/1", "b/2"))
+    assert not log.use(Exemption.FAILOVER.when(False), "a/2")
+    assert log.use(Exemption.FAILOVER, "a/1")
+    assert log.use(Exemption.FAILOVER, "b")
+    assert (log.uses, log.fully_checked_keys) == ({"failover": 2}, 1)
+
+
+@pytest.fixture
+def world() -> World:
+    world = World(Plan(1, 6, 3, 8, (TablePlan("default", 2, 2, Durability.ONE),)), Trace(False))
+    world.schedule.run_until(SECOND)
+    return world
+
+
+@pytest.mark.parametrize("is_image", [True, False])
+def test_rollback_excuses_only_the_later_history_of_its_partitions(
+    world: World, is_image: bool
+) -> None:
+    machine = world.machines[1]
+    machine.restore(machine.snapshot(is_image))
+    for partition in range(8):
+        expected = Exemption.ROLLED_BACK_VOTER.when(is_image and 1 in world.ring.owners(partition))
+        assert world.data_loss.of_log(partition) is expected
+        assert world.data_loss.of_log(partition, before=SECOND) is None
+
+
+def test_one_lost_disk_and_one_corrupt_record_excuse_only_that_key(world: World) -> None:
+    key = engine_key(world.ring.hash_key, bytes(8), b"k", b"")
+    first, second, _ = (world.machines[one] for one in world.ring.owners_of_engine_key(key))
+    first.wipe()
+    assert world.data_loss.of_atomic_key(key) is None
+    second.engine.commit([], [], [(key, b"record")])
+    second.rot(key)
+    assert world.data_loss.of_atomic_key(key) is Exemption.LOST_REPLICAS
+    assert world.data_loss.of_atomic_key(key + b"sort key") is None
+
+
+def test_table_may_be_lost_only_with_all_disks(world: World) -> None:
+    for machine in world.machines.values():
+        assert world.data_loss.of_table("carts") is None
+        machine.wipe()
+    assert world.data_loss.of_table("carts") is Exemption.LOST_METADATA
