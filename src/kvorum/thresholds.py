@@ -59,8 +59,9 @@ OVERLAY_BYTES_MAX: Final = Threshold("overlay_bytes_max", ())
 FLUSH_CHUNK_RECORDS: Final = Constant("flush_chunk_records", 1024, (2, 5))
 # The write buffer remembers the keys of this many damaged records, and only counts the others.
 QUARANTINE_MAX: Final = Constant("quarantine_max", 4096, (1, 2))
-# Flushed segments of the write-ahead log are kept for continuous backups up to this size.
-RETAINED_WAL_BYTES: Final = Constant("retained_wal_bytes", 1 << 30, (1, 10_000))
+# Flushed segments of the write-ahead log are kept for continuous backups up to this size. A value
+# below the size of a segment would leave a gap after every flush.
+RETAINED_WAL_BYTES: Final = Constant("retained_wal_bytes", 1 << 30, (20_000,))
 # The number of ring positions that are tracked individually, for all tables together. Each takes
 # about 12 bytes of memory, and 4 bytes in the stored summary. Larger tables get a bitmap.
 POSITIONS_MAX: Final = Constant("positions_max", 1 << 20, (0, 4))

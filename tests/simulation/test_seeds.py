@@ -1,10 +1,11 @@
 """Every guarantee holds for a fixed set of seeds, with all the faults that they generate."""
 
-from itertools import product
+from itertools import count
 
 import pytest
 
 from kvorum.operating_system import usable_cores
+from kvorum.simulator.plans.generate import LARGE_CLUSTER_SIZES, draw_plan
 from kvorum.simulator.plans.generate_continuous import draw_continuous
 from kvorum.simulator.plans.generate_dynamodb import draw_dynamodb
 from kvorum.simulator.plans.generate_feeds import draw_feeds
@@ -13,6 +14,7 @@ from kvorum.simulator.plans.generate_forgetting import draw_forgetting
 from kvorum.simulator.plans.generate_listings import draw_listings
 from kvorum.simulator.plans.generate_multi_region import draw_regions
 from kvorum.simulator.plans.generate_thresholds import with_small_thresholds
+from kvorum.simulator.plans.plan import Plan
 from kvorum.simulator.run import Result, Totals, run_plan, run_seed, run_seeds
 from kvorum.thresholds import CONSTANTS
 from tests.simulation.mistakes.core import PlanGenerator
@@ -34,18 +36,34 @@ SEEDS_PER_BATCH = 5
 MANY_SEEDS = 400
 OPERATIONS_MIN = 150  # The minimum average per seed.
 FAULTS_MIN = 5
-FULLY_CHECKED_SHARE_MIN = 0.8
-OTHER_WORKLOADS = (
-    draw_dynamodb,
-    draw_feeds,
-    draw_follow,
-    draw_listings,
-    draw_continuous,
-    draw_forgetting,
-    draw_ranges,
-)
-OTHER_SEEDS_MAX = 60
+OTHER_SEEDS_MAX = 200
 PROCESSES = max(2, usable_cores())
+FULLY_CHECKED_SHARE_MIN = 0.8
+
+
+def draw_large_cluster(seed: int) -> Plan:
+    plans = map(draw_plan, count(100 * seed))
+    return next(plan for plan in plans if plan.members in LARGE_CLUSTER_SIZES)
+
+
+# The thresholds that the default workload rarely or never crosses, by a workload that does.
+OTHER_WORKLOADS = {
+    draw_dynamodb: (
+        "item_page_bytes skipped_max checkpoint_every transaction_timeout_us backfill_items "
+        "replica_read_bytes occupied_max dead_range_records dead_ranges_max running_due_calls_max"
+    ),
+    draw_feeds: (
+        "raft_log_bytes save_after_entries tracked_tables_max append_bytes_max retention_us "
+        "retained_changes_bytes history_page_entries history_page_bytes changes_page_bytes"
+    ),
+    draw_continuous: "retained_wal_bytes wal_page_bytes backup_page_rows expired_data_grace_us",
+    draw_listings: "key_page_bytes record_page_bytes listed_record_bytes",
+    draw_ranges: "range_page_bytes",
+    draw_follow: "consumer_notes_max",
+    draw_forgetting: "forget_after_s",
+    draw_large_cluster: "idle_peer_us queued_messages_max",
+    draw_regions: "busy_rounds_max",
+}
 
 
 def check(result: Result) -> None:
@@ -78,14 +96,22 @@ def test_guarantees_hold_for_many_seeds() -> None:
     assert totals.counts["quorums healed"] * 3 >= totals.seeds, "too few partial heals"
     assert totals.counts["put ok"] * 2 > totals.operations // 4, "too few puts succeeded"
     assert totals.fully_checked_share >= FULLY_CHECKED_SHARE_MIN, totals.exemptions
-    # The other workloads run for as long as some threshold has not been crossed.
-    for seed, draw in product(range(first, first + OTHER_SEEDS_MAX), OTHER_WORKLOADS):
-        plan, missing = with_small_thresholds(draw(seed)), totals.thresholds_never_crossed
-        if any(name in plan.thresholds or name not in CONSTANTS for name in missing):
-            result = run_plan(plan)
-            assert not result.failures, f"{draw.__name__}({seed})"
-            totals.add(result)
+    run_other_workloads(totals, first)
     assert not totals.thresholds_never_crossed
+
+
+def run_other_workloads(totals: Totals, first: int) -> None:
+    """Run the seeds that may cross a threshold which no seed has crossed yet."""
+    for draw, names in OTHER_WORKLOADS.items():
+        for seed in range(first, first + OTHER_SEEDS_MAX):
+            missing = set(names.split()).intersection(totals.thresholds_never_crossed)
+            if not missing:
+                break
+            plan = with_small_thresholds(draw(seed))
+            if any(name in plan.thresholds or name not in CONSTANTS for name in missing):
+                result = run_plan(plan)
+                assert not result.failures, f"{draw.__name__}({seed})"
+                totals.add(result)
 
 
 @pytest.mark.long
