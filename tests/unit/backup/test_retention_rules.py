@@ -219,6 +219,13 @@ def test_smallest_data_files_are_merged_above_the_limit(folder, monkeypatch, lim
     assert sorted(each.leaf for index in indexes for each in index) == [0, 1, 2, 3]
 
 
+def test_orphaned_files_are_examined_only_once_if_there_is_space(folder, monkeypatch):
+    orphans = Mock(wraps=retention.OrphanedDataFiles)
+    monkeypatch.setattr(retention, "OrphanedDataFiles", orphans)
+    folder.add().add().prune()
+    assert orphans.call_count == 1
+
+
 def test_damaged_data_is_kept_and_leaves_no_empty_copy(folder):
     folder.add([0, 1]).add([0])
     data = folder.path / folder.files[0]

@@ -53,7 +53,7 @@ class DiskLosses:
 
     def on_topology(self) -> None:
         before, self._topology = self._topology, self._core.ring.topology
-        if self._core.config.forget_after_s and before.members != self._topology.members:
+        if self._core.config.forget_after_s:
             for member in members_with_lost_disks(before, self._topology):
                 # This node may have skipped epochs, in which the member had other partitions.
                 for topology in (before, self._topology):

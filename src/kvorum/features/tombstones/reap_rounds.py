@@ -161,9 +161,7 @@ class ReapRound:
                 # the round. Without the reported version, it is unknown which version vector
                 # entries can be removed.
                 continue
-            active_actors = {
-                statement.local_actor: None for statement in statements if statement.local_actor
-            }
+            active_actors = {statement.local_actor: None for statement in statements}
             retired = retired_actors(record, active_actors)
             if retired:
                 self.reaped.append(ReapedKey(key, version, retired))

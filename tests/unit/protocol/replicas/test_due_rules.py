@@ -341,7 +341,7 @@ def test_index_is_rebuilt_once_if_the_clock_returns_to_an_examined_time(one, wal
     assert not one.probe()
 
 
-def test_rebuild_proceeds_in_steps_and_is_repeated_after_a_restart(one, monkeypatch):
+def test_rebuild_proceeds_in_steps_and_is_repeated_after_a_crash(one, monkeypatch):
     keys = [one.hold(name, DELETED) for name in one.owned_keys(ROWS_MAX + 1)]
     one.store.drop_range(SPACE_DUE, BEYOND_DUE)
     one.probe()
@@ -349,7 +349,8 @@ def test_rebuild_proceeds_in_steps_and_is_repeated_after_a_restart(one, monkeypa
     with monkeypatch.context() as patch:
         patch.setattr(Scanner, "prefetch", lambda self: False)
         assert one.work.work_for(PLENTY) == ROWS_MAX * RECORD_RECEIVED
-    assert len(one.restart().costs()) == 2
+    one.sync()
+    assert len(one.restart(clean=False).costs()) == 2
     assert sorted(queued_keys(one.records)) == sorted(keys)
 
 
