@@ -14,11 +14,20 @@ from kvorum.backup import retention
 from kvorum.backup.continuous.log_file import BaseId, Span, Verdict
 from kvorum.backup.continuous.periods import GapCause, microseconds_of
 from kvorum.backup.data_file import BackupDamaged, DataFile
-from kvorum.backup.index_file import OLDER, read_checked, read_delta, unpack_index
+from kvorum.backup.index_file import (
+    OLDER,
+    LeafLocations,
+    pack_delta,
+    read_checked,
+    read_delta,
+    read_locations,
+    unpack_index,
+)
 from kvorum.backup.location import StorePath
 from kvorum.backup.manifest import FORMAT, FORMAT_THINNED, Manifest, read_manifest
 from kvorum.backup.repository import Backup, BackupRepository, backups_in, check_backup
 from kvorum.backup.stores.folder import FolderStore
+from kvorum.backup.thinning import snapshots_in_use
 from kvorum.errors import KvorumError
 from kvorum.model.merkle import leaf_start
 from kvorum.model.records.record import first_record
@@ -309,6 +318,17 @@ def test_data_that_only_a_base_lists_is_deleted_once_all_deltas_replace_it(folde
     folder.add([0]).add(range(1, 60)).add([1]).add([0]).prune(0)
     folder.prune(oldest)
     assert [hour for hour in folder.hours(".old") if hour < 2] == files
+
+
+def test_delta_that_another_delta_refers_to_keeps_all_its_data(folder):
+    """Earlier releases chained the deltas. Unlike a base, each link is a backup of its own."""
+    folder.add().add()
+    first, second = [read_locations(path, read_manifest(path)) for path in backups_in(folder.path)]
+    store = FolderStore(folder.path)
+    store.replace(f"{OLDER}/{name(0)}", pack_delta(first, second, name(1)))
+    store.replace(f"{OLDER}/{name(1)}", pack_delta(second, LeafLocations(), ""))
+    snapshots = {(each.leaf, each.hash) for each in [*first.contents, *second.contents]}
+    assert snapshots_in_use(folder.path, snapshots) == snapshots
 
 
 # A full location.

@@ -10,8 +10,10 @@ from tests.support.fakes.streams import StreamedTable
 def things(monkeypatch):
     """A table whose transaction was acknowledged, but whose cleanup has not run."""
     things = StreamedTable()
+    things.create("streamless")
     monkeypatch.setattr(ApiCall, "after_response", lambda call, cleanup: None)
     puts = [{"Put": {"TableName": "things", "Item": {"Id": {"N": number}}}} for number in "12"]
+    puts.append({"Put": {"TableName": "streamless", "Item": {"Id": {"N": "1"}}}})
     things.client.transact_write_items(TransactItems=puts)
     monkeypatch.undo()
     return things

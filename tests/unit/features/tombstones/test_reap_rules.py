@@ -9,7 +9,6 @@ from msgspec.structs import replace
 from kvorum.features.tombstones import reap_rounds
 from kvorum.features.tombstones.reap_rounds import (
     EXAMINE_COST,
-    KEYS_MAX,
     OWNER_RANK_DELAY_US,
     ROUND_TIMEOUT_US,
     ROWS_PER_KEY,
@@ -28,6 +27,7 @@ from kvorum.protocol.replicas.partition_state import ReplicaRole, ReplicaState
 from kvorum.protocol.replicas.reap_generations import make_generation
 from kvorum.storage.engine import EngineFailed
 from kvorum.storage.wal_retention import Reader
+from kvorum.thresholds import REAP_KEYS_MAX, REAP_ROUNDS_MAX
 from kvorum.wire.messages.reaping import (
     GenerationQuery,
     GenerationState,
@@ -259,7 +259,7 @@ def test_unreachable_node_is_named_as_long_as_tombstones_wait_for_it():
 
 
 def test_next_partition_waits_for_a_free_round(monkeypatch):
-    monkeypatch.setattr(reap_rounds, "ROUNDS_MAX", 1)
+    monkeypatch.setattr(REAP_ROUNDS_MAX, "value", 1)
     monkeypatch.setattr(reap_rounds, "OWNER_RANK_DELAY_US", 0)
     one = coordinator()
     one.hold(next(key for key in one.owned_keys(9) if one.partition_of(key) != PARTITION), DELETED)
@@ -279,7 +279,7 @@ def test_unavailable_engine_pauses_the_work():
 
 
 def test_rounds_take_turns_with_the_keys_so_that_disputed_ones_block_no_others(monkeypatch):
-    monkeypatch.setattr(reap_rounds, "KEYS_MAX", 2)
+    monkeypatch.setattr(REAP_KEYS_MAX, "value", 2)
     one = Owner()
     deleted, crowded = [KEY, *one.add_records(2)], one.add_records(2, MANY_ACTORS, KEY + b"x")
     for expected in (deleted[:2], [deleted[2], crowded[0]], deleted[:2]):
@@ -298,7 +298,7 @@ def test_round_takes_no_more_keys_once_it_has_read_enough_bytes(monkeypatch, ext
 
 
 def test_keys_that_their_table_keeps_are_skipped_after_one_interval_for_each(monkeypatch):
-    monkeypatch.setattr(reap_rounds, "KEYS_MAX", 2)
+    monkeypatch.setattr(REAP_KEYS_MAX, "value", 2)
     one = Owner(MIDDLE)
     *kept, free = KEY, *one.add_records(2 * ROWS_PER_KEY)
     one.refuse_reaping(kept)
@@ -308,7 +308,7 @@ def test_keys_that_their_table_keeps_are_skipped_after_one_interval_for_each(mon
 
 
 def test_search_starts_over_when_the_remaining_keys_have_vanished(monkeypatch):
-    monkeypatch.setattr(reap_rounds, "KEYS_MAX", 1)
+    monkeypatch.setattr(REAP_KEYS_MAX, "value", 1)
     one = Owner()
     (other,) = one.add_records(1)
     one.begins()
@@ -479,7 +479,12 @@ def committed(**options):
 
 @pytest.mark.parametrize(
     "changes",
-    [{"partition": 8}, {"epoch": 2}, {"keys": [KEY] * (KEYS_MAX + 1)}, {"dropped": FOREIGN}],
+    [
+        {"partition": 8},
+        {"epoch": 2},
+        {"keys": [KEY] * (REAP_KEYS_MAX.value + 1)},
+        {"dropped": FOREIGN},
+    ],
 )
 def test_invalid_prepare_is_ignored(changes):
     one = Owner()
@@ -499,13 +504,13 @@ def test_node_that_cannot_take_part_does_not_enter_the_generation(obstacle):
 def test_full_round_works_in_the_first_and_the_last_partition(partition):
     one = Owner()
     name = next(key for key in one.owned_keys(99) if one.partition_of(key) == partition)
-    keys = one.add_records(KEYS_MAX, key=one.key(name))
+    keys = one.add_records(REAP_KEYS_MAX.value, key=one.key(name))
     reaped = [ReapedKey(key, AGREES.version) for key in keys]
     one.rounds.on_prepare(MIDDLE, replace(PREPARE, partition=partition, keys=keys))
     one.rounds.on_commit(MIDDLE, replace(COMMIT, partition=partition))
     one.rounds.on_drop(MIDDLE, replace(DROP, partition=partition, reaped=reaped))
     assert queued_keys(one.node.records, REAP) == [KEY]
-    one.background.charge.assert_called_with(KEYS_MAX * RECORD_RECEIVED)
+    one.background.charge.assert_called_with(REAP_KEYS_MAX.value * RECORD_RECEIVED)
 
 
 def test_generation_is_entered_only_once():

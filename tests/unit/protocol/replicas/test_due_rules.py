@@ -9,7 +9,6 @@ from kvorum.model.records.liveness import NEVER
 from kvorum.model.records.record import first_record
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.background_scheduler import RECORD_READ, RECORD_RECEIVED
-from kvorum.protocol.replicas import due_work
 from kvorum.protocol.replicas.due_index import (
     CONFIRM,
     EXAMINE,
@@ -28,6 +27,7 @@ from kvorum.protocol.replicas.due_work import (
 from kvorum.protocol.replicas.scanner import CHUNK_COST, ROWS_MAX, Scanner
 from kvorum.storage.engine import EngineFailed, EngineFull
 from kvorum.storage.flush import drain
+from kvorum.thresholds import RUNNING_DUE_CALLS_MAX
 from kvorum.wire.client_frames import READ_FIRST
 from tests.support.due_rows import queued_keys
 from tests.support.fakes.recording import WALL, OneNode
@@ -263,7 +263,7 @@ def test_blocked_pass_starts_over_in_the_next_probe_interval(one):
 
 @pytest.mark.parametrize(("limit", "times"), [(1, [1, 2]), (2, [1, 2, 1, 2])])
 def test_handlers_take_turns_and_have_a_limited_number_of_calls(one, monkeypatch, limit, times):
-    monkeypatch.setattr(due_work, "RUNNING_MAX", limit)
+    monkeypatch.setattr(RUNNING_DUE_CALLS_MAX, "value", limit)
     for key in (KEY, ELSEWHERE):
         one.add(CONFIRM, 1, 1, key)
         one.add(RELEASE, 1, 2, key)

@@ -15,7 +15,7 @@ from kvorum.features.atomic.raft.entry import (
 )
 from kvorum.features.atomic.raft.history import Horizon, end_of_spared, read_spared, spared_key
 from kvorum.features.atomic.raft.log import RaftLog, raft_state_key, stored_history
-from kvorum.features.atomic.raft.retention import EXPIRY_STEP_US, RETENTION_US, Retention
+from kvorum.features.atomic.raft.retention import EXPIRY_STEPS, Retention
 from kvorum.features.atomic.raft.unread_changes import (
     STREAM_START_MARGIN_US,
     UNREAD_CATALOG_ID,
@@ -30,6 +30,7 @@ from kvorum.simulator.runtime.disk import Disk
 from kvorum.storage.engine import EngineFailed, EngineFull
 from kvorum.storage.engines.memory import DurableMemoryEngine, MemoryEngine
 from kvorum.storage.flush import drain
+from kvorum.thresholds import RETAINED_CHANGES_BYTES, RETENTION_US
 from tests.support.fakes.stores import store_on
 from tests.support.records import dot, value
 
@@ -45,7 +46,7 @@ NAMES = {
     "z": "dynamodb.deleted.0123456789ab",
 }
 A, B, CATALOG, INDEX, ITEMS, X, Y, DELETED = (8 * letter.encode() for letter in NAMES)
-STEP = EXPIRY_STEP_US  # Entry number n is written at the time n * STEP.
+STEP = RETENTION_US.value // EXPIRY_STEPS  # Entry number n is written at the time n * STEP.
 
 
 def entry_of(letter, index, key=b"order 1"):
@@ -88,7 +89,7 @@ class Logs:
 
     def enforce(self, oldest=0):
         """Check all logs just before entry number ``oldest`` expires."""
-        self.wall = RETENTION_US + (oldest + 1) * STEP - 1
+        self.wall = RETENTION_US.value + (oldest + 1) * STEP - 1
         has_more = [self.retention.enforce(log, self.wall, len(self.logs)) for log in self.logs]
         return any(has_more)
 
@@ -179,7 +180,7 @@ def test_spared_entries_expire_like_the_others():
 def test_memory_engine_has_the_smaller_limit():
     stores = store_on(None, MemoryEngine()), store_on(Disk(), DurableMemoryEngine())
     limits = [Retention(store, unread_changes()).bytes_max for store in stores]
-    assert limits == [retention.VOLATILE_RETAINED_BYTES_MAX, retention.RETAINED_BYTES_MAX]
+    assert limits == [retention.VOLATILE_RETAINED_BYTES_MAX, RETAINED_CHANGES_BYTES.value]
 
 
 @pytest.mark.parametrize("tables", ["ab", NAMES])
