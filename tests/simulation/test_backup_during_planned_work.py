@@ -101,7 +101,13 @@ def test_poll_that_spans_the_replacement_of_most_owners_leaves_no_gap(monkeypatc
         return [0] if drain._groups.me in leaving else remaining(drain)
 
     with closing(Scene()) as scene:
-        scene.begin(nodes=6, partitions=2, zones=("x", "y", "z"), probe_interval_ms=400)
+        scene.begin(
+            nodes=6,
+            partitions=2,
+            zones=("x", "y", "z"),
+            probe_interval_ms=400,
+            exchange_interval_ms=1000,
+        )
         world = scene.world
         keep_writing(scene)
         scene.poll(4)
