@@ -12,7 +12,7 @@ from scripts.mutation.targets import AREAS, SOURCES, TESTS, nearest_tests
 ROOT = Path(__file__).parents[2]
 SOURCE = """
 class Queue:
-    size = 3
+    size = 4
 
     @property
     def is_long(self):
@@ -62,8 +62,8 @@ def test_mutants_are_judged_without_changing_the_working_tree(tmp_path):
 @pytest.mark.long
 def test_endless_loop_counts_as_noticed(tmp_path):
     result = mutate(tmp_path, "drain")
-    assert verdicts(result) == ["hung"]
-    assert "noticed 1 of 1" in result.stdout
+    assert verdicts(result) == ["hung", "survived"]
+    assert "noticed 1 of 2" in result.stdout
 
 
 @pytest.mark.long
