@@ -4,7 +4,18 @@ import re
 from pathlib import Path
 
 SOURCE = Path(__file__).parents[2] / "src" / "kvorum"
-NODE_PACKAGES = "admin dynamodb dynamodb_server features http model protocol rest server storage"
+NODE_PACKAGES = (
+    "admin",
+    "dynamodb",
+    "dynamodb_server",
+    "features",
+    "http",
+    "model",
+    "protocol",
+    "rest",
+    "server",
+    "storage",
+)
 RAW_CLOCK = re.compile(r"\bsystem_wall\b|\btime\.time\b|\btime_ns\b|\bdatetime\.(utc)?now\b")
 # The files that may use the machine's own clock, with their reasons.
 ALLOWED = {
@@ -23,7 +34,7 @@ ALLOWED = {
 def test_only_the_listed_files_use_the_uncorrected_clock():
     users = {
         path.relative_to(SOURCE).as_posix()
-        for package in NODE_PACKAGES.split()
+        for package in NODE_PACKAGES
         for path in (SOURCE / package).rglob("*.py")
         if RAW_CLOCK.search(path.read_text())
     }
