@@ -9,6 +9,7 @@ import pytest
 from kvorum.model.quorum import Durability
 from kvorum.simulator.faults.node_faults import FAULTS
 from kvorum.simulator.plans.generate import INSIDE, LARGE_CLUSTER_SIZES, OUTSIDE, draw_plan
+from kvorum.simulator.plans.generate_feeds import draw_feeds
 from kvorum.simulator.plans.generate_multi_region import draw_regions
 from kvorum.simulator.plans.plan import SECOND, Distance, Plan, PlannedFault, PlannedWork, TablePlan
 from kvorum.simulator.plans.plan_file import PlanInvalid, read_plan, write_plan
@@ -126,12 +127,15 @@ def test_generated_simulation_plans_cover_every_fault_and_cluster_size() -> None
     cuts = {fault.kind for seed in range(20) for fault in draw_cuts(seed).faults}
     cuts |= {fault.kind for seed in range(200) for fault in draw_regions(seed).faults}
     cuts |= {fault.kind for seed in range(20) for fault in draw_home(seed).faults}
+    cuts |= {fault.kind for seed in range(40) for fault in draw_feeds(seed).faults}
     assert {fault.kind for plan in plans for fault in plan.faults} | cuts == set(FAULTS)
     moves = {"join", "leave"}
     inside = {fault.kind for plan in plans if plan.inside for fault in plan.faults}
     assert inside == {*INSIDE, *moves}
     others = {*FAULTS} - {*INSIDE, *OUTSIDE, *moves}
-    assert others == {"apart", *REGION_FAULTS}, "only specialized plans have these faults"
+    assert others == {"apart", "replace_all", *REGION_FAULTS}, (
+        "only specialized plans have these faults"
+    )
     assert {table.sloppy for plan in plans for table in plan.tables} == {True, False}
     assert {table.durability for plan in plans for table in plan.tables} == set(Durability)
     assert len({plan.config.max_clock_skew_ms for plan in plans}) == 3
@@ -150,7 +154,8 @@ def test_each_fault_is_injected_and_violates_no_invariant(kind: str) -> None:
     # The overlay is small, because an engine can only be damaged if records were flushed to it.
     result = run_plan(small_plan(members=members, faults=(fault,), freeze_bytes=200))
     assert result.failures == []
-    assert result.faults == {kind: 1}
+    steps = {"join": 1, "leave": 1} if kind == "replace_all" else {}
+    assert result.faults == {kind: 1, **steps}
 
 
 @pytest.mark.long
@@ -159,7 +164,7 @@ def test_each_fault_can_be_injected_into_a_single_in_memory_node(kind: str) -> N
     fault = PlannedFault(SECOND, kind, 2, 2, SECOND, 1, dice=3)
     tables = (
         TablePlan("default", 1, 1, Durability.NONE),
-        TablePlan("doomed", 1, 1, Durability.NONE),
+        TablePlan("doomed", 1, 1, Durability.NONE, doomed=True),
     )
     plan = small_plan(members=1, n=1, volatile=(1,), tables=tables, faults=(fault,), inside=False)
     work = (
