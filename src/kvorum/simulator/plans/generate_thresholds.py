@@ -10,6 +10,7 @@ from kvorum.simulator.plans.plan import Plan, PlannedFault
 from kvorum.thresholds import (
     CONSTANTS,
     RAFT_LOG_BYTES,
+    REMEMBERED_PUTS_MAX,
     RETAINED_CHANGES_BYTES,
     RETENTION_US,
     THRESHOLDS,
@@ -37,6 +38,8 @@ def with_small_thresholds(plan: Plan) -> Plan:
             )
     if any(table.atomic for table in plan.tables):
         constants.pop(RETENTION_US.name, 0)  # That table's consumer must receive every change.
+    if plan.prompt:
+        settings.pop(REMEMBERED_PUTS_MAX.name, 0)  # An overloaded node need not serve promptly.
     config = structs.replace(plan.config, **settings)
     return replace(plan, config=config, thresholds=constants | plan.thresholds)
 
