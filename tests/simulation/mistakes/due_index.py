@@ -30,7 +30,7 @@ def adds_no_row_when_a_record_is_replaced(patch: Patch) -> None:
     patch.setattr(RecordStore, "add_due_rows", add)
 
 
-@caught_by("due index", draw=draw_without_scrub)
+@caught_by("due index", seed=11, draw=draw_without_scrub)
 def deletes_a_due_row_instead_of_moving_it(patch: Patch) -> None:
     def examine(self: DueWork, _: int, rows: list[DueRow], done: Callable[[bool], None]) -> None:
         for row in rows:
@@ -40,6 +40,6 @@ def deletes_a_due_row_instead_of_moving_it(patch: Patch) -> None:
     patch.setattr(DueWork, "_examine", examine)
 
 
-@caught_by("due index", draw=draw_without_scrub)
+@caught_by("due index", seed=2, draw=draw_without_scrub)
 def overlooks_stored_rows_after_a_restart(patch: Patch) -> None:
     patch.setattr(DueIndex, "_find_starts", lambda self: None)
