@@ -36,7 +36,8 @@ send as much as their budget allows would overload the node that receives.
 One iteration does at most ``STEP_US_MAX`` of background work, and the next step waits until the
 share has earned enough time. On a busy machine every iteration is late. The time that was earned
 during such a delay is kept, because repairs would otherwise almost stop, but it is spent in steps
-of the usual length. Only a task with deadlines, such as expiry, spends that time at once.
+of the usual length. Only a task with deadlines, such as expiry, gets a longer step, for the
+maximum share of the delay.
 """
 
 from abc import ABC, abstractmethod
@@ -261,8 +262,8 @@ class BackgroundScheduler:
                 return  # A read in a thread, for example, cannot finish in this step.
 
     def _make_up_for_delay(self, now: int) -> None:
-        """Give the tasks with deadlines the time that was earned while this step was overdue."""
-        earned_us = min((now - self._due) * self.share // FULL_SHARE, URGENT_STEP_US_MAX)
+        """Give the tasks with deadlines the maximum share of the time that this step is late."""
+        earned_us = min((now - self._due) * self._share_max // FULL_SHARE, URGENT_STEP_US_MAX)
         if earned_us > 2 * STEP_US_MAX and self._tokens > 0:
             for task in [task for task in self._active if task.has_deadlines]:
                 self._active.remove(task)

@@ -120,14 +120,17 @@ class DueWork(Task):
         """Call the handler with the next rows of one partition, and return their number."""
         store, now = self._shared.store, self._shared.env.now
         partition, after = next(iter(passes.ready.items()))
-        if not Scanner(store, *self._index.bounds(passes.queue, partition, after)).prefetch():
+        # The start of a queue is not prefetched, because the previous pass has read its page.
+        bounds = self._index.bounds(passes.queue, partition, after)
+        if after and not Scanner(store, *bounds).prefetch():
             return most
         read = self._index.read(passes.queue, partition, most if after else FIRST_ROWS, after)
         wall = self._clocks.wall
         rows = [row for row in read if row.at <= wall]
-        if sum(not store.buffer.prefetch(row.key, None, now) for row in rows):
-            return most
         del passes.ready[partition]
+        if sum(not store.buffer.prefetch(row.key, None, now) for row in rows):
+            passes.ready[partition] = after  # The other partitions need not wait for the disk.
+            return max(len(rows), most // len(passes.ready))
         if rows:
             passes.running.add(partition)
             last = rows[-1].position if len(rows) == len(read) else None
