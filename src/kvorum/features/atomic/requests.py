@@ -38,6 +38,7 @@ from kvorum.features.atomic.dynamodb_storage import (
     is_index_entry,
     unlock_due_at,
 )
+from kvorum.features.atomic.forgotten_puts import may_have_forgotten
 from kvorum.features.atomic.key_turns import KeyTurns, Unprepared
 from kvorum.features.atomic.leader_scan import scan_on_leader, scan_routing_key
 from kvorum.features.atomic.mutations import (
@@ -67,6 +68,7 @@ from kvorum.features.atomic.raft.primary_region import PrimaryRegion
 from kvorum.features.atomic.raft_factory import create_raft_groups
 from kvorum.features.atomic.relay_flags import is_relayed, with_relay_flags
 from kvorum.model.binary import write_u64_be
+from kvorum.model.dynamodb_names import FUNCTION_PREFIX
 from kvorum.model.key_hashing import table_id_of
 from kvorum.model.keyspace import SPACE_LOG
 from kvorum.model.quorum import Resolution
@@ -640,7 +642,12 @@ class AtomicRequests(TableKind):
             self.env.counters.retries_expired += 1
             self.finish(request, unknown_frame(request.number, TOO_LATE, OUT_OF_TIME))
             return True
-        if put.first_sent <= log.put_ids_since:
+        if put.first_sent <= log.put_ids_since or (
+            put.retry_flags & RESENT
+            and put.first_sent - window <= log.put_ids_since
+            and put.content_type.startswith(FUNCTION_PREFIX)
+            and may_have_forgotten(self._core.store, log, put.table_id, self.env.wall - window)
+        ):
             self.finish(request, unknown_frame(request.number, OUTCOME_FORGOTTEN))
             return True
         return False

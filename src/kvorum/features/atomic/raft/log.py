@@ -172,6 +172,7 @@ class RaftLog:
         "max_record_index",
         "min_match_index",
         "partition",
+        "put_ids_after",
         "put_ids_since",
         "retained_bytes",
         "role",
@@ -244,6 +245,7 @@ class RaftLog:
         # Puts that were first sent before this time can be missing from ``index_by_put_id``, so
         # their retries might not be recognized.
         self.put_ids_since = 0
+        self.put_ids_after = 0  # The last entry in which such a put can be.
         # The member id of the leader of the current term, if it is known.
         self.leader_id = NO_LEADER_ID
         self.leader_contact_at = NEVER  # When this replica last heard from the leader.
@@ -276,7 +278,7 @@ class RaftLog:
         self.is_voting = is_voting != 0
         self._saved_applied_index = self.applied_index
         if self.compacted_term:
-            self.put_ids_since = self._clock()
+            self.put_ids_since, self.put_ids_after = self._clock(), self.compacted_index
         self.load_entries()
 
     def load_entries(self) -> None:
@@ -654,7 +656,7 @@ class RaftLog:
         # steps would leave a voting replica that has lost its entries.
         self.become_non_voting()
         self.start_after(index, term)
-        self.put_ids_since = self._clock()
+        self.put_ids_since, self.put_ids_after = self._clock(), index
 
     @property
     def is_new(self) -> bool:
