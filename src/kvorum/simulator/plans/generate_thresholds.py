@@ -19,6 +19,7 @@ from kvorum.thresholds import (
 # Each plan lowers one of these shares of the thresholds.
 LOWERED_SHARES: Final = (0.0, 0.2, 0.5, 0.8)
 AGING_SHARE: Final = 0.4  # Aging is rarer, because it excuses the gaps in all change feeds.
+SHORT_RETRY_WINDOW_MS: Final = 2_000
 LOG_BYTES: Final = (0, 1, 2_000, 2_000, 20_000)  # With 0, nodes keep their default.
 REPLACEMENT_SHARE: Final = 0.3  # Share of the suitable plans in which all nodes are replaced.
 REPLACED_MEMBERS_MAX: Final = 5
@@ -38,8 +39,9 @@ def with_small_thresholds(plan: Plan) -> Plan:
             )
     if any(table.atomic for table in plan.tables):
         constants.pop(RETENTION_US.name, 0)  # That table's consumer must receive every change.
-    if plan.prompt:
-        settings.pop(REMEMBERED_PUTS_MAX.name, 0)  # An overloaded node need not serve promptly.
+    # A node at this limit refuses puts for up to a retry window, which the checkers must outwait.
+    if plan.prompt or plan.config.retry_window_ms > SHORT_RETRY_WINDOW_MS:
+        settings.pop(REMEMBERED_PUTS_MAX.name, 0)
     config = structs.replace(plan.config, **settings)
     return replace(plan, config=config, thresholds=constants | plan.thresholds)
 
