@@ -21,16 +21,16 @@ KEYS = [f"key {number}" for number in range(30)]
 
 
 @pytest.mark.parametrize(
-    ("name", "checker"),
+    ("name", "checkers"),
     [
-        ("only-dead-owner-has-the-raft-log", "not atomic"),
-        ("only-dead-owner-has-the-write", "missed"),
+        ("only-dead-owner-has-the-raft-log", {"not atomic", "feed"}),
+        ("only-dead-owner-has-the-write", {"missed"}),
     ],
 )
-def test_checker_catches_a_replacement_that_ignores_a_lost_disk(name, checker, monkeypatch):
+def test_checker_catches_a_replacement_that_ignores_a_lost_disk(name, checkers, monkeypatch):
     monkeypatch.setattr(ProgressReporter, "incomplete_partitions", lambda self: [])
     result = run_plan(read_plan((PLANS / f"{name}.toml").read_text(encoding="utf-8")))
-    assert {failure.split(":")[0] for failure in result.failures} == {checker}
+    assert {failure.split(":")[0] for failure in result.failures} == checkers
 
 
 @pytest.fixture(autouse=True)
