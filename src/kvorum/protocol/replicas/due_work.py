@@ -10,6 +10,7 @@ If rows may be missing, as after an upgrade, this task also adds them again from
 
 from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import islice
 from typing import Final
 
 from kvorum.model.keyspace import SPACE_DUE, SPACE_HINTS, SPACE_RECORDS
@@ -29,6 +30,8 @@ DueHandler = Callable[[int, list[DueRow], Callable[[bool], None]], None]
 
 FIRST_ROWS: Final = 8  # A pass begins with few rows, because its handler may still be blocked.
 EXAMINE_INTERVAL_US: Final = 125_000  # The delay with which ``follow()`` learns of an expiry.
+# This many passes prefetch at once. With more, their records would be evicted before they are used.
+WAITING_MAX: Final = 16
 RECOUNT_INTERVAL_US: Final = 1_800_000_000  # How often the lengths of reap queues are corrected.
 
 
@@ -40,6 +43,7 @@ class _Passes:
         self.handler = handler
         self.ready: dict[int, bytes] = {}  # By partition, the position of the last handled row.
         self.running: set[int] = set()  # The partitions on which the handler is working.
+        self.waiting = 0  # This many of the first partitions in ``ready`` are waiting for the disk.
 
 
 class DueWork(Task):
@@ -89,6 +93,7 @@ class DueWork(Task):
                 shared.timers.at(shared.env.now + delay_us, begin)
 
     def _begin_passes(self, passes: _Passes) -> None:
+        passes.waiting = 0
         for partition in self._index.due_partitions(passes.queue, self._clocks.wall):
             if partition not in passes.running:
                 passes.ready.setdefault(partition, b"")
@@ -119,7 +124,10 @@ class DueWork(Task):
     def _advance(self, passes: _Passes, most: int) -> int:
         """Call the handler with the next rows of one partition, and return their number."""
         store, now = self._shared.store, self._shared.env.now
-        partition, after = next(iter(passes.ready.items()))
+        if passes.waiting >= min(len(passes.ready), WAITING_MAX):
+            passes.waiting = 0
+            return most
+        partition, after = next(islice(passes.ready.items(), passes.waiting, None))
         # The start of a queue is not prefetched, because the previous pass has read its page.
         bounds = self._index.bounds(passes.queue, partition, after)
         if after and not Scanner(store, *bounds).prefetch():
@@ -127,10 +135,10 @@ class DueWork(Task):
         read = self._index.read(passes.queue, partition, most if after else FIRST_ROWS, after)
         wall = self._clocks.wall
         rows = [row for row in read if row.at <= wall]
-        del passes.ready[partition]
         if sum(not store.buffer.prefetch(row.key, None, now) for row in rows):
-            passes.ready[partition] = after  # The other partitions need not wait for the disk.
-            return max(len(rows), most // len(passes.ready))
+            passes.waiting += 1
+            return len(rows)
+        del passes.ready[partition]
         if rows:
             passes.running.add(partition)
             last = rows[-1].position if len(rows) == len(read) else None

@@ -215,3 +215,17 @@ def test_rows_are_removed_with_their_record_or_partition() -> None:
     assert len(row_positions(harness)) == 1
     records.drop(harness.partition_of())
     assert not row_positions(harness)
+
+
+def test_partition_that_waits_for_the_disk_delays_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
+    harness = node_with_expiring_value()
+    names = [b"%d" % number for number in range(40)]
+    for name in names:
+        if harness.partition_of(name) != harness.partition_of():
+            harness.put(name, ttl=4 * SECOND)
+    cold = harness.key()
+    with monkeypatch.context() as patch:
+        patch.setattr(type(harness.store.buffer), "prefetch", lambda _, key, *rest: key != cold)
+        run(harness, 5)
+        assert queued_keys(harness.node.records, EXAMINE) == [cold]
+    assert_emptied(harness)
