@@ -135,6 +135,10 @@ APPEND_BYTES_MAX: Final = Constant("append_bytes_max", 64 << 10, (1, 1_000))
 RETAINED_CHANGES_BYTES: Final = Constant("retained_changes_bytes", 1 << 30, ())
 # The age at which these entries are discarded.
 RETENTION_US: Final = Constant("retention_us", 86_400_000_000, (5_000_000,))
+# Beyond this many tables without stored changes, a log merges their expired horizons into one.
+HORIZONS_MAX: Final = Constant("horizons_max", 256, (1,))
+# The number of horizons that a log keeps for tables whose changes nobody can read.
+UNREAD_HORIZONS_MAX: Final = Constant("unread_horizons_max", 16, (1,))
 # A page of the stored changes that are copied to a new replica ends after this many entries.
 HISTORY_PAGE_ENTRIES: Final = Constant("history_page_entries", 256, (1, 3))
 # The same limit in bytes.

@@ -51,6 +51,7 @@ OTHER_WORKLOADS = {
     draw_dynamodb: (
         "item_page_bytes skipped_max checkpoint_every transaction_timeout_us backfill_items "
         "replica_read_bytes occupied_max dead_range_records dead_ranges_max running_due_calls_max"
+        " horizons_max unread_horizons_max"
     ),
     draw_feeds: (
         "raft_log_bytes save_after_entries tracked_tables_max append_bytes_max retention_us "

@@ -80,8 +80,8 @@ def test_stream_keeps_its_changes_before_the_next_poll_and_after_it_is_disabled(
 
 
 def test_many_discarded_tables_do_not_cut_off_a_stream(table, monkeypatch):
-    monkeypatch.setattr(history, "HORIZONS_MAX", 3)
-    monkeypatch.setattr(retention, "UNREAD_HORIZONS_MAX", 1)
+    monkeypatch.setattr(history.HORIZONS_MAX, "value", 3)
+    monkeypatch.setattr(retention.UNREAD_HORIZONS_MAX, "value", 1)
     iterators = table.iterators()
     for number in range(20):
         table.put(number)

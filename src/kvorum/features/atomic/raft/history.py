@@ -17,12 +17,11 @@ import msgspec
 
 from kvorum.features.atomic.raft.entry import log_key
 from kvorum.storage.store import Store
+from kvorum.thresholds import HORIZONS_MAX
 
 FORMAT: Final = 2
 # The index in the keys of spared entries, which places them after all entries of the log.
 SPARED_INDEX: Final = (1 << 64) - 1
-# The number of tables without stored changes whose horizons a log remembers.
-HORIZONS_MAX: Final = 256
 READ_ENTRIES: Final = 256
 READ_BYTES: Final = 256 << 10
 
@@ -87,13 +86,17 @@ class LogHistory(msgspec.Struct, array_like=True):
         for table in self.tables.values():
             table.log_bytes = 0
 
-    def limit_size(self) -> None:
-        """Merge the oldest horizons into the common one, so that dropped tables do not pile up."""
-        if len(self.tables) > HORIZONS_MAX:
+    def limit_size(self, expired_before: int) -> None:
+        """Merge the oldest horizons into the common one, so that dropped tables do not pile up.
+
+        A horizon that has not expired stays, because it would cut off the changes of other tables.
+        """
+        if HORIZONS_MAX.is_exceeded_by(len(self.tables)):
             idle = [(one.horizon, key) for key, one in self.tables.items() if not one.size_bytes]
-            for horizon, table_id in sorted(idle)[:-HORIZONS_MAX]:
-                self.forget_up_to(horizon)
-                del self.tables[table_id]
+            for horizon, table_id in sorted(idle)[: -HORIZONS_MAX.value]:
+                if horizon.time < expired_before:
+                    self.forget_up_to(horizon)
+                    del self.tables[table_id]
 
 
 _EMPTY: Final = LogHistory()

@@ -16,7 +16,7 @@ from kvorum.model.key_hashing import TABLE_ID_BYTES
 from kvorum.model.records.liveness import NEVER
 from kvorum.storage.engine import EngineFailed
 from kvorum.storage.store import Store
-from kvorum.thresholds import RETAINED_CHANGES_BYTES, RETENTION_US
+from kvorum.thresholds import RETAINED_CHANGES_BYTES, RETENTION_US, UNREAD_HORIZONS_MAX
 
 # Entries expire in this many steps per retention period. If they expired continuously, a consumer
 # that starts with the oldest change would lose the next ones before its second request.
@@ -29,7 +29,6 @@ UNREAD_NODE_DIVISOR: Final = 256
 UNREAD_LOG_DIVISOR: Final = 1 << 18  # The same for the unreadable changes in one log.
 # Discarding them means copying the other entries, which may be at most this many times as large.
 UNREAD_COPY_FACTOR: Final = 2
-UNREAD_HORIZONS_MAX: Final = 16
 
 
 def fair_share(sizes: list[int], bytes_max: int) -> int:
@@ -188,13 +187,13 @@ class Retention:
     def _forget_unread_horizons(self, log: RaftLog) -> None:
         """Keep these recent horizons from being merged into the one that applies to all tables."""
         tables = log.history.tables
-        if len(tables) > UNREAD_HORIZONS_MAX:
+        if UNREAD_HORIZONS_MAX.is_exceeded_by(len(tables)):
             unread = [
                 (table.horizon, table_id)
                 for table_id, table in tables.items()
                 if not table.size_bytes and table.horizon.time < self.unread.before(table_id)
             ]
-            for _, table_id in sorted(unread)[:-UNREAD_HORIZONS_MAX]:
+            for _, table_id in sorted(unread)[: -UNREAD_HORIZONS_MAX.value]:
                 del tables[table_id]
 
     def _discard_spared(
@@ -261,7 +260,7 @@ class Retention:
         if log.first_stored_index > first:
             if not history.joined_at:  # The horizons are also the progress of a running copy.
                 self._forget_unread_horizons(log)
-                history.limit_size()
+                history.limit_size(before)
             log.save()
             self._store.drop_range(
                 log_key(log.partition, 0), log_key(log.partition, log.first_stored_index)

@@ -31,10 +31,12 @@ def test_stored_history_is_readable() -> None:
 
 def test_forgotten_horizons_still_count_as_gaps() -> None:
     history = LogHistory(is_from_start=True)
-    for number in range(1, HORIZONS_MAX + 10):
+    for number in range(1, HORIZONS_MAX.value + 10):
         history.table(b"%d" % number).horizon = Horizon(number, number)
-    history.limit_size()
-    assert len(history.tables) == HORIZONS_MAX
+    history.limit_size(5)
+    assert history.horizon.log_index == 4, "later horizons have not expired"
+    history.limit_size(1_000)
+    assert len(history.tables) == HORIZONS_MAX.value
     assert history.horizon_of(b"1").log_index == 9
     assert not history.has_all_changes(b"1")
 

@@ -368,7 +368,7 @@ def test_deleted_table_keeps_its_changes_only_if_it_has_left_a_stream(streamed, 
 
 
 def test_only_the_oldest_horizons_of_unreadable_tables_are_dropped(monkeypatch):
-    monkeypatch.setattr(retention, "UNREAD_HORIZONS_MAX", 1)
+    monkeypatch.setattr(retention.UNREAD_HORIZONS_MAX, "value", 1)
     logs = Logs("asixyaaaaai")
     logs.set_streamless_before(2)
     logs.enforce(6)
@@ -377,7 +377,7 @@ def test_only_the_oldest_horizons_of_unreadable_tables_are_dropped(monkeypatch):
 
 @pytest.mark.parametrize(("joined_at", "tables"), [(0, {A, ITEMS}), (1, {A, B, ITEMS})])
 def test_idle_horizons_are_merged_unless_a_copy_is_running(monkeypatch, joined_at, tables):
-    monkeypatch.setattr(history, "HORIZONS_MAX", 1)
+    monkeypatch.setattr(history.HORIZONS_MAX, "value", 1)
     logs = Logs("absa")
     logs.history.joined_at = joined_at
     logs.enforce(4)
