@@ -23,6 +23,7 @@ from kvorum.model.records.record import Value, split_values
 from kvorum.protocol.replicas import version_writer
 from kvorum.protocol.requests.get import GetCoordinator
 from kvorum.simulator.checks.outcomes import OutcomeObserver
+from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.faults.node_faults import inject_fault
 from kvorum.simulator.plans.generate import draw_plan
 from kvorum.simulator.plans.plan import FIRST_CLIENT, SECOND, Plan, PlannedFault, TablePlan
@@ -157,6 +158,7 @@ class Run:
             """
             if read.waiting_put is not None and read.counted.bit_count() < read.r:
                 self.incomplete_reads.add(read.waiting_put._reading.put_id)
+                self.world.exemptions.use(Exemption.STALE_READ)
             answer(read)
 
         def changed(

@@ -155,7 +155,7 @@ class OneReplica:
         records = core.records = RecordStore(core, catch_up, core.clocks)
         generations = ReapGenerations(core, partitions, records, lambda *stale: None)
         core.generations = generations
-        core.version_writer = self.minter = self.minting(core, records, catch_up)
+        core.version_writer = self.minter = self.minting(core, records, catch_up, core.clocks)
         core.merger = self.merger = Merger(core, records, generations, self.minter)
         core.hints = Hints(core, records, self.minter, lambda: None)
         self.replica = ReplicaHandler(

@@ -3,7 +3,7 @@
 import pytest
 
 from kvorum.testing import Cluster
-from tests.unit.features.atomic.test_change_feed import all_groups
+from kvorum.thresholds import lowered
 
 KEYS = [b"k%02d" % number for number in range(12)]
 MONTH = 30 * 86_400
@@ -12,7 +12,7 @@ ERRORS = pytest.mark.parametrize("error_seconds", [60, -60, MONTH, -MONTH])
 
 @pytest.fixture
 def cluster():
-    with Cluster() as cluster:
+    with lowered({"raft_log_bytes": 1}), Cluster() as cluster:
         yield cluster
 
 
@@ -60,8 +60,6 @@ def test_fast_clock_destroys_nothing(cluster, resolution, dead):
 @ERRORS
 def test_stored_changes_keep_all_replicas(cluster, error_seconds):
     cluster.clock("b", error_seconds)
-    for groups in all_groups(cluster):
-        groups.log_bytes_max = 1
     table = table_of(cluster, "atomic")
     table.set_many(dict.fromkeys(KEYS, bytes(10_000)))
     cluster.sleep(4)
@@ -81,8 +79,7 @@ def test_correction_outlasts_the_peers_and_ends_when_the_clock_is_set(cluster):
 
 def test_changes_are_not_backdated_after_the_machine_was_suspended(cluster):
     table = table_of(cluster, "atomic")
-    for node, groups in zip("abc", all_groups(cluster), strict=True):
-        groups.log_bytes_max = 1
+    for node in "abc":
         cluster.clock(node, MONTH, at_once=True)
     table.set("key", bytes(10_000))
     cluster.sleep(4)

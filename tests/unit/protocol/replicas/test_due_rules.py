@@ -274,8 +274,10 @@ def test_handlers_take_turns_and_have_a_limited_number_of_calls(one, monkeypatch
 
 @pytest.mark.parametrize("cold", ["rows", "records"])
 def test_handler_is_called_only_when_its_data_is_in_memory(one, monkeypatch, cold):
-    one.add(CONFIRM, 1)
+    one.add(CONFIRM, FIRST_ROWS + 1)
     one.probe()
+    one.costs()
+    assert one.finish() == FIRST_ROWS  # The start of a queue is read without prefetching.
     monkeypatch.setattr(
         Scanner if cold == "rows" else type(one.store.buffer), "prefetch", lambda *_: False
     )
