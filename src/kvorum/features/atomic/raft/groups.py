@@ -134,6 +134,7 @@ class RaftGroups:
         "_partitions",
         "_random",
         "_remote_logs",
+        "_started_at",
         "_store",
         "_stored_states",
         "_sync_watch",
@@ -196,6 +197,7 @@ class RaftGroups:
         self.state_machine = state_machine
         self._catch_up = catch_up
         self._handshakes = handshakes
+        self._started_at: int = handshakes.steady
         self._awaited_witnesses = awaited_witnesses  # See ``Rollbacks.awaited``.
         self._clocks = clocks
         self._sync_watch = sync_watch
@@ -276,6 +278,8 @@ class RaftGroups:
             log = self._logs[partition] = RaftLog(
                 self._store, partition, state, is_uninitialized, self._put_id_time
             )
+            # A log can be opened long after the start, but has no put that was sent since then.
+            log.put_ids_since = min(log.put_ids_since, self._started_at)
             self._known_terms[partition] = log.term
         elif not log.is_readable:
             log.load_entries()
