@@ -108,6 +108,7 @@ LOGS_PER_CHECK: Final = 32  # The number of logs that are checked in one event l
 # A batch also ends after this many elections. Each costs all replicas several messages and writes,
 # and a join needs one for every partition that moves. Elections for requests are not limited.
 ELECTIONS_PER_CHECK: Final = 4
+COUNTED_PER_CHECK: Final = 512  # A batch also ends when retention has read this many entries.
 # The periodic check of the Raft logs pauses this long after each batch of logs.
 CHECK_PAUSE_US: Final = 5_000
 
@@ -854,6 +855,7 @@ class RaftGroups:
         client requests.
         """
         self._transfer_leadership()
+        self.retention.renew_budget(self.config.probe_interval_ms)
         if self.primary_region.is_here and self.primary_region.is_moving:
             self._create_all_logs()
         # Check the idle logs in rotation, one at a time, because loading a log may read many
@@ -896,11 +898,12 @@ class RaftGroups:
     def _check_next_batch(self) -> None:
         counters = self.env.counters
         limit = counters.log_claims + ELECTIONS_PER_CHECK
+        least_budget = self.retention.count_budget - COUNTED_PER_CHECK
         for _ in range(min(LOGS_PER_CHECK, len(self._check_queue))):
             partition = self._check_queue.popleft()
             if partition in self.active_logs:
                 self._check_log(partition)
-            if counters.log_claims >= limit:
+            if counters.log_claims >= limit or self.retention.count_budget <= least_budget:
                 break
         if self._check_queue:
             self._timers.at(self.env.now + CHECK_PAUSE_US, self._check_next_batch)

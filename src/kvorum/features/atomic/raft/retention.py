@@ -29,6 +29,9 @@ UNREAD_NODE_DIVISOR: Final = 256
 UNREAD_LOG_DIVISOR: Final = 1 << 18  # The same for the unreadable changes in one log.
 # Discarding them means copying the other entries, which may be at most this many times as large.
 UNREAD_COPY_FACTOR: Final = 2
+# Counting can begin with millions of entries, so it is limited to this many in each second. That is
+# more than a node can write.
+COUNTED_PER_SECOND: Final = 20_000
 
 
 def fair_share(sizes: list[int], bytes_max: int) -> int:
@@ -46,11 +49,20 @@ def fair_share(sizes: list[int], bytes_max: int) -> int:
 class Retention:
     """Limits the disk space of the old log entries that one node keeps for change feeds."""
 
-    __slots__ = ("_bytes", "_store", "_table_bytes", "_unopened", "bytes_max", "unread")
+    __slots__ = (
+        "_bytes",
+        "_store",
+        "_table_bytes",
+        "_unopened",
+        "bytes_max",
+        "count_budget",
+        "unread",
+    )
 
     def __init__(self, store: Store, unread: UnreadChanges) -> None:
         self._store = store
         self.unread = unread
+        self.count_budget: int = COUNTED_PER_SECOND  # The entries that may still be counted.
         # The sizes of the logs that have not been checked since the start, by partition.
         self._unopened: dict[int, int] = {}
         self.bytes_max: int = RETAINED_CHANGES_BYTES.value
@@ -64,6 +76,9 @@ class Retention:
     def size_bytes(self) -> int:
         """The size of the old entries in all logs."""
         return self._bytes + sum(self._unopened.values())
+
+    def renew_budget(self, interval_ms: int) -> None:
+        self.count_budget = COUNTED_PER_SECOND * interval_ms // 1000
 
     def add_unopened(self, partition: int, state: bytes) -> None:
         self._unopened[partition] = stored_change_bytes(state)
@@ -141,7 +156,8 @@ class Retention:
         if history.format < FORMAT:
             history.reset_sizes()
         first = max(history.counted_index + 1, log.first_stored_index)
-        end = min(first + SCAN_ENTRIES, log.compacted_index + 1)
+        end = min(first + min(SCAN_ENTRIES, self.count_budget), log.compacted_index + 1)
+        self.count_budget -= max(0, end - first)
         for index in range(first, end):
             entry = log.entry_at(index)
             if entry:

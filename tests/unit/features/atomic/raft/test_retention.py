@@ -266,6 +266,17 @@ def use_small_batches(monkeypatch):
     return use
 
 
+def test_counting_shares_one_budget_and_resumes_when_it_is_renewed():
+    logs = Logs("aaa", "aaa")
+    logs.retention.count_budget = 4
+    for _ in range(2):
+        assert logs.enforce(1)
+        assert [log.history.counted_index for log in logs.logs] == [3, 1]
+    logs.retention.renew_budget(1)
+    assert not logs.enforce(1)
+    assert logs.logs[1].history.counted_index == 3
+
+
 def test_entries_are_counted_and_discarded_in_batches(use_small_batches):
     logs = Logs("aaaaa")
     use_small_batches()
