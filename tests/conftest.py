@@ -70,6 +70,7 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_collection_finish() -> None:
     """Keep garbage collections from visiting all modules and collected tests again and again."""
     gc.freeze()
+    gc.set_threshold(50_000)
 
 
 @pytest.fixture

@@ -322,6 +322,7 @@ def test_rolling_restart_leaves_no_gap_and_needs_no_new_base():
         assert verdict.cause is None
 
 
+@pytest.mark.long
 def test_stored_plan_replays_its_seed():
     stored = read_plan(write_plan(draw_continuous(28), []))
     assert run_plan(stored).digest == run_plan(draw_continuous(28)).digest

@@ -94,6 +94,7 @@ def get(key):
     return make_get("t", key, b"", None, None)
 
 
+@pytest.mark.long
 def test_client_avoids_a_pausing_node_and_returns_when_it_has_recovered():
     traffic = Traffic("lww")
     traffic.pause_regularly(1, 30)
@@ -106,6 +107,7 @@ def test_client_avoids_a_pausing_node_and_returns_when_it_has_recovered():
 
 
 @pytest.mark.parametrize("fault", ["pauses", "slow syncs"])
+@pytest.mark.long
 def test_slow_leader_hands_over_once_and_leads_again_when_it_has_recovered(fault):
     traffic = Traffic("atomic")
     balanced = traffic.leaderships()
@@ -124,6 +126,7 @@ def test_slow_leader_hands_over_once_and_leads_again_when_it_has_recovered(fault
 
 
 @pytest.mark.parametrize(("resolution", "members"), [("lww", 5), ("atomic", 3), ("atomic", 5)])
+@pytest.mark.long
 def test_forwarding_node_avoids_a_pausing_node(resolution, members):
     """The requests of the HTTP and DynamoDB APIs take this path."""
     traffic = Traffic(resolution, members, through=2)
