@@ -5,6 +5,8 @@ Never change a sample. If the format changes, add another one.
 
 import json
 
+import pytest
+
 from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.leader_functions import REPLACE_ITEM
 from kvorum.features.atomic.description_fences import OUTDATED
@@ -20,6 +22,7 @@ STORED = bytes.fromhex(
 VERSION = 1_700_000_000_001_003
 
 
+@pytest.mark.pure  # The compiled API does not accept the fake driver.
 def test_stored_fence_refuses_only_older_versions():
     harness, answers = DynamoNode(), []
     harness.call("CreateTable", json.dumps(table("items", "id")).encode())
