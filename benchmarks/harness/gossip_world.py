@@ -61,6 +61,7 @@ class GossipNode(Environment):
         self.start_count = start_count
         self.now = world.schedule.now
         self.wall = self.now
+        self.clock_correction = 0
         self.random = Random(f"{world.schedule.seed}/{me}/{start_count}")
         self.counters = Counters()
         self.links = {}

@@ -145,7 +145,7 @@ def location(bucket, cluster, monkeypatch):
 @pytest.mark.long
 @pytest.mark.parametrize("has_started", [False, True])
 @pytest.mark.parametrize("refuses_leases", [False, True])
-def test_full_bucket_is_pruned_without_downloading_data(
+def test_full_bucket_is_pruned_after_downloading_only_the_replacing_data(
     s3, bucket, cluster, terminal, location, monkeypatch, refuses_leases, has_started
 ):
     def refuse_until_data_is_deleted(request):
@@ -165,7 +165,8 @@ def test_full_bucket_is_pruned_without_downloading_data(
             monkeypatch.setattr(leases.Lease, "_is_stale", lambda lease: s3.fault is not None)
             service.step()
     assert (len(backups_in(location)), own_files(location, ".data")) == (1, [first, last])
-    assert not any(each.method == "GET" and each.path.endswith(".data") for each in s3.requests)
+    read = {each.path.rpartition("/")[2] for each in s3.requests if each.method == "GET"}
+    assert {name for name in read if name.endswith(".data")} == {last.name}
     assert terminal.run("backup", "verify", bucket) == 0
 
 
