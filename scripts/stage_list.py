@@ -153,5 +153,5 @@ STAGES = (
         compiled=True,
         runner="tests.support.kubernetes",
     ),
-    Stage("slow", folders=IN_PROCESS, marks="long", pytest_options=ALL_CORES),
+    Stage("slow", Tier.CI, folders=IN_PROCESS, marks="long", pytest_options=ALL_CORES),
 )
