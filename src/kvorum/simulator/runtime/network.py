@@ -5,7 +5,8 @@ by one ``Path`` in each direction. Each path has its own delay, which is longer 
 zones, and can be cut independently. A connection has two ``End`` objects. Bytes arrive in order,
 but not necessarily in the chunks in which they were sent. Data that a cut path has blocked is
 retransmitted with exponential backoff, as in TCP. After a long network partition, a new connection
-is therefore faster than an old one.
+is therefore faster than an old one. Bandwidth is unlimited, unless a path leads through a
+``Bottleneck``.
 
 A connection reset loses the tail of the data in flight, often in the middle of a frame. When a
 process is killed, its connections close after the data that it had sent. When a machine loses
@@ -14,7 +15,7 @@ power, it sends nothing more, and the peer sees only silence, or a reset once th
 
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from random import Random
 from typing import Final
@@ -23,6 +24,7 @@ from zlib import crc32
 from mypy_extensions import trait
 
 from kvorum.simulator.plans.plan import Plan
+from kvorum.simulator.runtime.bottleneck import Bottleneck, SendBuffer
 from kvorum.simulator.runtime.scheduler import Schedule
 
 SYN_RETRY_US: Final = 500_000  # Interval at which the kernel retransmits a connection request.
@@ -61,10 +63,15 @@ class Path:
     steady: bool
     distance: int = 0  # Additional delay between zones or regions.
     slowness: int = 1
+    bottleneck: Bottleneck | None = None
     cuts: int = 0  # The number of faults that currently block this path.
     # The connection ends whose data is held up because this path is blocked, each with the time at
     # which its data was first held up.
     waiting: "list[tuple[End, int]]" = field(default_factory=list)
+
+    @property
+    def longest_delay(self) -> int:
+        return 10 * (self.base + self.jitter) * self.slowness + self.distance
 
     def delay(self) -> int:
         if self.steady:
@@ -93,6 +100,7 @@ class End:
     scheduled: bool = False
     last: int = 0  # The arrival time of the last data in the queue.
     queue: deque[tuple[int, bytes]] = field(default_factory=deque)
+    unsent: SendBuffer | None = None  # The data that waits for room in a bottleneck.
 
     def send(self, data: bytes) -> None:
         if not self.closed and data:
@@ -106,9 +114,23 @@ class End:
             self._queue(CLOSED)
 
     def _queue(self, data: bytes) -> None:
-        schedule = self.network.schedule
         self.network.sent_bytes += len(data)
-        arrival = schedule.now + self.path.delay()
+        # Data stays in order even if the path's bottleneck has just been removed or replaced.
+        if self.unsent is None or not self.unsent.packets:
+            link = self.path.bottleneck
+            self.unsent = None if link is None else SendBuffer(link, self._transmit)
+        if self.unsent is None:
+            self._transmit(data, self.network.schedule.now)
+        else:
+            self.unsent.link.send(self.unsent, data)
+
+    def _discard_unsent(self) -> None:
+        if self.unsent is not None:
+            self.unsent.packets.clear()
+
+    def _transmit(self, data: bytes, departure: int) -> None:
+        schedule = self.network.schedule
+        arrival = departure + self.path.delay()
         if arrival > self.last:
             self.last = arrival
         self.queue.append((self.last, data))
@@ -171,6 +193,7 @@ class End:
         if other.owner is not None:
             other.owner.on_data(data)
         elif not network.is_down(other.host):
+            self._discard_unsent()
             network.answer_reset(self)
 
     def _hand_over_end(self, cause: str) -> None:
@@ -186,6 +209,7 @@ class End:
         """Simulate a power loss of the sender, which drops part of the data in flight."""
         self.owner = None
         self.closed = True
+        self._discard_unsent()
         surviving_chunks = self.path.random.randint(0, len(self.queue))
         while len(self.queue) > surviving_chunks:
             self.queue.pop()
@@ -194,6 +218,7 @@ class End:
         """Simulate a reset: deliver a prefix of the data in flight, and then end the connection."""
         waiting = b"".join(data for _, data in self.queue)
         self.queue.clear()
+        self._discard_unsent()
         if not self.path.cuts and waiting:
             delivered = waiting[: self.path.random.randint(0, len(waiting))]
             if delivered:
@@ -236,6 +261,14 @@ class Network:
                 random, base, plan.jitter, plan.steady, plan.distance(host, target)
             )
         return path
+
+    def route_through(
+        self, link: Bottleneck | None, hosts: Collection[int], targets: Collection[int]
+    ) -> None:
+        """Let all paths from ``hosts`` to ``targets`` share a bottleneck, or have none."""
+        for host in hosts:
+            for target in targets:
+                self.path(host, target).bottleneck = link
 
     # Hosts.
 
@@ -332,6 +365,8 @@ class Network:
             for end in ends:
                 if end.queue:
                     latest = max(latest, end.last)
+                if end.unsent is not None and end.unsent.packets:
+                    latest = max(latest, end.unsent.link.drained_at + end.path.longest_delay)
         return latest
 
     def reset(self, number: int) -> None:
