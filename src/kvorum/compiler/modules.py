@@ -20,7 +20,7 @@ MYPY_VERSION: Final = "2.4.1"
 COMPILED: Final = {
     "": "counters fault_points thresholds",
     "client/core": "connection_pool key_order node_connection own_writes pending_requests"
-    " retry_policy routing send_window session slow_nodes",
+    " retry_policy routing send_window session slow_nodes upload_meter",
     "client/net": "sockets",
     "client/ops": "bulk_window multi_request request_state requests",
     "dynamodb": "api_call leader_functions runtime stalls",

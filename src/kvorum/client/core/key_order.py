@@ -21,7 +21,7 @@ from kvorum.client.core.slow_nodes import DELAY_MIN_US
 from kvorum.client.ops.request_state import SENT, State
 from kvorum.client.ops.requests import Put
 
-# A write does not follow if it would inherit a deadline that is closer than this.
+# A write does not follow if it would inherit a deadline that is closer than this after its upload.
 TIME_LEFT_MIN_US: Final = 40_000
 
 
@@ -72,7 +72,9 @@ def connection_to_follow(put: Put[Any], earlier: Put[Any], now: int) -> NodeConn
     connection = earlier.connection
     if earlier.state is not SENT or connection is None or not _is_usable(connection, put, now):
         return None
-    if earlier.expiry and earlier.expiry - connection.clock_offset < now + TIME_LEFT_MIN_US:
+    upload_us = 2 * connection.upload.expected_us(connection.upload.backlog + len(put.value))
+    needed_us = TIME_LEFT_MIN_US + upload_us
+    if earlier.expiry and earlier.expiry - connection.clock_offset < now + needed_us:
         return None
     if earlier.retries_by_default and earlier.repeatable:
         is_silent = now - max(connection.last_received_at, earlier.sent_at) > DELAY_MIN_US

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from kvorum.client.core.upload_meter import SMALL_BYTES, UploadMeter
 from kvorum.client.net.addresses import Address
 from kvorum.client.ops.requests import Request
 from kvorum.model.latency_estimator import LatencyEstimator
@@ -97,6 +98,7 @@ class NodeConnection:
         "start_id",
         "target",
         "tls",
+        "upload",
         "wanted",
         "welcome",
     )  # fmt: skip
@@ -130,6 +132,7 @@ class NodeConnection:
         self.next_address_at = 0  # When to try the host name's next address, or 0 once connected.
         self.last_received_at = 0
         self.latency = LatencyEstimator()
+        self.upload = UploadMeter()
         # The node's longest recent delay, as of its last delayed response (``slow_nodes.py``).
         self.delay_us = 0
         self.repeated_delay_us = 0  # The longest that has occurred more than once.
@@ -192,6 +195,23 @@ class NodeConnection:
     def adaptive_timeout_us(self) -> int:
         """How long to wait for this node before also trying others, based on its latency."""
         return min(4 * self.latency.mean, ADAPTIVE_TIMEOUT_MAX_US)
+
+    def on_sent(self, request: Request[Any], size: int) -> None:
+        """Record that an attempt of ``size`` bytes is being sent."""
+        upload = self.upload
+        upload.sent += size
+        request.frame_bytes = size
+        request.upload_end = upload.sent
+        request.upload_bytes = upload.backlog
+
+    def on_answered(self, request: Request[Any], now: int) -> None:
+        """Record that a request's current attempt has arrived, and measure its upload."""
+        self.upload.on_arrived(request.upload_end)
+        # Reads are not measured, because they may be long polls or have large responses.
+        if request.upload_bytes > SMALL_BYTES and (
+            request.is_write or request.frame_bytes > SMALL_BYTES
+        ):
+            self.upload.measure(request.upload_bytes, now - request.sent_at)
 
     def probed(self, number: int, now: int) -> None:
         """Record a sent liveness probe. Its deadline allows for the requests queued ahead of it."""
@@ -261,6 +281,7 @@ class NodeConnection:
     def forget_connection(self) -> None:
         """Reset the state of the connection, or of the attempt to open it."""
         self.in_flight = {}
+        self.upload.on_arrived(self.upload.sent)
         self.hedged_since = 0
         self.slow_until = 0
         self.number = 0

@@ -93,6 +93,7 @@ class PendingRequests(ConnectionPool):
         """Unregister a request whose current attempt has succeeded, and record its latency."""
         del connection.in_flight[request.number]
         connection.failures = 0
+        connection.on_answered(request, self.io.now)
         elapsed = self.io.now - request.sent_at
         if elapsed > LATENCY_FLOOR_US or connection.latency.mean > LATENCY_FLOOR_US:
             connection.latency.observe(elapsed)

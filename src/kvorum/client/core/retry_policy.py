@@ -28,11 +28,12 @@ RESEND_DELAY_US: Final = 50_000  # The pause before resending a put whose outcom
 BACKOFF_FIRST_US: Final = 50_000
 BACKOFF_MAX_US: Final = 1_000_000
 # How long a node has to start an attempt of a put. A put that may move gets the shortest time that
-# suits the node's latency, because it has to wait this long for a frozen node.
+# suits the node's latency, because it has to wait this long for a frozen node. The time for the
+# upload is added to these limits.
 LIFETIME_MIN_US: Final = 100_000
 LIFETIME_MAX_US: Final = 5_000_000
 IDLE_LIFETIME_MAX_US: Final = 1_000_000  # The limit if the client's own backlog is short.
-LIFETIME_US_PER_BYTE: Final = 1  # Allows for uploading a value at a megabyte per second.
+LIFETIME_US_PER_BYTE: Final = 1  # Allows for a node's work on a large value, even on a fast link.
 # All nodes are slow under overload, and sending every overdue request to a second node would
 # prolong the overload. So only this many are hedged at a time, and the others are checked again
 # after a pause that grows with the number of open requests.
@@ -75,16 +76,24 @@ def setback_of(code: int, text: str, wait_ms: int) -> Setback:
 
 def attempt_lifetime(put: Put[Any], connection: NodeConnection, now: int) -> int:
     """Return how many microseconds a node gets to start the next attempt of a put."""
-    lifetime = LIFETIME_MAX_US
+    upload_us = connection.upload.allowed_us(connection.upload.backlog + len(put.value))
+    lifetime = LIFETIME_MAX_US + upload_us
     if put.repeatable and not put.is_idempotent:
         needed = connection.latency.mean * 4
         if len(connection.in_flight) < BACKLOG_MIN:
             needed = max(connection.adaptive_timeout_us, min(needed // 2, IDLE_LIFETIME_MAX_US))
         needed += len(put.value) * LIFETIME_US_PER_BYTE
         lifetime = min(max(max(needed, put.hedge_delay_us), LIFETIME_MIN_US), LIFETIME_MAX_US)
+        if upload_us:
+            lifetime = max(lifetime, min(LIFETIME_MIN_US + upload_us, _longest_wait(put, now)))
     if put.failures.shed:
         lifetime <<= min(put.failures.shed, 10)
     return min(lifetime, time_to_start(put.deadline - now))
+
+
+def _longest_wait(request: Request[Any], since: int) -> int:
+    """Return how long an attempt may take, so that there is still time to try another node."""
+    return (request.deadline - since) * 7 // 8
 
 
 class RetryPolicy:

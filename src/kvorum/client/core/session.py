@@ -37,6 +37,7 @@ from kvorum.client.core.retry_policy import (
 )
 from kvorum.client.core.send_window import SendWindow
 from kvorum.client.core.slow_nodes import BACKLOG_MIN, DELAY_MIN_US, HEDGE_AFTER_US
+from kvorum.client.core.upload_meter import SMALL_BYTES
 from kvorum.client.net.addresses import Address
 from kvorum.client.ops.request_state import SENT, UNROUTED, State
 from kvorum.client.ops.requests import (
@@ -354,7 +355,7 @@ class ClientSession(PendingRequests):
         request.connection = connection
         request.number = number
         request.state = SENT
-        request.frame_bytes = len(frame)
+        connection.on_sent(request, len(frame))
         connection.awaiting_since = connection.awaiting_since or now
         wait = RETRY_ATTEMPT_TIMEOUT_US if request.failures.tried else FIRST_ATTEMPT_TIMEOUT_US
         if connection.latency.mean > LATENCY_FLOOR_US:
@@ -530,6 +531,8 @@ class ClientSession(PendingRequests):
         if number not in connection.in_flight:
             raise MessageInvalid(f"a response refers to request {number}, which was never sent")
         request = connection.in_flight[number]
+        if len(connection.in_flight) == 1:
+            connection.upload.on_arrived(connection.upload.sent)
         if connection.hedged_since:
             self.routes.slow.on_hedged_response(connection, self.io.now)
         if kind == REFUSED and failure_code(payload) == QUORUM_NOT_MET:
@@ -586,6 +589,10 @@ class ClientSession(PendingRequests):
         if code == EXPIRED and isinstance(request, Put):
             sent_at = request.first_sent_at if is_late else request.sent_at
             connection.latency.observe(self.io.now - max(sent_at, request.submitted_at))
+            if request.upload_bytes > SMALL_BYTES:
+                connection.upload.forget_rate()
+        if not is_late:
+            connection.on_answered(request, self.io.now)
         if request.state is State.SETTLING:
             if payload[0] == REFUSED and not is_late:
                 self._settle(request, 0)

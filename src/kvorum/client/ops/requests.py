@@ -144,6 +144,7 @@ class Request(Generic[T]):
         "hedge_delay_us", "in_doubt", "is_write", "met_congestion", "number", "on_done",
         "partition_key", "repeatable", "result", "sent_at", "sequence", "state", "state_until",
         "submitted_at", "table", "table_id", "table_retried", "target", "timeout", "to_owner",
+        "upload_bytes", "upload_end",
     )  # fmt: skip
 
     def __init__(self, table: str, partition_key: bytes, repeatable: bool = True) -> None:
@@ -171,6 +172,10 @@ class Request(Generic[T]):
         self.connection: NodeConnection | None = None  # The connection of the current attempt.
         self.number = 0  # The request's number on the connection of the current attempt.
         self.frame_bytes = 0  # The size of the frame that was last sent.
+        # The connection's backlog up to the end of that frame, and the position of that end
+        # (``client/core/upload_meter.py``).
+        self.upload_bytes = 0
+        self.upload_end = 0
         self.to_owner = False
         # From this time, the current attempt cannot replace a later write. 0 if that needs no wait.
         self.harmless_at = 0
