@@ -183,6 +183,12 @@ TRANSACTION_TIMEOUT_US: Final = Constant("transaction_timeout_us", 20_000_000, (
 # syncs.
 BACKFILL_ITEMS: Final = Constant("backfill_items", 256, (1,))
 
+# Recovery.
+
+# The summary of the records is amended after this many writes. A start after a crash reads at most
+# as many records.
+AMENDMENT_WRITES: Final = Constant("amendment_writes", 1024, (3, 20))
+
 CONSTANTS: Final = {name: one for name, one in THRESHOLDS.items() if isinstance(one, Constant)}
 
 

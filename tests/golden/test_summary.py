@@ -14,13 +14,15 @@ from kvorum.model.merkle import MerkleTrees
 from kvorum.model.records.record import first_record
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.protocol.replicas.record_summary import (
+    encode_amendment,
     load_summary,
     summarize,
+    update_summary,
 )
 from kvorum.protocol.replicas.table_stats import TableStatsIndex
 from kvorum.storage.engine import Rows
 from kvorum.storage.engines.memory import DurableMemoryEngine
-from kvorum.storage.summary import Summary, SummaryReplay, SummaryWriter
+from kvorum.storage.summary import Amendment, Summary, SummaryReplay, SummaryWriter
 from kvorum.storage.write_buffer import WriteBuffer
 from tests.support.records import dot, value
 
@@ -75,3 +77,15 @@ def test_stored_sample_yields_the_leaves_and_statistics_of_its_records() -> None
     for key in KEYS:
         trees.change(key, RECORD, None)
     assert not any(trees.leaves)
+
+
+def test_amendment_is_written_and_read_like_the_sample_of_format_1() -> None:
+    sample = bytes.fromhex(
+        "9301c414ffff5397ed137601d58d00009e6350d81260752a9193c408736d616c6c69640002ccd6"
+    )
+    trees, table_stats, keys = MerkleTrees(), TableStatsIndex(), KEYS[:2]
+    for key in keys:
+        trees.change(key, None, RECORD)
+        table_stats.change(key, None, RECORD)
+    assert encode_amendment(keys, trees, table_stats) == sample
+    assert update_summary({}, iter([Amendment(keys, sample)])) == summarize(trees, table_stats)

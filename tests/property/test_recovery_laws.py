@@ -13,7 +13,7 @@ from kvorum.storage.engine import Ranges, Rows
 from kvorum.storage.engines.memory import DurableMemoryEngine
 from kvorum.storage.flush import drain, sync_now
 from kvorum.storage.store import open_store
-from kvorum.thresholds import FLUSH_CHUNK_RECORDS
+from kvorum.thresholds import AMENDMENT_WRITES, FLUSH_CHUNK_RECORDS
 from tests.support.fakes.recording import OneNode
 from tests.support.fakes.summaries import assert_summary_matches_records
 from tests.support.records import dot, value
@@ -46,6 +46,8 @@ class CrashingNode:
 
         patch.setattr(DurableMemoryEngine, "commit", counted)
         patch.setattr(FLUSH_CHUNK_RECORDS, "value", 4)
+        if seed % 2:
+            patch.setattr(AMENDMENT_WRITES, "value", seed)
 
     def write(self) -> None:
         """Create, overwrite, delete or remove some records, or drop a partition."""
@@ -87,7 +89,7 @@ class CrashingNode:
             self.harness.disk.crash(random)  # A power loss, which discards unsynced log entries.
 
     def crash_during_a_start(self, is_earlier_release: bool) -> None:
-        """Crash while the replayed entries are flushed, unless the start is faster."""
+        """Crash during a start, or while the replayed entries are flushed."""
         harness = self.harness
         self.commits_left = self.random.randrange(1, 4)
         with suppress(Crash):
@@ -102,6 +104,7 @@ class CrashingNode:
                 ).close_abruptly()
             else:
                 harness.start()
+                drain(harness.store.buffer)
                 harness.store.close_abruptly()
         self.commits_left = -1
 
@@ -135,6 +138,24 @@ def test_summary_is_ignored_after_a_start_that_does_not_update_it(
     node.crash_during_a_start(is_earlier_release=True)
     node.harness.start()
     assert node.harness.store.summary is None
+
+
+def test_start_reads_only_the_records_written_after_the_last_amendment(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    harness = OneNode()
+    node, count = harness.node, 2 * AMENDMENT_WRITES.value + 5
+    record = first_record(value(dot(8, 1), b"data"))
+    keys = [node.requests.locator.engine_key(TABLES[0], b"%d" % n, b"") for n in range(count)]
+    for key in keys:
+        node.records.write(key, None, encode_stored_record(NO_LOCAL_DOT, b"name", record))
+    assert harness.store.end_turn()
+    harness.store.close_abruptly()
+    read, get = set(), DurableMemoryEngine.get
+    monkeypatch.setattr(DurableMemoryEngine, "get", lambda self, k: read.add(k) or get(self, k))
+    harness.start()
+    assert read & set(keys) == set(keys[-5:])
+    assert assert_summary_matches_records(harness.store) == count
 
 
 def test_check_catches_a_summary_that_is_committed_after_the_records(

@@ -1,6 +1,5 @@
 """Durability of the write-ahead log and the store under truncation, bit flips and crashes."""
 
-import errno
 from itertools import pairwise
 from random import Random
 
@@ -333,7 +332,7 @@ def test_store_matches_model_under_random_operations_and_crashes() -> None:
 
 
 @given(st.integers(min_value=0, max_value=10_000))
-def test_startup_fails_without_losing_data_if_the_engine_is_full(seed: int) -> None:
+def test_store_opens_without_losing_data_if_the_engine_is_full(seed: int) -> None:
     random = Random(seed)
     files = Disk()
     engine = DurableMemoryEngine()
@@ -344,9 +343,8 @@ def test_startup_fails_without_losing_data_if_the_engine_is_full(seed: int) -> N
     content = store.scan(b"\x01", b"\x02", 100)
     full = _NoSpace()
     full.records.update(engine.records)
-    with pytest.raises(OSError, match=rf"Errno {errno.ENOSPC}\].*write-ahead log.*engine"):
-        # Log entries that exist only in memory must not be treated as durable.
-        store_on(files, full, random.randbytes)
+    assert store_on(files, full, random.randbytes).scan(b"\x01", b"\x02", 100) == content
+    files.crash(random)
     last = store_on(files, engine, random.randbytes)
     assert last.scan(b"\x01", b"\x02", 100) == content
 

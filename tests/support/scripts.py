@@ -76,6 +76,7 @@ from kvorum.simulator.simulation import World, checker_of
 from kvorum.simulator.trace_formatter import TraceFormatter
 from kvorum.simulator.workloads.key_value import SimulatedClient, WorkloadOperation
 from kvorum.simulator.workloads.listing import SimulatedListing
+from kvorum.storage.flush import drain
 from kvorum.wire.messages.backup import RestoreAnswer, RestoreQuery
 from kvorum.wire.messages.backup_log import (
     FramesAnswer,
@@ -587,6 +588,7 @@ class Stage:
         machine = self.world.machines[self._member(words[0])]
         assert machine.stop_clean()
         machine.start()
+        assert drain(machine.process.store.buffer)
         machine.rot(self._engine_key(words[1]))
         self._pass(3 * CONNECT_US)
 

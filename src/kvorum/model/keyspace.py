@@ -32,6 +32,8 @@ KEY_ENGINE: Final = b"\0\0engine"
 KEY_FLUSHED: Final = b"\0\0moved"
 # The header of the summary of all records, and the prefix of its blocks (``storage/summary.py``).
 KEY_SUMMARY: Final = b"\0\0summary"
+# The latest amendment to that summary. It is read only from the write-ahead log.
+KEY_AMENDMENT: Final = b"\0\0amendment"
 
 # Keys of the protocol. ``KEY_*`` are single keys, and ``SPACE_*`` are prefixes that are followed by
 # a number or an id.

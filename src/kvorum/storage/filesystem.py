@@ -61,6 +61,13 @@ class FileSystem(ABC):
         """Return up to ``size`` bytes of a file, starting at ``offset``."""
 
     @abstractmethod
+    def rewrite(self, name: str, offset: int) -> None:
+        """Write a file's bytes from ``offset`` on again, in place, and sync them.
+
+        After a failed sync, bytes can be readable although no later sync would write them.
+        """
+
+    @abstractmethod
     def size(self, name: str) -> int:
         """Return the size of a file in bytes."""
 

@@ -158,8 +158,8 @@ def sync_now(buffer: WriteBuffer) -> bool:
 def drain(buffer: WriteBuffer) -> bool:
     """Flush everything to the engine in this thread. Return False if that is not possible now.
 
-    This is used by the tests, by the simulator, and when a store is opened. If it raises
-    `EngineFull` or `EngineFailed`, the memtable stays frozen and nothing is lost.
+    This is used by tests and benchmarks. If it raises `EngineFull` or `EngineFailed`,
+    the memtable stays frozen and nothing is lost.
     """
     while True:
         frozen = buffer.frozen

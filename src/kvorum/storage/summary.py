@@ -10,6 +10,10 @@ that is newer than the summary. Replaying the WAL up to the summary's position t
 exactly the records that the summary describes. For each later entry, the store can still read the
 record that the entry replaces, which is what an update of the summary needs.
 
+**Amendments save most of those reads,** each of which can wait for the disk. After about a thousand
+writes, the protocol logs the parts of the summary that they have changed. A start reads replaced
+records only for the entries after the last amendment.
+
 **A summary is valid only for the start that directly follows the one that wrote it.** It names the
 nonce of its start, and every release replaces that nonce in the identity file before it writes to
 the engine. So if an earlier release, which does not update the summary, has opened the store in
@@ -25,7 +29,7 @@ from typing import Final, NamedTuple
 import msgspec
 from xxhash import xxh3_64
 
-from kvorum.model.keyspace import KEY_SUMMARY, SPACE_HINTS, SPACE_RECORDS
+from kvorum.model.keyspace import KEY_AMENDMENT, KEY_SUMMARY, SPACE_HINTS, SPACE_RECORDS
 from kvorum.storage.engine import Commit, Engine, EngineFailed, EngineFull, Ranges, Rows
 from kvorum.storage.wal_replay import DROP, PUT
 from kvorum.storage.write_buffer import WriteBuffer, add_checksum, strip_checksum
@@ -37,6 +41,8 @@ BLOCK_BYTES: Final = 1024
 # The header and all blocks have keys from ``KEY_SUMMARY`` up to this key.
 BEYOND_SUMMARY: Final = KEY_SUMMARY + b"\xff"
 SCAN_ROWS: Final = 1024
+# The replaced records of this many entries are read together.
+READ_AHEAD_ENTRIES: Final = 65_536
 _ZEROS: Final = bytes(BLOCK_BYTES)
 
 # The sections by name. A summary without sections describes a store without records.
@@ -58,7 +64,14 @@ class RangeDrop(NamedTuple):
     hi: bytes
 
 
-Changes = Iterator[RecordChange | RangeDrop]
+class Amendment(NamedTuple):
+    """Puts and deletes of records, and the logged value that describes their effect."""
+
+    keys: list[bytes]
+    content: bytes
+
+
+Changes = Iterator[RecordChange | RangeDrop | Amendment]
 # A function that applies changes to a summary, and returns None if the result is unknown.
 UpdateSummary = Callable[[Summary, Changes], Summary | None]
 
@@ -189,15 +202,32 @@ class SummaryReplay:
 
     def _apply_tail(self) -> Changes:
         """Apply the kept entries one at a time, so that only one replaced record is in memory."""
-        buffer = self._buffer
-        for operation, key, value in self._tail:
+        buffer, tail = self._buffer, self._tail
+        amended = len(tail)  # The number of entries up to the last amendment.
+        while amended and tail[amended - 1][:2] != (PUT, KEY_AMENDMENT):
+            amended -= 1
+        keys: list[bytes] = []
+        for index, (operation, key, value) in enumerate(tail):
+            if index >= amended and not (index - amended) % READ_AHEAD_ENTRIES:
+                self._read_ahead(tail[index : index + READ_AHEAD_ENTRIES])
             if operation == DROP:
                 lo, hi = max(key, SPACE_RECORDS), min(value, SPACE_HINTS)
                 if lo < hi:
                     yield RangeDrop(lo, hi)
             elif key.startswith(SPACE_RECORDS):
-                yield RecordChange(key, buffer.get(key), value if operation == PUT else None)
+                if index < amended:
+                    keys.append(key)
+                else:
+                    yield RecordChange(key, buffer.get(key), value if operation == PUT else None)
+            elif key == KEY_AMENDMENT and operation == PUT:
+                yield Amendment(keys, value)
+                keys = []
             buffer.apply_replayed(operation, key, value)
+
+    def _read_ahead(self, entries: list[tuple[int, bytes, bytes]]) -> None:
+        buffer = self._buffer
+        keys = {key for _, key, _ in entries if key.startswith(SPACE_RECORDS)}
+        buffer.engine.read_ahead(sorted(key for key in keys if not buffer.is_in_memory(key)))
 
 
 def _read(engine: Engine, nonce: bytes) -> tuple[Summary | None, int]:

@@ -22,6 +22,7 @@ never advance again.
 
 from collections.abc import Callable
 from contextlib import suppress
+from errno import EDQUOT, ENOSPC
 from typing import Final
 from zlib import crc32
 
@@ -32,10 +33,12 @@ from kvorum.storage.engine import StorageError
 from kvorum.storage.filesystem import FileSystem, LogFile
 from kvorum.storage.wal_replay import (
     FRAME_MAGIC,
+    SEGMENT_HEADER_BYTES,
     ReplayResult,
     frame_fields,
     frame_header,
     pack_segment_header,
+    segment_header,
     segment_name,
     segment_number,
 )
@@ -139,8 +142,8 @@ class WriteAheadLog:
         self.retention = retention or WalRetention(system)
         self._pending = BytesWriter()  # Entries that have not been written to the file yet.
         self.written_position = replayed.position
-        # Everything that was replayed is durable, because the replay synced all segments that it
-        # kept.
+        # Everything that was replayed is durable, because the replay has rewritten and synced all
+        # frames that were in doubt.
         self.durable_position = replayed.position
         self.failed: WalUnwritable | None = None  # A permanent failure, if there was one.
         # The reason why the last write failed. The next successful write clears it.
@@ -156,7 +159,19 @@ class WriteAheadLog:
         self.number = replayed.last_number
         self._salt = 0
         self.segment_bytes = 0  # The size of the current segment.
-        self._file = self._begin_segment()
+        try:
+            self._file = self._begin_segment()
+        except OSError as error:
+            if error.errno not in (ENOSPC, EDQUOT) or not self._names:
+                raise
+            self._file = self._resume_segment(self._names[-1])
+
+    def _resume_segment(self, name: str) -> LogFile:
+        """Continue the last segment, so that a node can start on a full disk."""
+        header = self._system.read_range(name, 0, SEGMENT_HEADER_BYTES)
+        self._salt = segment_header.unpack(header)[3]
+        self.segment_bytes = self._system.size(name)
+        return self._system.open(name)
 
     def _begin_segment(self) -> LogFile:
         number = self.number + 1

@@ -214,7 +214,7 @@ class ReplayResult(NamedTuple):
 
 
 def replay(files: FileSystem, data_id: bytes, apply: Apply, known: int = 0) -> ReplayResult:
-    """Apply the entire WAL, truncate its torn tail, and sync the rest.
+    """Apply the entire WAL, truncate its torn tail, and make the rest durable.
 
     ``known`` is a position that a clean shutdown recorded as durable. A WAL that ends
     before this position is corrupt, even if its end looks like a torn tail.
@@ -227,6 +227,7 @@ def replay(files: FileSystem, data_id: bytes, apply: Apply, known: int = 0) -> R
     # The valid length of each kept segment. No file is modified until all segments have been
     # validated.
     valid_lengths: list[int] = []
+    kept: list[Segment] = []
     position = cut = 0
     lost: list[str] = []
     for index, name in enumerate(names):
@@ -245,6 +246,7 @@ def replay(files: FileSystem, data_id: bytes, apply: Apply, known: int = 0) -> R
             break
         apply_segment(segment, data, apply)
         position = segment.end
+        kept.append(segment)
         kept_names.append(name)
         valid_lengths.append(segment.good_bytes)
         cut += len(data[segment.good_bytes :].rstrip(b"\0"))
@@ -253,8 +255,10 @@ def replay(files: FileSystem, data_id: bytes, apply: Apply, known: int = 0) -> R
         raise _damaged(
             at, sum(valid_lengths[-1:]), f"entries {position + 1} to {known} are missing"
         )
-    for name, good_bytes in zip(kept_names, valid_lengths, strict=True):
-        _truncate_and_sync(files, name, good_bytes)
+    durable = max([known, *(segment.durable for segment in kept)])
+    for segment in kept:
+        _truncate_and_sync(files, segment.name, segment.good_bytes)
+        _rewrite_unconfirmed(files, segment, durable)
     cut += _discard(files, lost)
     files.sync_folder()
     # The next segment reuses the number of the first discarded segment, because segment numbers
@@ -299,3 +303,19 @@ def _truncate_and_sync(files: FileSystem, name: str, good_bytes: int) -> None:
         file.sync()
     finally:
         file.close()
+
+
+def _rewrite_unconfirmed(files: FileSystem, segment: Segment, durable: int) -> None:
+    """Write again what follows the position ``durable``, up to which syncs have succeeded.
+
+    If a later sync has failed, these bytes may exist only in the page cache.
+    """
+    confirmed_bytes = 0
+    for start, length in reversed(segment.frames):
+        header = files.read_range(segment.name, start - FRAME_HEADER_BYTES, FRAME_HEADER_BYTES)
+        _, _, _, first, _, count = frame_header.unpack(header)
+        if count and first + count - 1 <= durable:
+            confirmed_bytes = start + length
+            break
+    if confirmed_bytes < segment.good_bytes:
+        files.rewrite(segment.name, confirmed_bytes)

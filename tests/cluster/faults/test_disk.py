@@ -12,7 +12,7 @@ import pytest
 import kvorum
 from kvorum.client.sync_client import Client
 from tests.support.processes.broken_node import break_nodes
-from tests.support.processes.cluster import NodeFailed, RunningCluster, running_cluster
+from tests.support.processes.cluster import RunningCluster, running_cluster
 from tests.support.processes.shim import Shim
 from tests.support.requirements import requires
 from tests.support.waiting import wait_for
@@ -156,7 +156,6 @@ def is_writable(cluster: RunningCluster, name: str) -> bool:
 def test_node_started_on_a_full_disk_keeps_its_data(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """The node may either start or exit with a clear error. In both cases its data must survive."""
     break_nodes(monkeypatch, tmp_path, "disable_repair", "skip_catch_up")
     with running_cluster(engine="lmdb") as cluster, on_small_disk(cluster, "c", "4m") as folder:
         with cluster.connect() as client:
@@ -165,17 +164,9 @@ def test_node_started_on_a_full_disk_keeps_its_data(
         assert node.stop() == 0
         fill(folder)
         node.start()
-        refused: NodeFailed | None = None
-        try:
-            cluster.wait_until_ready()
-            assert local_values(cluster, "c", "key") == (b"value",)
-            node.kill()
-        except NodeFailed as failure:
-            refused = failure
-        if refused is not None:
-            assert refused.exit_code == 1
-            assert "No space left" in str(refused)
-            assert "Traceback" not in str(refused)
+        cluster.wait_until_ready()
+        assert local_values(cluster, "c", "key") == (b"value",)
+        node.kill()
         (folder / BALLAST).unlink()
         cluster.start_again("c")
         assert local_values(cluster, "c", "key") == (b"value",)

@@ -377,23 +377,46 @@ def test_engine_failure_at_startup_is_raised(disk: Directory) -> None:
         disk.open()
 
 
-def test_store_does_not_open_until_the_replayed_entries_are_flushed(disk: Directory) -> None:
+def test_replayed_entries_are_flushed_after_the_start(disk: Directory) -> None:
     store = disk.open()
     store.put(b"\x01k", b"v")
-    assert store.buffer.end_turn()
-    # With just enough space, a start can create its first WAL segment, but not that of the flush.
-    refusals = []
-    for free_bytes in range(0, 2048, 8):
+    assert store.end_turn()
+    store = disk.open()
+    assert (store.get(b"\x01k"), store.durable_position) == (b"v", 1)
+    assert disk.engine.get(b"\x01k") is None
+    assert store.buffer.wants_freeze
+    unflushed = deepcopy(disk.engine)
+    assert drain(store.buffer)
+    disk.engine = unflushed
+    with pytest.raises(DirectoryRefused, match="lacks the entries 1 to 1"):
+        disk.open()
+
+
+def test_store_opens_with_any_amount_of_free_space_and_resumes_writing(disk: Directory) -> None:
+    store = disk.open()
+    store.put(b"\x01k", b"v")
+    assert store.end_turn()
+    for free_bytes in range(0, 1024, 8):
         attempt = deepcopy(disk)
         attempt.files.free_bytes = free_bytes
-        try:
-            attempt.open()
-        except OSError as error:
-            refusals.append(str(error))
-            attempt.files.free_bytes = 1 << 20
-            attempt.open()
-        assert attempt.engine.get(b"\x01k") is not None, free_bytes
-    assert any("segment cannot be created" in refusal for refusal in refusals)
+        second, third = attempt.open(), attempt.open()
+        assert third.get(b"\x01k") == b"v"
+        attempt.files.free_bytes = 1 << 20
+        third.put(b"\x01later", b"v")
+        assert third.close_clean(0)
+        fourth = attempt.open()
+        assert fourth.get(b"\x01k") == fourth.get(b"\x01later") == b"v"
+        assert (fourth.start_count, fourth.store_id) == (4, third.store_id)
+        assert fourth.has_started_as(second.nonce)
+        assert not [name for name in attempt.files.names() if name.startswith("start")]
+
+
+def test_start_file_of_format_1_is_read(disk: Directory) -> None:
+    first = disk.open()
+    disk.files.write(f"start1-{first.nonce.hex()}-0123456789abcdef-fedcba9876543210-7", b"")
+    identity = disk.open().identity
+    assert (identity.start_count, identity.ends) == (3, (7, 0))
+    assert identity.earlier == (first.nonce.hex(), "0123456789abcdef")
 
 
 def test_positions_continue_after_the_only_segment_has_lost_its_header(disk: Directory) -> None:

@@ -25,6 +25,7 @@ from typing import Final
 from mypy_extensions import i64
 
 from kvorum.model.key_hashing import SPACE_HINTS, partition_range, table_id_of
+from kvorum.model.keyspace import KEY_AMENDMENT
 from kvorum.model.merkle import MerkleTrees
 from kvorum.model.records.hint import stored_record_of_hint
 from kvorum.model.records.liveness import NEVER, is_live, next_expiry
@@ -48,9 +49,10 @@ from kvorum.model.records.stored_record import (
 from kvorum.protocol.clock_monitor import PeerClocks
 from kvorum.protocol.replicas.catch_up import CatchUp
 from kvorum.protocol.replicas.due_index import EXAMINE, EXPIRE, REAP, RETIRE, DueIndex, DueRow
+from kvorum.protocol.replicas.record_summary import encode_amendment
 from kvorum.protocol.replicas.table_stats import TableStatsIndex
 from kvorum.protocol.shared_state import SharedState
-from kvorum.thresholds import EXPIRED_DATA_GRACE_US
+from kvorum.thresholds import AMENDMENT_WRITES, EXPIRED_DATA_GRACE_US
 
 NOT_DUE: Final = -1  # Takes the place of a queue for a record that needs no work.
 # A record that is unreadable, or whose table is not known yet, is examined again after this time.
@@ -76,6 +78,7 @@ class RecordStore:
         "_put",
         "_shared",
         "_store",
+        "_unamended",
         "due",
         "table_stats",
         "trees",
@@ -100,6 +103,7 @@ class RecordStore:
         self._all_tables_observer: Callable[[bytes], None] | None = None
         self._has_observers = False  # Compiled code tests this faster than the dictionary.
         self.due = DueIndex(store, ring)
+        self._unamended: list[bytes] = []  # The keys written since the summary's last amendment.
 
     def add_observer(self, table_id: bytes, observer: Callable[[bytes], None]) -> None:
         """Have a function receive the key of each record of a table that is written or removed.
@@ -162,6 +166,7 @@ class RecordStore:
             self._put(key, copy)
         else:
             self._buffer.put(key, copy)
+        self._amend_summary(key)
         if self._has_observers:
             self.notify(key)
             if self._all_tables_observer is not None:
@@ -179,6 +184,7 @@ class RecordStore:
         self.trees.change(key, held, None)
         self.table_stats.change(key, held, None)
         self._store.delete(key)
+        self._amend_summary(key)
         if self._has_observers:
             self.notify(key)
         if held and self._may_need_work(record_head(held), held):
@@ -188,6 +194,18 @@ class RecordStore:
             if expiry := next_expiry(held, record_offset(held), self._clocks.wall):
                 self.due.remove(EXAMINE, expiry, key)
                 self.due.remove(EXPIRE, expiry, key)
+
+    def _amend_summary(self, key: bytes) -> None:
+        """Count a logged write, and log an amendment if one is due (``storage/summary.py``)."""
+        if self._store.volatile:
+            return
+        keys = self._unamended
+        keys.append(key)
+        # An amendment lists all tables, so with very many tables it must cover more writes.
+        if len(keys) >= AMENDMENT_WRITES.value and len(keys) >= self.table_stats.table_count:
+            AMENDMENT_WRITES.note()
+            self._buffer.put(KEY_AMENDMENT, encode_amendment(keys, self.trees, self.table_stats))
+            self._unamended = []
 
     def drop(self, *partitions: int) -> None:
         """Remove all records of these partitions, with one write-ahead log entry for each."""

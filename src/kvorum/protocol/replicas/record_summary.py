@@ -9,14 +9,14 @@ and statistics that were incomplete or only estimated are rebuilt (``scrub.py``)
 """
 
 import struct
-from typing import Final
+from typing import Final, Literal
 
 import msgspec
 
 from kvorum.model.key_hashing import SPACE_HINTS
 from kvorum.model.merkle import EMPTY_LEAVES, LEAVES, NO_LEAF, MerkleTrees, leaf_of, leaf_start
 from kvorum.protocol.replicas.table_stats import TableStatsIndex
-from kvorum.storage.summary import Changes, RangeDrop, Summary
+from kvorum.storage.summary import Amendment, Changes, RangeDrop, Summary
 
 LEAF_HASHES: Final = b"leaves"
 STALE_LEAVES: Final = b"stale"
@@ -28,6 +28,11 @@ TABLE_BITMAP: Final = b"bitmap/"
 
 # The id, record count and size of each table, or None if the statistics are unknown.
 _decode_counts: Final = msgspec.msgpack.Decoder(list[tuple[bytes, int, int]] | None).decode
+AMENDMENT_FORMAT: Final = 1
+# The format, the changed leaves, and the counts as above.
+_decode_amendment: Final = msgspec.msgpack.Decoder(
+    tuple[Literal[1], bytes, list[tuple[bytes, int, int]] | None]
+).decode
 
 
 def summarize(trees: MerkleTrees, table_stats: TableStatsIndex) -> Summary:
@@ -41,6 +46,12 @@ def summarize(trees: MerkleTrees, table_stats: TableStatsIndex) -> Summary:
     for table_id, _, _, prefixes, bitmap in tables or []:
         summary[(TABLE_BITMAP if bitmap else TABLE_PREFIXES) + table_id] = bitmap or prefixes
     return summary
+
+
+def encode_amendment(keys: list[bytes], trees: MerkleTrees, table_stats: TableStatsIndex) -> bytes:
+    """Return the parts of the summary that writes of these keys have changed."""
+    sizes = table_stats.sizes() if table_stats.is_exact else None
+    return msgspec.msgpack.encode((AMENDMENT_FORMAT, trees.encode_leaves_of(keys), sizes))
 
 
 def load_summary(summary: Summary, trees: MerkleTrees, table_stats: TableStatsIndex) -> None:
@@ -67,7 +78,7 @@ def is_complete(summary: Summary) -> bool:
 def update_summary(summary: Summary, changes: Changes) -> Summary | None:
     """Return the summary of a store after some changes to its records.
 
-    Returns None if a record is malformed, because that must not prevent the store from opening.
+    Returns None if a change is malformed, because that must not prevent the store from opening.
     """
     trees, table_stats = MerkleTrees(), TableStatsIndex()
     load_summary(summary, trees, table_stats)
@@ -76,9 +87,14 @@ def update_summary(summary: Summary, changes: Changes) -> Summary | None:
             _drop(change, trees, table_stats)
             continue
         try:
-            trees.change(*change)
-            table_stats.change(*change)
-        except (IndexError, struct.error):
+            if isinstance(change, Amendment):
+                _, leaves, sizes = _decode_amendment(change.content)
+                trees.load_leaves_of(change.keys, leaves)
+                table_stats.load_sizes(change.keys, sizes)
+            else:
+                trees.change(*change)
+                table_stats.change(*change)
+        except (IndexError, struct.error, msgspec.DecodeError):
             return None
     return summarize(trees, table_stats)
 

@@ -312,6 +312,22 @@ class TableStatsIndex:
             if not stats.positions.is_empty
         ]
 
+    def load_sizes(self, keys: list[bytes], sizes: list[tuple[bytes, int, int]] | None) -> None:
+        """Account for writes of some keys, given the exact ``sizes`` after them, if known."""
+        for key in keys:
+            self._add_position(self._stats_for(key), key)
+        if sizes is None:
+            self.is_estimate = True
+        elif not self.is_partial:
+            known = {table_id: (records, size) for table_id, records, size in sizes}
+            for table_id, stats in self._tables.items():
+                stats.records, stats.bytes = known.get(table_id, (0, 0))
+            self._entries = self.records
+
+    @property
+    def table_count(self) -> int:
+        return len(self._tables)
+
     def load(self, encoded: list[EncodedTableStats]) -> None:
         """Restore the statistics from the result of ``encoded``."""
         for table_id, records, size, noted, leaves in encoded:

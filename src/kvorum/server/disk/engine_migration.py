@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 
 from kvorum.config import NodeConfig
 from kvorum.errors import SettingsInvalid
-from kvorum.model.keyspace import KEY_ENGINE
+from kvorum.model.keyspace import KEY_ENGINE, KEY_FLUSHED
 from kvorum.operating_system import sync_directory
 from kvorum.server.disk.datadir import (
     STORE_FOLDER,
@@ -109,7 +109,9 @@ def _copy(
     """
     start_key = b""
     last = target.scan(b"", END, 1, reverse=True)
-    if last and source.get(KEY_ENGINE) == target.get(KEY_ENGINE) is not None:
+    # A start on a full disk cannot record itself in the engine, but its flushes do.
+    has_flushed = source.get(KEY_FLUSHED) != target.get(KEY_FLUSHED)
+    if last and not has_flushed and source.get(KEY_ENGINE) == target.get(KEY_ENGINE) is not None:
         start_key = last[0][0] + b"\0"
     elif last:
         target.commit([(b"", END)], [], [])

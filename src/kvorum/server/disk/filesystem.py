@@ -1,10 +1,12 @@
 """The real file system for the write-ahead log and the identity file: one locked folder."""
 
+import errno
 import os
 from typing import Final
 
 from kvorum.errors import InUse
 from kvorum.operating_system import (
+    drop_cached_pages,
     flush_drive_cache,
     lock_file,
     sync_data,
@@ -123,9 +125,14 @@ class DiskFolder(FileSystem):
                 f"the data directory {self.path} is in use by another process"
                 + (f" (pid {owner})" if owner else "")
             ) from None
-        os.ftruncate(descriptor, 0)
-        os.pwrite(descriptor, b"%d\n" % os.getpid(), 0)
         self._lock = descriptor
+        try:
+            # Overwrite before truncating, so that the file keeps its block on a full disk.
+            os.ftruncate(descriptor, os.pwrite(descriptor, b"%d\n" % os.getpid(), 0))
+        except OSError as error:
+            # The lock works without the process id, which only tells tools who holds it.
+            if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+                raise
 
     @property
     def in_place(self) -> bool:
@@ -166,6 +173,22 @@ class DiskFolder(FileSystem):
             return os.pread(descriptor, min(size, os.fstat(descriptor).st_size), offset)
         finally:
             os.close(descriptor)
+
+    @override
+    def rewrite(self, name: str, offset: int) -> None:
+        descriptor = os.open(name, os.O_RDWR | os.O_CLOEXEC, dir_fd=self._folder)
+        with os.fdopen(descriptor, "r+b") as file:
+            file.seek(offset)
+            content = file.read()
+            file.seek(offset)
+            file.write(content)
+            file.flush()
+            sync_data(descriptor)
+            # After a failed write, a file system can also be wrong about the file's blocks. Only
+            # reading from the disk shows that the bytes have arrived.
+            drop_cached_pages(descriptor)
+        if self.read_range(name, offset, len(content)) != content:
+            raise OSError(errno.EIO, f"the disk has not stored the end of {name}; check the disk")
 
     @override
     def size(self, name: str) -> int:

@@ -7,8 +7,8 @@ possibly with zeros at the end or in the middle. The directory has its state at 
 
 A sync takes time, and covers only the data that had been written when it began. To model this, the
 caller takes a ``SyncSnapshot`` at the start, and later runs the sync ``as_of`` that moment. Bytes
-whose sync has failed can still be read but never become durable, which is how the kernel treats
-pages that it could not write.
+whose sync has failed can still be read but become durable only if they are written again, which is
+how the kernel treats pages that it could not write.
 """
 
 import errno
@@ -156,6 +156,13 @@ class Disk(FileSystem):
     @override
     def read_range(self, name: str, offset: int, size: int) -> bytes:
         return bytes(self._find(name).bytes[offset : offset + size])
+
+    @override
+    def rewrite(self, name: str, offset: int) -> None:
+        content = self._find(name)
+        if offset <= content.doomed:
+            content.doomed = -1
+        self.sync(content)
 
     @override
     def size(self, name: str) -> int:

@@ -91,6 +91,7 @@ def test_hint_index_is_rebuilt_incrementally_in_age_order_after_restart() -> Non
 def damage(keeper: HintHolder) -> bytes:
     """Flip a bit of the first hint in the engine, and return the hint's key."""
     key = keeper.key(keeper.hinted[0])
+    assert drain(keeper.store.buffer)
     damaged = bytearray(keeper.engine.records[SPACE_HINTS + key[1:]])
     damaged[-1] ^= 1
     keeper.engine.records[SPACE_HINTS + key[1:]] = bytes(damaged)

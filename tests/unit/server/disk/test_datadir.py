@@ -21,6 +21,7 @@ from kvorum.server.crash_marker import CRASH_FILE
 from kvorum.server.disk import datadir, engine_registry
 from kvorum.server.disk.datadir import TOPOLOGY_FILE, holder_of, open_data
 from kvorum.storage.engine import EngineFailed, EngineFull
+from kvorum.storage.flush import drain
 from tests.support.members import some_topology
 from tests.support.requirements import requires
 
@@ -59,6 +60,7 @@ def open_node(path: Path, entries: int = 0) -> bytes | None:
     Return the value that ``KEY`` had when the directory was opened.
     """
     opened = open_data(TOPOLOGY, TOPOLOGY.members[0], path, "lmdb", CONFIG)
+    assert drain(opened.store.buffer)
     previous_value = opened.store.get(KEY)
     for _ in range(entries):
         opened.store.put(KEY, b"value")

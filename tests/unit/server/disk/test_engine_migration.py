@@ -52,6 +52,7 @@ def assert_data_intact(path: Path, engine: str, store_id: bytes) -> None:
     assert node.engine.capabilities.name == engine
     assert {key: node.store.get(key) for key in RECORDS} == RECORDS
     assert node.store.store_id == store_id, "migration must preserve the store id"
+    assert drain(node.store.buffer)
     assert node.close(1)
 
 
@@ -75,7 +76,7 @@ def test_interrupted_migration_resumes_unless_the_node_has_run_since(
 ) -> None:
     monkeypatch.setattr(engine_migration, "ROWS_MAX", 20)
     store_id = fill(tmp_path, "lmdb")
-    # Opening the node flushes the write-ahead log into the engine.
+    # This also flushes the write-ahead log into the engine.
     assert_data_intact(tmp_path, "lmdb", store_id)
 
     def interrupt(after: int) -> Callable[[int, int], None]:

@@ -113,3 +113,16 @@ def test_append_continues_after_short_write(
     assert file.size() == 11
     file.close()
     assert folder.read("a") == b"hello world"
+
+
+def test_rewrite_keeps_the_content_and_reports_bytes_that_the_disk_lacks(
+    folder: DiskFolder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    folder.replace("a", b"hello world")
+    folder.rewrite("a", 6)
+    assert folder.read("a") == b"hello world"
+    monkeypatch.setattr(
+        "kvorum.server.disk.filesystem.drop_cached_pages", lambda file: os.pwrite(file, b"\0", 8)
+    )
+    with pytest.raises(OSError, match="has not stored the end of a"):
+        folder.rewrite("a", 6)
