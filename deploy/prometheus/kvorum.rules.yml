@@ -118,6 +118,15 @@ groups:
           action: "Clients retry only some of these requests. Look for a slow disk, a slow peer or a hot key (kvorum top), and reduce the load or add nodes."
           runbook: docs/operate/alerts.md#kvorumoverloaded
 
+      - alert: KvorumSharedLimitReached
+        expr: kvorum_largest_tenant_ratio > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has reached its limit of {{ $labels.resource }}, and {{ $labels.tenant }} holds the most"
+          action: "Check whether that application closes its clients and feeds. Smaller users are still served."
+          runbook: docs/operate/alerts.md#kvorumsharedlimitreached
+
       - alert: KvorumDiskFillsUp
         expr: >-
           predict_linear(kvorum_disk_available_bytes[6h], 24 * 3600) < 0

@@ -728,6 +728,21 @@ CONSUMERS: Final = (
 )
 
 
+def _reached_limits(scrape: Scrape) -> Samples:
+    for reached in scrape.status.limits_reached:
+        yield (reached.resource, reached.tenant), reached.held / reached.limit
+
+
+LARGEST_TENANTS: Final = MetricDefinition(
+    "largest_tenant_ratio",
+    "gauge",
+    ("resource", "tenant"),
+    "share of a limit that its largest user or address held. Absent unless the limit was reached "
+    "in the last five minutes",
+    _reached_limits,
+)
+
+
 def _node_gauge(gauge: Gauge) -> MetricDefinition:
     def read(scrape: Scrape) -> float:
         return float(getattr(scrape.status, gauge.field)) / gauge.divisor
@@ -752,7 +767,7 @@ def _counter(name: str, meaning: str) -> MetricDefinition:
 
 def describe() -> list[MetricDefinition]:
     """Return all of kvorum's metrics in the order in which the reference lists them."""
-    metrics = [*COMPUTED, *DYNAMODB, *CONSUMERS]
+    metrics = [*COMPUTED, *DYNAMODB, *CONSUMERS, LARGEST_TENANTS]
     metrics += [*map(_node_gauge, GAUGES), *map(_peer_gauge, PEER_GAUGES)]
     metrics += [_counter(name, meaning) for name, meaning in MEANINGS.items()]
     return [metric._replace(name=PREFIX + metric.name) for metric in metrics]

@@ -85,6 +85,7 @@ class AdminPort(HttpServer):
 
     single_headers: tuple[bytes, ...] = (b"authorization", b"origin", b"sec-fetch-site")
     event: ClassVar[str] = "administration_port"
+    port_name: ClassVar[str] = "admin"
     outlasts_requests: ClassVar[bool] = True
 
     def __init__(self, node: RunningNode, address: Address, cluster: Cluster | None = None) -> None:

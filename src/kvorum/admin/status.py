@@ -207,6 +207,11 @@ def problems_of(answer: StatusAnswer | KvorumError, absent: Container[str] = ())
         f"cannot forget the dead node {name}, because {obstacle}"
         for name, obstacle in answer.forget_obstacles.items()
     ]
+    problems += [
+        f"has recently reached its limit of {reached.limit:,} {reached.resource}, of which "
+        f"{reached.tenant} held {reached.held:,}; check that application for a leak"
+        for reached in answer.limits_reached
+    ]
     if answer.logs_behind:
         problems.append(raft_problem_text(answer))
     if answer.leaves_stale:

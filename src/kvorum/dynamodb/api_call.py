@@ -167,7 +167,7 @@ class ApiCall(ClientChannel):
             self.begin(self._after_admission(steps, weight))
 
     def _after_admission(self, steps: Steps[bytes] | None, weight: int) -> Steps[bytes]:
-        wait = partial(self.api.call_limit.wait, self, weight=weight)
+        wait = partial(self.api.call_limit.wait, self, weight=weight, tenant=self.tenant)
         may_start: bool = yield from self.wait_for(wait)
         if not may_start:
             raise Failure("ThrottlingException", OVERLOADED_TEXT.capitalize())

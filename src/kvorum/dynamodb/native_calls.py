@@ -1,5 +1,6 @@
 """Runs DynamoDB operations for clients of the native port (see ``native_port.py``)."""
 
+from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from typing import Final
@@ -33,7 +34,7 @@ class NativeCalls:
         self.api = ApiState(runtime)
         self.api.stalls.start()
         self.open_count = 0
-        self._body_bytes = 0  # The total size of the open calls' requests.
+        self._body_bytes = Counter[str]()  # The size of the open calls' requests, by tenant.
 
     @staticmethod
     def is_api(client: ClientChannel) -> bool:
@@ -94,25 +95,33 @@ class NativeCalls:
         attempt: int = 1,
     ) -> None:
         node = self._runtime.node
-        if (
-            client.in_flight >= node.config.requests_in_flight_per_client_max
-            or self._body_bytes + len(body) > node.config.http_body_bytes_max
+        held, limit = self._body_bytes, node.config.http_body_bytes_max
+        if client.in_flight >= node.config.requests_in_flight_per_client_max or (
+            held.total() + len(body) > limit
+            and not node.shared_limits.allows_excess_body(
+                "native", limit, held, client.tenant, len(body)
+            )
         ):
             node.env.counters.overloads += 1
             raise Overloaded(TOO_MANY_IN_FLIGHT)
         begin_request(client)
         self.open_count += 1
-        self._body_bytes += len(body)
-        finish = partial(self._finish, client, len(body), on_response)
+        held[client.tenant] += len(body)
+        finish = partial(self._finish, client, Counter({client.tenant: len(body)}), on_response)
         call = ApiCall(self.api, operation, CallbackClient(finish, call_id, attempt), body)
         # The connection is already authenticated, so the call needs no signature.
-        call.caller = caller
+        call.caller, call.tenant = caller, client.tenant
         call.begin_when_admitted()
 
     def _finish(
-        self, client: ClientChannel, size: int, on_response: OnResponse, status: int, body: bytes
+        self,
+        client: ClientChannel,
+        held: Counter[str],
+        on_response: OnResponse,
+        status: int,
+        body: bytes,
     ) -> None:
-        self._body_bytes -= size
+        self._body_bytes -= held
         end_request(client)
         self.open_count -= 1
         if not client.closed:

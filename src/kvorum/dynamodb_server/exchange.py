@@ -20,6 +20,7 @@ from kvorum.http.exchange import STATUS_LINES, HttpExchange, HttpResponse
 from kvorum.http.headers import Headers
 from kvorum.overrides import override
 from kvorum.protocol.connections.authorization import WRONG_LOGIN, Access
+from kvorum.protocol.tenants import user_tenant
 
 if TYPE_CHECKING:
     from kvorum.dynamodb_server.service import DynamoApi
@@ -61,6 +62,8 @@ class DynamoExchange(HttpExchange, ApiClient):
     def begin(self) -> None:
         call = self._call = ApiCall(self._api.state, self._operation, self, self.body)
         self._began = call.env.now
+        # The signature is checked only after admission, so the connection's last user stands in.
+        call.tenant = self.connection.tenant
         is_plain = self._api.access is None and b"content-encoding" not in self._headers
         call.begin_when_admitted(None if is_plain else self._prepare_and_run(call))
 
@@ -98,6 +101,7 @@ class DynamoExchange(HttpExchange, ApiClient):
             raise Failure("ServiceUnavailable", str(error)) from None
         if call.caller is None:
             raise Failure("UnrecognizedClientException", f"{INVALID_TOKEN}: {WRONG_LOGIN}")
+        self.connection.tenant = call.tenant = user_tenant(call.caller.user)
         if early := access.count(call.caller):
             raise Failure("ThrottlingException", str(early))
         self.pay = partial(access.count_bytes, call.caller)

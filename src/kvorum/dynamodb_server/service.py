@@ -53,6 +53,7 @@ class DynamoApi(HttpServer):
     """One node's DynamoDB API server, which routes requests and runs the background work."""
 
     event = "listening_dynamodb"
+    port_name = "DynamoDB"
     single_headers = (b"authorization", b"x-amz-target")
 
     def __init__(self, driver: NodeDriver, config: NodeConfig, loopback: bool) -> None:

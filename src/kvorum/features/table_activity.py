@@ -14,7 +14,6 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
-from kvorum.errors import Overloaded
 from kvorum.model.dynamodb_names import public_names
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import TableSettings
@@ -229,8 +228,7 @@ class TableActivity(Feature):
     def _on_query(self, client: ClientChannel, query: ActivityQuery) -> None:
         core, table_id, wait_ms = self._core, query.table_id, _limited(query.wait_ms)
         core.tables.live(table_id)
-        if len(self.requests) >= REQUESTS_MAX:
-            raise Overloaded(f"{REQUESTS_MAX} consumers already wait at this node; retry later")
+        self.requests.make_room(client, REQUESTS_MAX, "waiting triggers")
         with self.requests.admit(client, query.request) as request:
             peers = [peer for peer in core.peer_ids if not core.ring.is_remote(peer)]
             wait = _Wait(core, request, query, [core.me, *peers])

@@ -9,6 +9,7 @@ from kvorum.http.errors import HttpProblem
 from kvorum.http.headers import Headers
 from kvorum.protocol.connections.authorization import WRONG_LOGIN, Access, Caller
 from kvorum.protocol.request_handlers import RequiredRight
+from kvorum.protocol.tenants import user_tenant
 
 if TYPE_CHECKING:
     from kvorum.http.connection import HttpConnection
@@ -51,6 +52,7 @@ def admit(
         raise HttpProblem("overloaded", str(error)) from None
     if caller is None:
         raise HttpProblem("login_required", WRONG_LOGIN)
+    connection.tenant = user_tenant(caller.user)
     check(access, caller, need)
     return caller
 

@@ -358,7 +358,7 @@ class RequestReader:
             text = f"the body has more than {self.body_bytes_max} bytes, which is the limit"
             self.fail(HttpProblem("too_large", text))
             return
-        if not self._server.reserve_body_bytes(len(data)):
+        if not self._server.reserve_body_bytes(self._connection.tenant, len(data)):
             text = (
                 "the node is receiving too much request data at once; nothing was written, "
                 "so try again later"

@@ -8,6 +8,7 @@ import asyncio
 import contextlib
 import socket
 from abc import ABC, abstractmethod
+from collections import Counter
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from email.utils import formatdate
@@ -21,6 +22,7 @@ from kvorum.http.connection import HttpConnection
 from kvorum.http.errors import HttpProblem
 from kvorum.http.exchange import HttpExchange, HttpResponse
 from kvorum.http.headers import Headers, is_local_host
+from kvorum.protocol.tenants import address_tenant, largest_tenants
 from kvorum.server.net.listen import serve, stop_listening
 from kvorum.server.node_driver import NodeDriver
 from kvorum.server.process import RunningNode
@@ -38,6 +40,7 @@ class HttpServer(ABC):
     # API-specific headers that must not appear twice in a request.
     single_headers: tuple[bytes, ...] = ()
     event: ClassVar[str] = "listening_http"  # The event that is logged when the port opens.
+    port_name: ClassVar[str] = "HTTP"
     # If true, the port keeps serving until the node has stopped, and does not delay the shutdown.
     outlasts_requests: ClassVar[bool] = False
 
@@ -153,6 +156,7 @@ class HttpServer(ABC):
     def on_open(self, connection: HttpConnection) -> None:
         if len(self._open) >= self.connections_max:
             self.make_room(f"{len(self._open)} HTTP connections are open, which is the limit")
+        connection.tenant = address_tenant(connection.peer_name())  # Until a request names a user.
         self._open[connection] = None
         if self._timeout_timer is None:
             self._timeout_timer = self.driver.loop.call_later(
@@ -164,7 +168,7 @@ class HttpServer(ABC):
         return len(self._open)
 
     def make_room(self, reason: str) -> None:
-        """Close one connection to make room for a new one.
+        """Close one connection of the largest tenant to make room for a new one.
 
         The preferred victim is the connection that has been idle longest, then a stalled
         connection, and then one whose client does not read its responses. Recently active
@@ -174,14 +178,22 @@ class HttpServer(ABC):
         """
         self.driver.begin()
         since = self.driver.env.now - IDLE_AFTER_US
+        held = Counter([connection.tenant for connection in self._open])
+        largest = largest_tenants(held)
+        theirs = [connection for connection in self._open if connection.tenant in largest]
+        newest = next(one for one in reversed(theirs) if one.tenant == largest[0])
+        resource = f"connections to the {self.port_name} port"
+        self.driver.node.shared_limits.note(
+            resource, len(self._open), newest.tenant, held[newest.tenant], newest.peer_name()
+        )
         quiet = [
             connection
-            for connection in self._open
+            for connection in theirs
             if not connection.queue and connection.active_at <= since
         ]
         idle = [connection for connection in quiet if connection.idle]
-        unread = [connection for connection in self._open if connection.paused]
-        candidates = idle or quiet or unread or list(self._open)
+        unread = [connection for connection in theirs if connection.paused]
+        candidates = idle or quiet or unread or theirs
         oldest = min(candidates, key=lambda connection: connection.active_at)
         self.driver.env.counters.overloads += 1
         oldest.cut_off(reason)
@@ -212,11 +224,17 @@ class HttpServer(ABC):
 
     # Memory accounting for request bodies.
 
-    def reserve_body_bytes(self, size: int) -> bool:
+    def reserve_body_bytes(self, tenant: str, size: int) -> bool:
         """Reserve memory for a request body, or return False if that would exceed the limit."""
-        if self._body_bytes + size > self.config.http_body_bytes_max:
-            self.driver.env.counters.overloads += 1
-            return False
+        limit = self.config.http_body_bytes_max
+        if self._body_bytes + size > limit:
+            held = Counter[str]()
+            for connection in self._open:
+                held[connection.tenant] += connection.body_bytes
+            limits = self.driver.node.shared_limits
+            if not limits.allows_excess_body(self.port_name, limit, held, tenant, size):
+                self.driver.env.counters.overloads += 1
+                return False
         self._body_bytes += size
         return True
 

@@ -49,6 +49,7 @@ class ClientChannel(ABC):
         "in_flight",
         "is_rate_limited",
         "resolutions",
+        "tenant",
     )
 
     def __init__(self) -> None:
@@ -64,6 +65,8 @@ class ClientChannel(ABC):
         self.awaited_bytes = 0
         # Bit mask of the conflict resolution modes that the client supports.
         self.resolutions = KNOWN_RESOLUTIONS
+        # Whose share of the node's capacity the requests use (``tenants.py``). Empty for nodes.
+        self.tenant = ""
 
     @abstractmethod
     def send(self, frame: bytes) -> None:

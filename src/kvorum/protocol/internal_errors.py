@@ -18,7 +18,7 @@ before the block, and put it back as the last step of the block.
 
 from types import TracebackType
 
-from kvorum.errors import INTERNAL_ERROR, InternalError, Refused
+from kvorum.errors import INTERNAL_ERROR, InternalError, Overloaded, Refused
 from kvorum.protocol.environment import ClientChannel, begin_request, end_request, refused
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.client_frames import unknown_frame
@@ -65,14 +65,40 @@ class OpenRequests:
         self.component = component
         self.in_flight = in_flight
         self.open: dict[OpenRequest, None] = {}
+        self.by_tenant: dict[str, dict[OpenRequest, None]] = {}
 
     def __len__(self) -> int:
         return len(self.open)
+
+    def make_room(self, client: ClientChannel, limit: int, resource: str) -> None:
+        """Ensure that the client's request fits within ``limit``, or raise ``Overloaded``.
+
+        At the limit, the largest tenant's newest request is refused instead (``tenants.py``), so
+        this suits only requests that write nothing. ``resource`` names the requests in messages.
+        """
+        if len(self.open) < limit:
+            return
+        self.shared.env.counters.overloads += 1
+        text = f"this node has reached its limit of {limit} {resource}; retry later"
+        if largest := max(self.by_tenant.values(), key=len, default=None):
+            newest = next(reversed(largest))
+            peer = newest.client.peer_name()
+            self.shared.shared_limits.note(resource, limit, newest.tenant, len(largest), peer)
+            # Requests that other members relay have no tenant, and count as one tenant here.
+            own = len(self.by_tenant.get(client.tenant, ()))
+            if not client.tenant:
+                own = len(self.open) - sum(map(len, self.by_tenant.values()))
+            if len(largest) > own + 1:
+                newest.refuse(Overloaded(text))
+                return
+        raise Overloaded(text)
 
     def admit(self, client: ClientChannel, number: int) -> "OpenRequest":
         """Add the client's request with this request number."""
         request = OpenRequest(self, client, number)
         self.open[request] = None
+        if request.tenant:
+            self.by_tenant.setdefault(request.tenant, {})[request] = None
         if self.in_flight:
             begin_request(client)
         return request
@@ -91,12 +117,13 @@ class OpenRequests:
 class OpenRequest:
     """A client's request, which gets at most one response. Further responses are discarded."""
 
-    __slots__ = ("_number", "_requests", "client", "may_have_written")
+    __slots__ = ("_number", "_requests", "client", "may_have_written", "tenant")
 
     def __init__(self, requests: OpenRequests, client: ClientChannel, number: int) -> None:
         self._requests = requests
         self._number = number
         self.client = client
+        self.tenant = client.tenant  # An HTTP connection can change its tenant later.
         # Set this before the first write, so that a failure is reported as an unknown outcome.
         self.may_have_written = False
 
@@ -114,6 +141,11 @@ class OpenRequest:
         """End the request without a response."""
         if self.is_open:
             del self._requests.open[self]
+            if self.tenant:
+                by_tenant = self._requests.by_tenant
+                del by_tenant[self.tenant][self]
+                if not by_tenant[self.tenant]:
+                    del by_tenant[self.tenant]
             if self._requests.in_flight:
                 end_request(self.client)
 

@@ -27,6 +27,7 @@ from kvorum.protocol.feature import (
 from kvorum.protocol.peer_features import PeerFeatures
 from kvorum.protocol.peer_queries import PeerQueries
 from kvorum.protocol.request_handlers import RequestHandler
+from kvorum.protocol.tenants import SharedLimits
 from kvorum.protocol.timers import Timers
 from kvorum.storage.store import Store
 from kvorum.wire.messages import Message
@@ -77,6 +78,7 @@ class SharedState:
         self.peer_features = PeerFeatures()
         self.broadcasts = BroadcastQueue(self.members, config.gossip_bytes_max)
         self.timers = Timers()
+        self.shared_limits = SharedLimits(env)
         self.queries = PeerQueries(env, self.timers, store.nonce)
         self.when_durable = DurabilityQueue(store)
         # Tells connected clients that partition owners have changed. Set by the connection layer.

@@ -85,7 +85,7 @@ class AdmittedRequest(NodeRequest):
         if limit.try_start(self):
             self._send_next()
         else:
-            limit.wait(self, self._on_admission)
+            limit.wait(self, self._on_admission, tenant=self.connection.tenant)
 
     def _on_admission(self, may_start: bool) -> None:
         try:

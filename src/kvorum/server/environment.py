@@ -29,6 +29,7 @@ WARNINGS: Final = (
     "disk_rolled_back", "identity_not_saved",
     "incarnation_ended", "incarnation_not_ended", "handshake_refused", "peer_mute", "peer_silent",
     "disk_hung",
+    "limit_reached",
     "key_mismatch", "bad_frames", "unexpected_input", "log_refused", "store_failed",
     "engine_full", "client_cut_off", "quarantined", "connect_refused", "node_stopping_itself",
     "member_dead", "topology_refused", "login_refused", "not_allowed", "changes_forgotten",

@@ -33,6 +33,7 @@ NONE = 0
 NON_GAUGE_FIELDS = (
     "backup_missing_regions", "copy_awaits", "restorable", "load", "forget_obstacles",
     "irreplaceable",
+    "limits_reached",
     "request", "member", "name", "software", "protocol_version", "cluster_id", "store_id",
     "engine", "volatile", "unwritable_reason", "peers", "counters", "operations",
     "reaping_blocked", "background_share", "commands",
@@ -64,6 +65,7 @@ def busy_node(topology: Topology | None = None) -> OneNode:
     harness.get(r=1)
     harness.question(HashesQuery(1, [], restorable=RestorablePeriod(5, 9)))
     harness.node.background.p99 = 3_000
+    harness.node.shared_limits.note("client connections", 10, "user shop", 9)
     harness.env.counters.dynamodb["GetItem"] = DynamoCounts()
     harness.node.anti_entropy.sessions[2].equal_since = harness.env.now
     return harness

@@ -197,6 +197,7 @@ def connect_to(
                 only_given=only_given,
                 timeout_seconds=timeout_seconds,
                 secure=secure,
+                software="kvorum command",  # Lets a full node tell it from a leaking program.
                 zone=zone_of_client(),
                 region=region,
             )

@@ -27,7 +27,6 @@ from kvorum.errors import (
     QUORUM_NOT_MET,
     BadRequest,
     ChangesLost,
-    Overloaded,
     QuorumNotMet,
     UnknownTable,
 )
@@ -125,13 +124,9 @@ class _FeedRequest:
             self.request.refuse(BadRequest(f"{text}. {advice}"))
 
 
-def check_capacity(requests: OpenRequests) -> None:
-    """Raise ``Overloaded`` if this node cannot admit another change feed request."""
-    if len(requests) >= WAITING_REQUESTS_MAX:
-        raise Overloaded(
-            f"this node has reached its limit of {WAITING_REQUESTS_MAX} waiting change feed "
-            "requests; try again later"
-        )
+def check_capacity(requests: OpenRequests, client: ClientChannel) -> None:
+    """Make room for another change feed request, or raise ``Overloaded``."""
+    requests.make_room(client, WAITING_REQUESTS_MAX, "waiting change feed requests")
 
 
 class ChangeFeeds:

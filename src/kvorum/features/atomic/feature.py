@@ -201,7 +201,7 @@ class AtomicTables(Feature):
         if primary_region.is_here:
             self._waiting.on_query(client, query)
         else:
-            check_capacity(self.feeds.requests)
+            check_capacity(self.feeds.requests, client)
             request = self.feeds.requests.admit(client, query.request)
             RelayedRequest(self._core, primary_region, request, query).advance()
 

@@ -125,7 +125,7 @@ class WaitingFeeds:
         """Accept a consumer's request, and respond as soon as there is a change."""
         core, feeds = self._core, self._feeds
         feeds.check_table(query.table_id)
-        check_capacity(feeds.requests)
+        check_capacity(feeds.requests, client)
         if query.wait_ms <= 0:
             feeds.serve(client, query)
             return

@@ -255,8 +255,7 @@ class Consumers(Feature):
         self._survey_until(admitted, query.receipts_table, query.limit, until, respond)
 
     def _admit(self, client: ClientChannel, number: int) -> OpenRequest:
-        if len(self.requests) >= REQUESTS_MAX:
-            raise Overloaded(f"this node already serves {REQUESTS_MAX} consumers; retry later")
+        self.requests.make_room(client, REQUESTS_MAX, "waiting consumers")
         return self.requests.admit(client, number)
 
     def _survey_until(

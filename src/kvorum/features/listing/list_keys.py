@@ -18,7 +18,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from kvorum.errors import BadRequest, Overloaded, QuorumNotMet, Refused
+from kvorum.errors import BadRequest, QuorumNotMet, Refused
 from kvorum.features.listing.key_quorum import Quorum, Segment
 from kvorum.features.listing.key_scans import EXAMINED_MAX, KeyScans
 from kvorum.features.listing.key_survey import KeySurvey
@@ -99,11 +99,7 @@ class KeyListing(Feature):
             )
         if not 0 <= query.r <= core.ring.n:
             raise BadRequest(f"r={query.r} must be between 1 and n={core.ring.n}")
-        if len(self.requests) >= LISTINGS_MAX:
-            raise Overloaded(
-                f"this node is already running {len(self.requests)} listings, which is its limit; "
-                "retry later"
-            )
+        self.requests.make_room(client, LISTINGS_MAX, "listings of keys")
         is_sloppy = table.sloppy if query.sloppy == DEFAULT else query.sloppy != 0
         allows_partial = is_sloppy and query.sloppy != DEFAULT
         quorum = Quorum(query.r or table.r, is_atomic, is_sloppy, allows_partial)

@@ -23,7 +23,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
-from kvorum.errors import BadRequest, Overloaded
+from kvorum.errors import BadRequest
 from kvorum.features.listing.local_replica import (
     damaged_keys,
     partition_at,
@@ -192,11 +192,7 @@ class RecordPages(Task, Feature):
         table = RequestSettings(self._core.tables.live(query.table_id))
         if not SPACE_RECORDS < query.start < query.end <= SPACE_HINTS:
             raise BadRequest("the start and end of a page must be ring positions, in this order")
-        if len(self.requests) >= PAGES_MAX:
-            raise Overloaded(
-                f"this node is already reading {len(self.requests)} pages of records, which is "
-                "its limit; retry later"
-            )
+        self.requests.make_room(client, PAGES_MAX, "pages of records")
         with self.requests.admit(client, query.request) as request:
             self._begin(request, query, table, [])
 

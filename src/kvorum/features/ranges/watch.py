@@ -17,7 +17,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
-from kvorum.errors import Overloaded, QuorumNotMet
+from kvorum.errors import QuorumNotMet
 from kvorum.model.key_hashing import table_id_of
 from kvorum.model.merkle import leaf_of
 from kvorum.overrides import override
@@ -66,11 +66,7 @@ class KeyWatches(Feature):
         if not query.wait_ms or mark != query.mark:
             client.send(encode(WaitAnswer(query.request, mark)))
             return
-        if len(self.requests) >= WATCHES_MAX:
-            raise Overloaded(
-                f"this node has reached its limit of {WATCHES_MAX} requests that wait for a "
-                "change; retry later"
-            )
+        self.requests.make_room(client, WATCHES_MAX, "requests that wait for a change")
         longest = NON_OWNER_WATCH_MAX_US if mark is None else WATCH_MAX_US
         until = core.env.now + min(query.wait_ms * 1000, longest)
         request = self.requests.admit(client, query.request)

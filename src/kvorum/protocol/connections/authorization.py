@@ -171,6 +171,11 @@ class Access:
         user = self._users.user(caller.user)
         return user is not None and user.first <= caller.serial <= user.last
 
+    def is_administrator(self, caller: Caller) -> bool:
+        return (
+            caller.user == OWNER or self._users.level(caller.user, EVERYTHING) == AccessLevel.ADMIN
+        )
+
     def refusal(self, caller: Caller, need: RequiredRight) -> NotAllowed | None:
         """Return an error if the caller lacks the required right, and otherwise None."""
         if not self._is_valid(caller):

@@ -1,8 +1,9 @@
 """Shares each event loop iteration among the client connections, and sheds load under overload.
 
 **Fairness.** One iteration starts a limited number of client requests, and only a few of each
-connection while several are in use. The rest wait here, and the connections take turns. Batches and
-control messages of other members never wait, so overload does not make a node look dead.
+connection while several are in use. The rest wait here. Tenants take turns, and so do each tenant's
+connections. Batches and control messages of other members never wait, so overload does not make a
+node look dead.
 
 **Contention.** A client that sends batches while others send single requests gets a ``Contention``
 message, and its bulk calls shrink their windows. Otherwise the batches would delay the single
@@ -81,6 +82,20 @@ class Backlog:
         payload = self.payloads.popleft()
         self.size -= len(payload)
         return payload
+
+
+def _by_turns(backlogs: list[Backlog]) -> list[Backlog]:
+    """Put every tenant's first backlog before any tenant's second, and so on."""
+    rounds: list[list[Backlog]] = []
+    taken: dict[str, int] = {}
+    for backlog in backlogs:
+        tenant = backlog.connection.tenant
+        number = taken.get(tenant, 0) if tenant else 0  # Each member has a turn of its own.
+        taken[tenant] = number + 1
+        if number == len(rounds):
+            rounds.append([])
+        rounds[number].append(backlog)
+    return [backlog for one_round in rounds for backlog in one_round]
 
 
 class FairQueue:
@@ -163,7 +178,9 @@ class FairQueue:
     def _grant_turns(self) -> None:
         """Let the next waiting connections start their shares. They queue again in ``admit``."""
         self._is_armed = False
-        waiting = [one for one in self._waiting if one.size and not one.connection.closed]
+        waiting = _by_turns(
+            [one for one in self._waiting if one.size and not one.connection.closed]
+        )
         share, left, turns = self._share(), ITERATION_REQUESTS_MAX, 0
         while left > 0 and turns < len(waiting):
             backlog = waiting[turns]

@@ -7,7 +7,8 @@ expected exceed ``output_bytes_max``, the session holds back further requests an
 size of a response to a forwarded request is not known in advance, so such responses may use up to
 twice the limit. Beyond that they are replaced by refusals.
 
-**Fairness.** Client requests start in the order that ``fair_queue.py`` decides.
+**Fairness.** Client requests start in the order that ``fair_queue.py`` decides. At the limit on
+connections, the tenant with the most gives way (``protocol/tenants.py``).
 
 **Security.** Clients of a secure cluster send their credentials in the ``Hello``, and each request
 is authorized before the node sees it (``authorization.py``).
@@ -18,6 +19,7 @@ client that its unanswered requests were never started. Members that forward req
 try other owners, and receive their ``Reject`` last.
 """
 
+from collections import Counter
 from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import mypyc_attr
@@ -30,6 +32,7 @@ from kvorum.protocol.connections.authorization import NO_LOGIN, WRONG_LOGIN, Acc
 from kvorum.protocol.connections.fair_queue import Backlog, FairQueue
 from kvorum.protocol.connections.session import ConnectionSession, SessionConnection
 from kvorum.protocol.prefetch_queues import FrameGate
+from kvorum.protocol.tenants import address_tenant, largest_tenants, user_tenant
 from kvorum.wire.batch_server import BatchServer
 from kvorum.wire.client_frames import (
     FLAGS_OFFSET,
@@ -65,6 +68,8 @@ STOP_POLL_US: Final = 10_000
 # How many of these intervals a stopping node waits for members to stop forwarding requests to it.
 DISMISSAL_POLLS: Final = 50
 STOPPED: Final = -1
+# An administrator's program can always open this many connections. Beyond that, it may be the leak.
+ADMINISTRATOR_CONNECTIONS: Final = 16
 HTTP_RESPONSE: Final = (
     b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n"
     b"This is kvorum's native port, which does not speak HTTP: a node does so on the ports "
@@ -121,13 +126,45 @@ class InboundSessions:
             session.send_sync_ack(position)
 
     def make_room(self, reason: str) -> None:
-        """Close the client connection that has been idle longest.
-
-        A connection that is new or is waiting for a response is closed only if none is idle.
-        """
+        """Close a connection of the largest tenant, because no file descriptor is left."""
         clients = [session for session in self.open if not session.is_member]
-        idle = [session for session in clients if session.is_idle]
-        min(idle or clients, key=lambda session: session.active_at).evict(reason)
+        largest = largest_tenants(self._report_limit(clients, len(clients)))
+        _most_idle([one for one in clients if one.connection.tenant in largest]).evict(reason)
+
+    def make_room_for(self, newcomer: "InboundSession", is_administrator: bool) -> bool:
+        """At ``clients_max``, close another connection, or return False to refuse the new one.
+
+        A program never displaces its own connections, because evicted clients reconnect, and would
+        displace each other forever.
+        """
+        clients = [one for one in self.open if one.is_established and not one.is_member]
+        if not clients:
+            return is_administrator
+        held = self._report_limit(clients, self.config.clients_max)
+        largest, tenant = largest_tenants(held), newcomer.connection.tenant
+        own = [one for one in clients if one.connection.tenant == tenant]
+        programs = Counter([one.program for one in own])
+        own_program = programs[newcomer.program]
+        if not (is_administrator and own_program < ADMINISTRATOR_CONNECTIONS):
+            largest = [other for other in largest if held[other] > len(own) + 1]
+        victims = [one for one in clients if one.connection.tenant in largest]
+        if not victims:
+            # The largest tenant's other programs, such as a command, can still connect.
+            larger = [name for name in programs if programs[name] > 2 * own_program + 1]
+            victims = [one for one in own if one.program in larger]
+        if victims:
+            _most_idle(victims).evict("the node has reached clients_max")
+        return bool(victims)
+
+    def _report_limit(self, clients: "list[InboundSession]", limit: int) -> Counter[str]:
+        """Report that no connection is left, and return how many each tenant has."""
+        held = Counter([session.connection.tenant for session in clients])
+        tenant, count = held.most_common(1)[0]
+        newest = next(one for one in reversed(clients) if one.connection.tenant == tenant)
+        peer = newest.connection.peer_name()
+        self.node.env.counters.overloads += 1
+        self.node.shared_limits.note("client connections", limit, tenant, count, peer)
+        return held
 
     def close_finished(self, forwarders: bool = False) -> None:
         """During shutdown, close the client connections that have no request in flight.
@@ -151,6 +188,12 @@ class InboundSessions:
             session.connection.end()
 
 
+def _most_idle(sessions: "list[InboundSession]") -> "InboundSession":
+    """Return the session that has been idle longest. New and busy ones are the last resort."""
+    idle = [session for session in sessions if session.is_idle]
+    return min(idle or sessions, key=lambda session: session.active_at)
+
+
 @mypyc_attr(allow_interpreted_subclasses=True)
 class InboundSession(ConnectionSession):
     """The session of one inbound connection."""
@@ -165,6 +208,7 @@ class InboundSession(ConnectionSession):
         "active_at",
         "caller",
         "held",
+        "program",
     )
 
     def __init__(self, sessions: InboundSessions, connection: SessionConnection) -> None:
@@ -180,10 +224,12 @@ class InboundSession(ConnectionSession):
         self.held: list[bytes] = []
         self._backlog = Backlog(connection)  # Later requests, which wait for their turn.
         self.active_at = 0  # When frames last arrived.
+        self.program = ""  # The client's address and software, as far as they identify a program.
 
     @override
     def begin(self) -> None:
         self.active_at = self.node.env.now
+        self.connection.tenant = address_tenant(self.connection.peer_name())
         self._sessions.open[self] = None
 
     @override
@@ -401,6 +447,23 @@ class InboundSession(ConnectionSession):
             return Reject("busy", str(error))
         return None if self.caller is not None else Reject("login", WRONG_LOGIN)
 
+    def _admit_client(self, hello: Hello) -> Reject | None:
+        """Find room for an authenticated client. Returns the rejection if there is none."""
+        sessions, caller = self._sessions, self.caller
+        self.program = f"{self.connection.tenant} {hello.software}"
+        if caller is not None:
+            self.connection.tenant = user_tenant(caller.user)
+        limit, access = sessions.config.clients_max, sessions.access
+        if sessions.client_count < limit or sessions.make_room_for(
+            self, access is not None and caller is not None and access.is_administrator(caller)
+        ):
+            return None
+        return Reject(
+            "busy",
+            f"this node has reached its limit of {limit} client connections (clients_max), and "
+            f"{self.connection.tenant} already has its share; close unused clients",
+        )
+
     def count_responses(self, frames: list[bytes]) -> None:
         """Count outgoing frames against the user's rate limit on bytes."""
         access = self._sessions.access
@@ -416,15 +479,10 @@ class InboundSession(ConnectionSession):
         hello = decode_hello(payload)
         response = handshakes.on_hello(hello, connection.proven_name())
         if not isinstance(response, Reject) and hello.role == ROLE_CLIENT:
-            response = self._authenticate(hello) or response
-            if sessions.client_count >= config.clients_max:
-                text = (
-                    f"this node has reached its limit of {sessions.client_count} client "
-                    "connections (clients_max)"
-                )
-                response = Reject("busy", text)
-            elif sessions.closing:
+            if sessions.closing:
                 response = Reject("busy", "this node is stopping")
+            else:
+                response = self._authenticate(hello) or self._admit_client(hello) or response
         connection.send(encode(response))
         if isinstance(response, Reject):
             connection.end()
@@ -432,6 +490,7 @@ class InboundSession(ConnectionSession):
         self._hello = hello
         sessions.member_count += self.is_member
         if self.is_member:
+            connection.tenant = ""
             self.node.env.reached(hello.member)
         if hello.role in (ROLE_CLIENT, ROLE_FORWARD):
             self._role = _CLIENT

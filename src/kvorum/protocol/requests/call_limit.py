@@ -8,7 +8,7 @@ The limit follows the latency, so it also adapts to slow disks and to overloaded
 rises by one for each fast call while others are waiting, and falls by one for each slow call. A
 slow call also stops counting, so that calls for an unavailable partition cannot hold all places.
 "Fast" and "slow" allow for the time that calls take without load. A batch has a weight, and
-counts as that many calls.
+counts as that many calls. The tenants of waiting calls take turns (``protocol/tenants.py``).
 
 Native clients pipeline their requests, and have ``connections/fair_queue.py`` instead.
 """
@@ -41,8 +41,11 @@ class CallLimit:
         self._load = 0  # The sum of these weights.
         # The moving average of the duration without load, which is long in a distant region.
         self._unloaded_us = 0
-        # When each call has arrived, the callback for the decision, and its weight. Oldest first.
-        self._waiting: dict[object, tuple[int, Callable[[bool], None], int]] = {}
+        # When each call has arrived, the callback for the decision, its weight and its tenant.
+        # Oldest first.
+        self._waiting: dict[object, tuple[int, Callable[[bool], None], int, str]] = {}
+        # The waiting calls of each tenant, in the order of the tenants' turns.
+        self._turns: dict[str, dict[object, None]] = {}
         self._check_at = -1
         self._overloaded_until = 0
 
@@ -57,9 +60,12 @@ class CallLimit:
         self._running[call] = self._env.now, self._load < LIMIT_MIN, weight
         self._load += weight
 
-    def wait(self, call: object, on_decision: Callable[[bool], None], weight: int = 1) -> None:
+    def wait(
+        self, call: object, on_decision: Callable[[bool], None], weight: int = 1, tenant: str = ""
+    ) -> None:
         """Queue a call. A timer passes True to the callback if it may start, or False if not."""
-        self._waiting[call] = self._env.now, on_decision, weight
+        self._waiting[call] = self._env.now, on_decision, weight, tenant
+        self._turns.setdefault(tenant, {})[call] = None
         self._check_within(CHECK_INTERVAL_US)
 
     def is_waiting(self, call: object) -> bool:
@@ -84,8 +90,15 @@ class CallLimit:
         if call in self._running:
             self._load -= self._running.pop(call)[2]
         if self._waiting:
-            self._waiting.pop(call, None)
+            if call in self._waiting:
+                self._dequeue(call)
             self._check_within(1)
+
+    def _dequeue(self, call: object) -> None:
+        tenant = self._waiting.pop(call)[3]
+        del self._turns[tenant][call]
+        if not self._turns[tenant]:
+            del self._turns[tenant]
 
     def _check_within(self, delay_us: int) -> None:
         at = self._env.now + delay_us
@@ -103,23 +116,27 @@ class CallLimit:
         room = self.limit - self._load
         self._check_at = -1
         while waiting:
-            call = next(iter(waiting))
-            arrived, on_decision, weight = waiting[call]
             may_start = room > 0
+            call = (
+                next(iter(next(iter(self._turns.values())))) if may_start else next(iter(waiting))
+            )
+            arrived, on_decision, weight, tenant = waiting[call]
             if not may_start and now - arrived < WAIT_MAX_US:
                 self._check_within(CHECK_INTERVAL_US)
                 return
             if may_start:
                 room -= weight
                 self._start(call, weight)
+                self._turns[tenant] = self._turns.pop(tenant)
             else:
                 self._count_refusal()
-            del waiting[call]
+            self._dequeue(call)
             on_decision(may_start)
 
     def _count_refusal(self) -> None:
         env = self._env
         env.counters.overloads += 1
         if env.now >= self._overloaded_until:
-            env.report("overloaded", waiting=len(self._waiting))
+            tenant = max([(len(calls), name) for name, calls in self._turns.items()])[1]
+            env.report("overloaded", waiting=len(self._waiting), tenant=tenant)
         self._overloaded_until = env.now + OVERLOAD_ENDS_US

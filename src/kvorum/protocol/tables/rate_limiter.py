@@ -53,6 +53,7 @@ class MeteredChannel(ClientChannel):
         # Copy the client's number of requests in flight to this wrapper, so that the limit on
         # concurrent requests still applies.
         self.in_flight = client.in_flight
+        self.tenant = client.tenant
         begin_request(client)
         self._client = client
         self._limits = limits

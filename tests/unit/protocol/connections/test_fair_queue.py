@@ -32,6 +32,7 @@ class Client:
     closed = forwards = is_scheduled = is_paused = False
     output_bytes_max = 64 << 20
     notices = 0
+    tenant = ""
 
     def __init__(self, core, queue):
         self.env, self.queue, self.backlog = core.env, queue, Backlog(self)
@@ -155,3 +156,15 @@ def test_connection_is_not_read_while_its_backlog_is_full():
     scenario.clients[0].output_bytes_max = 80_000
     assert not scenario.run(1, 300)[0].is_paused
     assert scenario.run(1, 1000)[0].is_paused
+
+
+def test_tenant_with_many_connections_does_not_delay_the_turn_of_another():
+    core = core_on()
+    queue = FairQueue(core)
+    clients = [Client(core, queue) for _ in range(20)]
+    for client in clients:
+        client.tenant = "user billing" if client is clients[-1] else "user shop"
+        client.request(2 * ITERATION_REQUESTS_MAX)
+    core.env.now += 1
+    core.timers.fire(core.env.now)
+    assert [at for at, client in enumerate(clients) if client.is_scheduled] == [0, 1, 2, 19]

@@ -71,7 +71,7 @@ def test_batch_takes_the_room_of_several_calls():
 def overload(limit):
     for call in range(limit.limit + 10 * LIMIT_MIN):
         if not limit.try_start(call):
-            limit.wait(call, lambda _: None)
+            limit.wait(call, lambda _: None, tenant="address 127.0.0.1")
 
 
 def test_dynamodb_call_is_throttled_before_it_writes():

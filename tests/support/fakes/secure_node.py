@@ -1,0 +1,109 @@
+"""A single node with users, whose native and HTTP ports work without sockets."""
+
+from base64 import b64encode
+from types import SimpleNamespace
+from typing import Any, cast
+
+from kvorum.config import NodeConfig
+from kvorum.model.users import OWNER, key_of
+from kvorum.protocol.connections.authorization import Access
+from kvorum.server.net.connection import Listener
+from kvorum.wire.codec import decode_control, decode_reply, encode
+from kvorum.wire.framing import CONTROL, FrameReader
+from kvorum.wire.messages import ROLE_CLIENT, Hello, Message
+from kvorum.wire.messages.users import UserAnswer, UserChange
+from tests.support.fakes.http_node import Client, FakeTransport, HttpNode
+from tests.support.fakes.recording import outcome_of
+
+SECRET = b"secret"
+
+
+def login(user: str) -> tuple[str, str]:
+    """Return the name and the secret of a user's first key."""
+    if user == OWNER:
+        return user, key_of(SECRET, user, 0)
+    return (f"{user}.1", key_of(SECRET, user, 1)) if user else ("", "")
+
+
+def basic(user: str) -> str:
+    """Return a user's Authorization header."""
+    return "Basic " + b64encode(":".join(login(user)).encode()).decode()
+
+
+def _use_tls(transport: FakeTransport, host: str) -> None:
+    cast(Any, transport).get_extra_info = {"peername": (host, 5), "node": ""}.get
+
+
+class NativeClient:
+    """A connection to the native port. ``reply`` is the response to its handshake."""
+
+    def __init__(self, node: "SecureNode", user: str, host: str, software: str) -> None:
+        self._node = node
+        self.transport = FakeTransport()
+        _use_tls(self.transport, host)
+        self.connection = node.listener.accept()
+        self.connection.connection_made(cast(Any, self.transport))
+        name, key = login(user)
+        cluster = node.one.node.ring.cluster_id
+        self.send(Hello(1, 1, ROLE_CLIENT, cluster, 0, 0, None, 0, software, user=name, key=key))
+        self.reply = decode_reply(self._payloads()[0])
+
+    def send(self, request: Message | bytes) -> "NativeClient":
+        self.connection.data_received(request if isinstance(request, bytes) else encode(request))
+        self._node.driver.end()
+        return self
+
+    def _payloads(self) -> list[bytes]:
+        written, self.transport.written = self.transport.written, b""
+        reader = FrameReader()
+        reader.payload_bytes_max = 1 << 30
+        return reader.feed(written)
+
+    def take(self) -> list[Any]:
+        """Return and clear the responses received so far."""
+        return [
+            decode_control(one) if one[0] == CONTROL else outcome_of(one)
+            for one in self._payloads()
+        ]
+
+    def ask(self, request: Message | bytes) -> Any:
+        """Send a request, and let time pass until its response arrives."""
+        self.send(request)
+        for _ in range(30_000):
+            if self.transport.written:
+                break
+            self._node.advance(1000)
+        (response,) = self.take()
+        return response
+
+
+class SecureNode(HttpNode):
+    """Also accepts clients without credentials, like a node that is being switched to TLS."""
+
+    def __init__(self, **settings: Any) -> None:
+        super().__init__(config=NodeConfig(**settings))
+        self.listener = Listener(cast(Any, self.driver), self.one.config)
+        self.access = Access(self.one.node, (SECRET,), is_required=False)
+        self.listener.access = self.api.access = self.access
+        self.driver.accepted = SimpleNamespace(access=self.access)
+
+    def change_user(self, name: str, rights: dict[str, int], what: str = "add") -> None:
+        owner = self.native(OWNER)
+        response = owner.ask(UserChange(1, name, what, list(rights.items())))
+        assert isinstance(response, UserAnswer), response
+        owner.connection.end()
+
+    def native(self, user: str = "", host: str = "127.0.0.1", software: str = "") -> NativeClient:
+        return NativeClient(self, user, host, software)
+
+    def client(self) -> Client:
+        client = super().client()
+        _use_tls(client.transport, "127.0.0.1")
+        return client
+
+    def advance(self, microseconds: int) -> None:
+        self.one.end_turn().advance(microseconds)
+        self.driver.end()
+
+    def reports(self, event: str) -> list[dict[str, Any]]:
+        return [detail for name, detail in self.one.env.reported if name == event]
