@@ -48,7 +48,7 @@ from kvorum.model.cluster.regions import (
     views_of,
 )
 from kvorum.model.cluster.topology import VOLATILE, Member, Topology, encode_topology
-from kvorum.model.cluster.topology_history import is_step
+from kvorum.model.cluster.topology_history import is_step, last_state
 from kvorum.model.placement.rebalance import rebalance
 from kvorum.model.placement.report import (
     PlacementReport,
@@ -116,7 +116,7 @@ def leave(
             target, "stay" if undo else "leave", fewer_copies=fewer_copies, of_region=bool(region)
         )
         if not undo and not no_wait:
-            watch_leave(client, target, kind)
+            watch_leave(client, target, kind, epoch)
         out.json({kind: target, "epoch": epoch, "leaves": not undo})
         if undo:
             out.line(f"{target} stays in the cluster")
@@ -126,14 +126,41 @@ def leave(
             out.line(f"{target} has left the cluster and handed over all of its data")
 
 
-def watch_leave(client: Client, name: str, kind: str) -> None:
-    """Show progress until the node or region (as ``kind`` says) has left the cluster."""
+def watch_leave(client: Client, name: str, kind: str, epoch: int) -> None:
+    """Show progress until the node or region (as ``kind`` says) has left the cluster.
+
+    ``epoch`` is that of the topology in which it began to leave.
+    """
+    names = [member.name for member in _members_named(client.topology, name, kind)]
     undo = f"kvorum leave {'--region ' if kind == 'region' else ''}{name} --undo"
     out.note(
         f"{name} is leaving: {moves_ahead(client)}. Ctrl-C stops this command but not the "
         f"removal; to cancel the removal, run `{undo}`"
     )
-    watch_moves(client, lambda topology: not _members_named(topology, name, kind))
+    watch_moves(client, lambda topology: have_left(topology, names, epoch))
+
+
+def have_left(topology: Topology, names: list[str], epoch: int) -> bool:
+    """Return whether these nodes, which were leaving in ``epoch``, have handed over and left.
+
+    Raises ``BadRequest`` if one of them never will, so that no command waits for it.
+    """
+    if topology.epoch < epoch:
+        return False  # The node that responded has not learned of the leave yet.
+    for name in names:
+        member = topology.named(name)
+        if member is not None and not member.state:
+            raise BadRequest(
+                f"the leave of {name} was canceled, so it stays in the cluster; `kvorum topology "
+                "--history` shows when. Another command can do that, and so do the pods on "
+                "Kubernetes, where you must scale the StatefulSet instead"
+            )
+        if (member.state if member else last_state(topology, name)) == "lost":
+            raise BadRequest(
+                f"{name} was declared lost before it had handed over all of its data; "
+                "`kvorum topology --history` shows when"
+            )
+    return not any(map(topology.named, names))
 
 
 def _members_named(topology: Topology, name: str, kind: str) -> list[Member]:

@@ -318,7 +318,7 @@ def remove(
         else:
             refuse_region_leave(survey.topology, name, undo=False)
             epoch = client.change_member(name, "leave", of_region=True)
-            watch_leave(client, name, "region")
+            watch_leave(client, name, "region", epoch)
     out.json({"region": name, "lost": is_lost, "epoch": epoch})
     outcome = "was declared lost" if is_lost else "has handed over its data and left the cluster"
     out.line(f"ok: region {name} {outcome}")

@@ -18,7 +18,7 @@ from msgspec.structs import astuple
 
 from kvorum.admin.rebalance_progress import planned_transfers
 from kvorum.cli.cluster.certificates import local_file
-from kvorum.cli.cluster.members import moves_ahead, watch_moves
+from kvorum.cli.cluster.members import have_left, moves_ahead, watch_moves
 from kvorum.cli.framework.common_options import CHANGE_TIMEOUT_SECONDS
 from kvorum.cli.framework.output import out
 from kvorum.cli.node.child_processes import (
@@ -113,8 +113,9 @@ def scale(data: Path, wanted: int, fewer_copies: bool) -> None:
             returning = _cancel_leaves(client, view, shortfall)
             reinstated += returning
             regions += [region_name(region)] * (shortfall - len(returning))
+        epoch = topology.epoch
         for member in reversed(leaving):
-            client.change_member(member.name, "leave", fewer_copies=fewer_copies)
+            epoch = client.change_member(member.name, "leave", fewer_copies=fewer_copies)
         left = [member.name for member in leaving]
         response = _request_nodes(data, regions) if regions else ScaleRequest()
         joined = [*reinstated, *response.nodes]
@@ -127,7 +128,9 @@ def scale(data: Path, wanted: int, fewer_copies: bool) -> None:
                 "continues in the background"
             )
             planned = planned_transfers(topology)
-            topology = watch_moves(client, lambda now: _is_rebalanced(now, planned))
+            topology = watch_moves(
+                client, lambda now: have_left(now, left, epoch) and _is_rebalanced(now, planned)
+            )
         statuses = client.statuses()
     names = [member.name for member in topology.members]
     out.json({"nodes": names, "joined": joined, "left": left, "epoch": topology.epoch})

@@ -6,10 +6,11 @@ from unittest.mock import create_autospec
 import pytest
 from msgspec.structs import replace
 
-from kvorum.cli.cluster.members import leave, refuse_leave
+from kvorum.cli.cluster.members import leave, refuse_leave, watch_leave
 from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest
 from kvorum.model.cluster.topology import Topology
+from kvorum.model.cluster.topology_history import with_note
 from tests.support.disk_statuses import statuses_with
 from tests.support.members import some_topology
 
@@ -45,3 +46,31 @@ def test_leave_that_would_fill_the_other_disks_needs_a_flag(
     client.change_member.assert_not_called()
     leave("d", no_wait=True, ignore_disk_space=True)
     client.change_member.assert_called_once()
+
+
+@pytest.mark.parametrize(
+    ("state", "is_removed", "error"),
+    [
+        ("", False, "canceled"),
+        ("lost", False, "lost"),
+        ("lost", True, "lost"),
+        ("leaving", True, ""),
+    ],
+)
+def test_waiting_for_a_leave_ends_with_its_outcome(state, is_removed, error, monkeypatch):
+    def with_state(before, state):
+        members = (*before.members[:3], replace(before.members[3], state=state))
+        return with_note(before, replace(before, members=members, epoch=before.epoch + 1), 0)
+
+    client = create_autospec(Client)
+    client.topology = outdated = some_topology(4)
+    leaving = with_state(outdated, "leaving")
+    last = with_state(leaving, state)
+    if is_removed:
+        last = replace(last, members=last.members[:3])
+    client.learn_topology.side_effect = topologies = [leaving, outdated, leaving, last]
+    client.statuses.return_value = statuses_with(outdated, 1, 99)
+    monkeypatch.setattr(f"{leave.__module__}.POLL_INTERVAL_SECONDS", 0)
+    with pytest.raises(BadRequest, match=error) if error else nullcontext():
+        watch_leave(client, "d", "node", leaving.epoch)
+    assert client.learn_topology.call_count == len(topologies)
