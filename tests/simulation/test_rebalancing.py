@@ -102,6 +102,24 @@ class Mover:
             passed=passed,
         )
 
+    def step(self, *owners: int, dead: tuple[int, ...] = ()) -> None:
+        """Take the planner's next step toward these owners, based on the members' real reports."""
+        self.stage.play("pass 3s")
+        reports = {}
+        for process in self.stage.world.running:
+            reporter = process.node.feature(Rebalancing).controller._reporter
+            lacking = reporter.unsynced_members(self.partition)
+            nearly = [(self.partition, *lacking)] if lacking and len(lacking) == 1 else []
+            ready = [self.partition] if lacking == [] else []
+            reports[process.machine.member] = reporter.report_of(ready, nearly)
+        entry = self.stage.world.ring.topology.partitions[self.partition]
+        result = MoveTransitions(reports, (), dead, dead).next_entry(
+            self.partition, entry, PartitionPlacement(owners), entry.epoch
+        )
+        if result != entry:
+            fields = ("owners", "next_owners", "last_owners", "fallbacks", "keepers", "passed")
+            self.decide(**{field: getattr(result, field) for field in fields})
+
     def move(self, *owners: int) -> None:
         """Run all steps of a move, until only ``owners`` store the partition."""
         before = self.stage.world.ring.topology.partitions[self.partition].owners
@@ -198,6 +216,33 @@ def only_the_dead_owner_has_the_write(stage: Stage) -> None:
     mover.decide(next_owners=(2, 3), fallbacks=())
     mover.await_ready(2, 3, but_for=1)
     mover.cut_over(passed=1)
+    stage.play("get b k", "pass 60ms", "heal")
+
+
+def second_skipped_owner_returns_first(stage: Stage) -> None:
+    """Two moves skip an owner each. The first of them has the only replica of a write."""
+    mover = Mover(stage, "a b c d n=2 r=2 w=1", owners=(1, 2), fallbacks=())
+    stage.play("cut a", "put a k=1", "pass 60ms")
+    for _ in range(3):
+        mover.step(2, 3, dead=(1,))
+    stage.play("kill b")
+    for _ in range(3):
+        mover.step(3, 4, dead=(1, 2))
+    assert stage.world.ring.keepers(mover.partition) == (1, 2)
+    stage.play("start b", "pass 5s")
+    mover.await_ready(2)
+    mover.step(3, 4, dead=(1,))
+    assert stage.world.ring.keepers(mover.partition) == (1,)
+    stage.play("get c k", "pass 60ms", "heal")
+
+
+def partition_returns_to_its_skipped_owner(stage: Stage) -> None:
+    """The planner wants a skipped owner back, before the owners have its write."""
+    mover = Mover(stage, "a b c n=2 r=2 w=1", owners=(1, 2), fallbacks=())
+    stage.play("cut a", "put a k=1", "pass 60ms")
+    for _ in range(3):
+        mover.step(2, 3, dead=(1,))
+    mover.step(1, 2)
     stage.play("get b k", "pass 60ms", "heal")
 
 
@@ -298,6 +343,14 @@ def forgets_skipped_owners(patch: Patch) -> None:
     patch.setattr(ReplicaSets, "_complete", complete)
 
 
+def remembers_only_the_last_skipped_owner(patch: Patch) -> None:
+    patch.setattr("kvorum.model.cluster.topology.skipped_nodes", lambda entry: (entry.passed,))
+
+
+def takes_skipped_owners_back_at_once(patch: Patch) -> None:
+    patch.setattr(MoveTransitions, "_awaits_skipped_node", lambda *_: False)
+
+
 def forgets_former_fallbacks(patch: Patch) -> None:
     patch.setattr(MoveTransitions, "_must_drain", lambda self, number, entry, member: False)
 
@@ -319,6 +372,8 @@ MOVES: list[tuple[Callable[[Stage], None], Mistake, str]] = [
         "a former owner's response counted",
     ),
     (only_the_dead_owner_has_the_write, forgets_skipped_owners, "missed"),
+    (second_skipped_owner_returns_first, remembers_only_the_last_skipped_owner, "missed"),
+    (partition_returns_to_its_skipped_owner, takes_skipped_owners_back_at_once, "missed"),
     (former_fallback_has_a_hint, forgets_former_fallbacks, "hint dropped"),
     (former_owner_gets_the_partition_back, keeps_unassigned_partitions, "set aside"),
     (only_the_draining_owner_has_the_write, reports_drained_too_early, "lost"),

@@ -5,6 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from kvorum.admin.rebalance_progress import moves_of
+from kvorum.admin.restart_check import temporary_obstacles
 from kvorum.admin.status import problems_of
 from kvorum.config import NodeConfig
 from kvorum.features.rebalancing.progress_reporter import ProgressReporter
@@ -80,3 +82,27 @@ def test_restart_of_another_owner_does_not_delay_the_replacement(engine):
         nodes.start("c", at_once=True)
         nodes.sleep(20)
         assert (partitions_of_d(nodes), advice(client)) == (0, "")
+
+
+@pytest.mark.parametrize("crashing", ["", "e"])
+def test_nine_nodes_lose_four_in_turn_and_keep_three_replicas(crashing):
+    with Cluster(9) as nodes, nodes.client("e") as client:
+        client.create_table("seats", resolution="atomic")
+        tables = [client.table("default"), client.table("seats")]
+        nodes.sleep(3)
+        for dead in "abcd":  # These include all the original voters.
+            for table in tables:
+                table.put_many({f"{dead} {key}": b"v" for key in KEYS})
+            nodes.kill(dead + crashing, at_once=True)
+            if crashing:
+                nodes.start(crashing, at_once=True)
+            nodes.sleep(20)
+        for entry in nodes._world.ring.entries:
+            assert (len({*entry.owners} - {1, 2, 3, 4}), entry.others) == (3, ())
+        keys = [f"{dead} {key}" for dead in "abcd" for key in KEYS]
+        assert all(found.value == b"v" for table in tables for found in table.get_many(keys))
+        assert sum(client.status(name).records for name in "efghi") >= 3 * len(tables) * len(keys)
+        topology, statuses = client.learn_topology(), client.statuses()
+        assert not moves_of(topology, statuses).joining
+        if not crashing:  # A crashed owner keeps catching up until the dead nodes are removed.
+            assert not temporary_obstacles(topology, statuses)

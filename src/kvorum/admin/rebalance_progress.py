@@ -101,6 +101,21 @@ def unresponsive_regions(topology: Topology, statuses: Statuses) -> list[str]:
     return [region for region in topology.regions if region not in responding] if responding else []
 
 
+def joining_members(topology: Topology, statuses: Statuses) -> list[str]:
+    """Return the members that own no partition yet, except those that have been declared dead."""
+    answers = answers_in(statuses)
+    owners = dict.fromkeys(owner for entry in topology.partitions for owner in entry.owners)
+    dead = [
+        peer.name for status in answers.values() for peer in status.peers if peer.belief == "dead"
+    ]
+    return [
+        member.name
+        for member in topology.members
+        if member.id not in owners and not member.state
+        if member.name in answers or member.name not in dead
+    ]
+
+
 def _gone(topology: Topology, unreachable: list[int]) -> list[int]:
     """Return the members that will soon hold no data, for example in a leaving region."""
     views = views_of(topology)
@@ -157,9 +172,7 @@ def moves_of(topology: Topology, statuses: Statuses) -> Moves:
     is_new = _is_new(topology, statuses)
     is_leave_blocked = any(member.name in answers and member.id not in gone for member in leaving)
     return Moves(
-        tuple(
-            member.name for member in topology.members if not owned[member.id] and not member.state
-        ),
+        tuple(joining_members(topology, statuses)),
         tuple(member.name for member in leaving),
         tuple(
             member.name

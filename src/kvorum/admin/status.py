@@ -12,6 +12,7 @@ from kvorum.admin.capacity import Capacity, capacities_of
 from kvorum.admin.json_views import counted, duration_text
 from kvorum.admin.rebalance_progress import (
     Moves,
+    joining_members,
     moves_of,
     partitions_catching_up,
     unresponsive_regions,
@@ -264,21 +265,6 @@ def states_of(topology: Topology, statuses: Statuses) -> dict[str, NodeState]:
         name: _state(answer, [*absent, *cut_off.get(name, ())], name in joining)
         for name, answer in statuses.items()
     }
-
-
-def joining_members(topology: Topology, statuses: Statuses) -> list[str]:
-    """Return the members that own no partition yet, except those that have been declared dead."""
-    answers = answers_in(statuses)
-    owners = dict.fromkeys(owner for entry in topology.partitions for owner in entry.owners)
-    dead = [
-        peer.name for status in answers.values() for peer in status.peers if peer.belief == "dead"
-    ]
-    return [
-        member.name
-        for member in topology.members
-        if member.id not in owners and not member.state
-        if member.name in answers or member.name not in dead
-    ]
 
 
 def absent_members(topology: Topology, statuses: Statuses) -> list[str]:

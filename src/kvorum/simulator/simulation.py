@@ -148,6 +148,8 @@ class World:
         self.membership_requests: list[MembershipRequest] = []
         # By partition: when its latest move began, and when the new owners took over.
         self.moved_at: dict[int, tuple[int, int]] = {}
+        # By partition: the owners that a move has skipped, until they have handed over their data.
+        self.skipped_owners: dict[int, set[int]] = {}
         # By partition: the last time that the partition moved to owners that all keep their data
         # only in memory, and those owners.
         self.without_disk: dict[int, tuple[int, tuple[int, ...]]] = {}
@@ -287,6 +289,11 @@ class World:
                 machines[member].released_in_epoch[number] = epoch
         if all(owner in machines and machines[owner].volatile for owner in entry.owners):
             self.without_disk[number] = now, entry.owners
+        skipped = self.skipped_owners.setdefault(number, set())
+        if entry.passed in write_replicas:
+            skipped.add(entry.passed)
+        if last is not None:
+            skipped -= {*last.holders(number)} - {*entry.others, *entry.keepers}
         if entry.others:
             filled_from, _ = self.moved_at.get(number, (0, 0))
             self.moved_at[number] = (now if entry.next_owners else filled_from, now)

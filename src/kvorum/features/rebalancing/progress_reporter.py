@@ -166,6 +166,11 @@ class ProgressReporter:
             return None
         lacking = list(dict.fromkeys(partition.unsynced_owners + partition.awaited))
         if core.me in core.ring.next_owners(number):
+            if partition.complete and (draining := {*lacking} & {*core.ring.keepers(number)}):
+                # After a crash, an owner waits for all draining nodes. A move does not need their
+                # data, because they stay assigned, so a node that died earlier must not stop it.
+                dead = draining.intersection(self._controller.find_dead())
+                lacking = [member for member in lacking if member not in dead]
             return lacking if core.features_are_ready(number) else None
         if not lacking and partition.role == ReplicaRole.DRAINING and self.is_drained(partition):
             return lacking

@@ -10,7 +10,7 @@ phases). From one epoch to the next, its assignment takes at most one of these s
   owner;
 - from *cutover* to *settled*, once all old and new owners have the topology on disk;
 - in both of these steps, one dead owner may be skipped (``passed``) if it is not the only owner; it
-  remains assigned as a draining node;
+  remains assigned as a draining node, and later moves may skip further owners (``skipped_nodes``);
 - a transfer skips no owner while another owner has lost its data;
 - a draining node (``keepers``) is removed once all owners have its data, and fallback nodes are
   replaced.
@@ -43,7 +43,9 @@ from kvorum.model.cluster.topology import (
     check_topology,
     needed_format,
     regions_of,
+    skipped_nodes,
     topology_hash,
+    with_remaining_skips,
 )
 from kvorum.model.placement.legacy_fallbacks import entries_with_fallbacks
 from kvorum.model.placement.rebalance import PartitionPlacement
@@ -93,11 +95,10 @@ class MoveTransitions:
             if node not in holders(result) and self._must_drain(number, entry, node)
         ]
         if draining:
+            # Owners that leave together with a skipped one must not count as skipped themselves.
+            draining.sort(key=lambda node: node != entry.passed)
             result = msgspec.structs.replace(result, keepers=(*result.keepers, *draining))
-        if result.passed and result.passed not in result.last_owners + result.keepers:
-            # The move skipped an owner that was dead. That owner has since handed over its data, so
-            # stop listing it as skipped.
-            result = msgspec.structs.replace(result, passed=0)
+        result = with_remaining_skips(entry, result)
         return entry if result == entry else msgspec.structs.replace(result, epoch=epoch)
 
     def _must_drain(self, number: int, entry: PartitionEntry, member: int) -> bool:
@@ -117,7 +118,7 @@ class MoveTransitions:
         the future owners. After a lost disk, the dead owner may have the only replica of such a
         write, or the only trace of the partition's Raft log.
         """
-        if entry.passed or len(entry.owners) < 2:
+        if len(entry.owners) < 2:
             return 0
         for dead in entry.owners:
             if (
@@ -138,6 +139,19 @@ class MoveTransitions:
         """Return whether a future owner has synced with all owners, except perhaps ``dead``."""
         return self._is_ready(number, entry, member) or (
             self._has_entered(entry, member) and self._nearly[member].get(number) == dead
+        )
+
+    def _awaits_skipped_node(
+        self, number: int, entry: PartitionEntry, wanted: tuple[int, ...]
+    ) -> bool:
+        """Return whether a skipped node must drain before the partition moves back to it.
+
+        A future owner cannot be marked as skipped, so reads of all owners would no longer warn that
+        they may miss its writes. Draining needs all owners, so it is not awaited if one is dead.
+        """
+        return not any(owner in self._dead for owner in entry.owners) and any(
+            node in wanted and not self._is_ready(number, entry, node)
+            for node in skipped_nodes(entry)
         )
 
     def _may_end_cutover(self, entry: PartitionEntry) -> bool:
@@ -181,6 +195,8 @@ class MoveTransitions:
         ):
             # All owners are down, so they cannot transfer data, and only the fallback nodes can
             # accept writes.
+            return entry
+        if self._awaits_skipped_node(number, entry, wanted):
             return entry
         if entry.next_owners:
             if _same(wanted, entry.next_owners):

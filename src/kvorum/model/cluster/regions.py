@@ -21,6 +21,7 @@ from kvorum.model.cluster.topology import (
     Topology,
     needed_format,
     regions_of,
+    with_remaining_skips,
 )
 
 Entries = tuple[PartitionEntry, ...]
@@ -99,7 +100,7 @@ def view_of(topology: Topology, region: str) -> Topology:
         if all(node in member_ids for node in entry.keepers):
             return entry
         keepers = tuple([node for node in entry.keepers if node in member_ids])
-        return msgspec.structs.replace(entry, keepers=keepers)
+        return with_remaining_skips(entry, msgspec.structs.replace(entry, keepers=keepers))
 
     return msgspec.structs.replace(
         topology,

@@ -101,17 +101,36 @@ class PartitionEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     # The nodes that may store hints for unavailable owners, in order of preference. None in
     # topology format 1, which derives them from the following partitions on the ring.
     fallbacks: tuple[int, ...] | None = None
-    # The draining nodes: former replicas that may still have records which an owner lacks.
+    # The draining nodes: former replicas that may still have records which an owner lacks. They are
+    # in the order in which they began to drain.
     keepers: tuple[int, ...] = ()
-    # The id of an owner that was dead while the partition moved, or 0 if there is none. The move
-    # went ahead without that node's data, so the node may have the only copy of an acknowledged
-    # write.
+    # The last of the ``skipped_nodes``, or 0 if there are none.
     passed: int = 0
 
     @property
     def others(self) -> tuple[int, ...]:
         """The next or previous owners, which also receive every write while the partition moves."""
         return self.next_owners or self.last_owners
+
+
+def skipped_nodes(entry: PartitionEntry) -> tuple[int, ...]:
+    """Return the nodes without whose data a partition has moved, oldest first.
+
+    Each of them may have the only replica of an acknowledged write. They are the last dead owner
+    that a move has skipped (``passed``), and all nodes that were still draining at that time, which
+    include the owners that earlier moves have skipped.
+    """
+    if entry.passed in entry.keepers:
+        return entry.keepers[: entry.keepers.index(entry.passed) + 1]
+    return (*entry.keepers, entry.passed) if entry.passed else ()
+
+
+def with_remaining_skips(before: PartitionEntry, after: PartitionEntry) -> PartitionEntry:
+    """Return ``after``, with ``passed`` moved to an earlier skipped node if its own has gone."""
+    if not after.passed or after.passed in after.last_owners + after.keepers:
+        return after
+    remaining = [node for node in skipped_nodes(before) if node in after.keepers]
+    return msgspec.structs.replace(after, passed=remaining[-1] if remaining else 0)
 
 
 class EpochNote(msgspec.Struct, frozen=True, omit_defaults=True):

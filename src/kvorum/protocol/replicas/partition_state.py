@@ -27,7 +27,7 @@ from enum import Enum, IntEnum, auto
 from struct import Struct
 from typing import Final
 
-from kvorum.model.cluster.topology import Topology
+from kvorum.model.cluster.topology import Topology, skipped_nodes
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.keyspace import KEY_COMPLETE, KEY_EPOCH, KEY_UNADOPTED, SPACE_GENERATIONS
 from kvorum.protocol.shared_state import SharedState
@@ -343,12 +343,12 @@ class Partitions:
         self._require_move_syncs(partition)
         if role >= ReplicaRole.PENDING:
             if previous_role >= ReplicaRole.PENDING:
-                passed = ring.entries[number].passed
+                skipped = skipped_nodes(ring.entries[number])
                 awaited = [
                     member
                     for member in partition.awaited
                     if member == ANY_COMPLETE_REPLICA
-                    or (member in self._record_holders(number) and member != passed)
+                    or (member in self._record_holders(number) and member not in skipped)
                 ]
                 if not is_agreed(ring.topology):
                     # The topology was edited by hand, so the new owners have not received the data.

@@ -450,7 +450,8 @@ class InvariantChecker:
         # part of a write quorum, so it is counted along with the current owners.
         counted = owners
         if by_present_owners and started_at >= turned_at:
-            counted += (entry.passed,)
+            skipped = self._world.skipped_owners.get(partition, ())
+            counted += tuple(member for member in ring.holders(partition) if member in skipped)
         for write in history.acked:
             if write.acked_at > started_at:
                 continue

@@ -7,6 +7,8 @@ from dataclasses import replace
 from random import Random
 from typing import Final
 
+import msgspec
+
 from kvorum.config import NodeConfig
 from kvorum.model.quorum import Durability
 from kvorum.simulator.plans.generate import INSIDE, draw_fault, draw_plan
@@ -15,6 +17,8 @@ from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, TablePlan
 DURATION_US: Final = 30 * SECOND
 OUTAGES: Final = ("kill", "power_loss", "clean_restart", "pause", "isolate")
 REGIONS_SHARE: Final = 0.15  # Share of the plans with two regions.
+STAGGERED_SHARE: Final = 0.6  # Share of the larger plans with a second, later outage.
+STAGGERED_MEMBERS_MIN: Final = 5
 TABLES: Final = (
     TablePlan("default", 2, 2, Durability.QUORUM),
     TablePlan("loose", 1, 1, Durability.ONE),
@@ -71,5 +75,12 @@ def _draw_faults(plan: Plan, random: Random, at: int) -> tuple[PlannedFault, ...
             [PlannedFault(at, "wiped_disk", second, duration=SECOND)],
         )
     )
+    if plan.members >= STAGGERED_MEMBERS_MIN and random.random() < STAGGERED_SHARE:
+        # Another node dies when the first has been replaced, and may return before it.
+        later = at + random.randrange(5 * SECOND, 9 * SECOND)
+        duration = random.choice((10 * SECOND, DURATION_US))
+        faults.append(PlannedFault(later, random.choice(OUTAGES), lagging, duration=duration))
+        if random.randrange(2):
+            plan.config = msgspec.structs.replace(plan.config, forget_after_s=0)
     faults += [draw_fault(plan, random, random.choice(INSIDE)) for _ in range(random.randrange(7))]
     return tuple(sorted(faults, key=lambda fault: fault.at))

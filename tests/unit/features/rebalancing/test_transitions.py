@@ -19,7 +19,7 @@ from kvorum.features.rebalancing.transitions import (
     successor_of,
     transition_error,
 )
-from kvorum.model.cluster.topology import Member, PartitionEntry, Topology, Word
+from kvorum.model.cluster.topology import Member, PartitionEntry, Topology, Word, skipped_nodes
 from kvorum.model.placement.rebalance import PartitionPlacement, rebalance
 from tests.support.members import some_members, some_topology
 
@@ -171,6 +171,24 @@ def test_dead_owner_is_skipped_only_if_the_other_owners_report_intact_disks(
     assert step(topology, reports, 3) == topology.partitions[0]
     del reports[survivor]
     assert step(topology, reports, 3) == topology.partitions[0]
+
+
+@given(st.permutations([4, 5, 6]), st.booleans())
+def test_every_skipped_owner_stays_marked_until_it_has_drained_or_is_lost(
+    order: list[int], is_lost: bool
+) -> None:
+    entry = PartitionEntry((1, 2, 4), fallbacks=())
+    for dead, successor in ((4, 5), (5, 6), (6, 3)):
+        target = PartitionPlacement((1, 2, successor))
+        reports = {node: Word(1, nearly=[(0, dead)]) for node in target.owners}
+        for _ in ("transfer", "cutover", "settled"):
+            entry = MoveTransitions(reports, (), [dead], [dead]).next_entry(0, entry, target, 1)
+    assert entry.owners == (1, 2, 3)
+    for index, node in enumerate(order):
+        assert skipped_nodes(entry) == tuple(sorted(order[index:]))
+        reports, lost = ({}, [node]) if is_lost else ({node: Word(1, [0])}, [])
+        entry = MoveTransitions(reports, lost, order[index + 1 :]).next_entry(0, entry, target, 1)
+    assert not entry.passed
 
 
 def test_partition_move_always_waits_for_its_only_owner() -> None:
