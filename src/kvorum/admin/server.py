@@ -26,7 +26,7 @@ from kvorum.admin.routes import ROUTES, AdminOperation, query_of
 from kvorum.admin.schemas import BODY_BYTES_MAX, Request, answer_problem, body_of, problem_of
 from kvorum.client.net.addresses import Address
 from kvorum.errors import KvorumError
-from kvorum.http.basic_auth import admit
+from kvorum.http.basic_auth import admit, raise_if_refused
 from kvorum.http.connection import HttpConnection
 from kvorum.http.errors import HttpProblem
 from kvorum.http.exchange import FixedExchange, HttpExchange, HttpResponse
@@ -135,7 +135,10 @@ class AdminPort(HttpServer):
         operation = ROUTES.get(path, {}).get(route_method)
         query = {} if operation is None else query_of(path, operation, encoded)
         if self.access is not None and not is_health:
-            admit(self.access, connection, headers, required_right(route_method, path, query))
+            need = required_right(route_method, path, query)
+            if (caller := admit(self.access, connection, headers, need)) is not None:
+                # This port reads with the node's own credentials, so no record would be hidden.
+                raise_if_refused(self.access.table_refusal(caller, need))
         if operation is None:
             return self._answer_other(connection, route_method, path)
         request = Request(headers, query)

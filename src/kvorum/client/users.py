@@ -7,7 +7,7 @@ from typing import Final, Literal, NamedTuple
 
 from kvorum.client.arguments import integer_argument, number
 from kvorum.errors import BadRequest
-from kvorum.model.rate_limits import LIMITS, RATE_MAX, limit_pairs
+from kvorum.model.rate_limits import LIMITS, RATE_MAX, USER_LIMITS, limit_pairs
 from kvorum.model.users import AccessLevel, AclRegister
 from kvorum.wire.messages.users import UserAnswer
 
@@ -22,7 +22,7 @@ class User(NamedTuple):
     - ``name``: the user's name.
     - ``rights``: the access level for each table name, ``prefix*`` pattern or ``@monitor``.
     - ``keys``: the numbers of the user's valid keys.
-    - ``limits``: the rate limits, if any, as ``"requests"`` and ``"bytes"`` per second and node.
+    - ``limits``: any limits, as ``"requests"``, ``"bytes"`` and ``"work"`` per second and node.
     """
 
     name: str
@@ -49,7 +49,7 @@ class UserChanged(NamedTuple):
 def decode_users(registers: Iterable[AclRegister]) -> list[User]:
     users: list[User] = []
     for register in registers:
-        if register.tables in LIMITS:
+        if register.tables in USER_LIMITS:
             users[-1].limits[register.tables.removeprefix("@")] = register.last
         elif register.tables:
             users[-1].rights[register.tables] = register.level.name.lower()
@@ -71,10 +71,12 @@ def encode_rights(rights: Mapping[str, str], limits: Mapping[str, int]) -> list[
     if unknown:
         raise BadRequest(f"right {unknown[0]!r}: must be one of {', '.join(LEVELS)}")
     pairs = [(tables, int(LEVELS[right])) for tables, right in rights.items()]
-    return pairs + encode_limits(limits)
+    return pairs + encode_limits(limits, USER_LIMITS)
 
 
-def encode_limits(limits: Mapping[str, int]) -> list[tuple[str, int]]:
+def encode_limits(
+    limits: Mapping[str, int], kinds: tuple[str, ...] = LIMITS
+) -> list[tuple[str, int]]:
     """Return rate limits in their wire form. Raises ``BadRequest`` if one is invalid."""
     if not isinstance(limits, Mapping):
         raise BadRequest(
@@ -87,7 +89,8 @@ def encode_limits(limits: Mapping[str, int]) -> list[tuple[str, int]]:
                     f"limit {name}", number(name, limit), 0, RATE_MAX, str(RATE_MAX)
                 )
                 for name, limit in limits.items()
-            }
+            },
+            kinds,
         )
     except ValueError as error:
         raise BadRequest(str(error)) from None

@@ -13,20 +13,24 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 import msgspec
 from xxhash import xxh3_128_digest
 
+from kvorum.dynamodb.audit import logged_parameters
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.runtime import NO_CLIENT, ApiClient, ApiRuntime
 from kvorum.dynamodb.runtime import Steps as Steps
 from kvorum.dynamodb.schema.attribute_values import QUOTES_MAX
 from kvorum.errors import BAD_CONTEXT, CONFLICT, OVERLOADED, THROTTLED, UNKNOWN_TABLE
 from kvorum.model.key_hashing import blake2b
+from kvorum.model.rate_limits import WORK
 from kvorum.model.records.record import Value
 from kvorum.model.users import MONITOR, AccessLevel
 from kvorum.overrides import override
+from kvorum.protocol.connections.audit import AuditedChange
 from kvorum.protocol.connections.authorization import Caller
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.internal_errors import contain
 from kvorum.protocol.request_handlers import RequiredRight
 from kvorum.protocol.requests.call_limit import OVERLOADED_TEXT
+from kvorum.protocol.tables.rate_limiter import keys_in, table_in
 from kvorum.wire.client_frames import (
     CHANGE,
     DEFAULT,
@@ -84,9 +88,11 @@ class ApiCall(ClientChannel):
     """
 
     __slots__ = (
+        "_admitted",
         "_arrived",
         "_arrived_wall",
-        "_call_id", "_cleanups", "_counted_at",
+        "_call_id", "_change", "_cleanups", "_counted_at",
+        "_has_work_limit",
         "_is_uninterruptible",
         "_number",
         "_operation",
@@ -100,9 +106,9 @@ class ApiCall(ClientChannel):
         "_writes",
         "api",
         "body",
-        "caller",
         "client",
         "env",
+        "is_batch",
         "is_retry",
         "node",
     )  # fmt: skip
@@ -133,8 +139,12 @@ class ApiCall(ClientChannel):
         self._steps: Steps[bytes] | None = None
         self._cleanups: list[Steps[Any]] = []
         self._number = 0  # The number of the last request to the node.
-        # The authenticated user whose rights apply, or None if no authentication is required.
-        self.caller: Caller | None = None
+        # A batch can leave items unprocessed, so a table's rate limit admits each item separately.
+        self.is_batch = False
+        # The tables, or the items of a batch, for which a rate limit has admitted this call.
+        self._admitted: dict[object, None] = {}
+        self._has_work_limit = False
+        self._change: AuditedChange | None = None
         self._call_id = b""
         self._writes = 0
         self._responses: dict[int, Any] = {}
@@ -185,8 +195,43 @@ class ApiCall(ClientChannel):
         name = table if table == MONITOR else f"{RIGHTS_PREFIX}{table}"
         if refusal := access.refusal(self.caller, RequiredRight(level, name)):
             raise Failure("AccessDeniedException", str(refusal))
-        if level == AccessLevel.ADMIN:
-            access.log_change(self.caller, self._operation.__name__, name)
+        if level == AccessLevel.ADMIN and self._change is None:
+            what, parameters = self._operation.__name__, logged_parameters(self.body)
+            self._change = access.audit.begin(self.caller, what, name, parameters)
+
+    def may_list(self, table: str) -> bool:
+        """Return whether the caller may learn that a table exists."""
+        caller = self.caller
+        return caller is None or self.node.caller_policy.may_list(caller, RIGHTS_PREFIX + table)
+
+    def set_caller(self, caller: Caller) -> None:
+        """Apply a user's rights and limit on work to the call."""
+        self.caller = caller
+        self._has_work_limit = self.node.tables.users.limit(caller.user, WORK) > 0
+
+    def charge(self, records: int, size: int = 0) -> None:
+        """Count records and bytes that were read or written against the caller's limit on work."""
+        if self._has_work_limit and self.is_rate_limited and self.caller is not None:
+            self.node.limits.count_work(self.caller.user, records, size)
+
+    @property
+    def is_in_debt(self) -> bool:
+        """Whether the caller has exceeded its limit on work, so that a page should end."""
+        if not self._has_work_limit or self.caller is None:
+            return False
+        return self.node.limits.wait_us(self.caller.user, WORK) > 0
+
+    @override
+    def continues_call(self, payload: bytes) -> bool:
+        return self._admission_of(payload) in self._admitted
+
+    @override
+    def on_admitted(self, payload: bytes) -> None:
+        self._admitted[self._admission_of(payload)] = None
+
+    def _admission_of(self, payload: bytes) -> object:
+        table = table_in(payload)
+        return (table, keys_in(payload)) if self.is_batch and table else table
 
     def _run_next_step(self) -> None:
         if self._steps is None:
@@ -208,8 +253,12 @@ class ApiCall(ClientChannel):
         self._steps = None
         self.body = b""
         if isinstance(result, Failure):
+            if self._change is not None:
+                self._change.end("refused" if result.status < 500 else "unknown", result.name)
             client.on_failure(result)
         else:
+            if self._change is not None:
+                self._change.end("ok")
             client.on_success(result)
         if self._cleanups:
             self._steps = _without_result(self._cleanups.pop(0))
@@ -227,11 +276,11 @@ class ApiCall(ClientChannel):
         self.outlive_connection()
         self._cleanups.append(self.unthrottled(cleanup))
 
-    def unthrottled(self, cleanup: Steps[Any]) -> Steps[None]:
-        """Run the cleanup of work that was already admitted, regardless of rate limits."""
+    def unthrottled(self, work: Steps[T]) -> Steps[T]:
+        """Run maintenance, or the cleanup after an admitted call, regardless of rate limits."""
         was_limited, self.is_rate_limited = self.is_rate_limited, False
         try:
-            yield from cleanup
+            return (yield from work)
         finally:
             self.is_rate_limited = was_limited
 
@@ -270,6 +319,7 @@ class ApiCall(ClientChannel):
             self._on_response(getattr(message, "request", 0), message)
         else:
             self._work_bytes += len(frame)
+            self.charge(0, len(frame))
             number = unpack_request_number(payload, REQUEST_NUMBER_OFFSET)[0]
             if payload[0] == REFUSED and self._denies_existing_table(payload):
                 payload = refused_frame(number, OVERLOADED, TABLE_NOT_KNOWN_YET)[LENGTH_BYTES:]
@@ -332,6 +382,7 @@ class ApiCall(ClientChannel):
 
     def _send(self, frame: bytes) -> None:
         self._requests_sent += 1
+        self.charge(1)
         self._counted_at = self.env.now
         begun = self._runtime.stopwatch()
         self.node.submit(self, frame[LENGTH_BYTES:])
@@ -402,6 +453,8 @@ class ApiCall(ClientChannel):
         """Stop the operation, unless it has called ``outlive_connection``."""
         if not self._is_uninterruptible:
             self.api.call_limit.forget(self)
+            if self._change is not None:
+                self._change.on_disconnect()
             self.closed = True
             self._steps = None
             self._leave_queue()

@@ -110,7 +110,9 @@ class NativeCalls:
         finish = partial(self._finish, client, Counter({client.tenant: len(body)}), on_response)
         call = ApiCall(self.api, operation, CallbackClient(finish, call_id, attempt), body)
         # The connection is already authenticated, so the call needs no signature.
-        call.caller, call.tenant = caller, client.tenant
+        if caller is not None:
+            call.set_caller(caller)
+        call.tenant = client.tenant
         call.begin_when_admitted()
 
     def _finish(

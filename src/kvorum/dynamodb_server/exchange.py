@@ -96,15 +96,16 @@ class DynamoExchange(HttpExchange, ApiClient):
         now = self.connection.driver.env.wall / 1_000_000
         login, is_by = signature_of(self._headers, hashed, now)
         try:
-            call.caller = access.authenticate(login, is_by, self.connection.peer_name())
+            caller = access.authenticate(login, is_by, self.connection.peer_name())
         except Overloaded as error:
             raise Failure("ServiceUnavailable", str(error)) from None
-        if call.caller is None:
+        if caller is None:
             raise Failure("UnrecognizedClientException", f"{INVALID_TOKEN}: {WRONG_LOGIN}")
-        self.connection.tenant = call.tenant = user_tenant(call.caller.user)
-        if early := access.count(call.caller):
+        self.connection.tenant = call.tenant = user_tenant(caller.user)
+        call.set_caller(caller)
+        if early := access.count(caller):
             raise Failure("ThrottlingException", str(early))
-        self.pay = partial(access.count_bytes, call.caller)
+        self.pay = partial(access.count_bytes, caller)
 
     @override
     def cancel(self) -> None:

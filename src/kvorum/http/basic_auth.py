@@ -4,9 +4,10 @@ from binascii import Error as Base64Invalid
 from binascii import a2b_base64
 from typing import TYPE_CHECKING
 
-from kvorum.errors import Overloaded
+from kvorum.errors import Overloaded, Refused, code_of
 from kvorum.http.errors import HttpProblem
 from kvorum.http.headers import Headers
+from kvorum.model.rate_limits import USER_LIMITS
 from kvorum.protocol.connections.authorization import WRONG_LOGIN, Access, Caller
 from kvorum.protocol.request_handlers import RequiredRight
 from kvorum.protocol.tenants import user_tenant
@@ -21,7 +22,11 @@ NO_LOGIN = (
 
 
 def admit(
-    access: Access, connection: "HttpConnection", headers: Headers, need: RequiredRight
+    access: Access,
+    connection: "HttpConnection",
+    headers: Headers,
+    need: RequiredRight,
+    limits: tuple[str, ...] = USER_LIMITS,
 ) -> Caller | None:
     """Authenticate and authorize a request, and count it against the caller's rate limit.
 
@@ -53,13 +58,20 @@ def admit(
     if caller is None:
         raise HttpProblem("login_required", WRONG_LOGIN)
     connection.tenant = user_tenant(caller.user)
-    check(access, caller, need)
+    check(access, caller, need, limits)
     return caller
 
 
-def check(access: Access, caller: Caller, need: RequiredRight) -> None:
+def check(
+    access: Access, caller: Caller, need: RequiredRight, limits: tuple[str, ...] = USER_LIMITS
+) -> None:
     """Raise ``HttpProblem`` if the caller lacks the required right or exceeds its rate limit."""
     if refusal := access.refusal(caller, need):
         raise HttpProblem("not_allowed", str(refusal))
-    if throttled := access.count(caller):
+    if throttled := access.count(caller, limits):
         raise HttpProblem("throttled", str(throttled), wait_ms=throttled.wait_ms)
+
+
+def raise_if_refused(refusal: Refused | None) -> None:
+    if refusal is not None:
+        raise HttpProblem(code_of(refusal), str(refusal))

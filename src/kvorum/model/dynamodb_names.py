@@ -20,6 +20,7 @@ PREFIX: Final = "dynamodb."
 FUNCTION_PREFIX: Final = b"dynamodb."
 # The prefix of the catalog table's keys that store the order of a stream's records.
 STREAM_ORDER_PREFIX: Final = b"order "
+STORED_NAME_MAX: Final = 95  # The name of a storage table has only this much of a longer name.
 _STORAGE: Final = re.compile(r"dynamodb\.(.{3,95})\.[0-9a-f]{12}(\.[0-9]{1,9})?")
 
 

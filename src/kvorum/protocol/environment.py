@@ -25,6 +25,7 @@ from kvorum.errors import FAILURES, Refused, code_of
 from kvorum.fault_points import NO_FAULTS, Faults
 from kvorum.model.cluster.topology import Member
 from kvorum.model.quorum import KNOWN_RESOLUTIONS, RequestSettings
+from kvorum.model.users import Caller
 from kvorum.wire.batch_client import Link
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import ControlRefused, Message
@@ -44,6 +45,7 @@ class ClientChannel(ABC):
 
     __slots__ = (
         "awaited_bytes",
+        "caller",
         "closed",
         "forwards",
         "in_flight",
@@ -67,6 +69,8 @@ class ClientChannel(ABC):
         self.resolutions = KNOWN_RESOLUTIONS
         # Whose share of the node's capacity the requests use (``tenants.py``). Empty for nodes.
         self.tenant = ""
+        # The authenticated user whose rights apply, or None if no authentication is required.
+        self.caller: Caller | None = None
 
     @abstractmethod
     def send(self, frame: bytes) -> None:
@@ -82,6 +86,13 @@ class ClientChannel(ABC):
     def reports_own_keys(self) -> bool:
         """Return whether this is an API that itself tells ``key_observers.py`` about its keys."""
         return False
+
+    def continues_call(self, payload: bytes) -> bool:
+        """Return whether a request is a further part of a call that its table's limit admitted."""
+        return False
+
+    def on_admitted(self, payload: bytes) -> None:
+        """Called when the rate limit of a request's table has admitted the request."""
 
     def refuse(self, request: int, error: Refused) -> None:
         """Respond to a control request with the reason why it was refused."""

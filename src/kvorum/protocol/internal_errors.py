@@ -18,7 +18,7 @@ before the block, and put it back as the last step of the block.
 
 from types import TracebackType
 
-from kvorum.errors import INTERNAL_ERROR, InternalError, Overloaded, Refused
+from kvorum.errors import INTERNAL_ERROR, InternalError, NotAllowed, Overloaded, Refused
 from kvorum.protocol.environment import ClientChannel, begin_request, end_request, refused
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.client_frames import unknown_frame
@@ -93,9 +93,13 @@ class OpenRequests:
                 return
         raise Overloaded(text)
 
-    def admit(self, client: ClientChannel, number: int) -> "OpenRequest":
-        """Add the client's request with this request number."""
-        request = OpenRequest(self, client, number)
+    def admit(self, client: ClientChannel, number: int, reads: bytes = b"") -> "OpenRequest":
+        """Add the client's request with this request number.
+
+        If the response will contain keys or records, ``reads`` must be the id of their table, so
+        that ``CallerPolicy.review`` applies.
+        """
+        request = OpenRequest(self, client, number, reads)
         self.open[request] = None
         if request.tenant:
             self.by_tenant.setdefault(request.tenant, {})[request] = None
@@ -117,10 +121,13 @@ class OpenRequests:
 class OpenRequest:
     """A client's request, which gets at most one response. Further responses are discarded."""
 
-    __slots__ = ("_number", "_requests", "client", "may_have_written", "tenant")
+    __slots__ = ("_number", "_reads", "_requests", "client", "may_have_written", "tenant")
 
-    def __init__(self, requests: OpenRequests, client: ClientChannel, number: int) -> None:
+    def __init__(
+        self, requests: OpenRequests, client: ClientChannel, number: int, reads: bytes
+    ) -> None:
         self._requests = requests
+        self._reads = reads
         self._number = number
         self.client = client
         self.tenant = client.tenant  # An HTTP connection can change its tenant later.
@@ -150,7 +157,13 @@ class OpenRequest:
                 end_request(self.client)
 
     def respond(self, frame: bytes) -> None:
-        is_awaited = self.is_awaited
+        is_awaited, caller = self.is_awaited, self.client.caller
+        if is_awaited and caller is not None and self._reads:
+            table_id, self._reads = self._reads, b""  # If the review fails, report that unreviewed.
+            try:
+                frame = self._requests.shared.caller_policy.review(caller, table_id, frame)
+            except NotAllowed as error:
+                frame = refused(self._number, error)
         self.abandon()
         if is_awaited:
             self.client.send(frame)

@@ -28,6 +28,7 @@ class RequiredRight(NamedTuple):
 
 
 NO_RIGHT: Final = RequiredRight(AccessLevel.NONE, "")
+ANY_USER: Final = RequiredRight(AccessLevel.NONE, EVERYTHING)  # An HTTP route needs only a login.
 RightsFunction: TypeAlias = Callable[["SharedState", Any], list[RequiredRight]]
 
 

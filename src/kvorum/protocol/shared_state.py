@@ -15,6 +15,7 @@ from kvorum.model.quorum import Resolution
 from kvorum.model.records.hybrid_clock import HybridClock
 from kvorum.model.tables import TableRegistry, default_table
 from kvorum.protocol.broadcast_queue import BroadcastQueue
+from kvorum.protocol.caller_policy import CallerPolicy
 from kvorum.protocol.durability_queue import DurabilityQueue
 from kvorum.protocol.environment import Environment
 from kvorum.protocol.feature import (
@@ -83,6 +84,7 @@ class SharedState:
         self.when_durable = DurabilityQueue(store)
         # Tells connected clients that partition owners have changed. Set by the connection layer.
         self.on_new_owners: Callable[[], None] = _ignore
+        self.caller_policy = CallerPolicy()  # A secure node's connection layer replaces this.
         # Closes all inbound connections. Set by the connection layer.
         self.close_inbound: Callable[[], None] = _ignore
         # Functions that receive the table's name and the partition key of each client request, and

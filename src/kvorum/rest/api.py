@@ -13,7 +13,7 @@ import msgspec
 
 from kvorum.client.net.addresses import Address
 from kvorum.config import NodeConfig
-from kvorum.http.basic_auth import admit
+from kvorum.http.basic_auth import admit, raise_if_refused
 from kvorum.http.connection import HttpConnection
 from kvorum.http.errors import HttpProblem
 from kvorum.http.exchange import FixedExchange, HttpExchange, HttpResponse
@@ -21,8 +21,8 @@ from kvorum.http.headers import Headers
 from kvorum.http.request_parser import DISCARDED_BODY_BYTES_MAX
 from kvorum.http.server import HttpServer
 from kvorum.model.cluster.host_checks import is_loopback
+from kvorum.model.rate_limits import LIMITS, USER_LIMITS
 from kvorum.model.tables import TableSettings
-from kvorum.model.users import AccessLevel
 from kvorum.overrides import override
 from kvorum.protocol.request_handlers import NO_RIGHT
 from kvorum.protocol.requests.call_limit import CallLimit
@@ -31,7 +31,7 @@ from kvorum.rest.put_ids import PutIdGenerator
 from kvorum.rest.responses import NodeNames, answer_problem
 from kvorum.rest.routes import ROUTES, allowed, need_of, openapi
 from kvorum.rest.tables import JSON_FIELDS
-from kvorum.rest.url_parsing import INDEX, OPENAPI, TABLE, parse_target
+from kvorum.rest.url_parsing import CHANGES, INDEX, OPENAPI, TABLE, parse_target
 from kvorum.server.node_driver import NodeDriver
 from kvorum.server.process import RunningNode
 
@@ -101,11 +101,13 @@ class RestApi(HttpServer):
         if access is not None and (need := need_of(head)) != NO_RIGHT:
             if head.route == TABLE and method == b"PUT":
                 need = access.right_to_create(need.tables)
+            # A feed waits for the limit on work, because an error would end an EventSource.
+            limits = LIMITS if head.route == CHANGES else USER_LIMITS
             # Every request is authenticated separately, because a proxy may send requests of
             # several users over one connection.
-            head.caller = caller = admit(access, connection, headers, need)
-            if caller is not None and head.route == TABLE and need.level == AccessLevel.ADMIN:
-                access.log_change(caller, method.decode("latin-1"), need.tables)
+            head.caller = caller = admit(access, connection, headers, need, limits)
+            if caller is not None and head.key:
+                raise_if_refused(access.key_refusal(caller, need, head.key))
         route = ROUTES[head.route]
         operation = route.operations.get(b"GET" if method == b"HEAD" else method)
         if operation is None:

@@ -7,6 +7,7 @@ from kvorum.http.errors import HttpProblem
 from kvorum.http.exchange import HttpExchange, HttpResponse
 from kvorum.http.headers import accepts_gzip
 from kvorum.overrides import override
+from kvorum.protocol.connections.authorization import Access, Caller
 from kvorum.protocol.requests.call_limit import OVERLOADED_TEXT
 from kvorum.rest.responses import answer_failure, answer_problem, problem_code
 from kvorum.rest.url_parsing import RequestHead
@@ -47,10 +48,22 @@ class NodeRequest(HttpExchange):
         return max(-((self.connection.driver.env.now - deadline) // 1000), 0)
 
     def _send(self, message: Any) -> None:
-        """Assign a request id to a control message, and send the message to the node."""
+        """Assign a request id to a control message, and send the message to the node.
+
+        The caller's rights are checked each time, because a wait or a listing can outlast them.
+        """
         connection = self.connection
         message.request = self._number = connection.number_request(self)
+        connection.caller = caller = self._head.caller
+        if caller is not None and (access := self.api.access) is not None:
+            if refusal := access.request_refusal(caller, message):
+                connection.refuse(self._number, refusal)
+                return
+            self._on_authorized(access, caller, message)
         connection.driver.node.submit(connection, encode(message)[LENGTH_BYTES:])
+
+    def _on_authorized(self, access: Access, caller: Caller, message: Any) -> None:
+        """Called before an authenticated user's control message is sent."""
 
     @override
     def on_answer(self, number: int, frame: bytes) -> None:

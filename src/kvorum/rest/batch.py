@@ -12,12 +12,13 @@ import msgspec
 
 from kvorum.client.api.crdt_types import document_of
 from kvorum.client.ops.requests import decode_failure, decode_found, decode_stored
-from kvorum.http.basic_auth import check
+from kvorum.http.basic_auth import check, raise_if_refused
 from kvorum.http.errors import HttpProblem
 from kvorum.http.exchange import HttpResponse
 from kvorum.http.headers import require_json
 from kvorum.http.openapi_schemas import Ack
 from kvorum.model.quorum import Resolution
+from kvorum.model.rate_limits import USER_LIMITS
 from kvorum.model.users import AccessLevel
 from kvorum.overrides import override
 from kvorum.protocol.request_handlers import RequiredRight
@@ -111,7 +112,9 @@ class BatchRequest(AdmittedRequest):
                 if self.api.access is not None and caller is not None:
                     level = AccessLevel.READ if operation.op == "get" else AccessLevel.WRITE
                     need = RequiredRight(level, self._head.table.decode("latin-1"))
-                    check(self.api.access, caller, need)
+                    # The batch's own admission covers its first operation, so it makes progress.
+                    check(self.api.access, caller, need, USER_LIMITS if self._next > 1 else ())
+                    raise_if_refused(self.api.access.key_refusal(caller, need, _key(operation)))
                 if operation.op == "get":
                     self._begin_get(result, operation)
                 else:

@@ -19,7 +19,7 @@ from typing import Final
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from kvorum.errors import BAD_REQUEST, FAILURES, QUORUM_NOT_MET
+from kvorum.errors import BAD_REQUEST, FAILURES, QUORUM_NOT_MET, THROTTLED
 from kvorum.http.errors import HttpProblem
 from kvorum.http.exchange import HttpResponse
 from kvorum.http.openapi_schemas import Bytes, Yes, bytes_document
@@ -169,6 +169,12 @@ class ChangeFeedRequest(NodeRequest):
             # The node is stopping. End the wait, so that the client continues on another node.
             self._until = 0
             self.on_message(ChangesAnswer(0, position=self._position, changes=[]))
+        elif (
+            refusal.code == THROTTLED
+            and self._milliseconds_until(self._until)
+            and not self.api.closing
+        ):
+            self._send_next()  # The node delays each request before it refuses it.
         elif self._last_id and FAILURES[problem_code(refusal.code)].status in TRANSIENT_STATUSES:
             self._request_reconnect(refusal.text)
         else:

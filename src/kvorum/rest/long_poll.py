@@ -5,11 +5,15 @@ header, it waits until the key has a value. The key is read once, and again when
 token (``mark``) changes. See ``features/ranges/watch.py``.
 """
 
+from kvorum.errors import code_of
 from kvorum.http.errors import HttpProblem
 from kvorum.http.exchange import HttpResponse
 from kvorum.http.headers import etag_matches
+from kvorum.model.users import AccessLevel
 from kvorum.overrides import override
+from kvorum.protocol.request_handlers import RequiredRight
 from kvorum.rest.keys import KeyGet
+from kvorum.rest.responses import answer_problem
 from kvorum.rest.url_parsing import Options, RequestHead
 from kvorum.wire.messages.changes import WaitAnswer, WaitQuery
 from kvorum.wire.messages.union import Control
@@ -56,7 +60,7 @@ class WaitingGet(KeyGet):
             self._is_reading = True
             self._send_next()
         elif self._unchanged_response is not None:
-            # The node refused to wait because it is shutting down, so send the unchanged value now.
+            # The node refused to wait, for example during its shutdown, so respond now.
             self.finish(self._unchanged_response)
         else:
             super().on_message(message)
@@ -70,6 +74,17 @@ class WaitingGet(KeyGet):
             self._send_next()
         else:
             self.finish(answer)
+
+    @override
+    def finish(self, answer: HttpResponse) -> None:
+        """Respond, unless the caller has lost the right to read the key while waiting."""
+        access, head = self.api.access, self._head
+        if access is not None and head.caller is not None:
+            need = RequiredRight(AccessLevel.READ, head.table.decode("latin-1"))
+            refusal = access.refusal(head.caller, need)
+            if error := refusal or access.key_refusal(head.caller, need, head.key):
+                answer = answer_problem(code_of(error), str(error))
+        super().finish(answer)
 
     def _is_unchanged(self, answer: HttpResponse) -> bool:
         if self._condition is None:

@@ -26,8 +26,8 @@ from kvorum.http.openapi_schemas import (
 from kvorum.http.query_string import parse_query
 from kvorum.model.quorum import DurabilityName
 from kvorum.model.tables import OPTION_TYPES
-from kvorum.model.users import MONITOR, AccessLevel
-from kvorum.protocol.request_handlers import NO_RIGHT, RequiredRight
+from kvorum.model.users import AccessLevel
+from kvorum.protocol.request_handlers import ANY_USER, NO_RIGHT, RequiredRight
 from kvorum.rest import request_schemas
 from kvorum.rest.batch import BatchRequest
 from kvorum.rest.change_stream import Changed, ChangeFeedRequest
@@ -623,7 +623,7 @@ def need_of(head: RequestHead) -> RequiredRight:
     level = route.reads if head.method in (b"GET", b"HEAD") else route.writes
     if level == AccessLevel.NONE or head.method == b"OPTIONS":
         return NO_RIGHT
-    return RequiredRight(level, head.table.decode("latin-1") or MONITOR)
+    return RequiredRight(level, head.table.decode("latin-1")) if head.table else ANY_USER
 
 
 def allowed(route: Route) -> str:

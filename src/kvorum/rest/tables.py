@@ -15,12 +15,15 @@ from kvorum.http.exchange import HttpResponse
 from kvorum.http.headers import require_json
 from kvorum.http.query_string import parse_query
 from kvorum.overrides import override
+from kvorum.protocol.connections.audit import AuditedChange, arguments_of
+from kvorum.protocol.connections.authorization import Access, Caller
 from kvorum.rest.base_request import NodeRequest
 from kvorum.rest.headers import refuse_conditions
 from kvorum.rest.request_schemas import decode_table
 from kvorum.rest.response_schemas import Tables, table_document
 from kvorum.rest.responses import answer_problem
 from kvorum.rest.url_parsing import RequestHead
+from kvorum.wire.framing import LENGTH_BYTES
 from kvorum.wire.messages import (
     ControlRefused,
     TableAnswer,
@@ -45,11 +48,12 @@ def json_answer(status: int, document: object) -> HttpResponse:
 class TableManagementRequest(NodeRequest):
     """The base class of requests that manage tables."""
 
-    __slots__ = ("name",)
+    __slots__ = ("_change", "name")
 
     def __init__(self, head: RequestHead) -> None:
         super().__init__(head)
         self.name = head.table.decode("utf-8", "backslashreplace")
+        self._change: AuditedChange | None = None
 
     @override
     def begin(self) -> None:
@@ -57,7 +61,27 @@ class TableManagementRequest(NodeRequest):
         self._send_next()
 
     @override
+    def _on_authorized(self, access: Access, caller: Caller, message: Any) -> None:
+        if access.is_change(message):
+            method = self._head.method.decode("latin-1")
+            self._change = access.audit.begin(caller, method, self.name, arguments_of(message))
+
+    @override
+    def cancel(self) -> None:
+        super().cancel()
+        if self._change is not None:
+            self._change.on_disconnect()
+
+    @override
+    def on_answer(self, number: int, frame: bytes) -> None:
+        if self._change is not None:
+            self._change.on_response(frame[LENGTH_BYTES:])
+        super().on_answer(number, frame)
+
+    @override
     def on_message(self, message: Control) -> None:
+        if self._change is not None:
+            self._change.on_response(message)
         if isinstance(message, TableAnswer):
             self.finish(self.answer(message))
         else:
@@ -85,7 +109,7 @@ class GetTableRequest(TableManagementRequest):
 
 
 class ListTablesRequest(GetTableRequest):
-    """``GET /tables``: lists all tables."""
+    """``GET /tables``: lists the tables that the caller may see."""
 
     __slots__ = ()
 

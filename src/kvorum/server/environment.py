@@ -21,7 +21,7 @@ from kvorum.model.cluster.topology import Member
 from kvorum.operating_system import free_disk_bytes, resident_memory_bytes
 from kvorum.overrides import override
 from kvorum.protocol.environment import Environment
-from kvorum.server.audit_log import AUDITED, CHANGE, AuditFile
+from kvorum.server.audit_log import AUDITED, CHANGES, DROPPED_REPORT_SECONDS, AuditFile
 from kvorum.server.logging_setup import log_traceback
 from kvorum.server.member_names import MemberNames
 
@@ -84,6 +84,7 @@ class ServerEnvironment(Environment):
         self._logged_errors: set[tuple[str, ...]] = set()
         # Runs a callback in an event loop iteration. Set by ``NodeDriver``.
         self.call_turn: Callable[[Callable[[], None]], None]
+        self.call_later: Callable[[float, Callable[[], None]], object]  # Also set by the driver.
         self.read_clocks()
 
     @override
@@ -145,8 +146,8 @@ class ServerEnvironment(Environment):
             count = 0
         self._reported[event] = (second, count + 1)
         is_shown = count < REPORTS_PER_SECOND
-        if self.audit is not None and event in AUDITED and (is_shown or event == CHANGE):
-            self.audit.write(self.wall, event, detail)
+        if self.audit is not None and event in AUDITED:
+            self._audit(self.audit, event, detail, is_shown or event in CHANGES)
         if not is_shown:
             return
         warning = event in WARNINGS
@@ -157,6 +158,22 @@ class ServerEnvironment(Environment):
             self._log.warning(event, **fields)
         else:
             self._log.info(event, **fields)
+
+    def _audit(self, audit: AuditFile, event: str, detail: dict[str, Any], is_kept: bool) -> None:
+        is_scheduled = bool(audit.dropped)
+        if is_kept:
+            audit.write(self.wall, event, detail)
+        else:
+            audit.drop(event, detail)
+        if audit.dropped and not is_scheduled:
+            self.call_later(DROPPED_REPORT_SECONDS, self.audit_dropped)
+
+    def audit_dropped(self) -> None:
+        """Tell the audit log how many lines it lacks, and retry until that has been written."""
+        if self.audit is not None:
+            self.audit.write_dropped(time.time_ns() // 1000 + self.clock_correction)
+            if self.audit.dropped:
+                self.call_later(DROPPED_REPORT_SECONDS, self.audit_dropped)
 
     @override
     def on_internal_error(self, component: str, error: Exception) -> None:

@@ -57,6 +57,7 @@ class NodeDriver:
         self.lags = OperationCounts().durations
         self._stalls = StallReporter(node)
         env.call_turn = self.call_turn
+        env.call_later = loop.call_later
         self._readers = ReadThreads(node.store.buffer, env.counters, self.call_turn)
         self.committer = FlushThreads(
             node.store.buffer, loop.call_soon_threadsafe, self.on_storage_change
@@ -183,6 +184,7 @@ class NodeDriver:
         job()
 
     def stop(self) -> None:
+        self.env.audit_dropped()
         self._stalls.close()
         if self._timer is not None:
             self._timer.cancel()

@@ -109,6 +109,7 @@ def never_repeats_a_lost_unlock(patch):
 
 def throttles_unlocks(patch):
     patch.setattr(ApiCall, "unthrottled", lambda call, cleanup: cleanup)
+    patch.setattr(ApiCall, "continues_call", lambda call, payload: False)
 
 
 def throttles_the_unlock_on_which_expiry_depends(patch):

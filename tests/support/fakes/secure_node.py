@@ -1,16 +1,20 @@
 """A single node with users, whose native and HTTP ports work without sockets."""
 
+import json
 from base64 import b64encode
 from types import SimpleNamespace
 from typing import Any, cast
 
 from kvorum.config import NodeConfig
+from kvorum.dynamodb_server.runtime import add_native_port
 from kvorum.model.users import OWNER, key_of
 from kvorum.protocol.connections.authorization import Access
 from kvorum.server.net.connection import Listener
+from kvorum.wire.client_frames import DEFAULT, READ_FIRST, get_frame, put_frame
 from kvorum.wire.codec import decode_control, decode_reply, encode
 from kvorum.wire.framing import CONTROL, FrameReader
 from kvorum.wire.messages import ROLE_CLIENT, Hello, Message
+from kvorum.wire.messages.dynamodb import DynamoQuery
 from kvorum.wire.messages.users import UserAnswer, UserChange
 from tests.support.fakes.http_node import Client, FakeTransport, HttpNode
 from tests.support.fakes.recording import outcome_of
@@ -76,6 +80,22 @@ class NativeClient:
         (response,) = self.take()
         return response
 
+    def get(self, table: bytes, key: bytes, flags: int = 0) -> Any:
+        return self.ask(get_frame(1, flags, table, key, b"", 0, DEFAULT))
+
+    def set(
+        self, table: bytes, key: bytes, value: bytes, sort_key: bytes = b"", flags: int = 0
+    ) -> Any:
+        node = self._node.one.node
+        record = table, key, sort_key, b"", value, b""
+        put_id = node.env.entropy(8), 1, node.handshakes.steady, 1
+        return self.ask(put_frame(1, READ_FIRST | flags, *record, *put_id, 0, DEFAULT, DEFAULT, 0))
+
+    def dynamodb(self, operation: str, **request: Any) -> Any:
+        """Return the body of a DynamoDB response, or the node's refusal."""
+        response = self.ask(DynamoQuery(1, operation, json.dumps(request).encode()))
+        return json.loads(response.body) if hasattr(response, "body") else response
+
 
 class SecureNode(HttpNode):
     """Also accepts clients without credentials, like a node that is being switched to TLS."""
@@ -86,6 +106,7 @@ class SecureNode(HttpNode):
         self.access = Access(self.one.node, (SECRET,), is_required=False)
         self.listener.access = self.api.access = self.access
         self.driver.accepted = SimpleNamespace(access=self.access)
+        add_native_port(cast(Any, self.driver))
 
     def change_user(self, name: str, rights: dict[str, int], what: str = "add") -> None:
         owner = self.native(OWNER)
@@ -103,6 +124,9 @@ class SecureNode(HttpNode):
 
     def advance(self, microseconds: int) -> None:
         self.one.end_turn().advance(microseconds)
+        for seconds in sorted({timer.seconds for timer in self.driver.loop.timers}):
+            if seconds * 1_000_000 <= microseconds:
+                self.driver.loop.ring(seconds)
         self.driver.end()
 
     def reports(self, event: str) -> list[dict[str, Any]]:

@@ -75,7 +75,7 @@ def test_signed_requests_are_authorized_by_user_permissions(node: SecureNode) ->
     assert b"AccessDenied" in node.signed("bob.1", "ExecuteStatement", write).body
     batch = {"RequestItems": {"carts": [{"PutRequest": {"Item": ITEM["Item"]}}]}}
     assert b"AccessDenied" in node.signed("bob.1", "BatchWriteItem", batch).body
-    assert b"AccessDenied" in node.signed("bob.1", "ListTables", {}).body
+    assert node.signed("bob.1", "ListTables", {}).json() == {"TableNames": ["carts"]}
     node.one.node.tables.learn([], [AclRegister("bob", MONITOR, 1, level=AccessLevel.READ)])
     assert node.signed("bob.1", "ListTables", {}).body == b'{"TableNames":["carts"]}'
 

@@ -8,8 +8,9 @@ import pytest
 from kvorum.config import NodeConfig
 from kvorum.errors import SettingsInvalid
 from kvorum.model.cluster.ring import Ring
-from kvorum.server.audit_log import AuditFile
+from kvorum.server.audit_log import DROPPED_REPORT_SECONDS, AuditFile
 from kvorum.server.environment import REPORTS_PER_SECOND, ServerEnvironment
+from tests.support.fakes.http_node import FakeLoop
 from tests.support.members import some_topology
 
 
@@ -19,6 +20,8 @@ def test_audit_log_records_every_change_but_limits_entries_for_refused_logins(
     env = ServerEnvironment(Ring(some_topology(1, 1)), NodeConfig(), 1)
     file = tmp_path / "audit.json"
     env.audit = AuditFile(file, "a")
+    loop = FakeLoop()
+    env.call_later = loop.call_later
     count = 3 * REPORTS_PER_SECOND
     for number in range(count):
         env.report("login_refused", peer="10.0.0.9:1")
@@ -34,6 +37,11 @@ def test_audit_log_records_every_change_but_limits_entries_for_refused_logins(
     assert len(lines) == count - 2 + REPORTS_PER_SECOND - 2
     assert {line["node"] for line in lines} == {"a"}
     assert file.stat().st_mode & 0o077 == 0
+    loop.ring(DROPPED_REPORT_SECONDS)
+    (dropped,) = map(json.loads, file.read_text().splitlines()[len(lines) :])
+    assert (dropped["event"], dropped["what"]) == ("audit_dropped", "login_refused")
+    assert dropped["count"] == count - REPORTS_PER_SECOND
+    assert not loop.timers
 
 
 def test_unwritable_audit_file_prevents_startup_but_does_not_stop_a_running_node(
@@ -46,4 +54,9 @@ def test_unwritable_audit_file_prevents_startup_but_does_not_stop_a_running_node
     audit = AuditFile(folder / "audit.json", "a")
     (folder / "audit.json").unlink()
     folder.rmdir()
-    audit.write(0, "change_asked", {})
+    audit.write(0, "change_asked", {"user": "shop"})
+    audit.write_dropped(0)
+    folder.mkdir()
+    audit.write_dropped(0)
+    dropped = json.loads((folder / "audit.json").read_text())
+    assert (dropped["what"], dropped["user"], dropped["count"]) == ("change_asked", "shop", 1)

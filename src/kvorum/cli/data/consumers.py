@@ -1,6 +1,7 @@
 """The commands ``kvorum consumer list`` and ``kvorum consumer drop``."""
 
-from typing import Annotated
+from contextlib import suppress
+from typing import Annotated, Final
 
 from kvorum.admin.consumer_status import (
     activity_text,
@@ -14,14 +15,18 @@ from kvorum.cli.framework.common_options import (
     TableName,
     Yes,
     connect_to,
+    table_named,
     utf8,
 )
 from kvorum.cli.framework.output import out, require_consent
-from kvorum.errors import BadRequest, NotAllowed
+from kvorum.errors import BadRequest, NotAllowed, UnknownTable
+from kvorum.model.tables import LEASES
 from kvorum.triggers.backlog import logged_tables
 from kvorum.triggers.source_table import find_table
 from kvorum.triggers.state.removal import drop_trigger, has_trigger
 from kvorum.triggers.state_tables import check_name
+
+NOT_LISTED: Final = "triggers on atomic and DynamoDB tables are not listed"
 
 
 def list_consumers(
@@ -43,10 +48,17 @@ def list_consumers(
         try:
             tables = client.tables()
         except NotAllowed as error:
+            # Compatibility with 2fed12b: its nodes list tables only for monitors.
             if table is None:
                 raise
-            out.note(f"triggers on atomic and DynamoDB tables are not listed, because {error}")
+            out.note(f"{NOT_LISTED}, because {error}")
             tables = []
+        if logged_tables(tables) and all(other.name != LEASES for other in tables):
+            try:
+                with suppress(UnknownTable):  # No such trigger has ever run.
+                    table_named(client, LEASES)
+            except NotAllowed as error:
+                out.note(f"{NOT_LISTED}, because {error}")
         is_dynamodb = table is not None and logged_tables(tables).get(table, False)
         followers = [] if is_dynamodb else client.consumers(table)
         consumers = [*map(consumer_document, followers), *log_triggers(client, tables, table)]

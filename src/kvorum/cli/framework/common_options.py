@@ -119,7 +119,7 @@ class RecordName(NamedTuple):
         return quoted(self.key) + suffix
 
 
-RATE: Final = re.compile(r"([0-9]{1,18})(?:([kMG]?)B)?(?:/s)?", re.IGNORECASE)
+RATE: Final = re.compile(r"([0-9]{1,18})(?:([kMG]?)B|(units?))?(?:/s)?", re.IGNORECASE)
 UNITS: Final = {"": 1, "k": 10**3, "m": 10**6, "g": 10**9}
 
 
@@ -130,7 +130,12 @@ class Rate(tuple[str, int]):
         match = RATE.fullmatch(text)
         limit = int(match[1]) * UNITS[(match[2] or "").lower()] if match is not None else -1
         if match is None or limit > RATE_MAX:
-            raise ValueError("must be a request rate such as 500/s, or a byte rate such as 2MB/s")
+            raise ValueError(
+                "must be a request rate such as 500/s, a byte rate such as 2MB/s, or a rate of "
+                "work such as 2000units/s"
+            )
+        if match[3]:
+            return super().__new__(cls, ("work", limit))
         return super().__new__(cls, ("requests" if match[2] is None else "bytes", limit))
 
 
@@ -138,7 +143,8 @@ Limit = Annotated[
     list[Rate] | None,
     "--limit RATE",
     "A rate limit per node, in requests per second (such as 500/s) or bytes per second (such as "
-    "2MB/s). Repeat the option to set both limits. To remove a limit, use 0/s or 0B/s.",
+    "2MB/s). A user can also be limited in units of work (such as 2000units/s). Repeat the option "
+    "to set several limits. To remove a limit, use 0/s, 0B/s or 0units/s.",
 ]
 
 

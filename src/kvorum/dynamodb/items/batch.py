@@ -52,6 +52,7 @@ DUPLICATES: Final = "Provided list of item keys contains duplicates"
 
 def batch_get_item(call: ApiCall) -> Steps[bytes]:
     """Handle BatchGetItem."""
+    call.is_batch = True
     body = call.body
     request, checked = yield from call.compute(body, partial(_checked_gets, body))
     reads: dict[str, BulkRead] = {}
@@ -175,6 +176,7 @@ def _check_together(table_requests: Iterable[KeysAndAttributes]) -> None:
 
 def batch_write_item(call: ApiCall) -> Steps[bytes]:
     """Handle BatchWriteItem."""
+    call.is_batch = True
     body = call.body
     request = yield from call.compute(body, partial(_checked_writes, body))
     totals = CapacityTotals(

@@ -143,7 +143,9 @@ class PageBuilder:
         return json if self._request.select == "ALL_ATTRIBUTES" else entry_json
 
     def limit_work(self, call: ApiCall, position: bytes) -> None:
-        """End the page if it has skipped too much. ``position`` is where the read has arrived."""
+        """End the page if it has cost too much. ``position`` is where the read has arrived."""
+        if self._last and call.is_in_debt:
+            self.is_full = True
         if not SKIPPED_MAX.is_reached_by(self.skipped):
             return
         if self._last:

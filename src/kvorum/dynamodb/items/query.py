@@ -122,6 +122,7 @@ def _add_to_page(
     call: ApiCall, page: PageBuilder, read: LeaderScanResult, entries: IndexReader | None
 ) -> Steps[None]:
     """Add the items of a scan result to a page. For an index, the result holds index entries."""
+    call.charge(len(read.rows))
     if not read.rows:
         page.skipped += ROWS_MAX
     if entries is not None:

@@ -315,6 +315,7 @@ def _partition_value(condition: Test) -> Any:
 
 def batch_execute_statement(call: ApiCall) -> Steps[bytes]:
     """Handle BatchExecuteStatement, whose single-item statements succeed or fail separately."""
+    call.is_batch = True
     request = yield from call.compute(call.body, lambda: decode(BatchExecuteStatement, call.body))
     statements: list[Statement | Failure] = []
     for entry in request.statements:

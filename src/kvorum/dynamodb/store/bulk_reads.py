@@ -95,6 +95,7 @@ class BulkRead:
         )
         self._buffered.update({positions[number]: result for number, result in results.items()})
         size = sum([len(result) for result in results.values() if result])
+        self._call.charge(len(results), size)
         yield from self._call.count_work(size + READ_COST_BYTES * len(results))
 
 

@@ -44,7 +44,7 @@ from kvorum.dynamodb.store.log_reader import log_ends
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.model.records.causal_context import context_clock
 from kvorum.model.tables import TableSettings
-from kvorum.model.users import MONITOR, AccessLevel
+from kvorum.model.users import AccessLevel
 from kvorum.protocol.node import Node
 from kvorum.protocol.requests.range_chunks import end_of_key
 from kvorum.wire.messages import TableAnswer, TableCreate, TableDrop
@@ -671,8 +671,10 @@ class Catalog:
             yield from call.send_control(TableDrop(0, settings.name, settings.id))
 
     def records(self, call: ApiCall, after: str, count: int) -> Steps[list[TableRecord]]:
-        """Return up to ``count`` table descriptions in name order, starting after ``after``."""
-        call.check(AccessLevel.READ, MONITOR)
+        """Return up to ``count`` table descriptions in name order, starting after ``after``.
+
+        Tables that the caller may not see are skipped.
+        """
         settings = yield from self._catalog_table(call)
         if settings is None:
             return []
@@ -686,7 +688,8 @@ class Catalog:
             )
             assert payload is not None
             read = decode_scan_result(payload)
-            records += [msgspec.json.decode(value, type=TableRecord) for _, value in read.rows]
+            decoded = [msgspec.json.decode(value, type=TableRecord) for _, value in read.rows]
+            records += [record for record in decoded if call.may_list(record.name)]
             start = read.end
         return records[:count]
 

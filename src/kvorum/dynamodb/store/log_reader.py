@@ -42,6 +42,7 @@ class LogEntryReader:
         is_small = sum(map(len, payloads)) < RESPONSE_BYTES_MAX
         self.at_once = min(2 * self.at_once, LOGS_AT_ONCE) if is_small else FEW_LOGS
         reads = [decode_scan_result(answer) for answer in payloads]
+        self._call.charge(sum([len(read.rows) for read in reads]))
         lacking = [
             position for position, read in enumerate(reads) if start_of(read) > spans[position][1]
         ]

@@ -152,10 +152,9 @@ def run_step(call: ApiCall, record: TableRecord, duration: int) -> Steps[TableRe
     Return the new description, or None if another call has advanced or changed the work meanwhile.
     """
     with call.api.backfills.running_step(record.name):
-        if record.needs_backfill:
-            advanced = yield from _backfill(call, record, duration)
-        else:
-            advanced = yield from _clean_up(call, record, duration)
+        # A throttled step would lose its progress, and one in debt would lock out the clients.
+        work = _backfill if record.needs_backfill else _clean_up
+        advanced = yield from call.unthrottled(work(call, record, duration))
         is_overtaken = False
 
         def with_progress(stored: TableRecord) -> TableRecord:

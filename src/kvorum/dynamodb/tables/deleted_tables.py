@@ -143,7 +143,7 @@ def list_deleted_tables(call: ApiCall, name: str | None) -> Steps[list[TableReco
         decoded = [_decode(value).record for _, value in read.rows]
         records += [record for record in decoded if _is_from_this_cluster(call, record)]
         start = read.end
-    return records
+    return [record for record in records if call.may_list(record.name)]
 
 
 def _is_from_this_cluster(call: ApiCall, record: TableRecord) -> bool:

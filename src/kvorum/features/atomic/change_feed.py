@@ -154,7 +154,7 @@ class ChangeFeeds:
         if len(query.position) == 1:
             query.position = query.position * core.ring.partitions
         deadline = core.env.now + OVERTIME_US
-        with self.requests.admit(client, query.request) as request:
+        with self.requests.admit(client, query.request, query.table_id) as request:
             waiter = _FeedRequest(request, query, deadline)
             if len(query.position) != core.ring.partitions or any(
                 index < 0 and index not in (NOW, OLDEST) for index in query.position

@@ -202,7 +202,7 @@ class AtomicTables(Feature):
             self._waiting.on_query(client, query)
         else:
             check_capacity(self.feeds.requests, client)
-            request = self.feeds.requests.admit(client, query.request)
+            request = self.feeds.requests.admit(client, query.request, query.table_id)
             RelayedRequest(self._core, primary_region, request, query).advance()
 
     def _on_member_query(self, member: int, query: ChangesQuery) -> ChangesAnswer | None:

@@ -129,7 +129,7 @@ class WaitingFeeds:
         if query.wait_ms <= 0:
             feeds.serve(client, query)
             return
-        with feeds.requests.admit(client, query.request) as request:
+        with feeds.requests.admit(client, query.request, query.table_id) as request:
             groups = self._groups.get(query.table_id, ())
             existing = next((group for group in groups if group.accepts(query)), None)
             group = existing or self._add_group(query)

@@ -12,7 +12,7 @@ from kvorum.features.follow.waiting import WaitingSurvey
 from kvorum.model.consumers import ConsumerId, consumer_name_error, consumer_of
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import CONSUMERS, TableSettings
-from kvorum.model.users import MONITOR, AccessLevel
+from kvorum.model.users import AccessLevel
 from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel, begin_request, end_request
@@ -60,7 +60,7 @@ class Consumers(Feature):
                 self._on_open, _consumers, is_counted=True, may_write=True
             ),
             ConsumerDrop: RequestHandler(self._on_drop, _consumers, is_change=True),
-            ConsumerList: RequestHandler(self._on_list, _observers),
+            ConsumerList: RequestHandler(self._on_list, readers),
             CandidatesQuery: RequestHandler(self._on_candidates, _workers),
         }
 
@@ -196,6 +196,9 @@ class Consumers(Feature):
         if request.table_id:
             self._core.tables.live(request.table_id)
         response = self._describe(request.request, self.catalog.consumers(request.table_id))
+        if (caller := client.caller) is not None:
+            may_list = partial(self._core.caller_policy.may_list, caller)
+            response.consumers = [entry for entry in response.consumers if may_list(entry.table)]
         if not request.with_backlog or not response.consumers:
             client.send(encode(response))
             return
@@ -237,7 +240,7 @@ class Consumers(Feature):
         if query.receipts_table not in self._backlogs:
             raise QuorumNotMet(f"this node has not heard of the consumer {consumer.name!r} yet")
         table = self._core.tables.live(consumer.table_id).name
-        admitted = self._admit(client, query.request)
+        admitted = self._admit(client, query.request, consumer.table_id)
 
         def respond(total: LocalCandidates) -> None:
             response = CandidatesAnswer(
@@ -254,9 +257,9 @@ class Consumers(Feature):
         until = self._core.env.now + min(query.wait_ms * 1000, WAIT_MAX_US)
         self._survey_until(admitted, query.receipts_table, query.limit, until, respond)
 
-    def _admit(self, client: ClientChannel, number: int) -> OpenRequest:
+    def _admit(self, client: ClientChannel, number: int, reads: bytes = b"") -> OpenRequest:
         self.requests.make_room(client, REQUESTS_MAX, "waiting consumers")
-        return self.requests.admit(client, number)
+        return self.requests.admit(client, number, reads)
 
     def _survey_until(
         self,
@@ -314,9 +317,3 @@ def _consumers(shared: SharedState, request: Any) -> list[RequiredRight]:
 def _workers(shared: SharedState, query: CandidatesQuery) -> list[RequiredRight]:
     """Require access to the consumer's internal table, which ``Access.refusal`` translates."""
     return [RequiredRight(AccessLevel.WRITE, query.receipts_table)]
-
-
-def _observers(shared: SharedState, request: ConsumerList) -> list[RequiredRight]:
-    if request.table_id:
-        return readers(shared, request)
-    return [RequiredRight(AccessLevel.READ, MONITOR)]

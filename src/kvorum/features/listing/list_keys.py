@@ -103,7 +103,7 @@ class KeyListing(Feature):
         is_sloppy = table.sloppy if query.sloppy == DEFAULT else query.sloppy != 0
         allows_partial = is_sloppy and query.sloppy != DEFAULT
         quorum = Quorum(query.r or table.r, is_atomic, is_sloppy, allows_partial)
-        with self.requests.admit(client, query.request) as request:
+        with self.requests.admit(client, query.request, query.table_id) as request:
             KeyPage(core, self.scans, request, query, quorum).survey()
 
 
@@ -259,6 +259,16 @@ class KeyPage:
             )
             self._end_before(key)
 
+    def _keys_skipped(self) -> int:
+        """Estimate from this node's records how many keys of the page's range lack the prefix."""
+        core = self._core
+        records = core.records.table_stats.of(self._query.table_id)[0]
+        # A position begins with one byte for the key space, followed by the key's hash.
+        start, end = (int.from_bytes(at.ljust(5, b"\0")[:5]) for at in (self._start, self._end))
+        owned = max(len(core.ring.partitions_of(core.me)), 1)
+        examined = records * core.ring.partitions * min(end - start, 1 << 32) // (owned << 32)
+        return max(examined - len(self._keys), 0)
+
     def _finish(self) -> None:
         core = self._core
         try:
@@ -274,5 +284,7 @@ class KeyPage:
             return
         end = b"" if self._end == SPACE_HINTS else self._end
         text = str(self._problem or "")
+        if self._query.prefix and (caller := self._request.client.caller) is not None:
+            core.caller_policy.count_work(caller, self._keys_skipped())
         answer = KeysAnswer(self._query.request, self._keys, end, text, self._flags)
         self._request.respond(encode(answer))

@@ -193,7 +193,7 @@ class RecordPages(Task, Feature):
         if not SPACE_RECORDS < query.start < query.end <= SPACE_HINTS:
             raise BadRequest("the start and end of a page must be ring positions, in this order")
         self.requests.make_room(client, PAGES_MAX, "pages of records")
-        with self.requests.admit(client, query.request) as request:
+        with self.requests.admit(client, query.request, query.table_id) as request:
             self._begin(request, query, table, [])
 
     def _begin(

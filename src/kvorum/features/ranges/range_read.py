@@ -562,7 +562,7 @@ class RangeReads(Feature):
             self._core.env.counters.range_pages_refused += 1
             raise
         key = self._core.requests.locator.engine_key(query.table_id, query.partition_key, b"")
-        with self.requests.admit(client, query.request) as request:
+        with self.requests.admit(client, query.request, query.table_id) as request:
             page = RangePage(self, request, query, key)
             page.received_at = self._core.env.now
             partition = self._core.ring.partition_of_engine_key(key)

@@ -3,7 +3,7 @@
 These checks run before a request reaches the node, and the node itself trusts every request that it
 receives. A cluster without security therefore runs none of this code, and a request that another
 member forwards is not checked again. A change of rights applies from the next request, even on
-existing connections.
+existing connections, and to the responses of requests that were waiting.
 
 The right that each control request requires is declared with its handler, in
 ``protocol/request_handlers.py``.
@@ -11,12 +11,15 @@ The right that each control request requires is declared with its handler, in
 
 import hmac
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
 
-from kvorum.errors import NOT_ALLOWED, NotAllowed, Overloaded, Refused, Throttled
+from kvorum.errors import FAILURES, NOT_ALLOWED, NotAllowed, Overloaded, Refused, Throttled, code_of
 from kvorum.model.consumers import consumer_of
-from kvorum.model.rate_limits import LIMITS
-from kvorum.model.tables import CONSUMERS
+from kvorum.model.dynamodb_names import PREFIX, STORED_NAME_MAX, parse_storage_name, public_names
+from kvorum.model.rate_limits import REQUESTS, USER_LIMITS, WORK
+from kvorum.model.tables import CONSUMERS, DEAD_LETTERS
 from kvorum.model.users import (
     EVERYTHING,
     MONITOR,
@@ -25,6 +28,23 @@ from kvorum.model.users import (
     key_of,
     parse_key_name,
     rights_text,
+)
+from kvorum.model.users import Caller as Caller
+from kvorum.overrides import override
+from kvorum.protocol.caller_policy import CallerPolicy
+from kvorum.protocol.connections.audit import (
+    BULK_ACCESS,
+    TRIGGER_RECORD,
+    Audit,
+    arguments_of,
+    identity_of,
+)
+from kvorum.protocol.connections.feed_pacing import FeedPacer
+from kvorum.protocol.connections.shared_tables import (
+    SHARED_TABLES,
+    keep_records,
+    requested_keys,
+    source_of,
 )
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.node import Node
@@ -36,18 +56,25 @@ from kvorum.protocol.request_handlers import (
     right_for_table,
     right_to_create,
 )
-from kvorum.protocol.tables.rate_limiter import table_in
+from kvorum.protocol.tables.rate_limiter import keys_in, table_in
 from kvorum.protocol.tables.users import Accounts
 from kvorum.wire.client_frames import (
     LEADER_SCAN,
     REQUEST_NUMBER_OFFSET,
     WHOLE_RECORD,
+    PutRequest,
     frame_flags,
     refused_frame,
     unpack_request_number,
 )
-from kvorum.wire.codec import decode_control
-from kvorum.wire.framing import CONTROL, GET, PUT
+from kvorum.wire.codec import decode_control, encode
+from kvorum.wire.framing import CONTROL, GET, LENGTH_BYTES, PUT
+from kvorum.wire.messages import TableList
+from kvorum.wire.messages.changes import ChangesAnswer, ChangesQuery
+from kvorum.wire.messages.dynamodb import DynamoQuery
+from kvorum.wire.messages.listing import KeysAnswer
+from kvorum.wire.messages.ranges import RangeAnswer
+from kvorum.wire.messages.record_pages import RecordPageAnswer
 from kvorum.wire.messages.users import UserChange, UserList
 
 # The access level that gets and puts require. The exception is a put of a complete record with its
@@ -68,19 +95,7 @@ USERS_UNKNOWN: Final = (
 )
 
 
-class Caller(NamedTuple):
-    """An authenticated user and access key.
-
-    The key is checked again for later requests, because it can be revoked.
-    """
-
-    user: str
-    serial: int
-    # The number of the cluster secret from which the user's access key was derived.
-    secret: int = 0
-
-
-class Access:
+class Access(CallerPolicy):
     """Checks the credentials and the requests of one node's clients."""
 
     def __init__(
@@ -98,7 +113,7 @@ class Access:
         self._newest = 0
         # The users for whom the use of an outdated access key has already been logged in the
         # current minute. Such a key was derived from an old cluster secret.
-        self._reported_old_keys: dict[Caller, None] = {}
+        self._reported_old_keys: dict[tuple[str, int, int], None] = {}
         self._minute = 0
         self._accounts = Accounts(node.tables, secrets[0], ca)
         self._limits = node.limits
@@ -106,11 +121,14 @@ class Access:
         self._users = node.tables.users
         # Cache of positive authorization decisions for gets and puts, kept only for users without a
         # rate limit. The cache is cleared whenever users, rights or secrets change.
-        self._allowed_cache: dict[tuple[Caller, int, str], None] = {}
+        self._allowed_cache: dict[tuple[tuple[str, int, int], int, str], None] = {}
         # The user registry's change counter when ``_allowed_cache`` was last cleared. The cache is
         # outdated if the counter has moved on.
         self._changes = 0
         self.is_required = is_required
+        self.audit = Audit(node.env)
+        self._pacer = FeedPacer(node)
+        node.caller_policy = self
 
     def renew(self, secrets: tuple[bytes, ...], ca: bytes) -> None:
         """Replace the cluster secrets, including for clients that are already authenticated."""
@@ -148,7 +166,7 @@ class Access:
         caller: Caller | None = None
         for number, secret in self._secrets.items():
             if proves(key_of(secret, user, serial)):
-                caller = Caller(user, serial, number)
+                caller = Caller(user, serial, number, peer)
         if caller is not None and self._is_valid(caller):
             return caller
         tables = self._node.tables
@@ -158,9 +176,11 @@ class Access:
                 raise Overloaded(USERS_UNKNOWN)
         env = self._node.env
         env.counters.logins_refused += 1
-        # Do not log the user name, because a client might have sent its access key in that field by
-        # mistake.
-        env.report("login_refused", peer=peer)
+        # Log only the name of a present or former user, because a client might have sent its access
+        # key in that field by mistake.
+        is_known = user == OWNER or self._users.known(user) is not None
+        name_fields = {"user": user, "key_number": serial} if is_known else {}
+        env.report("login_refused", peer=peer, **name_fields)
         return None
 
     def _is_valid(self, caller: Caller) -> bool:
@@ -179,6 +199,7 @@ class Access:
     def refusal(self, caller: Caller, need: RequiredRight) -> NotAllowed | None:
         """Return an error if the caller lacks the required right, and otherwise None."""
         if not self._is_valid(caller):
+            self._node.env.report("not_allowed", **identity_of(caller), wanted="a valid key")
             return NotAllowed(WRONG_LOGIN)
         if caller.user == OWNER:
             return None
@@ -186,7 +207,7 @@ class Access:
             # A consumer's internal tables contain keys of the table that it follows.
             followed = right_for_table(self._node, AccessLevel.READ, consumer.table_id)
             positions = RequiredRight(AccessLevel.WRITE, CONSUMERS)
-            return self.refusal(caller, followed) or self.refusal(caller, positions)
+            return self.table_refusal(caller, followed) or self.refusal(caller, positions)
         if caller.secret != self._newest:
             self._report_old_key(caller)
         registry = self._users
@@ -201,7 +222,7 @@ class Access:
         if need.tables == MONITOR:
             wanted, option = "monitor", "--monitor"
         self._node.env.counters.not_allowed += 1
-        self._node.env.report("not_allowed", user=caller.user, wanted=wanted)
+        self._node.env.report("not_allowed", **identity_of(caller), wanted=wanted)
         advice = f"kvorum user set {caller.user} {option}"
         if (
             can_read
@@ -215,6 +236,93 @@ class Access:
             f"administrator can run: {advice}"
         )
 
+    # The shared tables of consumers and triggers (``shared_tables.py``).
+
+    def table_refusal(self, caller: Caller, need: RequiredRight) -> NotAllowed | None:
+        """Like ``refusal``, for a request that can reach any record of the table."""
+        refusal = self.refusal(caller, need)
+        if refusal is None and self._is_confined(caller, need):
+            return self.refusal(caller, RequiredRight(AccessLevel.READ, EVERYTHING))
+        return refusal
+
+    def key_refusal(self, caller: Caller, need: RequiredRight, key: bytes) -> Refused | None:
+        """Return an error if a caller who has the right ``need`` must not use it for this key."""
+        if not self._is_confined(caller, need):
+            return None
+        try:
+            source = source_of(self._tables, need.tables, key)
+        except Overloaded as error:
+            return error
+        if not source or self._may_read(caller, source):
+            return None
+        return self.refusal(caller, RequiredRight(AccessLevel.READ, *public_names([source])))
+
+    def _is_confined(self, caller: Caller, need: RequiredRight) -> bool:
+        """Return whether a right covers only the records of sources that the caller may read."""
+        if need.tables not in SHARED_TABLES or self._may_read(caller, EVERYTHING):
+            return False
+        reads_progress = need.level == AccessLevel.READ and need.tables != DEAD_LETTERS
+        return not (reads_progress and self._may_read(caller, MONITOR))
+
+    def _may_read(self, caller: Caller, table: str) -> bool:
+        """Return whether the caller may read a table, or the DynamoDB table that it stores."""
+        if caller.user == OWNER or self._users.level(caller.user, table):
+            return True
+        if (storage := parse_storage_name(table)) is None:
+            return False
+        name = PREFIX + storage.table
+        return self._users.level(caller.user, name) > AccessLevel.NONE or (
+            len(storage.table) == STORED_NAME_MAX
+            and any(right.tables.startswith(name) for right in self._users.rights(caller.user))
+        )
+
+    # Decisions while the node handles a request.
+
+    @override
+    def may_list(self, caller: Caller, table: str) -> bool:
+        return self._may_read(caller, MONITOR) or self._may_read(caller, table)
+
+    @override
+    def postpones(self, client: ClientChannel, message: Any) -> bool:
+        return (
+            isinstance(message, ChangesQuery)
+            and client.caller is not None
+            and client.caller.user in self._users.ever_limited
+            and self._pacer.postpones(client, client.caller.user, message)
+        )
+
+    @override
+    def review(self, caller: Caller, table_id: bytes, frame: bytes) -> bytes:
+        table = self._tables.by_id(table_id)  # It may have been dropped meanwhile.
+        need = NO_RIGHT if table is None else RequiredRight(AccessLevel.READ, table.name)
+        if refusal := self.refusal(caller, need):
+            raise refusal
+        is_confined = self._is_confined(caller, need)
+        if (
+            not (is_confined or self._users.limit(caller.user, WORK))
+            or frame[LENGTH_BYTES] != CONTROL
+        ):
+            return frame
+        response = decode_control(frame[LENGTH_BYTES:])
+        self.count_work(caller, _records_read(response))
+        if not is_confined:
+            return frame
+        keep_records(response, partial(self._is_visible, caller, need.tables))
+        return encode(response)
+
+    def _is_visible(self, caller: Caller, shared_table: str, key: bytes) -> bool:
+        try:
+            source = source_of(self._tables, shared_table, key)
+        except Overloaded:
+            return False
+        return not source or self._may_read(caller, source)
+
+    @override
+    def count_work(self, caller: Caller, records: int, size: int = 0) -> None:
+        self._limits.count_work(caller.user, records, size)
+
+    # Checks on the arrival of a request.
+
     def _report_old_key(self, caller: Caller) -> None:
         """Log, at most once a minute, that a user's access key comes from an old cluster secret.
 
@@ -225,21 +333,24 @@ class Access:
         if minute != self._minute:
             self._minute = minute
             self._reported_old_keys.clear()
-        if caller not in self._reported_old_keys:
-            self._reported_old_keys[caller] = None
+        if caller[:3] not in self._reported_old_keys:
+            self._reported_old_keys[caller[:3]] = None
             env.report("old_key", user=f"{caller.user}.{caller.serial}")
 
-    def count(self, caller: Caller) -> Throttled | None:
+    def count(self, caller: Caller, kinds: tuple[str, ...] = USER_LIMITS) -> Throttled | None:
         """Count a request against the user's rate limit. Returns None unless it is throttled."""
-        return self._limits.count(caller.user, caller.user)
+        return self._limits.count(caller.user, caller.user, kinds)
 
     def count_bytes(self, caller: Caller, size: int) -> None:
         """Count bytes sent or received against the user's rate limit."""
         self._limits.count_bytes(caller.user, size)
 
-    def log_change(self, caller: Caller, what: str, subject: str) -> None:
-        """Log which user requested an administrative change."""
-        self._node.env.report("change_asked", user=caller.user, what=what, subject=subject)
+    def on_responses(self, client: ClientChannel, caller: Caller, frames: list[bytes]) -> None:
+        """Account for the frames that are being sent on a native connection."""
+        if caller.user in self._users.ever_limited:
+            self.count_bytes(caller, sum(map(len, frames)))
+        if client in self.audit.pending:
+            self.audit.on_responses(client, frames)
 
     def table_name(self, table_id: bytes) -> str:
         """Return a table's name, or an empty string if there is no such table.
@@ -282,15 +393,18 @@ class Access:
             # The Raft logs still contain the changes of dropped tables. A dropped table has no name
             # to check rights against, so reading its changes requires a right on all tables.
             name = EVERYTHING
-        request = (caller, kind, name)
+        request = (caller[:3], kind, name)
         if request in self._allowed_cache:
             return True
-        level = LEVEL_OF.get(kind, AccessLevel.ADMIN)
-        if refusal := self.refusal(caller, RequiredRight(level, name) if name else NO_RIGHT):
-            number = unpack_request_number(payload, REQUEST_NUMBER_OFFSET)[0]
-            client.send(refused_frame(number, NOT_ALLOWED, str(refusal)))
+        need = RequiredRight(LEVEL_OF.get(kind, AccessLevel.ADMIN), name) if name else NO_RIGHT
+        number = unpack_request_number(payload, REQUEST_NUMBER_OFFSET)[0]
+        if refusal := self._frame_refusal(caller, need, payload):
+            client.send(refused_frame(number, FAILURES[code_of(refusal)].refusal, str(refusal)))
             return False
-        if not any(self._users.limit(caller.user, limit) for limit in LIMITS):
+        if name == DEAD_LETTERS and kind == PUT:
+            self._audit_deletion(client, caller, PutRequest(payload))
+        is_limited = any(self._users.limit(caller.user, limit) for limit in USER_LIMITS)
+        if not is_limited and name not in SHARED_TABLES:
             if len(self._allowed_cache) > ALLOWED_CACHE_MAX:
                 self._allowed_cache.clear()
             # Cache the decision only if the access key was derived from the newest cluster secret.
@@ -298,26 +412,73 @@ class Access:
             if caller.secret == self._newest:
                 self._allowed_cache[request] = None
             return True
-        number = unpack_request_number(payload, REQUEST_NUMBER_OFFSET)[0]
-        return self._limits.try_admit(client, number, len(payload), caller.user, caller.user)
+        return self._try_admit(client, caller, number, len(payload), name)
+
+    def _frame_refusal(self, caller: Caller, need: RequiredRight, payload: bytes) -> Refused | None:
+        if need.tables not in SHARED_TABLES or (
+            payload[0] == GET and frame_flags(payload) & LEADER_SCAN
+        ):
+            return self.table_refusal(caller, need)
+        return self.refusal(caller, need) or self.key_refusal(caller, need, keys_in(payload)[0])
+
+    def _try_admit(
+        self, client: ClientChannel, caller: Caller, number: int, size: int, table: str
+    ) -> bool:
+        # A consumer is in debt after each large page. It must still be able to save its position
+        # and renew its lease, or it would read the same page forever.
+        is_progress = table in SHARED_TABLES or consumer_of(table) is not None
+        kinds = (REQUESTS,) if is_progress else USER_LIMITS
+        return self._limits.try_admit(client, number, size, caller.user, caller.user, kinds)
+
+    def _audit_deletion(self, client: ClientChannel, caller: Caller, put: PutRequest) -> None:
+        """Audit a write to the table of dead letters if it deletes a letter or drops a trigger."""
+        if put.is_delete and (match := TRIGGER_RECORD.match(keys_in(put.payload)[1])):
+            arguments = {}
+            with suppress(Overloaded):  # The line then lacks only the table.
+                source = source_of(self._tables, DEAD_LETTERS, put.partition_key)
+                arguments["table"] = public_names([source])[0]
+            what = "TriggerDrop" if match[2] else "DeadLetterDelete"
+            change = self.audit.begin(caller, what, match[1].decode(), arguments)
+            self.audit.await_response(client, put.number, change)
+
+    def request_refusal(self, caller: Caller, message: Any) -> Refused | None:
+        """Return an error if the caller must not send a control request, and otherwise None."""
+        needs = self.required_rights(message)
+        if not needs and isinstance(message, TableList | DynamoQuery):
+            needs = [NO_RIGHT]  # These need no particular right, but still a valid key.
+        for need in needs:
+            if refusal := self.refusal(caller, need):
+                return refusal
+            for key in requested_keys(message) if need.tables in SHARED_TABLES else ():
+                if key_refusal := self.key_refusal(caller, need, key):
+                    return key_refusal
+        return None
+
+    def is_change(self, message: Any) -> bool:
+        """Return whether a control request belongs in the audit log."""
+        handler = self._node.request_handlers.get(type(message))
+        if handler is None or not handler.is_change:
+            return False
+        return any(need.level > AccessLevel.READ for need in self.required_rights(message))
 
     def _check_control_request(
         self, client: ClientChannel, caller: Caller, message: Any, size: int
     ) -> bool:
-        needs = self.required_rights(message)
-        for need in needs:
-            if refusal := self.refusal(caller, need):
-                # The request number can be missing, because a client could send a type of message
-                # that is meant only for members, and those types have no such field.
-                number = getattr(message, "request", 0)
-                client.refuse(number, refusal)
-                return False
-        handler = self._node.request_handlers.get(type(message))
-        if handler is not None and handler.is_change and needs[0].level > AccessLevel.READ:
+        if refusal := self.request_refusal(caller, message):
+            # The request number can be missing, because a client could send a type of message that
+            # is meant only for members, and those types have no such field.
+            client.refuse(getattr(message, "request", 0), refusal)
+            return False
+        table = self.table_name(getattr(message, "table_id", b""))
+        if self.is_change(message):
             what = f"{type(message).__name__} {getattr(message, 'what', '')}".rstrip()
-            self.log_change(caller, what, getattr(message, "name", ""))
+            arguments = arguments_of(message) | ({"table": table} if table else {})
+            change = self.audit.begin(caller, what, getattr(message, "name", ""), arguments)
+            self.audit.await_response(client, message.request, change)
+        elif type(message) in BULK_ACCESS:
+            self.audit.on_bulk_access(client, caller, BULK_ACCESS[type(message)], table)
         if self._limits.is_counted(message):
-            return self._limits.try_admit(client, message.request, size, caller.user, caller.user)
+            return self._try_admit(client, caller, message.request, size, table)
         if isinstance(message, UserList | UserChange):
             try:
                 self._accounts.on_request(client, message)
@@ -334,3 +495,15 @@ class Access:
     def right_to_create(self, name: str) -> RequiredRight:
         """Return the right that is required to create a table with this name."""
         return right_to_create(self._node, name)
+
+
+def _records_read(response: Any) -> int:
+    """Return about how many records the node has read for a response."""
+    if isinstance(response, RecordPageAnswer):
+        # The fill includes the records that a prefix has skipped. It is 1,000 for a full page.
+        return max(len(response.rows), response.fill)
+    if isinstance(response, RangeAnswer):
+        return len(response.rows)
+    if isinstance(response, KeysAnswer):
+        return len(response.keys)
+    return len(response.changes) if isinstance(response, ChangesAnswer) else 0

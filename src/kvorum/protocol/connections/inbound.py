@@ -452,7 +452,7 @@ class InboundSession(ConnectionSession):
         sessions, caller = self._sessions, self.caller
         self.program = f"{self.connection.tenant} {hello.software}"
         if caller is not None:
-            self.connection.tenant = user_tenant(caller.user)
+            self.connection.caller, self.connection.tenant = caller, user_tenant(caller.user)
         limit, access = sessions.config.clients_max, sessions.access
         if sessions.client_count < limit or sessions.make_room_for(
             self, access is not None and caller is not None and access.is_administrator(caller)
@@ -465,10 +465,10 @@ class InboundSession(ConnectionSession):
         )
 
     def count_responses(self, frames: list[bytes]) -> None:
-        """Count outgoing frames against the user's rate limit on bytes."""
+        """Count outgoing frames against the user's rate limits, and audit their outcomes."""
         access = self._sessions.access
         if access is not None and self.caller is not None:
-            access.count_bytes(self.caller, sum(map(len, frames)))
+            access.on_responses(self.connection, self.caller, frames)
 
     def _handle_hello(self, payload: bytes) -> None:
         """Respond to the ``Hello``, and set up the session for its role."""
@@ -602,6 +602,8 @@ class InboundSession(ConnectionSession):
         sessions.member_count -= self.is_member
         if self._role == _CLIENT:
             sessions.client_count -= 1
+            if sessions.access is not None:
+                sessions.access.audit.on_closed(self.connection)
         elif self._role == _BATCHES:
             sessions.awaiting_sync_ack.pop(self, None)
         elif self._role == _CONTROL:

@@ -5,6 +5,9 @@ already counted by the node that forwarded it, and internal traffic between node
 
 User limits are checked from ``protocol/connections/authorization.py``, which knows the caller.
 Table limits apply to all clients, with or without security.
+
+A bucket holds one second's worth of its limit. So that larger calls remain possible, a call is
+admitted once, and its further parts and its response may put the bucket into debt.
 """
 
 from collections.abc import Callable
@@ -12,7 +15,16 @@ from typing import Any
 
 from kvorum.errors import THROTTLED, Throttled
 from kvorum.model.key_hashing import TABLE_ID_BYTES
-from kvorum.model.rate_limits import BYTES, REQUESTS, SECOND, TokenBucket, limit_text
+from kvorum.model.rate_limits import (
+    BYTES,
+    REQUESTS,
+    SECOND,
+    UNIT_BYTES,
+    USER_LIMITS,
+    WORK,
+    TokenBucket,
+    limit_text,
+)
 from kvorum.overrides import override
 from kvorum.protocol.environment import ClientChannel, begin_request
 from kvorum.protocol.outcomes import count_refusal
@@ -24,6 +36,8 @@ from kvorum.wire.client_frames import (
     REQUEST_NUMBER_OFFSET,
     TABLE_IN_GET,
     TABLE_IN_PUT,
+    PutRequest,
+    get_head,
     refused_frame,
     unpack_request_number,
 )
@@ -43,6 +57,15 @@ def table_in(payload: bytes) -> bytes:
     return b""
 
 
+def keys_in(payload: bytes) -> tuple[bytes, bytes]:
+    """Return the partition key and the sort key of a get or put. Raises ``FrameInvalid``."""
+    if payload[0] == PUT:
+        put = PutRequest(payload)
+        return put.partition_key, payload[put.key_end : put.sort_end]
+    key_end = GET_HEAD_BYTES + get_head(payload)[4]
+    return payload[GET_HEAD_BYTES:key_end], payload[key_end:]
+
+
 class MeteredChannel(ClientChannel):
     """Counts a response's bytes against a table's rate limit, then sends it to the client."""
 
@@ -53,7 +76,7 @@ class MeteredChannel(ClientChannel):
         # Copy the client's number of requests in flight to this wrapper, so that the limit on
         # concurrent requests still applies.
         self.in_flight = client.in_flight
-        self.tenant = client.tenant
+        self.caller, self.tenant = client.caller, client.tenant
         begin_request(client)
         self._client = client
         self._limits = limits
@@ -78,42 +101,65 @@ class RateLimiter:
         # The token buckets, keyed by subject (a user or a table) and kind of limit.
         self._buckets: dict[tuple[str, str], TokenBucket] = {}
         self._gate: Gate | None = None
+        self._ever_limited = tables.users.ever_limited
         # The tables that have a rate limit. If there are none, callers can skip ``admit``.
         self.limited_tables = tables.users.limited_tables
 
-    def count(self, subject: str, name: str) -> Throttled | None:
+    def count(
+        self, subject: str, name: str, kinds: tuple[str, ...] = USER_LIMITS
+    ) -> Throttled | None:
         """Count a request against the limits of ``subject``, which error messages call ``name``.
 
-        Returns the error if the request is throttled, and None otherwise.
+        Returns the error if one of the given ``kinds`` of limit throttles the request.
         """
-        shared = self._shared
-        # The size of the response is not known yet, so admit the request if any of the byte budget
-        # is left. A response that exceeds the budget delays the next request.
-        now = shared.env.now
-        for kind, wanted in ((BYTES, 1), (REQUESTS, SECOND)):
-            limit = self._tables.users.limit(subject, kind)
-            if limit and (wait := self._bucket(subject, kind).wait(now, limit, wanted)):
-                shared.env.counters.throttled += 1
-                wait_ms = wait // 1000 + 1
+        if subject not in self._ever_limited:
+            return None
+        for kind in kinds:
+            if wait := self.wait_us(subject, kind):
+                self._shared.env.counters.throttled += 1
+                wait_ms, limit = wait // 1000 + 1, self._tables.users.limit(subject, kind)
                 text = f"{name} is over its limit of {limit_text(kind, limit)} at this node; "
                 return Throttled(f"{text}retry in {wait_ms} ms", wait_ms)
-        if limit:
-            self._bucket(subject, REQUESTS).left -= SECOND
+        if REQUESTS in kinds:
+            self._charge(subject, REQUESTS, SECOND)
+        self._charge(subject, WORK, SECOND)
         return None
+
+    def wait_us(self, subject: str, kind: str) -> int:
+        """Return the time until one kind of limit admits another request."""
+        limit = self._tables.users.limit(subject, kind)
+        # The size of the response is not known yet, so any budget of bytes or work is enough.
+        wanted = SECOND if kind == REQUESTS else 1
+        return limit and self._bucket(subject, kind).wait(self._shared.env.now, limit, wanted)
 
     def count_bytes(self, subject: str, size: int) -> None:
         """Count bytes sent or received against the limits of ``subject``."""
-        if self._tables.users.limit(subject, BYTES):
-            self._bucket(subject, BYTES).left -= size * SECOND
+        if subject in self._ever_limited:
+            self._charge(subject, BYTES, size * SECOND)
+            self.count_work(subject, 0, size)
+
+    def count_work(self, user: str, records: int, size: int = 0) -> None:
+        """Count records and bytes against a user's limit on work."""
+        self._charge(user, WORK, records * SECOND + size * SECOND // UNIT_BYTES)
+
+    def _charge(self, subject: str, kind: str, millionths: int) -> None:
+        if self._tables.users.limit(subject, kind):
+            self._bucket(subject, kind).left -= millionths
 
     def try_admit(
-        self, client: ClientChannel, request: int, size: int, subject: str, name: str
+        self,
+        client: ClientChannel,
+        request: int,
+        size: int,
+        subject: str,
+        name: str,
+        kinds: tuple[str, ...] = USER_LIMITS,
     ) -> bool:
         """Count a request of ``size`` bytes against the rate limits.
 
         If the request is throttled, send a refusal and return False.
         """
-        throttled = self.count(subject, name)
+        throttled = self.count(subject, name, kinds)
         if throttled is not None:
             client.send(refused_frame(request, THROTTLED, str(throttled), throttled.wait_ms))
             return False
@@ -166,7 +212,12 @@ class RateLimiter:
         table = self._shared.registry.live(table_id)
         if subject is None or table is None:
             return client
-        if not self.try_admit(client, number, len(payload), subject, f"table {table.name}"):
+        if client.continues_call(payload):
+            self._charge(subject, REQUESTS, SECOND)
+            self.count_bytes(subject, len(payload))
+        elif self.try_admit(client, number, len(payload), subject, f"table {table.name}"):
+            client.on_admitted(payload)
+        else:
             count_refusal(self._shared, client, payload, THROTTLED)
             return None
         has_limit = self._tables.users.limit(subject, BYTES)

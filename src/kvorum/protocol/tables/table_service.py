@@ -296,12 +296,15 @@ class Tables:
         client.send(encode(self.described(client, query.request, tables)))
 
     def on_list(self, client: ClientChannel, query: TableList) -> None:
-        """Respond with all tables, once their records have been counted."""
+        """Respond with the tables that the client may see, once their records have been counted."""
         begin_request(client)
         self.counting.count(partial(self._send_list, client, query.request))
 
     def _send_list(self, client: ClientChannel, request: int) -> None:
-        client.answer(encode(self.described(client, request, self._registry.tables())))
+        tables, policy = self._registry.tables(), self._shared.caller_policy
+        if (caller := client.caller) is not None:
+            tables = [table for table in tables if policy.may_list(caller, table.name)]
+        client.answer(encode(self.described(client, request, tables)))
 
     def described(
         self,

@@ -5,7 +5,7 @@ from functools import partial
 import msgspec
 
 from kvorum.errors import BadRequest
-from kvorum.model.rate_limits import LIMITS
+from kvorum.model.rate_limits import LIMITS, WORK, WORK_REGISTER
 from kvorum.model.users import (
     KEYS_MAX,
     USERS_MAX,
@@ -96,7 +96,12 @@ class Accounts:
         """Return the record of each user, followed by the records of that user's rights."""
         registry = self._tables.users
         users = [user for name in names if (user := registry.user(name)) is not None]
-        return [record for user in users for record in (user, *registry.rights(user.user))]
+        records: list[AclRegister] = []
+        for user in users:
+            records += [user, *registry.rights(user.user)]
+            if work := registry.limit(user.user, WORK):
+                records.append(AclRegister(user.user, WORK, user.base, last=work))
+        return records
 
     def _changed(self, change: UserChange) -> list[AclRegister]:
         """Return the records that a change creates.
@@ -150,6 +155,10 @@ class Accounts:
             last = 0
             if tables in LIMITS:
                 last, level = level, min(level, AccessLevel.READ)
+            elif tables == WORK:
+                tables, last, level = WORK_REGISTER, level, AccessLevel.NONE
+            elif tables == WORK_REGISTER:
+                raise BadRequest(f"the name {tables} is reserved, so no right can refer to it")
             if not 0 <= level <= AccessLevel.ADMIN:
                 raise BadRequest(f"{level} is not a valid access level")
             version = self._tables.next_version(registry.right(change.name, tables))

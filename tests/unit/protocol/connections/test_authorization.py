@@ -21,7 +21,7 @@ from kvorum.model.users import (
     parse_key_name,
 )
 from kvorum.protocol.connections.authorization import Access, Caller
-from kvorum.protocol.request_handlers import NO_RIGHT, RequiredRight
+from kvorum.protocol.request_handlers import ANY_USER, NO_RIGHT, RequiredRight
 from kvorum.rest import url_parsing
 from kvorum.rest.routes import ROUTES
 from kvorum.rest.routes import need_of as rest_need_of
@@ -82,7 +82,7 @@ PUT = (b"k", NONE, NONE, b"v", NONE, b"client-1", 1, 0, 0, 0, 255, 255, 0)
 REQUESTS_AND_USERS: list[tuple[Message, tuple[str, ...]]] = [
     (wire.TopologyQuery(1), ALL),
     (wire.TableQuery(1, "default"), READ),
-    (wire.TableList(1), WATCH),
+    (wire.TableList(1), ALL),  # Each user sees only its own tables.
     # The table already exists, so this request changes nothing.
     (wire.TableCreate(1, "default", resolution="lww"), READ),
     (wire.TableCreate(1, "defaults"), OWN),
@@ -105,7 +105,7 @@ REQUESTS_AND_USERS: list[tuple[Message, tuple[str, ...]]] = [
     (CandidatesQuery(1, CONSUMER.receipts_table, 1, 0), OWN),
     (ActivityQuery(1, ID, [], 0), READ),
     (ConsumerList(1, ID, True), READ),
-    (ConsumerList(1, NONE, True), WATCH),
+    (ConsumerList(1, NONE, True), ALL),
     (TopQuery(1, 1000, 10), OWN),
     (AsideQuery(1, NONE, 1), OWN),
     (AsideDiscard(1, []), OWN),
@@ -284,7 +284,7 @@ REST_RIGHTS: dict[int, dict[bytes, RequiredRight]] = {
     url_parsing.SERVER: dict.fromkeys(
         (b"GET", b"HEAD", b"POST", b"PUT", b"PATCH", b"DELETE"), NO_RIGHT
     ),  # This route only returns an error.
-    url_parsing.TABLES: dict.fromkeys((b"GET", b"HEAD"), WATCHING),
+    url_parsing.TABLES: dict.fromkeys((b"GET", b"HEAD"), ANY_USER),
     url_parsing.TABLE: dict.fromkeys((b"GET", b"HEAD"), T)
     | dict.fromkeys((b"PUT", b"PATCH", b"DELETE"), RequiredRight(AccessLevel.ADMIN, "t")),
     url_parsing.KEYS: dict.fromkeys((b"GET", b"HEAD"), T),

@@ -1,0 +1,187 @@
+"""Teams reach only their own positions, leases, dead letters and tables, on every port."""
+
+import json
+from urllib.parse import quote
+
+import pytest
+
+from kvorum.errors import NOT_ALLOWED, OVERLOADED
+from kvorum.model.consumers import ConsumerId
+from kvorum.model.key_hashing import SPACE_HINTS
+from kvorum.model.tables import CONSUMERS, DEAD_LETTERS, LEASES
+from kvorum.model.trigger_state import state_key
+from kvorum.model.users import MONITOR, OWNER, AccessLevel
+from kvorum.wire.client_frames import LEADER_SCAN, TOMBSTONE
+from kvorum.wire.messages import ExplainQuery, LocalQuery, TableCreate, TableList
+from kvorum.wire.messages.changes import NOW, OLDEST, ChangesQuery, WaitQuery
+from kvorum.wire.messages.consumers import CandidatesQuery, ConsumerList, ConsumerOpen
+from kvorum.wire.messages.listing import KeysQuery
+from kvorum.wire.messages.ranges import RangeQuery
+from kvorum.wire.messages.read_your_writes import AfterQuery
+from kvorum.wire.messages.record_pages import RecordPageQuery
+from kvorum.wire.messages.tracing import TraceQuery
+from kvorum.wire.messages.users import UserChange
+from tests.support.fakes.dynamodb import table
+from tests.support.fakes.http_node import request
+from tests.support.fakes.secure_node import SecureNode, basic
+
+STATE = dict.fromkeys((CONSUMERS, LEASES, DEAD_LETTERS), AccessLevel.WRITE)
+KEYS = [
+    (CONSUMERS, "{name}/search"),
+    (CONSUMERS, "{name}/trigger/mail"),
+    (LEASES, "trigger/@{id}"),
+    (LEASES, "trigger/{name}/mail"),
+    (DEAD_LETTERS, "trigger/@{id}"),
+    (DEAD_LETTERS, "{name}/mail#retry"),
+]
+
+
+class Teams(SecureNode):
+    """The user shop may read products but not salaries. Both have a record in a shared table."""
+
+    def __init__(self, shared=DEAD_LETTERS, pattern="trigger/@{id}"):
+        super().__init__()
+        self.shared = self.one.create(shared, resolution="atomic")
+        self.ids = {
+            name: self.one.create(name, resolution="atomic") for name in ("products", "salaries")
+        }
+        self.own, self.other = (
+            pattern.format(name=name, id=self.ids[name].hex()).encode() for name in self.ids
+        )
+        self.change_user("shop", STATE | {"products": AccessLevel.READ})
+        self.owner, self.shop = self.native(OWNER), self.native("shop")
+        for key in (self.own, self.other):
+            self.owner.set(self.shared, key, b"value")
+
+    def http(self, method, path, body=None, **headers):
+        client = self.client().send(
+            request(method, path, body, authorization=basic("shop"), **headers)
+        )
+        for _ in range(20):
+            self.advance(10_000)
+        return client.take()[0]
+
+
+def is_denied(response):
+    return getattr(response, "code", None) == NOT_ALLOWED
+
+
+@pytest.mark.parametrize(("shared", "pattern"), KEYS)
+def test_record_needs_the_right_to_read_its_source(shared, pattern):
+    node = Teams(shared, pattern)
+    shop, table_id = node.shop, node.shared
+    for key in (node.own, node.other, b"#probe"):
+        responses = [
+            shop.get(table_id, key),
+            shop.ask(RangeQuery(1, table_id, key, b"", None, False, 9, True)),
+            shop.ask(ExplainQuery(1, table_id, key, b"")),
+            shop.ask(LocalQuery(1, table_id, [(node.own, b""), (key, b"")])),
+            shop.ask(TraceQuery(1, table_id, key)),
+            shop.ask(WaitQuery(1, table_id, key, b"")),
+            shop.ask(AfterQuery(1, table_id, key, b"", b"")),
+            shop.set(table_id, key, b"new"),
+            shop.set(table_id, key, b"", flags=TOMBSTONE),
+        ]
+        assert set(map(is_denied, responses)) == {key == node.other}
+        path, name = f"/tables/{shared}", quote(key, safe="")
+        batch = json.dumps({"requests": [{"op": "get", "key": key.decode()}]}).encode()
+        statuses = [
+            node.http("PUT", f"{path}/keys/{name}?replace=true", b"new").status,
+            node.http("GET", f"{path}/keys/{name}").status,
+            node.http("GET", f"{path}/keys?key={name}").status,
+            node.http("POST", f"{path}/batch", batch, content_type="application/json").json()[
+                "results"
+            ][0]["status"],
+        ]
+        assert statuses == ([403] * 4 if key == node.other else [204, 200, 200, 200])
+    assert node.owner.get(table_id, node.other).value == b"value"
+
+
+@pytest.mark.parametrize(("shared", "pattern"), KEYS[::2])
+def test_listings_and_feeds_omit_the_records_of_other_teams(shared, pattern):
+    node = Teams(shared, pattern)
+    start = node.one.ring.partition_range(0)[0]
+    for client, wanted in ((node.shop, {node.own}), (node.owner, {node.own, node.other})):
+        assert {key for key, _ in client.ask(KeysQuery(1, node.shared, b"", b"", 9)).keys} == wanted
+        page = client.ask(RecordPageQuery(1, node.shared, b"", start, SPACE_HINTS, True, 0))
+        assert {row[0] for row in page.rows} == wanted
+        for wait_ms in (0, 100):
+            feed = client.ask(ChangesQuery(1, node.shared, [OLDEST], wait_ms))
+            assert len(feed.changes) == len(feed.details) == len(wanted)
+    assert node.http("GET", f"/tables/{shared}/keys").json()["keys"] == [
+        {"key": {"text": node.own.decode()}}
+    ]
+    assert is_denied(node.shop.get(node.shared, start, LEADER_SCAN))
+    receipts = ConsumerId(node.shared, "copy", 0).receipts_table
+    assert is_denied(node.shop.ask(CandidatesQuery(1, receipts, 1, 0)))
+
+
+@pytest.mark.parametrize("shared", [LEASES, DEAD_LETTERS])
+def test_monitor_reads_the_progress_of_all_triggers_but_no_dead_letter(shared):
+    node = Teams(shared)
+    node.change_user("shop", {MONITOR: AccessLevel.READ}, "set")
+    assert is_denied(node.shop.get(node.shared, node.other)) == (shared == DEAD_LETTERS)
+    assert is_denied(node.shop.set(node.shared, node.other, b"new"))
+
+
+def test_source_that_the_node_does_not_know_yet_is_a_transient_error():
+    node = Teams()
+    assert node.shop.get(node.shared, state_key(b"unknown!").encode()).code == OVERLOADED
+
+
+@pytest.mark.parametrize("name", ["carts", "c" * 100])
+def test_right_to_a_dynamodb_table_covers_its_triggers_and_lists_only_that_table(name):
+    node = Teams()
+    stream = {"StreamEnabled": True, "StreamViewType": "KEYS_ONLY"}
+    for each in ("audits", "bonuses", name):
+        node.owner.dynamodb("CreateTable", **table(each, "id", StreamSpecification=stream))
+    node.owner.dynamodb("DeleteTable", TableName="bonuses")
+    storage = node.owner.dynamodb("DescribeKeys", TableName=name)["Storage"]
+    key = state_key(node.one.node.registry.by_name(storage).id).encode()
+    assert is_denied(node.shop.get(node.shared, key))
+    node.change_user("shop", {f"dynamodb.{name}": AccessLevel.READ}, "set")
+    assert not is_denied(node.shop.get(node.shared, key))
+    assert node.shop.dynamodb("ListTables", Limit=1) == {"TableNames": [name]}
+    assert [one["TableName"] for one in node.shop.dynamodb("ListStreams")["Streams"]] == [name]
+
+
+def test_lists_of_tables_and_consumers_have_only_the_callers_own():
+    node = Teams()
+    for table_id in node.ids.values():
+        node.owner.ask(ConsumerOpen(1, table_id, "copy", True))
+    own = [DEAD_LETTERS, "products"]
+    assert [one.name for one in node.shop.ask(TableList(1)).tables] == own
+    assert [one["name"] for one in node.http("GET", "/tables").json()["tables"]] == own
+    assert [one.table for one in node.shop.ask(ConsumerList(1, b"", False)).consumers] == own[1:]
+    node.change_user("shop", {MONITOR: AccessLevel.READ}, "set")
+    assert len(node.shop.ask(TableList(1)).tables) == 4
+    node.change_user("shop", {"products": AccessLevel.READ}, "key")
+    node.owner.ask(UserChange(1, "shop", "end", serial=1))
+    assert is_denied(node.shop.ask(TableList(1)))
+
+
+def test_first_user_of_a_shared_table_cannot_make_its_records_expire():
+    node = Teams()
+    assert is_denied(node.shop.ask(TableCreate(1, LEASES, ttl_seconds=5)))
+    assert not is_denied(node.shop.ask(TableCreate(1, LEASES, resolution="atomic")))
+
+
+@pytest.mark.parametrize("change", [({}, "remove"), ({"products": AccessLevel.NONE}, "set"), None])
+def test_waiting_requests_return_nothing_after_a_revocation(change):
+    node = Teams()
+    products = node.ids["products"]
+    waits = [
+        node.client().send(
+            request("GET", f"/tables/products/{path}?wait=60", authorization=basic("shop"))
+        )
+        for path in ("keys/k", "changes")
+    ]
+    position = node.shop.ask(ChangesQuery(1, products, [NOW])).position
+    node.shop.send(ChangesQuery(1, products, position, 5000))
+    node.advance(200_000)
+    if change:
+        node.change_user("shop", *change)
+    node.owner.set(products, b"k", b"new")
+    node.advance(500_000)
+    assert [wait.take()[0].status for wait in waits] == [403 if change else 200] * 2
+    assert is_denied(node.shop.take()[0]) == bool(change)
