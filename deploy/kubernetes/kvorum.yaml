@@ -143,7 +143,11 @@ metadata:
 rules:
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: [kvorum], verbs: [get]}
   - {apiGroups: [apps], resources: [statefulsets/scale], resourceNames: [kvorum], verbs: [patch]}
-  - {apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [kvorum], verbs: [get, patch]}
+  - {apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [kvorum], verbs: [get, create, patch]}
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims]
+    resourceNames: [data-kvorum-0, data-kvorum-1, data-kvorum-2]
+    verbs: [get, patch]
   - {apiGroups: [""], resources: [pods, namespaces], verbs: [get]}
   - {apiGroups: [""], resources: [events], verbs: [create]}
 ---

@@ -106,7 +106,7 @@ def test_pod_that_disappears_is_forgotten_and_can_return(cluster: Installation) 
         cluster.scale(3)
         cluster.kubectl("delete", "pod", "kvorum-3", "--force", "--grace-period=0")
         cluster.wait_until_settled(3)
-        cluster.upgrade("replicas=5", "--force-conflicts")
+        cluster.upgrade("replicas=5")
         cluster.wait_until_settled(5)
     assert "kvorum-3" in cluster.events("DataSetAside")
 
@@ -121,7 +121,7 @@ def test_lost_volume_or_secret_never_creates_a_second_cluster(cluster: Installat
     cluster.helm("uninstall", "kvorum")
     cluster.wait_for("end of all pods", lambda: not cluster.pods())
 
-    cluster.kubectl("delete", "pvc", "data-kvorum-0")
+    cluster.kubectl("delete", "pvc/data-kvorum-0", "lease/kvorum")
     cluster.install("replicas=1")
     cluster.wait_for("refusal", lambda: "volume is empty" in cluster.logs("kvorum-0"))
     cluster.helm("uninstall", "kvorum")
@@ -145,10 +145,11 @@ def test_upgrades_turn_tls_on_and_refuse_harmful_values(cluster: Installation) -
     for values, cause in (
         ("tls.mode=required", "tls.mode=optional"),
         ("engine=lmdb", "engine=sqlite"),
-        ("settings.unheard_of=1", "kvorum-bootstrap"),
+        ("settings.unheard_of=1", "unheard_of"),
     ):
-        with pytest.raises(RuntimeError, match=cause):
+        with pytest.raises(RuntimeError, match="kvorum-bootstrap"):
             cluster.upgrade(values)
+        assert cause in cluster.logs("kvorum-bootstrap-*")
     cluster.upgrade("tls.mode=optional")
     cluster.wait_until_settled(3)
     hidden.rename(cluster.cluster_file)
@@ -162,11 +163,7 @@ def test_upgrades_turn_tls_on_and_refuse_harmful_values(cluster: Installation) -
 
 def test_manifests_of_the_last_release_are_upgraded_in_place(cluster: Installation) -> None:
     """Follows the procedure in ``deploy/README.md``. The old pods run the old source code."""
-    archive = str(cluster.folder / "old.tar")
-    cluster.run(
-        "git", "-C", str(DEPLOY.parent), "archive", "-o", archive, "4d77673", "src", "deploy"
-    )
-    cluster.run("tar", "-xf", archive)
+    cluster.check_out("4d77673")
     shutil.copytree(cluster.folder / "deploy" / "kubernetes", cluster.folder, dirs_exist_ok=True)
     manifest, anchor = cluster.folder / "kvorum.yaml", "env: &environment\n"
     old_code = f"{anchor}            - {{name: PYTHONPATH, value: {cluster.folder / 'src'}}}\n"

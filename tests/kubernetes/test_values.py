@@ -80,3 +80,24 @@ def test_backup_to_a_bucket_gets_its_secrets_and_no_volume() -> None:
     assert "s3://b/p" in container["command"]
     assert container["envFrom"] == [{"secretRef": {"name": "aws"}}]
     assert "KVORUM_BACKUP_KEY_FILE" in [variable["name"] for variable in container["env"]]
+
+
+def test_security_context_of_every_pod_is_a_value() -> None:
+    rendered = specs(
+        "backup.enabled=true,podSecurityContext.runAsUser=null,podSecurityContext.fsGroup=null,"
+        "securityContext.runAsGroup=7"
+    )
+    for kind in ("StatefulSet", "Deployment", "Job"):
+        pod = rendered[kind]["template"]["spec"]
+        assert set(pod["securityContext"]) == {
+            "runAsNonRoot",
+            "fsGroupChangePolicy",
+            "seccompProfile",
+        }
+        for container in pod["containers"] + pod.get("initContainers", []):
+            assert container["securityContext"]["runAsGroup"] == 7
+
+
+def test_values_of_an_earlier_chart_get_the_default_security_contexts() -> None:
+    earlier = specs("podSecurityContext=null,securityContext=null,restore=null")
+    assert earlier["StatefulSet"] == specs("replicas=3")["StatefulSet"]

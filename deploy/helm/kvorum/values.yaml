@@ -7,7 +7,7 @@ image:
   pullSecrets: [] # The names of Secrets.
 
 # The number of nodes. An upgrade applies it only if you have changed it, so that the result of
-# `kubectl scale` is kept. It is ignored with autoscaling.
+# `kubectl scale` is kept. Autoscaling and `helm rollback` ignore it.
 replicas: 3
 # A power of two, which applies only to a new cluster. Allow ten partitions for each future node.
 partitions: 1024
@@ -58,6 +58,10 @@ backup: # Continuous backups.
   resources:
     requests: {cpu: 100m, memory: 256Mi}
 
+restore: # Only for `helm template --show-only templates/restore.yaml`.
+  into: "" # The release into which a Job restores this release's backup.
+  options: [] # Options of `kvorum restore`, such as --at=2026-12-20T14:31:59Z.
+
 monitoring:
   podMonitor: # Needs the Prometheus Operator.
     enabled: false
@@ -77,6 +81,19 @@ autoscaling: # Needs kvorum_load_ratio in the custom metrics API.
     afterSeconds: 1800
     pods: 3 # With three zones, a smaller step would leave them uneven.
     periodSeconds: 600
+
+# For all pods. On OpenShift, which assigns the ids, set runAsUser and fsGroup to null.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  fsGroup: 10001
+  # By default, the kubelet changes the mode of every file at each start. A node would then assume
+  # that its data directory had been copied, and would recover as it does after a crash.
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+securityContext: # For all containers.
+  allowPrivilegeEscalation: false
+  capabilities: {drop: [ALL]}
 
 podAnnotations: {}
 nodeSelector: {}

@@ -9,6 +9,8 @@ import structlog
 
 from kvorum.errors import KvorumError
 from kvorum.kubernetes.api import Api, ApiError
+from kvorum.kubernetes.sizing import apply_replicas
+from kvorum.kubernetes.upgrade_guards import check_upgrade
 from kvorum.server.logging_setup import configure_logs
 
 
@@ -18,11 +20,16 @@ def main() -> int:
     node = commands.add_parser(
         "node", help="run this pod's node; other options go to kvorum serve", allow_abbrev=False
     )
-    job = commands.add_parser("bootstrap", help="create the Secrets of a cluster")
+    job = commands.add_parser("bootstrap", help="prepare an installation or upgrade of the chart")
     job.add_argument("name", help="the name of the StatefulSet")
     job.add_argument("--replicas", type=int, required=True)
     job.add_argument("--partitions", type=int, required=True)
     job.add_argument("--setting", action="append", default=[], help="a setting to validate")
+    job.add_argument("--job", help="the name of this Job")
+    job.add_argument("--engine")
+    job.add_argument("--tls", choices=["required", "optional", "disabled"])
+    job.add_argument("--autoscaled", action="store_true", help="keep the current size")
+    job.add_argument("--helm-upgrade", action="store_true", help="Helm itself runs this Job")
     for command in (node, job):
         command.add_argument("--users", type=json.loads, default={}, help="their rights, as JSON")
     arguments, serve_options = parser.parse_known_args()
@@ -36,16 +43,31 @@ def main() -> int:
             from kvorum.kubernetes.supervisor import Supervisor
 
             return Supervisor(api, os.environ["POD_NAME"], serve_options, arguments.users).run()
-        # Imported here because a node without TLS does not need the certificate library.
-        from kvorum.kubernetes.bootstrap import bootstrap, check_settings
-
-        parser.parse_args()  # Rejects unknown options.
-        check_settings(arguments.setting)
-        bootstrap(api, arguments.name, arguments.replicas, arguments.partitions, arguments.users)
+        _run_job(api, parser.parse_args())  # Parsing again rejects unknown options.
     except (ApiError, KvorumError) as error:
         structlog.get_logger("kvorum").error("kubernetes", reason="Failed", message=str(error))
         return 1
     return 0
+
+
+def _run_job(api: Api, values: argparse.Namespace) -> None:
+    # Imported here because a node without TLS does not need the certificate library.
+    from kvorum.kubernetes.bootstrap import bootstrap, check_settings, delete_earlier_jobs
+
+    # Compatibility with data of 2fed12b: its chart passes no --job, and needs only the Secrets.
+    if values.job:
+        delete_earlier_jobs(api, values.name, values.job)
+        check_upgrade(api, values.name, values.engine, values.tls)
+    check_settings(values.setting)
+    bootstrap(api, values.name, values.replicas, values.partitions, values.users)
+    if values.job:
+        apply_replicas(
+            api,
+            values.name,
+            values.replicas,
+            is_autoscaled=values.autoscaled,
+            by_helm=values.helm_upgrade,
+        )
 
 
 if __name__ == "__main__":

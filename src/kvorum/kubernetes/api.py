@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import ssl
 from contextlib import closing
 from http import HTTPStatus
@@ -12,7 +13,13 @@ from typing import Any, Final
 ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 TIMEOUT_SECONDS: Final = 10.0
 # The resources that are not in the core API group.
-GROUPS: Final = {"statefulsets": "/apis/apps/v1", "leases": "/apis/coordination.k8s.io/v1"}
+GROUPS: Final = {
+    "statefulsets": "/apis/apps/v1",
+    "leases": "/apis/coordination.k8s.io/v1",
+    "jobs": "/apis/batch/v1",
+}
+MERGE: Final = "merge-patch+json"
+APPLY: Final = "apply-patch+yaml"
 
 Object = dict[str, Any]
 
@@ -46,14 +53,22 @@ class Api:
     def create(self, resource: str, body: Object) -> None:
         self.request("POST", resource, body)
 
-    def update(self, path: str, version: str, changes: Object) -> None:
+    def update(self, path: str, version: str, changes: Object) -> Object:
         """Merge changes into an object, or fail if its resource version is not ``version``."""
         metadata = changes.get("metadata", {}) | {"resourceVersion": version}
-        self.request("PATCH", path, changes | {"metadata": metadata})
+        return self.request("PATCH", path, changes | {"metadata": metadata}, MERGE)
 
-    def request(self, method: str, path: str, body: Object | None = None) -> Object:
+    def apply(self, path: str, kind: str, fields: Object) -> Object:
+        """Become an owner of these fields by a server-side apply, which may create the object."""
+        version = GROUPS[path.partition("/")[0]].removeprefix("/apis/")
+        body = {"apiVersion": version, "kind": kind} | fields
+        return self.request("PATCH", f"{path}?fieldManager=kvorum", body, APPLY)
+
+    def request(
+        self, method: str, path: str, body: Object | None = None, media_type: str = "json"
+    ) -> Object:
         if not path.startswith("/"):
-            group = GROUPS.get(path.partition("/")[0], "/api/v1")
+            group = GROUPS.get(re.split("[/?]", path)[0], "/api/v1")
             path = f"{group}/namespaces/{self.namespace}/{path}"
         host, port = os.environ["KUBERNETES_SERVICE_HOST"], os.environ["KUBERNETES_SERVICE_PORT"]
         try:
@@ -63,7 +78,7 @@ class Api:
             trust.verify_flags &= ~ssl.VERIFY_X509_STRICT
             headers = {
                 "Authorization": f"Bearer {(ACCOUNT / 'token').read_text()}",
-                "Content-Type": f"application/{'merge-patch+' if method == 'PATCH' else ''}json",
+                "Content-Type": f"application/{media_type}",
             }
             with closing(
                 HTTPSConnection(host, int(port), timeout=TIMEOUT_SECONDS, context=trust)
@@ -84,3 +99,7 @@ def version_of(item: Object) -> str:
 
 def is_deleted(item: Object) -> bool:
     return "deletionTimestamp" in item["metadata"]
+
+
+def annotations_of(item: Object) -> dict[str, str]:
+    return item["metadata"].get("annotations") or {}

@@ -1,11 +1,10 @@
-"""Creates a cluster's Secrets, before Helm installs or upgrades anything else.
+"""Creates a cluster's Secrets, in the Job that runs at each installation and upgrade of the chart.
 
 The Secrets do not belong to the Helm release, so they survive its removal, as the volumes do. Only
 this Job's service account can read them through the API, which keeps the CA's key from the nodes.
 """
 
 import os
-import re
 from base64 import b64decode, b64encode
 from collections.abc import Iterable
 from pathlib import Path
@@ -16,8 +15,9 @@ from kvorum.cli.node.settings import read_config
 from kvorum.client.net.credentials import format_connection_url, pem_of, read_ca, read_users_key
 from kvorum.config import MEANINGS
 from kvorum.errors import SettingsInvalid
-from kvorum.kubernetes.api import Api, Object, version_of
-from kvorum.kubernetes.stateful_set import address_of
+from kvorum.kubernetes.api import Api, Object, annotations_of, version_of
+from kvorum.kubernetes.founding import STARTED_CLUSTER
+from kvorum.kubernetes.stateful_set import address_of, claims_of, pods_of
 from kvorum.model.cluster.topology import (
     DEFAULT_N,
     ENTROPY_BYTES,
@@ -46,8 +46,10 @@ def bootstrap(api: Api, name: str, replicas: int, partitions: int, users: Iterab
     secret_name = f"{name}-cluster"
     secret = api.find(f"secrets/{secret_name}")
     files = {key: b64decode(text) for key, text in (secret or {}).get("data", {}).items()}
-    claims = [claim["metadata"]["name"] for claim in api.get("persistentvolumeclaims")["items"]]
-    volumes = [claim for claim in claims if re.fullmatch(rf"data-{re.escape(name)}-\d+", claim)]
+    claims = claims_of(api, name)
+    if TOPOLOGY_FILE not in files and _are_unused(api, name, claims):
+        claims = []
+    volumes = [claim["metadata"]["name"] for claim in claims]
     if CLUSTER_FILE not in files:
         if volumes:
             raise SettingsInvalid(
@@ -59,7 +61,7 @@ def bootstrap(api: Api, name: str, replicas: int, partitions: int, users: Iterab
     pods = [f"{name}-{ordinal}" for ordinal in range(DEFAULT_N)]
     if volumes:
         files.setdefault(TOPOLOGY_FILE, b"")  # The volumes have the topology.
-    else:
+    elif not (files.get(TOPOLOGY_FILE) and _can_start_pods(api, name)):
         founders = tuple(
             Member(number, pod, *address_of(pod, api.namespace))
             for number, pod in enumerate(pods[: replicas or DEFAULT_N], 1)
@@ -73,6 +75,34 @@ def bootstrap(api: Api, name: str, replicas: int, partitions: int, users: Iterab
         secret_name = f"{name}-user-{user}"
         credentials = _credentials(files[CLUSTER_FILE], user, addresses)
         _save(api, name, secret_name, api.find(f"secrets/{secret_name}"), credentials)
+
+
+def _can_start_pods(api: Api, name: str) -> bool:
+    """Return whether a pod could read the initial topology while it is being replaced."""
+    item = api.find(f"statefulsets/{name}")
+    return item is not None and item["spec"]["replicas"] > 0
+
+
+def _are_unused(api: Api, name: str, claims: list[Object]) -> bool:
+    """Return whether the claims belong to a new StatefulSet, whose pods wait for the Secret.
+
+    That is the case with ``kubectl apply``, which does not wait for the Job.
+    """
+    if not claims or (item := api.find(f"statefulsets/{name}")) is None:
+        return False
+    created = item["metadata"]["creationTimestamp"]
+    records = filter(None, [*claims, api.find(f"leases/{name}")])
+    return (
+        all(claim["metadata"]["creationTimestamp"] >= created for claim in claims)
+        and not any(STARTED_CLUSTER in annotations_of(record) for record in records)
+        and all(pod["status"]["phase"] == "Pending" for pod in pods_of(api, name))
+    )
+
+
+def delete_earlier_jobs(api: Api, name: str, job: str) -> None:
+    """Delete the Jobs for other values, so that kubectl runs them again if those values return."""
+    selectors = f"labelSelector=app={name}-bootstrap&fieldSelector=metadata.name!={job}"
+    api.request("DELETE", f"jobs?{selectors}&propagationPolicy=Background")
 
 
 def _credentials(cluster_file: bytes, user: str, addresses: str) -> dict[str, bytes]:

@@ -13,6 +13,11 @@ from typing import Final
 STOP_TIMEOUT_SECONDS: Final = 60.0
 
 
+def option_in(words: Sequence[str], option: str) -> str:
+    """Return the value of a word of the form ``--option=VALUE``, or "" if there is none."""
+    return next((word.partition("=")[2] for word in words if word.startswith(f"{option}=")), "")
+
+
 def resolves_to(host: str, address: str) -> bool:
     """Return whether the node can listen on its DNS name, which may still be the previous pod's."""
     try:

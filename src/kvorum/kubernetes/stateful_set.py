@@ -1,9 +1,10 @@
 """Relates the pods of a StatefulSet to the members of a cluster."""
 
+import re
 from dataclasses import dataclass
 
 from kvorum.client.net.addresses import DEFAULT_PORT, Address
-from kvorum.kubernetes.api import Api, is_deleted, version_of
+from kvorum.kubernetes.api import Api, Object, is_deleted, version_of
 from kvorum.model.cluster.topology import Member
 
 
@@ -18,6 +19,21 @@ def ordinal_of(pod: str) -> int:
 def address_of(pod: str, namespace: str) -> Address:
     """Return a pod's stable address. The headless Service has the name of the StatefulSet."""
     return Address(f"{pod}.{set_name_of(pod)}.{namespace}.svc", DEFAULT_PORT)
+
+
+def pods_of(api: Api, name: str) -> list[Object]:
+    """Return the pods of a StatefulSet in order, even if the StatefulSet is gone."""
+    return _numbered(api.get(f"pods?labelSelector=app={name}")["items"], name)
+
+
+def claims_of(api: Api, name: str) -> list[Object]:
+    return _numbered(api.get("persistentvolumeclaims")["items"], f"data-{name}")
+
+
+def _numbered(items: list[Object], prefix: str) -> list[Object]:
+    pattern = re.compile(rf"{re.escape(prefix)}-\d+")
+    found = [item for item in items if pattern.fullmatch(item["metadata"]["name"])]
+    return sorted(found, key=lambda item: ordinal_of(item["metadata"]["name"]))
 
 
 @dataclass(frozen=True)

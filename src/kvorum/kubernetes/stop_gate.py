@@ -48,13 +48,49 @@ def termination_of(api: Api, name: str) -> Termination:
     return Termination.RESTART if pods.includes(name) else Termination.SCALE_DOWN
 
 
+def is_cut_off(name: str, statuses: Statuses) -> bool:
+    """Return whether a node responds to its supervisor, but is connected to none of its peers."""
+    status = answers_in(statuses).get(name)
+    return (
+        status is not None
+        and bool(status.peers)
+        and not any(peer.connected for peer in status.peers)
+    )
+
+
+def _is_ready(api: Api, name: str) -> bool:
+    conditions = (api.find(f"pods/{name}") or {}).get("status", {}).get("conditions", ())
+    return any(each["type"] == "Ready" and each["status"] == "True" for each in conditions)
+
+
+def _obstacles_by_readiness(api: Api, name: str, topology: Topology, holder: str) -> list[str]:
+    """Ask Kubernetes whether the cluster runs without a node that cannot see its peers."""
+    if _is_ready(api, name):
+        return ["this node reaches no other node, but its pod is still ready"]
+    if holder and _is_ready(api, holder):
+        return [f"node {holder} is stopping"]
+    pods = StatefulSet.of_pod(api, name)
+    replicas = {node for entry in topology.partitions for node in entry.owners + entry.others}
+    return [
+        f"this node reaches no other node, and pod {member.name} is not ready either"
+        for member in topology.members
+        if member.name != name and member.id in replicas and pods.manages(member)
+        if pods.includes(member.name) and not _is_ready(api, member.name)
+    ]
+
+
 def request_restart(
-    api: Api, name: str, survey: Callable[[], tuple[Topology, Statuses]]
+    api: Api,
+    name: str,
+    survey: Callable[[], tuple[Topology, Statuses]],
+    *,
+    was_cut_off: bool = False,
 ) -> list[str]:
     """Take this pod's turn to stop, or return the reasons why it must wait.
 
     The Lease is read before the survey of the nodes, and acquired after it. If two pods both see a
-    healthy cluster, only one of them therefore acquires it.
+    healthy cluster, only one of them therefore acquires it. ``was_cut_off`` says that the node has
+    reached no peer for a while.
     """
     lease = Lease(api, name)
     holder = lease.holder()
@@ -66,7 +102,13 @@ def request_restart(
         return [f"node {holder} is stopping"]
     is_broken = name in answers and (not answers[name].writable or answers[name].sync_hung > 0)
     can_wait = len(topology.members) >= MEMBERS_MIN and not is_broken
-    if can_wait and (obstacles := temporary_obstacles(topology, statuses)):
+    if not is_cut_off(name, statuses):
+        obstacles = temporary_obstacles(topology, statuses)
+    elif was_cut_off:
+        obstacles = _obstacles_by_readiness(api, name, topology, holder)
+    else:
+        obstacles = ["this node reaches no other node"]
+    if can_wait and obstacles:
         return obstacles
     try:
         lease.acquire(api.get(f"pods/{name}"))

@@ -20,11 +20,12 @@ from kvorum.errors import KvorumError, NotAllowed, SettingsInvalid
 from kvorum.kubernetes.api import Api, ApiError
 from kvorum.kubernetes.data_directory import DataDirectory
 from kvorum.kubernetes.events import Events
-from kvorum.kubernetes.lease import Lease
+from kvorum.kubernetes.founding import has_started, mark_started
 from kvorum.kubernetes.membership import reconcile
-from kvorum.kubernetes.node_process import NodeProcess, resolves_to
-from kvorum.kubernetes.stateful_set import StatefulSet, address_of
-from kvorum.kubernetes.stop_gate import Termination, request_restart, termination_of
+from kvorum.kubernetes.node_process import NodeProcess, option_in, resolves_to
+from kvorum.kubernetes.sizing import set_initial_size
+from kvorum.kubernetes.stateful_set import StatefulSet, address_of, set_name_of
+from kvorum.kubernetes.stop_gate import Termination, is_cut_off, request_restart, termination_of
 from kvorum.kubernetes.users import Users, apply_users
 from kvorum.kubernetes.zones import should_replace, zone_of
 from kvorum.model.cluster.topology import Topology
@@ -44,6 +45,9 @@ HUNG_SECONDS: Final = 60.0
 FREQUENT_POLLS_SECONDS: Final = 60.0
 # Requests are expected to fail for this long, because the other pods may be starting too.
 STARTUP_SECONDS: Final = 60.0
+# A terminating pod's node counts as cut off when it has reached no peer for this long. The other
+# pods' readiness probes must have had time to fail, if they are cut off too.
+CUT_OFF_SECONDS: Final = 35.0
 CRASH_DELAY_SECONDS: Final = 5.0
 
 
@@ -64,6 +68,7 @@ class Supervisor:
         # Whether the node was leaving, and responding, at the last survey.
         self._is_handing_over = False
         self._responded_at = 0.0
+        self._cut_off_since: float | None = None
         self._hung_seconds = HUNG_SECONDS
 
     def run(self) -> int:
@@ -104,6 +109,13 @@ class Supervisor:
 
     def _prepare(self) -> str:
         """Prepare the data directory. Return why the node cannot start yet, or ""."""
+        try:
+            if not set_initial_size(self._api, set_name_of(self._name)):
+                return "the StatefulSet is scaled to 0"
+        except ApiError:
+            # A member must be able to restart without the API. ``_serve`` sets the size later.
+            if not self._data.owner():
+                raise
         if not resolves_to(self._address.host, os.environ["POD_IP"]):
             return f"{self._address.host} does not resolve to this pod yet"
         try:
@@ -131,15 +143,16 @@ class Supervisor:
         if not INITIAL_TOPOLOGY.stat().st_size:
             return False
         topology = read_topology(INITIAL_TOPOLOGY)
-        lease = Lease(self._api, self._name)
-        if topology.named(self._name) is None or lease.has_started(topology.cluster_id):
+        if topology.named(self._name) is None or has_started(
+            self._api, self._name, topology.cluster_id
+        ):
             return False
         self._data.assign(topology)
         return True
 
     def _serve(self, node: NodeProcess) -> None:
         """Configure the node and reconcile the membership, until it exits or SIGTERM arrives."""
-        is_configured, began = False, time.monotonic()
+        is_configured, is_sized, began = False, False, time.monotonic()
         reconcile_at = began
         while self._terminated_at is None and node.exit_code() is None:
             time.sleep(POLL_SECONDS)
@@ -151,6 +164,8 @@ class Supervisor:
                     is_configured = self._configure()
             if time.monotonic() >= reconcile_at:
                 with self._attempt("WaitingToScale"):
+                    if not is_sized:
+                        is_sized = bool(set_initial_size(self._api, set_name_of(self._name)))
                     pods = StatefulSet.of_pod(self._api, self._name)
                     if pods.replicas_to_include(self._name) <= RECONCILING_PODS:
                         reconcile(self._api, self._client(), pods, self._events)
@@ -162,7 +177,8 @@ class Supervisor:
         topology = client.learn_topology()
         if (member := topology.named(self._name)) is None:
             return False
-        Lease(self._api, self._name).mark_started(topology.cluster_id)
+        engine = option_in(self._serve_options, "--engine")
+        mark_started(self._api, self._name, topology.cluster_id, engine)
         pods = StatefulSet.of_pod(self._api, self._name)
         # A rollout reaches the first pod last, so no pod with older values can undo this change.
         if self._users and pods.replicas_to_include(self._name) == 1:
@@ -206,9 +222,15 @@ class Supervisor:
         with self._attempt("WaitingToScale"):
             reconcile(self._api, self._client(), pods, self._events)
         if termination is Termination.RESTART:
-            obstacles = request_restart(self._api, self._name, self._survey)
+            since = self._cut_off_since
+            was_cut_off = since is not None and time.monotonic() - since > CUT_OFF_SECONDS
+            obstacles = request_restart(
+                self._api, self._name, self._survey, was_cut_off=was_cut_off
+            )
             return f"the cluster cannot spare this node yet: {obstacles[0]}" if obstacles else ""
         topology, _ = self._survey()
+        if self._cut_off_since is not None:
+            return "this node reaches no other node, so it cannot hand over its data; scale back up"
         if self._is_handing_over:
             return "this node is handing over its data; `kvorum status` shows the progress"
         if pods.replicas_to_include(self._name) <= topology.n:
@@ -242,6 +264,10 @@ class Supervisor:
         responds = self._name in answers_in(statuses)
         if responds:
             self._responded_at = time.monotonic()
+        if not is_cut_off(self._name, statuses):
+            self._cut_off_since = None
+        elif self._cut_off_since is None:
+            self._cut_off_since = time.monotonic()
         if member := client.topology.named(self._name):
             self._is_handing_over = responds and member.state == "leaving"
         return client.topology, statuses

@@ -2,7 +2,15 @@
 
 from copy import deepcopy
 
-from kvorum.kubernetes.api import Api, ApiError, Object
+from kvorum.kubernetes.api import APPLY, Api, ApiError, Object
+
+
+def _merge(item: Object, changes: Object) -> None:
+    for key, value in changes.items():
+        if isinstance(value, dict):
+            _merge(item.setdefault(key, {}), value)
+        else:
+            item[key] = value
 
 
 class FakeApi(Api):
@@ -16,7 +24,17 @@ class FakeApi(Api):
         defaults = {"name": path.rpartition("/")[2], "uid": "first", "resourceVersion": "1"}
         self.objects[path] = {"metadata": defaults | metadata, "spec": spec or {}}
 
-    def request(self, method: str, path: str, body: Object | None = None) -> Object:
+    def request(
+        self, method: str, path: str, body: Object | None = None, media_type: str = "json"
+    ) -> Object:
+        path = path.partition("?")[0]
+        if method == "GET" and "/" not in path:
+            items = [item for key, item in self.objects.items() if key.startswith(f"{path}/")]
+            return {"items": deepcopy(items)}
+        if media_type == APPLY and path not in self.objects:
+            self.add(path)
+        if path not in self.objects:
+            path = path.removesuffix("/scale")
         if method == "POST":
             path = f"{path}/{body['metadata']['name']}"
             self.add(path)
@@ -27,7 +45,6 @@ class FakeApi(Api):
             version = item["metadata"]["resourceVersion"]
             if body["metadata"].get("resourceVersion", version) != version:
                 raise ApiError(409, path)
-            for key, fields in body.items():
-                item[key] = item.get(key, {}) | fields
+            _merge(item, body)
             item["metadata"]["resourceVersion"] = str(int(version) + 1)
         return deepcopy(item)

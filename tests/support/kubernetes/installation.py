@@ -74,14 +74,26 @@ class Installation:
     def helm(self, *words: str) -> str:
         return self.run("helm", *words, *self._target())
 
-    def install(self, *values: str) -> str:
+    def install(self, *values: str, chart: Path = CHART, server_side: bool = True) -> str:
         """Install the chart, in a namespace that admits only unprivileged pods."""
         labels = {"pod-security.kubernetes.io/enforce": "restricted"}
         api.call(self.path, "PATCH", {"metadata": {"labels": labels}})
         listed = ",".join(["image.repository=kvorum", "partitions=16", *values])
-        notes = self.helm("install", "kvorum", str(CHART), f"--set={listed}")
-        self.cluster_file.write_text(api.secret(self.namespace, "kvorum-cluster")["cluster.pem"])
+        notes = self.helm(
+            "install", "kvorum", str(chart), f"--set={listed}", f"--server-side={server_side}"
+        )
+        self.fetch_cluster_file()
         return notes
+
+    def fetch_cluster_file(self) -> None:
+        self.cluster_file.write_text(api.secret(self.namespace, "kvorum-cluster")["cluster.pem"])
+
+    def check_out(self, commit: str) -> Path:
+        """Return a folder with the source and the manifests of an earlier release."""
+        archive = str(self.folder / "old.tar")
+        self.run("git", "-C", str(DEPLOY.parent), "archive", "-o", archive, commit, "src", "deploy")
+        self.run("tar", "-xf", archive)
+        return self.folder
 
     def upgrade(self, values: str, *options: str) -> None:
         self.helm("upgrade", "kvorum", str(CHART), "--reuse-values", f"--set={values}", *options)
@@ -98,6 +110,14 @@ class Installation:
 
     def stateful_set(self) -> api.Object:
         return api.call(f"/apis/apps/v1/namespaces/{self.namespace}/statefulsets/kvorum")
+
+    def size(self) -> int:
+        return self.stateful_set()["spec"]["replicas"]
+
+    def pod_ids(self) -> set[str]:
+        """Return the unique ids of the pods that are not terminating."""
+        pods = [pod["metadata"] for pod in self.pods().values()]
+        return {pod["uid"] for pod in pods if "deletionTimestamp" not in pod}
 
     def supervisor_pid(self, pod: str) -> int:
         [container] = self.pods()[pod]["status"]["containerStatuses"]

@@ -32,6 +32,7 @@ def on_claim(claim: api.Object, is_gone: bool) -> None:
     volume = {
         "capacity": spec["resources"]["requests"],
         "accessModes": spec["accessModes"],
+        "storageClassName": spec.get("storageClassName", ""),
         "hostPath": {"path": str(api.state() / "memory" / name)},
         "claimRef": {key: metadata[key] for key in ("name", "namespace", "uid")},
     }

@@ -6,6 +6,7 @@ from msgspec.structs import replace
 from kvorum.errors import NoNodeReachable
 from kvorum.kubernetes.api import ApiError
 from kvorum.kubernetes.stop_gate import Termination, request_restart, termination_of
+from kvorum.wire.messages import PeerStatus
 from tests.support.fakes.kubernetes_api import FakeApi
 from tests.support.fakes.recording import OneNode
 from tests.support.members import some_members, some_topology
@@ -95,3 +96,30 @@ def test_outage_of_the_api_is_not_taken_for_an_uninstallation(api: FakeApi) -> N
     api.objects["statefulsets/db"] = 503
     with pytest.raises(ApiError):
         termination_of(api, "db-2")
+
+
+@pytest.mark.parametrize(
+    ("ready", "holder", "was_cut_off", "is_connected", "may_stop"),
+    [
+        ("12", "", True, False, True),
+        ("12", "", False, False, False),
+        ("12", "", True, True, False),
+        ("12", "db-1/first", True, False, False),
+        ("1", "", True, False, False),
+        ("012", "", True, False, False),
+    ],
+)
+def test_cut_off_pod_stops_only_if_the_others_are_ready_without_it(
+    api, ready, holder, was_cut_off, is_connected, may_stop
+) -> None:
+    api.add("leases/db", {"holderIdentity": holder})
+    for ordinal in range(3):
+        condition = {"type": "Ready", "status": str(str(ordinal) in ready)}
+        api.update(f"pods/db-{ordinal}", "1", {"status": {"conditions": [condition]}})
+    members = tuple(replace(member, host=f"{member.name}.db.shop.svc") for member in MEMBERS)
+    peers = [
+        PeerStatus(2, "db-1", False, False, 0, 0, 0),
+        PeerStatus(3, "db-2", is_connected, False, 0, 0, 0),
+    ]
+    view = survey(replace(TOPOLOGY, members=members), down="db-1", peers=peers)
+    assert (not request_restart(api, "db-0", view, was_cut_off=was_cut_off)) == may_stop

@@ -20,17 +20,32 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 {{- end }}
 
-{{/* The fields that all pods have. */}}
-{{- define "kvorum.pod" -}}
-enableServiceLinks: false
-securityContext:
+{{/* The defaults of values.yaml, which are missing after `helm upgrade --reuse-values` from chart 0.2.0. */}}
+{{- define "kvorum.defaultSecurityContexts" -}}
+podSecurityContext:
   runAsNonRoot: true
   runAsUser: 10001
   fsGroup: 10001
-  # By default, the kubelet changes the mode of every file at each start. A node would then assume
-  # that its data directory had been copied, and would recover as it does after a crash.
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: {type: RuntimeDefault}
+securityContext:
+  allowPrivilegeEscalation: false
+  capabilities: {drop: [ALL]}
+{{- end }}
+
+{{/* Takes a list of the values and the name of a security context. */}}
+{{- define "kvorum.securityContext" -}}
+{{ get (first .) (last .) | default (get (include "kvorum.defaultSecurityContexts" . | fromYaml) (last .)) | toJson }}
+{{- end }}
+
+{{- define "kvorum.initialReplicas" -}}
+{{ ternary .Values.autoscaling.minReplicas .Values.replicas .Values.autoscaling.enabled }}
+{{- end }}
+
+{{/* The fields that all pods have. */}}
+{{- define "kvorum.pod" -}}
+enableServiceLinks: false
+securityContext: {{ include "kvorum.securityContext" (list .Values "podSecurityContext") }}
 {{- with .Values.image.pullSecrets }}
 imagePullSecrets:
   {{- range . }}
@@ -49,9 +64,7 @@ imagePullSecrets:
 image: "{{ required "Set image.repository to the image that you have built from deploy/Containerfile." .Values.image.repository }}:{{ .Values.image.tag }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 terminationMessagePolicy: FallbackToLogsOnError
-securityContext:
-  allowPrivilegeEscalation: false
-  capabilities: {drop: [ALL]}
+securityContext: {{ include "kvorum.securityContext" (list .Values "securityContext") }}
 {{- end }}
 
 {{- define "kvorum.podVariables" -}}

@@ -1,20 +1,31 @@
 {{- $name := include "kvorum.name" . }}
+{{- /* kubectl can neither change a Job nor run it again, so other values need another name. */}}
+{{- $hash := list .Values .Chart.Version | toJson | sha256sum | trunc 8 }}
+{{- $job := printf "%s-%s" (print $name "-bootstrap" | trunc 54) $hash }}
 {{- define "kvorum.hook" -}}
-name: {{ include "kvorum.name" . }}-bootstrap
-labels: {{- include "kvorum.labels" . | nindent 2 }}
+labels:
+  app: {{ include "kvorum.name" . }}-bootstrap
+  {{- include "kvorum.labels" . | nindent 2 }}
 annotations:
   helm.sh/hook: pre-install,pre-upgrade
   helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 {{- end }}
 apiVersion: v1
 kind: ServiceAccount
-metadata: {{- include "kvorum.hook" . | nindent 2 }}
+metadata:
+  name: {{ $name }}-bootstrap
+  {{- include "kvorum.hook" . | nindent 2 }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
-metadata: {{- include "kvorum.hook" . | nindent 2 }}
+metadata:
+  name: {{ $name }}-bootstrap
+  {{- include "kvorum.hook" . | nindent 2 }}
 rules:
-  - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [list]}
+  - {apiGroups: [""], resources: [persistentvolumeclaims, pods], verbs: [list]}
+  - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ $name }}], verbs: [get, patch]}
+  - {apiGroups: [batch], resources: [jobs], verbs: [deletecollection]}
+  - {apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [{{ $name }}], verbs: [get]}
   - {apiGroups: [""], resources: [secrets], verbs: [create]}
   - apiGroups: [""]
     resources: [secrets]
@@ -27,19 +38,25 @@ rules:
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
-metadata: {{- include "kvorum.hook" . | nindent 2 }}
+metadata:
+  name: {{ $name }}-bootstrap
+  {{- include "kvorum.hook" . | nindent 2 }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}-bootstrap}
 subjects:
   - {kind: ServiceAccount, name: {{ $name }}-bootstrap}
 ---
-# Creates the Secrets. A wrong image or setting fails here, before any node is restarted.
+# Creates the Secrets, and applies a changed size. A wrong image or value fails here, before any node is restarted.
 apiVersion: batch/v1
 kind: Job
-metadata: {{- include "kvorum.hook" . | nindent 2 }}
+metadata:
+  name: {{ $job }}
+  {{- include "kvorum.hook" . | nindent 2 }}
     helm.sh/hook-weight: "1"
 spec:
   backoffLimit: 1
   template:
+    metadata:
+      labels: {app: {{ $name }}-bootstrap}
     spec:
       {{- include "kvorum.pod" . | nindent 6 }}
       serviceAccountName: {{ $name }}-bootstrap
@@ -53,7 +70,16 @@ spec:
             - kvorum.kubernetes
             - bootstrap
             - {{ $name }}
-            - --replicas={{ ternary .Values.autoscaling.minReplicas .Values.replicas .Values.autoscaling.enabled }}
+            - --replicas={{ include "kvorum.initialReplicas" . }}
+            {{- if .Values.autoscaling.enabled }}
+            - --autoscaled
+            {{- end }}
+            {{- if .Release.IsUpgrade }}
+            - --helm-upgrade
+            {{- end }}
+            - --job={{ $job }}
+            - --engine={{ .Values.engine }}
+            - --tls={{ .Values.tls.mode }}
             - --partitions={{ .Values.partitions }}
             - {{ print "--users=" (include "kvorum.users" .) | quote }}
             {{- range $setting, $_ := .Values.settings }}

@@ -11,7 +11,8 @@ spec:
     matchLabels: {app: {{ $name }}}
 ---
 # Terminating pods take turns with this Lease, so that only one node stops at a time. It also records
-# that the cluster exists, so it is kept together with the volumes.
+# that the cluster exists, so it is kept together with the volumes. Under Argo CD, which does not
+# sync Leases, the pods create it.
 apiVersion: coordination.k8s.io/v1
 kind: Lease
 metadata:

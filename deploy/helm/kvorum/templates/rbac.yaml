@@ -13,7 +13,11 @@ metadata:
 rules:
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ $name }}], verbs: [get]}
   - {apiGroups: [apps], resources: [statefulsets/scale], resourceNames: [{{ $name }}], verbs: [patch]}
-  - {apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [{{ $name }}], verbs: [get, patch]}
+  - {apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [{{ $name }}], verbs: [get, create, patch]}
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims]
+    resourceNames: [data-{{ $name }}-0, data-{{ $name }}-1, data-{{ $name }}-2]
+    verbs: [get, patch]
   - {apiGroups: [""], resources: [pods, namespaces], verbs: [get]}
   - {apiGroups: [""], resources: [events], verbs: [create]}
 ---

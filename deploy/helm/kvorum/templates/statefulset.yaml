@@ -1,33 +1,28 @@
 {{- $name := include "kvorum.name" . }}
 {{- $tls := ne .Values.tls.mode "disabled" }}
 {{- $scheme := ternary "HTTPS" "HTTP" $tls }}
-{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
-{{- $previous := dig "metadata" "annotations" dict $live }}
+{{- $legacySize := include "kvorum.legacySize" . }}
 {{- if not (regexMatch "^[a-z][a-z0-9-]{0,51}$" $name) }}
 {{- fail (printf "The name %s must begin with a letter, and have no dots and at most 52 characters. Choose another release name." $name) }}
-{{- end }}
-{{- if ne (get $previous "kvorum/engine" | default .Values.engine) .Values.engine }}
-{{- fail (printf "The volumes use engine=%s, which an upgrade cannot change. Restore a backup into a new release instead." (get $previous "kvorum/engine")) }}
-{{- end }}
-{{- if eq (list (get $previous "kvorum/tls") .Values.tls.mode | sortAlpha | join " ") "disabled required" }}
-{{- fail "Old and new pods could not reach each other. Upgrade to tls.mode=optional first, and wait for the rollout." }}
 {{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
   labels: {{- include "kvorum.labels" . | nindent 4 }}
-  annotations: # The next upgrade compares its values with these.
+  annotations: # The first pod and the next upgrade read these.
     kvorum/replicas: {{ quote .Values.replicas }}
     kvorum/engine: {{ .Values.engine }}
     kvorum/tls: {{ .Values.tls.mode }}
+    kvorum/initial-replicas: {{ include "kvorum.initialReplicas" . | quote }}
+    {{- if $legacySize }}
+    kvorum/renders-replicas: "true"
+    {{- end }}
 spec:
   serviceName: {{ $name }}
-  {{- if and $live (or .Values.autoscaling.enabled (eq (get $previous "kvorum/replicas") (toString .Values.replicas))) }}
-  # Keep the current size. Removing this field would reset it to 1.
-  replicas: {{ $live.spec.replicas }}
-  {{- else if not .Values.autoscaling.enabled }}
-  replicas: {{ .Values.replicas }}
+  # The first pod and the Job set the size, so that a rollback or a sync never changes it.
+  {{- with $legacySize }}
+  replicas: {{ . }}
   {{- end }}
   podManagementPolicy: Parallel # Adding or removing nodes together moves less data.
   selector:

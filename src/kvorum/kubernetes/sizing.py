@@ -1,0 +1,75 @@
+"""Applies the chart's value ``replicas`` to the StatefulSet.
+
+The chart does not render ``spec.replicas``, because every rollback or sync would then undo the work
+of the autoscaler or of ``kubectl scale``. Kubernetes therefore creates one pod, which sets the
+initial size. Later, the chart's Job changes the size only if the value has changed.
+"""
+
+import json
+from http import HTTPStatus
+from typing import Final
+
+from kvorum.kubernetes.api import Api, ApiError, Object, annotations_of, version_of
+
+# The chart renders the first two annotations, and the Job writes the third.
+INITIAL: Final = "kvorum/initial-replicas"
+RENDERED: Final = "kvorum/replicas"
+APPLIED: Final = "kvorum/applied-replicas"
+LAST_APPLIED_MANIFEST: Final = "kubectl.kubernetes.io/last-applied-configuration"
+# Each change of a pod's status changes the StatefulSet too, and makes a concurrent write fail.
+ATTEMPTS_MAX: Final = 20
+
+
+def _intended_size(item: Object) -> int:
+    """Return the replica count, or the initial size if the count is still Kubernetes' default."""
+    replicas: int = item["spec"]["replicas"]
+    if replicas == 1 and item["metadata"]["generation"] == 1:
+        return int(annotations_of(item).get(INITIAL, replicas))
+    return replicas
+
+
+def set_initial_size(api: Api, name: str) -> int:
+    """Scale a StatefulSet that the chart has just created. Return the replica count."""
+    item = api.get(f"statefulsets/{name}")
+    size = _intended_size(item)
+    if size != item["spec"]["replicas"]:
+        api.update(f"statefulsets/{name}/scale", version_of(item), {"spec": {"replicas": size}})
+    return size
+
+
+def apply_replicas(api: Api, name: str, value: int, *, is_autoscaled: bool, by_helm: bool) -> None:
+    """Scale an existing StatefulSet to ``value``, if that differs from the previous value."""
+    path = f"statefulsets/{name}"
+    for attempt in range(1, ATTEMPTS_MAX + 1):
+        if (item := api.find(path)) is None:
+            return
+        annotations = annotations_of(item)
+        previous = annotations.get(RENDERED)
+        if not by_helm:
+            # kubectl updates the StatefulSet before the Job runs. With Helm, the Job's own record
+            # would be wrong instead, because a rollback runs no Job.
+            previous = annotations.get(APPLIED, previous)
+        size = _intended_size(item) if is_autoscaled or previous == str(value) else value
+        record = {APPLIED: previous if is_autoscaled else str(value)}
+        metadata = {"annotations": _without_applied_size(annotations) | record}
+        spec = {"replicas": size}
+        try:
+            item = api.update(path, version_of(item), {"metadata": metadata, "spec": spec})
+            # Become an owner of the field. Otherwise, a server-side apply that no longer lists the
+            # field would reset it to 1.
+            identity = {"name": name, "resourceVersion": version_of(item)}
+            api.apply(path, "StatefulSet", {"metadata": identity, "spec": spec})
+        except ApiError as error:
+            if error.status != HTTPStatus.CONFLICT or attempt == ATTEMPTS_MAX:
+                raise
+        else:
+            return
+
+
+def _without_applied_size(annotations: dict[str, str]) -> dict[str, str]:
+    """Return the annotation that keeps a client-side ``kubectl apply`` from resetting the size."""
+    # Compatibility with data of 2fed12b: its chart rendered the size.
+    manifest = json.loads(annotations.get(LAST_APPLIED_MANIFEST, "{}"))
+    if manifest.get("spec", {}).pop("replicas", None) is None:
+        return {}
+    return {LAST_APPLIED_MANIFEST: json.dumps(manifest)}
