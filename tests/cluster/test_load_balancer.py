@@ -1,16 +1,20 @@
-"""A rolling restart behind a real HAProxy, with clients that never retry."""
+"""A rolling restart and a frozen node behind a real HAProxy, with clients that never retry."""
 
+import ssl
 import subprocess
 import threading
+from base64 import b64encode
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
-from http.client import HTTPConnection
+from contextlib import ExitStack, closing, contextmanager, suppress
+from http.client import HTTPConnection, HTTPSConnection
 from pathlib import Path
 from socket import create_server
 
 import pytest
 
+from kvorum.client.net.credentials import pem_of, read_connection_config
+from kvorum.server.tls.certificates import issue, new_cluster
 from tests.support.processes.cluster import running_cluster
 from tests.support.requirements import HAPROXY, requires
 from tests.support.waiting import wait_until
@@ -20,17 +24,18 @@ TABLES = ("siblings", "lww", "atomic")
 
 
 @contextmanager
-def haproxy(cluster, folder):
+def haproxy(cluster, folder, check_timeout="30s"):
     """Run the shipped configuration with the cluster's addresses, and yield its port."""
     with create_server(("127.0.0.1", 0)) as listening:
         text = CONFIGURATION.read_text().replace("inter 2s", "inter 200ms")
         text = text.replace("10.0.0.100:7480", f"fd@{listening.fileno()}")
-        text = text[: text.index("    server a")] + "    timeout check 30s\n"
+        text = text[: text.index("    server a")] + f"    timeout check {check_timeout}\n"
         for name, node in cluster.processes.items():
             text += f"    server {name} {node.http} port {node.admin.port}\n"
         (folder / "haproxy.cfg").write_text(text)
         command = [HAPROXY, "-db", "-n", "100", "-f", folder / "haproxy.cfg"]
-        with subprocess.Popen(command, pass_fds=[listening.fileno()]) as process:
+        variables = {"KVORUM_TLS": str(folder)} if cluster.secure else {}
+        with subprocess.Popen(command, env=variables, pass_fds=[listening.fileno()]) as process:
             try:
                 yield listening.getsockname()[1]
             finally:
@@ -85,3 +90,58 @@ def test_rolling_restart_causes_no_error_behind_haproxy(tmp_path):
             for each in clients:
                 each.result()
         assert not errors, "\n".join(map(str, errors))
+
+
+@pytest.mark.long
+@requires("haproxy")
+@pytest.mark.parametrize("fault", ["stop", "pause"])
+def test_haproxy_with_tls_ends_the_requests_of_a_frozen_node_but_not_of_a_stopping_one(
+    tmp_path, fault
+):
+    keys, file = new_cluster(), tmp_path / "cluster.pem"
+    file.write_bytes(keys.encode())
+    (tmp_path / "ca.pem").write_text(pem_of(keys.trusted))
+    (tmp_path / "balancer.pem").write_bytes(b"".join(issue(keys, "balancer", ["127.0.0.1"])))
+    trust = ssl.create_default_context(cadata=keys.trusted)
+    login = read_connection_config("127.0.0.1", str(file))
+    headers = {"Authorization": b"Basic " + b64encode(f"{login.user}:{login.key}".encode())}
+
+    with (
+        running_cluster(
+            3,
+            "memory",
+            {"stop_drain_ms": 3000},
+            partitions=16,
+            admin=True,
+            http=True,
+            secure=str(file),
+        ) as cluster,
+        haproxy(cluster, tmp_path, "3s" if fault == "pause" else "30s") as port,
+        ExitStack() as connections,
+    ):
+
+        def send(method, query="", **more):
+            connection = HTTPSConnection("127.0.0.1", port, timeout=60, context=trust)
+            connections.enter_context(closing(connection))
+            connection.request(method, f"/tables/default/keys/k{query}", None, headers | more)
+            return connection
+
+        assert send("PUT").getresponse().status == 204
+        unchanged = {"If-None-Match": send("GET").getresponse().getheader("ETag")}
+        # Each node gets one long poll, because HAProxy picks the node with the fewest requests.
+        polls = [send("GET", "?wait=200", **unchanged) for _ in cluster.processes]
+        assert send("GET").getresponse().status == 200
+        try:
+            if fault == "stop":
+                assert cluster.processes["a"].stop() == 0
+                assert send("PUT").getresponse().status == 204
+                assert sorted(poll.getresponse().status for poll in polls) == [200, 200, 304]
+            else:
+                for node in cluster.processes.values():
+                    node.pause()
+                for poll in polls:
+                    with suppress(ConnectionError):  # A timeout is not among these errors.
+                        assert poll.getresponse().status >= 500
+        finally:
+            for name in cluster.processes:
+                cluster.kill(name)
