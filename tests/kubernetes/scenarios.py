@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from itertools import groupby
+from pathlib import Path
 from threading import Event
 
 import pytest
@@ -191,3 +192,37 @@ def test_manifests_of_the_last_release_are_upgraded_in_place(cluster: Installati
     assert [member.disk for member in cluster.topology().members] == disks
     with cluster.connect() as client:
         assert client.table("default").get("key").value == b"kept"
+
+
+def test_running_release_of_chart_0_2_0_is_upgraded(cluster: Installation) -> None:
+    """The old pods run the old source code."""
+    old = cluster.check_out("2fed12b")
+    chart = old / "deploy" / "helm" / "kvorum"
+    file, anchor = chart / "templates" / "_definitions.tpl", "- {name: POD_UID"
+    old_code = f"- {{name: PYTHONPATH, value: {old / 'src'}}}\n{anchor}"
+    file.write_text(file.read_text().replace(anchor, old_code))
+    cluster.install(*SHARED_CORES, chart=chart)
+    cluster.wait_until_settled(3)
+    secret, pods = api.secret(cluster.namespace, "kvorum-cluster"), cluster.pod_ids()
+    with Application(cluster, pause_seconds=2) as application:
+        cluster.upgrade("image.tag=v2")
+        cluster.wait_until_settled(3)
+    assert not application.failures
+    assert pods.isdisjoint(cluster.pod_ids())
+    assert api.secret(cluster.namespace, "kvorum-cluster") == secret
+    assert not cluster.events("ScaledBack")
+
+
+def test_pod_that_reaches_no_peer_can_be_deleted(cluster: Installation) -> None:
+    cluster.install(*SHARED_CORES)
+    cluster.wait_until_settled(3)
+    # After a restart, the container finds the other pods at an address where nothing listens.
+    pid = cluster.supervisor_pid("kvorum-2")
+    hosts = " ".join(node.partition(":")[0] for node in cluster.nodes[:2])
+    Path(f"/proc/{pid}/root/etc/hosts").write_text(f"127.0.0.2 {hosts}\n")
+    os.killpg(pid, signal.SIGKILL)
+    cluster.wait_for("restart", lambda: cluster.logs("kvorum-2").count('"listening"') == 2)
+    cluster.delete_pod("kvorum-2")
+    cluster.wait_until_settled(3)
+    assert "reaches no other node" in cluster.events("WaitingToStop")
+    assert not cluster.events("NodeHung")

@@ -17,6 +17,7 @@ from kvorum.admin.rebalance_progress import moves_of, partitions_catching_up
 from kvorum.admin.region_status import STARTUP_GRACE_US
 from kvorum.admin.replication_lag import lag_into
 from kvorum.admin.status import (
+    certificate_text,
     error_text,
     hung_disk_text,
     raft_problem_text,
@@ -57,6 +58,8 @@ def check_restart(topology: Topology, statuses: Statuses, tables: Tables) -> Res
                 *_epoch_obstacles(topology, status),
                 *_peer_obstacles(status, unreachable),
             ]
+            if status.certificate_problem:
+                obstacles.append(certificate_text(status))
             reasons += [f"node {name} {obstacle}" for obstacle in obstacles]
     reasons += _topology_obstacles(topology, statuses)
     reasons += _redundancy_obstacles(topology, tables)
@@ -67,6 +70,7 @@ def check_restart(topology: Topology, statuses: Statuses, tables: Tables) -> Res
         for name, status in answers.items()
         if status.rollback_detected
     ]
+    notes += _cluster_file_notes(answers)
     return RestartCheck(not reasons, reasons, notes)
 
 
@@ -89,6 +93,19 @@ def temporary_obstacles(topology: Topology, statuses: Statuses) -> list[str]:
         obstacles = [*_node_obstacles(status), *_peer_obstacles(status, unreachable)]
         reasons += [f"node {name} {obstacle}" for obstacle in obstacles]
     return reasons
+
+
+def _cluster_file_notes(answers: dict[str, StatusAnswer]) -> Iterator[str]:
+    nodes: dict[str, list[str]] = {}
+    for name, status in answers.items():
+        if status.cluster_file_id:
+            nodes.setdefault(status.cluster_file_id, []).append(name)
+    if len(nodes) > 1:
+        versions = "; ".join(f"{file} on {', '.join(names)}" for file, names in nodes.items())
+        yield (
+            f"the nodes have different versions of cluster.pem ({versions}). Give all of them the "
+            "newest before you finish a rotation"
+        )
 
 
 def _epoch_obstacles(topology: Topology, status: StatusAnswer) -> Iterator[str]:

@@ -98,6 +98,8 @@ def faults_of(answer: StatusAnswer | KvorumError, absent: Container[str] = ()) -
         faults.append(f"refuses writes: {answer.unwritable_reason}")
     if answer.sync_hung:
         faults.append(hung_disk_text(answer))
+    if answer.certificate_problem:
+        faults.append(certificate_text(answer))
     if answer.rollback_detected:
         faults.append(rollback_text(answer))
     if answer.copy_awaits:
@@ -148,6 +150,10 @@ def hung_disk_text(answer: StatusAnswer) -> str:
         f"has a disk that hangs: no sync has finished for {duration_text(answer.sync_hung)}, so "
         "its writes are not durable; check the disk"
     )
+
+
+def certificate_text(answer: StatusAnswer) -> str:
+    return f"has TLS files that must be corrected before it restarts: {answer.certificate_problem}"
 
 
 def rollback_text(answer: StatusAnswer) -> str:

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -157,26 +158,49 @@ def rotate(
 
     First run the command without --finish, and copy the file to all nodes in any order. The nodes
     load it within seconds, and then accept both the old and the new CA. When all clients have the
-    new CA, run the command with --finish, and copy the file to all nodes again.
+    new CA, run the command with --finish, and copy the file to all nodes again. With an external
+    CA, --keys replaces only the secret.
     """
     with _explain_missing_package():
-        from kvorum.server.tls.certificates import finished, read_cluster_file, rotated
+        from kvorum.server.tls import certificates
 
     path = Path(file)
-    current = read_cluster_file(path)
-    if finish != (current.old_ca is not None):
+    foreign = certificates.read_foreign_file(path)
+    if foreign is None:
+        current = certificates.read_cluster_file(path)
+        is_rotating = current.old_ca is not None
+        updated = (
+            certificates.finished(current)
+            if finish
+            else certificates.rotated(current, new_keys=keys)
+        ).encode()
+    elif keys or finish:
+        is_rotating = len(foreign.secrets) > 1
+        updated = certificates.encode_foreign_file(
+            certificates.with_rotated_secret(foreign, finish=finish)
+        )
+    else:
+        raise SettingsInvalid(
+            f"{file} has an external CA, which kvorum cannot replace. To replace the cluster's "
+            "secret and the access keys of all users, add --keys"
+        )
+    if finish != is_rotating:
         raise SettingsInvalid(
             f"no rotation of {file} is in progress; start one by running this command without "
             "--finish"
             if finish
             else (
                 f"a rotation of {file} is already in progress. Copy the file to all nodes, "
-                "give the new CA to all clients, and then run this command with --finish"
+                "give all clients new URLs, and then run this command with --finish"
             )
         )
-    updated = finished(current) if finish else rotated(current, new_keys=keys)
-    write_atomically(path, updated.encode())
-    if finish:
+    write_atomically(path, updated)
+    if finish and foreign is not None:
+        text = (
+            "removed the old secret. Copy this file to all nodes now. They then refuse old access "
+            "keys, nodes with the old file, and nodes of kvorum 0.2.0 or earlier"
+        )
+    elif finish:
         text = (
             "removed the old CA. Copy this file to all nodes now. Connection URLs and ca.pem "
             "files from before the rotation then stop working"
@@ -185,12 +209,39 @@ def rotate(
         text = (
             "added a new CA beside the old one. Copy this file to all nodes now. Then give all "
             "clients new connection URLs and ca.pem files"
+            if foreign is None
+            else "added a new secret beside the old one. Copy this file to all nodes now. Then "
+            "give all clients new keys"
         )
         if keys:
             text += " (kvorum user key NAME --new prints a URL)"
         text += f", and finish the rotation with: kvorum secure rotate {file} --finish"
     out.json({"file": file, "finished": finish})
     out.line(f"{file}: {text}")
+
+
+def require_proof(
+    file: ClusterFile = CLUSTER_FILE,
+    off: Annotated[bool, "--off", "Accept nodes of kvorum 0.2.0 again, for a rollback."] = False,
+) -> None:
+    """With an external CA, accept only nodes that prove that they have the cluster file.
+
+    Otherwise, any certificate from that CA with a node's name is enough. New files already require
+    the proof. Run this for an older file once no node runs kvorum 0.2.0, which cannot send a proof.
+    """
+    with _explain_missing_package():
+        from kvorum.server.tls.certificates import encode_foreign_file, read_foreign_file
+
+    if (trust := read_foreign_file(Path(file))) is None:
+        raise SettingsInvalid(
+            f"{file} was not created by `kvorum secure init --ca`. A cluster with a CA of its own "
+            "does not need this command"
+        )
+    write_atomically(Path(file), encode_foreign_file(replace(trust, requires_proof=not off)))
+    out.json({"file": file, "required": not off})
+    out.line(
+        f"{file}: the proof is {'optional' if off else 'required'}. Copy this file to all nodes"
+    )
 
 
 def local_file(data: Path, wanted: bool) -> str:

@@ -220,6 +220,7 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
                 "ca": "kvorum.cli.cluster.certificates:ca",
                 "key": "kvorum.cli.cluster.certificates:key",
                 "rotate": "kvorum.cli.cluster.certificates:rotate",
+                "require-proof": "kvorum.cli.cluster.certificates:require_proof",
             },
             "Manage TLS certificates and keys",
         ),

@@ -138,6 +138,15 @@ class TlsStream:
         """The member name in the peer's certificate, or "" if it is not a node certificate."""
         return node_of(self._tls.getpeercert())
 
+    @property
+    def peer_certificate(self) -> bytes:
+        """The peer's certificate in DER format, or b"" if it has none."""
+        return self._tls.getpeercert(binary_form=True) or b""
+
+    @property
+    def alpn_protocol(self) -> str | None:
+        return self._tls.selected_alpn_protocol()
+
     def _advance_handshake(self) -> bool:
         try:
             self._tls.do_handshake()

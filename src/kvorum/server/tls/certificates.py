@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from cryptography import x509
-from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
@@ -37,6 +37,7 @@ from kvorum.client.net.credentials import (
 )
 from kvorum.client.net.tls import NODE_URI
 from kvorum.errors import SettingsInvalid
+from kvorum.server.tls.peer_trust import PeerTrust
 
 if TYPE_CHECKING:
     from kvorum.server.process import SecureOptions
@@ -53,6 +54,20 @@ LOCAL_HOSTS: Final = ("localhost", "127.0.0.1", "::1")
 CERTIFICATE_LIFETIME: Final = datetime.timedelta(days=397)
 # The maximum length of a certificate's common name, in characters (RFC 5280, ub-common-name).
 COMMON_NAME_MAX: Final = 64
+# The label of a PEM block that makes nodes refuse peers without a proof (``peer_trust.py``). Its
+# content is a DER value, because earlier releases ignore only such blocks.
+PROOF_REQUIRED: Final = "KVORUM PROOF REQUIRED"
+_DER_TRUE: Final = b"\x01\x01\xff"
+# The errors from parsing a certificate or key. An encrypted key raises TypeError.
+_DAMAGE: Final = (
+    ValueError,
+    TypeError,
+    IndexError,
+    UnsupportedAlgorithm,
+    x509.InvalidVersion,
+    x509.DuplicateExtension,
+    x509.UnsupportedGeneralNameType,
+)
 
 
 class ClusterFile(NamedTuple):
@@ -96,9 +111,8 @@ class Credentials(NamedTuple):
     """The certificate that a node presents, and the CAs that it trusts."""
 
     issued: IssuedCertificate
-    trusted: bytes  # The trusted CA certificates, in DER format.
+    trust: PeerTrust
     ca: bytes  # The CA certificates that clients are told to trust in newly issued connection URLs.
-    users_keys: tuple[bytes, ...]
     ends: datetime.datetime  # When the certificate expires.
     is_own: bool  # Whether the node issued the certificate itself, and can therefore renew it.
 
@@ -180,7 +194,7 @@ def credentials_of(options: "SecureOptions", member: str, hosts: Iterable[str]) 
         now = datetime.datetime.now(datetime.UTC)
         issued = issue(cluster, member, hosts, now)
         ends = now - CLOCK_SKEW_MARGIN + CERTIFICATE_LIFETIME
-        return Credentials(issued, cluster.trusted, ca, cluster.users_keys, ends, True)
+        return Credentials(issued, _trust_in(text, file), ca, ends, True)
     else:
         raise SettingsInvalid(
             f"--secure {file}: the file has a CA certificate without its private key, so the "
@@ -190,21 +204,44 @@ def credentials_of(options: "SecureOptions", member: str, hosts: Iterable[str]) 
     try:
         own = x509.load_der_x509_certificate(chain[0])
         private = serialization.load_pem_private_key(key.encode(), None)
-        users_keys = _users_keys_in(text)
-    except (ValueError, TypeError, IndexError, UnsupportedAlgorithm):
+        uris = _uris_of(own)
+        is_pair = own.public_key() == private.public_key()
+    except _DAMAGE:
         raise SettingsInvalid(
             f"{source}: the certificate or its key is missing or damaged"
         ) from None
-    if own.public_key() != private.public_key():
+    if not is_pair:
         raise SettingsInvalid(f"{source}: the key does not match the certificate")
-    if NODE_URI + member not in _uris_of(own):
+    if NODE_URI + member not in uris:
         raise SettingsInvalid(
             f"{source}: the certificate is not for node {member}: it must have the URI "
             f"{NODE_URI}{member} among its subject alternative names"
         )
     issued = IssuedCertificate("".join(map(pem_of, chain)).encode(), _pem_of(private))
-    trusted = b"".join(blocks_in(text))
-    return Credentials(issued, trusted, ca, users_keys, own.not_valid_after_utc, False)
+    return Credentials(issued, _trust_in(text, file), ca, own.not_valid_after_utc, False)
+
+
+def read_trust(file: Path) -> tuple[PeerTrust, bytes]:
+    """Return whom any kind of cluster file trusts, and the CAs for new connection URLs."""
+    text = _read(file, "--secure")
+    return _trust_in(text, file), b"".join(lasting_ca(text))
+
+
+def _trust_in(text: str, file: Path) -> PeerTrust:
+    try:
+        return PeerTrust(tuple(blocks_in(text)), _users_keys_in(text), PROOF_REQUIRED in text)
+    except ValueError as error:
+        raise SettingsInvalid(f"--secure {file}: {error}; copy the file again") from None
+
+
+def is_signed_by(certificate: bytes, authority: bytes) -> bool:
+    """Return whether a CA has signed a certificate itself. Both are in DER format."""
+    try:
+        issuer = x509.load_der_x509_certificate(authority)
+        x509.load_der_x509_certificate(certificate).verify_directly_issued_by(issuer)
+    except (*_DAMAGE, InvalidSignature):
+        return False
+    return True
 
 
 def _uris_of(certificate: x509.Certificate) -> list[str]:
@@ -229,7 +266,28 @@ def node_file(cluster: ClusterFile, member: str, hosts: Iterable[str], days: int
 
 def foreign_file(cas: Iterable[bytes]) -> bytes:
     """Return the contents of the file for a new cluster whose certificates come from other CAs."""
-    return ("".join(map(pem_of, cas)) + _encode_users_keys((_new_users_key(),))).encode()
+    return encode_foreign_file(PeerTrust(tuple(cas), (_new_users_key(),), requires_proof=True))
+
+
+def encode_foreign_file(trust: PeerTrust) -> bytes:
+    text = "".join(map(pem_of, trust.authorities))
+    if trust.requires_proof:
+        text += pem_of(_DER_TRUE, PROOF_REQUIRED)
+    return (text + _encode_users_keys(trust.secrets)).encode()
+
+
+def read_foreign_file(file: Path) -> PeerTrust | None:
+    """Return the contents of a cluster file for other CAs, or None for any other kind of file."""
+    text = _read(file, "--secure")
+    return _trust_in(text, file) if USERS_KEY in text and "PRIVATE KEY-----" not in text else None
+
+
+def with_rotated_secret(trust: PeerTrust, *, finish: bool) -> PeerTrust:
+    """Start or finish the rotation of a file for other CAs."""
+    if finish:
+        # The certificates stay valid, so only the proof keeps out a node with the old secret.
+        return PeerTrust(trust.authorities, trust.secrets[:1], requires_proof=True)
+    return PeerTrust(trust.authorities, (_new_users_key(), *trust.secrets), trust.requires_proof)
 
 
 def _read(file: Path, option: str) -> str:
@@ -257,7 +315,7 @@ def _cluster_in(text: str, file: Path) -> ClusterFile:
         )
     try:
         cluster = _decode(text)
-    except (ValueError, TypeError, IndexError):  # An encrypted key raises TypeError.
+    except _DAMAGE:
         raise SettingsInvalid(
             f"--secure {file}: the file is not a complete cluster.pem (the cluster's TLS "
             "credentials); copy it again from another node, or create one for a new cluster "

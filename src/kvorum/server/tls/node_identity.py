@@ -1,13 +1,15 @@
 """The TLS identity of a node that runs with ``--secure``, and how it authenticates members.
 
 The certificate is reissued or reloaded every day, when its files change, and when the clock jumps.
+A certificate that fails a trial handshake never replaces one that works, but is tried again at
+every check, because it may only not be valid yet.
 """
 
-import os
 import socket
-import ssl
 import time
 from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -15,10 +17,11 @@ import structlog
 
 from kvorum.client.net.tls import TlsStream
 from kvorum.errors import SettingsInvalid
-from kvorum.operating_system import private_file
 from kvorum.protocol.connections.authorization import Access
 from kvorum.server.audit_log import AuditFile
 from kvorum.server.tls import certificates
+from kvorum.server.tls.contexts import Contexts
+from kvorum.server.tls.open_peers import OpenPeers
 from kvorum.server.tls.transport import Accept, HandshakeQueue, InboundTls, OutboundTls
 
 if TYPE_CHECKING:
@@ -29,6 +32,7 @@ if TYPE_CHECKING:
 FILE_CHECK_SECONDS: Final = 10.0
 RENEW_SECONDS: Final = 86_400
 LOGGED_FAILURES_MAX: Final = 1000
+REPEAT_WARNING_SECONDS: Final = 3600
 WARN_DAYS: Final = 30
 
 
@@ -52,24 +56,22 @@ class Security:
         self._audit = None if options.audit is None else AuditFile(options.audit, member)
         self.driver: NodeDriver  # The node's driver. Set by ``start``.
         self.access: Access  # The access control for clients. Set by ``start``.
-        # How many times the node has reloaded its certificate files because they changed.
+        # How many times the node has loaded other CAs or secrets.
         self.new_files = 0
-        self._users_keys: tuple[bytes, ...] = ()
-        # The CA certificates that clients are told to trust in newly issued connection URLs.
-        self._ca = b""
-        # The TLS context for the native protocol's port. It requests a client certificate, by which
-        # other members authenticate.
-        self.native_context: ssl.SSLContext
-        self.http_context: ssl.SSLContext  # Context for the HTTP ports.
-        self.outbound_context: ssl.SSLContext  # Context for outbound connections to members.
+        self.open_peers = OpenPeers(self._has_requests)
         self._hosts = dict.fromkeys((*hosts, socket.gethostname(), *certificates.LOCAL_HOSTS))
-        self._files_seen: list[tuple[int, int, int] | None] = []
-        self.ends = 0.0  # When the certificate expires, in seconds since the Unix epoch.
-        self._renewed_at = 0.0
         # The handshake failures that have been logged in the current minute.
         self._logged_failures: dict[str, None] = {}
         self._minute = 0
-        self._renew(self._signatures())
+        # Signatures are computed before the files are read, so that a file that changes during the
+        # read triggers another reload.
+        self._files_seen = self._signatures()
+        credentials = certificates.credentials_of(options, member, self._hosts)
+        self._use(credentials, Contexts(credentials.issued, credentials.trust.authorities))
+        # Why the files would not work after a restart, or "". A failed trial does not prevent the
+        # start, because the clock may still be wrong.
+        self.problem = self.contexts.try_handshake()
+        self._reported = ("", 0)  # The problem that was logged last, and the hour of that.
         if self.file.stat().st_mode & 0o077:
             structlog.get_logger("kvorum").warning(
                 "others_can_read_the_cluster_file",
@@ -77,24 +79,13 @@ class Security:
                 advice=f"chmod 600 {self.file}",
             )
 
-    def _renew(self, signatures: list[tuple[int, int, int] | None]) -> None:
-        """Issue or load the certificate that future connections will use.
-
-        ``signatures`` identify the current versions of the certificate files. They must be computed
-        before the files are read, so that a file that changes during the read triggers another
-        reload.
-        """
-        credentials = certificates.credentials_of(self._options, self.member, self._hosts)
-        self._users_keys, self._ca = credentials.users_keys, credentials.ca
-        issued, ca = credentials.issued, credentials.trusted
-        self.native_context = _context(issued, ca, ssl.PROTOCOL_TLS_SERVER, ssl.CERT_OPTIONAL)
-        # Do not request a client certificate, because browsers would prompt the user to choose one.
-        self.http_context = _context(issued, ca, ssl.PROTOCOL_TLS_SERVER, ssl.CERT_NONE)
-        _allow_tls_1_2(self.http_context)
-        self.outbound_context = _context(issued, ca, ssl.PROTOCOL_TLS_CLIENT, ssl.CERT_REQUIRED)
-        self._files_seen = signatures
+    def _use(self, credentials: certificates.Credentials, contexts: Contexts) -> None:
+        """Present this certificate on future connections."""
+        self.contexts, self.trust = contexts, credentials.trust
+        # The CA certificates that clients are told to trust in newly issued connection URLs.
+        self._ca = credentials.ca
         self._renewed_at = time.time()
-        self.ends = credentials.ends.timestamp()
+        self.ends = credentials.ends.timestamp()  # In seconds since the Unix epoch.
         days = int((self.ends - self._renewed_at) // RENEW_SECONDS)
         if not credentials.is_own and days < WARN_DAYS:
             structlog.get_logger("kvorum").warning(
@@ -113,32 +104,77 @@ class Security:
         self.driver = driver
         driver.env.audit = self._audit
         driver.loop.call_later(FILE_CHECK_SECONDS, self._check_certificate)
-        self.access = Access(driver.node, self._users_keys, not self.plain_too, self._ca)
+        self.access = Access(driver.node, self.trust.secrets, not self.plain_too, self._ca)
+        self._report_state()
         return self.access
 
     def _check_certificate(self) -> None:
-        age = time.time() - self._renewed_at
+        # Set the timer first, so that no error can end the checks.
+        self.driver.loop.call_later(FILE_CHECK_SECONDS, self._check_certificate)
         signatures = self._signatures()
         is_new = signatures != self._files_seen
-        if is_new or not 0 <= age < RENEW_SECONDS:
-            self.driver.begin()
-            try:
-                self._renew(signatures)
-                if is_new:
-                    self.access.renew(self._users_keys, self._ca)
-                    self.new_files += 1
-                self.driver.env.report("certificate_renewed", file=str(self.file))
-            except SettingsInvalid as error:
-                self.driver.env.report("certificate_not_renewed", reason=str(error))
-        self.driver.loop.call_later(FILE_CHECK_SECONDS, self._check_certificate)
+        if not (is_new or self.problem) and 0 <= time.time() - self._renewed_at < RENEW_SECONDS:
+            return
+        self.driver.begin()
+        previous = self.trust
+        try:
+            self.problem = self._renew()
+        except (SettingsInvalid, OSError) as error:
+            self.problem = str(error)
+        if self.problem:
+            # A cluster file that cannot be loaded has already failed the renewal.
+            with suppress(SettingsInvalid, OSError):
+                self._renew_trust()
+        else:
+            self.driver.env.report("certificate_renewed", file=str(self.file))
+        self._files_seen = signatures
+        if self.trust != previous:
+            self.access.renew(self.trust.secrets, self._ca)
+            self.new_files += 1
+            self.open_peers.review()
+        self._report_state()
+
+    def _renew(self) -> str:
+        """Issue or load a certificate, and return why its trial has failed, or ""."""
+        credentials = certificates.credentials_of(self._options, self.member, self._hosts)
+        contexts = Contexts(credentials.issued, credentials.trust.authorities)
+        problem = contexts.try_handshake()
+        # A single node works without client authentication, and must still get its renewals.
+        is_no_worse = problem == self.contexts.try_handshake()
+        if not problem or (is_no_worse and contexts.issued != self.contexts.issued):
+            self._use(credentials, contexts)
+        return problem
+
+    def _renew_trust(self) -> None:
+        """Apply the cluster file alone, so that a bad certificate cannot delay a revocation."""
+        trust, ca = certificates.read_trust(self.file)
+        if trust == self.trust or not trust.is_related_to(self.trust):
+            return
+        contexts = Contexts(self.contexts.issued, trust.authorities)
+        if contexts.try_handshake():  # The current certificate needs the current CAs.
+            self.trust = replace(trust, authorities=self.trust.authorities)
+        else:
+            self.contexts, self.trust, self._ca = contexts, trust, ca
+
+    def _report_state(self) -> None:
+        handshakes = self.driver.node.handshakes
+        handshakes.certificate_problem = self.problem
+        handshakes.cluster_file_id = self.trust.fingerprint
+        state = (self.problem, int(time.time()) // REPEAT_WARNING_SECONDS)
+        if self.problem and state != self._reported:
+            self.driver.env.report("certificate_not_renewed", reason=self.problem)
+        self._reported = state
+
+    def _has_requests(self) -> bool:
+        return self.driver.node.has_pending_requests
 
     def guard_members(self, accept: Accept) -> Accept:
         """Wrap ``accept`` in TLS for the native port, where members present certificates."""
-        return lambda: InboundTls(accept(), self, TlsStream(self.native_context, accepted=True))
+        return lambda: InboundTls(accept(), self, TlsStream(self.contexts.native, accepted=True))
 
     def guard(self, accept: Accept) -> Accept:
         """Wrap ``accept`` in TLS for an HTTP port."""
-        return lambda: InboundTls(accept(), self, TlsStream(self.http_context, accepted=True))
+        return lambda: InboundTls(accept(), self, TlsStream(self.contexts.http, accepted=True))
 
     def open(
         self, connection: "OutboundConnection", member: str, on_plain: Callable[[], None]
@@ -170,33 +206,3 @@ def _signature(file: Path) -> tuple[int, int, int] | None:
     except OSError:
         return None
     return status.st_ino, status.st_mtime_ns, status.st_size
-
-
-def _allow_tls_1_2(context: ssl.SSLContext) -> None:
-    """Allow TLS 1.2 with strong ciphers, for proxies such as nginx before 1.23.4."""
-    context.minimum_version = ssl.TLSVersion.TLSv1_2
-    context.set_ciphers("ECDHE+AESGCM:ECDHE+CHACHA20")
-    # Disable TLS renegotiation. It costs the server more than the client, so a client could use it
-    # for a denial-of-service attack.
-    context.options |= ssl.OP_NO_RENEGOTIATION
-
-
-def _context(
-    issued: certificates.IssuedCertificate, ca: bytes, protocol: int, verify: ssl.VerifyMode
-) -> ssl.SSLContext:
-    context = ssl.SSLContext(protocol)
-    context.minimum_version = ssl.TLSVersion.TLSv1_3
-    # Peers are verified by the member name in their certificate, not by their host name.
-    context.check_hostname = False
-    context.verify_mode = verify
-    context.load_verify_locations(cadata=ca)
-    if protocol == ssl.PROTOCOL_TLS_SERVER:
-        # Disable TLS session tickets, because issuing them takes more time than resuming sessions
-        # would save.
-        context.num_tickets = 0
-    # The ssl module loads private keys only from files. Encrypt the key with a one-time password,
-    # so that the key is never written to disk in plain text.
-    password = os.urandom(32).hex().encode()
-    with private_file(issued.certificate + certificates.encrypt_key(issued.key, password)) as path:
-        context.load_cert_chain(path, password=password)
-    return context

@@ -18,11 +18,14 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from kvorum.client.net.tls import PlaintextPeer, TlsFailed, TlsStream
 from kvorum.overrides import override
 from kvorum.server.logging_setup import log_traceback
+from kvorum.server.tls.certificates import is_signed_by
+from kvorum.server.tls.peer_trust import PROOF_PROTOCOL, split_proofs
 from kvorum.wire.codec import encode
 from kvorum.wire.framing import HTTP_STARTS
 from kvorum.wire.messages import Reject
 
 if TYPE_CHECKING:
+    from kvorum.server.net.connection import FrameConnection
     from kvorum.server.net.outbound import OutboundConnection
     from kvorum.server.tls.node_identity import Security
 
@@ -58,6 +61,50 @@ class TlsTransport(asyncio.Transport):
         self._transport: asyncio.Transport
         self._eof_delivered = False  # Whether the wrapped connection has been notified of EOF.
         self._close_notify_sent = False  # Whether close_notify has been sent to the peer.
+        # The node's certificate and trust from which the stream's context was built.
+        self._own_certificate = security.contexts.certificate
+        self._trust = security.trust
+        # The plaintext so far while a member's proofs are incomplete, and None at all other times.
+        self._unproven: bytes | None = None
+        self._proofs: list[bytes] | None = None
+        self._is_admitted = False  # Whether the peer was accepted as a member.
+
+    # Authentication of members (``peer_trust.py``).
+
+    def _exchange_proofs(self, plain: bytes) -> bytes:
+        """Begin after the handshake with a member. See ``_read_proofs`` for the result."""
+        if self._stream.alpn_protocol != PROOF_PROTOCOL:
+            self._admit()
+            return plain
+        self.write(self._security.trust.prove(self._own_certificate))
+        return self._read_proofs(plain)
+
+    def _read_proofs(self, plain: bytes) -> bytes:
+        """Return the plaintext that follows the proofs. Raises ``TlsFailed`` if they are wrong."""
+        self._unproven = (self._unproven or b"") + plain
+        if (parts := split_proofs(self._unproven)) is None:
+            return b""
+        self._proofs, rest = parts
+        self._admit()
+        self._unproven = None
+        return rest
+
+    def _admit(self) -> None:
+        if refusal := self._refusal():
+            raise TlsFailed(refusal)
+        self._is_admitted = True
+        self._security.open_peers.add(self)
+
+    def _refusal(self) -> str:
+        return self._security.trust.refusal(self._stream.peer_certificate, self._proofs)
+
+    def is_outdated(self) -> bool:
+        """Return whether ``open_peers.py`` must close this connection with a member."""
+        return self._trust != self._security.trust
+
+    def disconnect(self) -> None:
+        self._security.driver.begin()
+        cast("FrameConnection", self._inner).end()
 
     # Callbacks of the event loop.
 
@@ -70,6 +117,8 @@ class TlsTransport(asyncio.Transport):
         """Decrypt data that arrives after the handshake, and pass it to the wrapped connection."""
         try:
             plain = self._stream.receive(data)
+            if self._unproven is not None:
+                plain = self._read_proofs(plain)
         except TlsFailed as failure:
             self._report(str(failure))
             self._transport.abort()
@@ -87,6 +136,7 @@ class TlsTransport(asyncio.Transport):
         return self._stream.is_open
 
     def connection_lost(self, error: Exception | None) -> None:
+        self._security.open_peers.discard(self)
         self._inner.connection_lost(error)
 
     def pause_writing(self) -> None:
@@ -120,6 +170,7 @@ class TlsTransport(asyncio.Transport):
 
     @override
     def abort(self) -> None:
+        self._security.open_peers.discard(self)  # uvloop may not call ``connection_lost``.
         self._transport.abort()
 
     @override
@@ -152,6 +203,8 @@ class TlsTransport(asyncio.Transport):
         return self._transport.get_extra_info(name, default)
 
     def _decrypt_rest(self, data: bytes) -> bytes:
+        if not self._is_admitted:
+            return b""
         try:
             return self._stream.receive(data)
         except TlsFailed:
@@ -262,6 +315,8 @@ class InboundTls(TlsTransport):
         stream = self._stream
         try:
             plain = stream.receive(data)
+            if stream.is_open and stream.node:
+                plain = self._exchange_proofs(plain)
         except TlsFailed as failure:
             self._report(str(failure))
             transport.write(stream.take_output())
@@ -278,6 +333,14 @@ class InboundTls(TlsTransport):
             transport.write(output)
         if plain:
             self._inner.data_received(plain)
+
+    @override
+    def is_outdated(self) -> bool:
+        trusted = self._security.trust.authorities
+        is_still_signed = set(self._trust.authorities) <= set(trusted) or any(
+            is_signed_by(self._stream.peer_certificate, authority) for authority in trusted
+        )
+        return not is_still_signed or bool(self._refusal())
 
     def on_fault(self, error: Exception) -> None:
         """Abort this connection after an unexpected exception, leaving the others unaffected."""
@@ -303,7 +366,7 @@ class OutboundTls(TlsTransport):
         on_plain: Callable[[], None],
     ) -> None:
         """``on_plain`` is called if the handshake fails while TLS is optional."""
-        super().__init__(inner, security, TlsStream(security.outbound_context))
+        super().__init__(inner, security, TlsStream(security.contexts.outbound))
         self._connection = inner
         self._member = member
         self._on_plain = on_plain
@@ -331,6 +394,9 @@ class OutboundTls(TlsTransport):
                 raise TlsFailed(
                     f"the peer's certificate is for {stream.node or 'no node'}, not {self._member}"
                 )
+            if stream.is_open:
+                # Only the ``Hello`` is sent before the peer's proof has arrived.
+                plain = self._exchange_proofs(plain)
         except TlsFailed as failure:
             if self._security.plain_too:
                 self._on_plain()

@@ -8,7 +8,7 @@ from cryptography import x509
 
 from kvorum.client.net.credentials import NODE, blocks_in, read_connection_config
 from kvorum.model.users import key_of
-from kvorum.server.tls.certificates import LOCAL_HOSTS, read_cluster_file
+from kvorum.server.tls.certificates import LOCAL_HOSTS, read_cluster_file, read_foreign_file
 from tests.support.command_line import kvorum
 
 
@@ -68,3 +68,23 @@ def names_in(file: Path) -> tuple[str, ...]:
     certificate = x509.load_der_x509_certificate(blocks_in(file.read_text(), NODE)[0])
     names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     return tuple(str(name.value) for name in names if name.value != "kvorum://node/a")
+
+
+def test_file_for_an_external_ca_rotates_only_its_secret(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+    def file_after(command: str, code: int = 0):
+        assert kvorum("secure", *command.split()).code == code
+        return read_foreign_file(Path("cluster.pem"))
+
+    kvorum("secure", "init", "company.pem")
+    assert file_after("init --ca company.pem").requires_proof
+    old = file_after("require-proof --off")
+    for refused in ("rotate", "rotate --finish", "require-proof company.pem"):
+        assert file_after(refused, 2) == old
+    both = file_after("rotate --keys")
+    assert file_after("rotate --keys", 2) == both
+    new = file_after("rotate --finish")
+    assert both.secrets == new.secrets + old.secrets
+    assert new.authorities == old.authorities
+    assert [each.requires_proof for each in (old, both, new)] == [False, False, True]

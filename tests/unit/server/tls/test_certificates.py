@@ -38,8 +38,8 @@ def security_of(folder: Path, name: str, cluster: ClusterFile) -> Security:
 
 def handshake(caller: Security, accepted: Security) -> tuple[str, str]:
     """Run a TLS handshake between two nodes, and return the peer name that each side sees."""
-    client = TlsStream(caller.outbound_context)
-    server = TlsStream(accepted.native_context, accepted=True)
+    client = TlsStream(caller.contexts.outbound)
+    server = TlsStream(accepted.contexts.native, accepted=True)
     to_server = client.start()
     while to_server:
         server.receive(to_server)
@@ -78,7 +78,7 @@ def test_old_credentials_stay_valid_until_rotation_finishes(tmp_path: Path) -> N
     # A client that trusts only the old CA still connects, through the cross-signed certificate.
     trust = configs[0].trust()
     assert trust is not None
-    node = TlsStream(security_of(tmp_path, "b", both).http_context, accepted=True)
+    node = TlsStream(security_of(tmp_path, "b", both).contexts.http, accepted=True)
     client = trust.connect(configs[0].addresses[0])
     node.receive(client.start())
     client.receive(node.take_output())
@@ -96,7 +96,7 @@ def test_truncated_cluster_file_is_rejected(tmp_path: Path, cut: int) -> None:
 
 def test_native_protocol_requires_tls_1_3(tmp_path: Path) -> None:
     security = security_of(tmp_path, "a", new_cluster())
-    for context in (security.native_context, security.outbound_context):
+    for context in (security.contexts.native, security.contexts.outbound):
         assert context.minimum_version == ssl.TLSVersion.TLSv1_3
 
 
@@ -113,7 +113,7 @@ def test_http_port_accepts_tls_1_2_only_with_strong_ciphers(tmp_path: Path) -> N
         with warnings.catch_warnings(action="ignore"):  # Python warns that TLS 1.1 is deprecated.
             context.minimum_version = context.maximum_version = version
         context.set_ciphers(ciphers)
-        client, node = TlsStream(context), TlsStream(security.http_context, accepted=True)
+        client, node = TlsStream(context), TlsStream(security.contexts.http, accepted=True)
         client_hello = client.start()
         with nullcontext() if is_accepted else pytest.raises(TlsFailed):
             node.receive(client_hello)
@@ -130,7 +130,7 @@ def test_connection_url_without_ca_fails_with_hint_about_truncation(tmp_path: Pa
     trust = read_connection_config("kvorum://localhost:1").trust()
     assert trust is not None
     client = trust.connect(Address("localhost", 1))
-    node = TlsStream(security_of(tmp_path, "a", new_cluster()).native_context, accepted=True)
+    node = TlsStream(security_of(tmp_path, "a", new_cluster()).contexts.native, accepted=True)
     node.receive(client.start())
     with pytest.raises(TlsFailed, match=r"\?ca=.*; check that it was copied completely"):
         client.receive(node.take_output())
@@ -139,8 +139,8 @@ def test_connection_url_without_ca_fails_with_hint_about_truncation(tmp_path: Pa
 def test_orderly_tls_shutdown_by_both_sides_causes_no_error(tmp_path: Path) -> None:
     security = security_of(tmp_path, "a", new_cluster())
     client, node = (
-        TlsStream(security.outbound_context),
-        TlsStream(security.http_context, accepted=True),
+        TlsStream(security.contexts.outbound),
+        TlsStream(security.contexts.http, accepted=True),
     )
     node.receive(client.start())
     client.receive(node.take_output())
@@ -214,6 +214,7 @@ def test_cluster_file_replaced_during_renewal_is_loaded_at_next_check(
     renewed_keys: list[tuple[bytes, ...]] = []
     driver = SimpleNamespace(
         begin=lambda: None,
+        node=SimpleNamespace(handshakes=SimpleNamespace()),
         env=SimpleNamespace(report=lambda event, **detail: None),
         loop=SimpleNamespace(call_later=lambda seconds, job: None),
     )

@@ -13,8 +13,8 @@ from tests.unit.server.tls.test_certificates import security_of
 @pytest.fixture
 def streams(tmp_path):
     security = security_of(tmp_path, "a", new_cluster())
-    client = TlsStream(security.outbound_context)
-    server = TlsStream(security.native_context, accepted=True)
+    client = TlsStream(security.contexts.outbound)
+    server = TlsStream(security.contexts.native, accepted=True)
     server.receive(client.start())
     client.receive(server.take_output())
     return client, server

@@ -112,7 +112,7 @@ def security(tmp_path: Path) -> Security:
 
 def accepted(security: Security) -> tuple[InboundTls, InnerProtocol, FakeTransport]:
     inside, transport = InnerProtocol(), FakeTransport()
-    connection = InboundTls(inside, security, TlsStream(security.native_context, accepted=True))
+    connection = InboundTls(inside, security, TlsStream(security.contexts.native, accepted=True))
     connection.connection_made(cast(Any, transport))
     return connection, inside, transport
 
@@ -152,7 +152,7 @@ def test_connection_deadline_is_extended_when_its_tls_handshake_was_long_queued(
 
     async def kept_until(waited: float) -> float:
         connection, _, _ = accepted(security)
-        connection.data_received(TlsStream(security.outbound_context).start())
+        connection.data_received(TlsStream(security.contexts.outbound).start())
         clock[0] += waited
         assert connection.get_extra_info("kept_until") == clock[0]
         connection.advance_handshake()
@@ -165,7 +165,7 @@ def test_connection_deadline_is_extended_when_its_tls_handshake_was_long_queued(
 def test_exception_in_one_handshake_does_not_block_the_next(security: Security) -> None:
 
     async def run() -> None:
-        hello = TlsStream(security.outbound_context).start()
+        hello = TlsStream(security.contexts.outbound).start()
         broken, _, ended = accepted(security)
         following, _, transport = accepted(security)
         cast(Any, broken)._stream = BrokenStream()
@@ -196,7 +196,7 @@ def test_corrupt_handshakes_deliver_no_data_and_do_not_block_event_loop(
 
     async def run() -> None:
         for _ in range(ROUNDS):
-            caller = DamagedHandshake(security.outbound_context, random)
+            caller = DamagedHandshake(security.contexts.outbound, random)
             connection, inside, transport = accepted(security)
             assert connection.get_extra_info("kept_until") == 0
             outgoing = caller.begin()
