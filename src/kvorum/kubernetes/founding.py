@@ -27,8 +27,10 @@ def has_started(api: Api, pod: str, cluster_id: bytes) -> bool:
 
 def mark_started(api: Api, pod: str, cluster_id: bytes, engine: str) -> None:
     """Record the cluster of a running node, and its engine for ``upgrade_guards.py``."""
-    marks = {STARTED_CLUSTER: cluster_id.hex()} | ({ENGINE: engine} if engine else {})
     for path, item in _records(api, set_name_of(pod)):
+        marks = {STARTED_CLUSTER: cluster_id.hex()}
+        if engine and item["metadata"]["name"] == f"data-{pod}":
+            marks[ENGINE] = engine
         if not marks.items() <= annotations_of(item).items():
             api.update(path, version_of(item), {"metadata": {"annotations": marks}})
 

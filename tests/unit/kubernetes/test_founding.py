@@ -2,8 +2,8 @@
 
 import pytest
 
-from kvorum.kubernetes.api import ApiError
-from kvorum.kubernetes.founding import has_started, mark_started
+from kvorum.kubernetes.api import ApiError, annotations_of
+from kvorum.kubernetes.founding import ENGINE, has_started, mark_started
 from tests.support.fakes.kubernetes_api import FakeApi
 
 CLAIMS = [f"persistentvolumeclaims/data-db-{ordinal}" for ordinal in range(3)]
@@ -34,3 +34,11 @@ def test_unreadable_record_does_not_count_as_missing(path: str, status: int) -> 
     api.objects[path] = status
     with pytest.raises(ApiError):
         has_started(api, "db-0", b"id")
+
+
+def test_pod_records_only_the_engine_of_its_own_volume() -> None:
+    api = FakeApi()
+    api.add(CLAIMS[0])
+    mark_started(api, "db-0", b"id", "lmdb")
+    mark_started(api, "db-1", b"id", "sqlite")
+    assert annotations_of(api.get(CLAIMS[0]))[ENGINE] == "lmdb"
