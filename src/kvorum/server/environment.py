@@ -26,7 +26,7 @@ from kvorum.server.logging_setup import log_traceback
 from kvorum.server.member_names import MemberNames
 
 WARNINGS: Final = (
-    "disk_rolled_back", "identity_not_saved",
+    "disk_rolled_back", "identity_not_saved", "certificate_not_renewed",
     "incarnation_ended", "incarnation_not_ended", "handshake_refused", "peer_mute", "peer_silent",
     "disk_hung",
     "limit_reached",
