@@ -18,6 +18,7 @@ from kvorum.errors import SettingsInvalid
 RECORD_BYTES: Final = (32 << 20) + (1 << 20)
 # The largest gossip update, which contains the settings of one table, must fit into a message.
 GOSSIP_BYTES_MIN: Final = 300
+VALUE_BYTES_LIMIT: Final = 256 << 20  # The highest allowed ``value_bytes_max``.
 
 
 class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -341,7 +342,7 @@ def check_config(config: NodeConfig) -> None:
             "sort_key_bytes_max",
             "must be at most 1024, because the storage engines rely on this limit",
         )
-    if config.value_bytes_max > 256 << 20:
+    if config.value_bytes_max > VALUE_BYTES_LIMIT:
         raise _invalid("value_bytes_max", "must be at most 268435456 (256 MiB)")
     if config.peer_queue_bytes_max < 2 * config.value_bytes_max:
         raise _invalid("peer_queue_bytes_max", "must be at least twice value_bytes_max")

@@ -18,6 +18,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from kvorum.bounded_input import read_file
 from kvorum.errors import CommandFailed, SettingsInvalid
 
 CREDENTIALS_VARIABLE: Final = "KVORUM_BUCKET_CREDENTIALS"
@@ -169,7 +170,7 @@ def _run_credential_process(command: str) -> dict[str, str]:
 
 def _read_authorities(file: str) -> bytes:
     try:
-        contents = Path(file).expanduser().read_bytes()
+        contents = read_file(Path(file).expanduser())
     except OSError as error:
         raise SettingsInvalid(f"AWS_CA_BUNDLE: {file}: {error.strerror}") from None
     if b"-----BEGIN CERTIFICATE-----" not in contents:

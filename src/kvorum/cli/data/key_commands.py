@@ -12,6 +12,7 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple
 
 from kvorum.admin.json_views import context_from_text, found_document, stored_document
+from kvorum.bounded_input import read_file, read_stream
 from kvorum.cli.framework.common_options import (
     DEFAULT_NODES,
     DEFAULT_TIMEOUT_SECONDS,
@@ -33,6 +34,7 @@ from kvorum.cli.framework.output import acks_text, out, typed_bytes
 from kvorum.cli.framework.parser import BadParameter, Verbatim
 from kvorum.client.results import Found, Sibling, Stored, oldest_first
 from kvorum.client.sync_client import Client
+from kvorum.config import VALUE_BYTES_LIMIT
 from kvorum.errors import KvorumError, QuorumNotMet, SettingsInvalid, SiblingsError, UnknownTable
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.quorum import Resolution
@@ -487,14 +489,15 @@ def _value_of(value: str | None, file: str | None) -> bytes:
             "input (with '-' as the argument)"
         )
     if file is not None:
-        with using(file), open(file, "rb") as stream:
-            return stream.read()
+        with using(file):
+            return read_file(file, VALUE_BYTES_LIMIT)
     assert value is not None
     if value != "-" or isinstance(value, Verbatim):
         return typed_bytes(value)
     if sys.stdin is None:
         raise SettingsInvalid("the value cannot be read: standard input is closed")
-    return sys.stdin.buffer.read()
+    with using("standard input"):
+        return read_stream(sys.stdin.buffer, VALUE_BYTES_LIMIT)
 
 
 def check_exclusive_write_options(

@@ -10,9 +10,9 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from functools import reduce
 from importlib import import_module
-from pathlib import Path
 from typing import Annotated, Any, Final, Literal, NamedTuple, Self
 
+from kvorum.bounded_input import read_file
 from kvorum.cli.data.trigger_process import (
     flush_each_line,
     lambda_runtime,
@@ -186,7 +186,7 @@ def _webhook(options: TargetOptions) -> Callable[[Source], Target]:
         raise UsageError("--url needs --secret-file, so that the receiver can verify the requests")
     url = WebhookUrl.parse(options.url)
     with using(f"--secret-file {options.secret_file}"):
-        keys = signing_keys(Path(options.secret_file).read_bytes())
+        keys = signing_keys(read_file(options.secret_file))
     return lambda source: WebhookTarget(url, keys, source, options.timeout)
 
 

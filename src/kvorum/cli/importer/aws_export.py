@@ -7,6 +7,7 @@ from typing import Final
 
 import msgspec
 
+from kvorum.bounded_input import read_file
 from kvorum.cli.importer.foreign_formats import INCREMENTAL_EXPORT
 from kvorum.cli.importer.readers import GZIP, lines_of, listed
 from kvorum.cli.importer.resume_point import CountedFile
@@ -41,9 +42,9 @@ class AwsExport:
         self._summary = _Summary()
         file = folder / MANIFEST
         try:
-            entries = msgspec.json.Decoder(_Entry).decode_lines(file.read_bytes())
+            entries = msgspec.json.Decoder(_Entry).decode_lines(read_file(file))
             if (file := folder / SUMMARY).exists():
-                self._summary = msgspec.json.decode(file.read_bytes(), type=_Summary)
+                self._summary = msgspec.json.decode(read_file(file), type=_Summary)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise self._incomplete(f"{file.name} is not a valid manifest ({error})") from None
         # Incremental exports share one data folder beside their own folders.

@@ -24,6 +24,14 @@ NOT_UTF8: Final = (
     "--encoding cp1252"
 )
 HEAD_BYTES: Final = 512
+# The longest line or JSON document, in characters. One line can be an array of many records.
+LINE_MAX: Final = 2 << 30
+CELL_MAX: Final = 1 << 30  # The longest CSV cell, which fits the largest value in any encoding.
+READ_CHARACTERS: Final = 1 << 20
+LINE_OVERHEAD: Final = (
+    16  # Added for each line of a document, because short lines take more memory.
+)
+SPLIT_ADVICE: Final = "Check that this is the right file, and write each record on its own line"
 GZIP: Final = b"\x1f\x8b"
 _WORKBOOK: Final = "a spreadsheet workbook. Save the sheet as CSV UTF-8, and import that file"
 _PIPE_TO_IMPORT: Final = "FILE | kvorum import -"
@@ -58,11 +66,11 @@ NAMES_SHOWN: Final = 8
 _decode: Final = Decoder(dict[str, Raw]).decode
 
 
-def lines_of(file: Any, encoding: str) -> Iterator[str]:
+def lines_of(file: Any, encoding: str, line_max: int = LINE_MAX) -> Iterator[str]:
     """Decode a binary file, and yield its lines including their line endings.
 
     If ``encoding`` is empty, it is detected from the first bytes and defaults to UTF-8. Bytes that
-    cannot be decoded become surrogates.
+    cannot be decoded become surrogates. Raises ``CommandFailed`` for a line beyond ``line_max``.
     """
     try:
         buffered = _decompressed(file)
@@ -72,12 +80,32 @@ def lines_of(file: Any, encoding: str) -> Iterator[str]:
         except LookupError:
             raise SettingsInvalid(f"--encoding {encoding}: unknown encoding") from None
         with text:
-            yield from text
+            while line := text.readline(READ_CHARACTERS):
+                yield line if len(line) < READ_CHARACTERS else _long_line(text, line, line_max)
     except UnicodeDecodeError as error:
         raise CommandFailed(f"the file is not valid {chosen_encoding}: {error.reason}") from None
     except (EOFError, zlib.error, OSError) as error:
         cause = getattr(error, "strerror", None) or error
         raise CommandFailed(f"the file cannot be read: {cause}") from None
+
+
+def _long_line(text: io.TextIOWrapper, start: str, limit: int) -> str:
+    """Read the rest of a line that begins with ``start``, and return the whole line."""
+    parts, size = [start], len(start)
+    try:
+        while len(parts[-1]) == READ_CHARACTERS and not parts[-1].endswith(("\n", "\r")):
+            parts.append(text.readline(READ_CHARACTERS))
+            size += len(parts[-1])
+            if size > limit:
+                raise CommandFailed(
+                    f"a line exceeds the limit of {limit >> 20} MiB. {SPLIT_ADVICE}"
+                )
+        return "".join(parts)
+    except MemoryError:
+        parts.clear()
+        raise CommandFailed(
+            f"a line of at least {size >> 20} MiB does not fit in memory. {SPLIT_ADVICE}"
+        ) from None
 
 
 def _decompressed(file: Any) -> io.BufferedReader:
@@ -154,7 +182,7 @@ def _parse_advice(text: str) -> str:
 
 def _documents(lines: Iterator[str]) -> Iterator[tuple[int, str] | BadRow]:
     pending: list[str] = []  # The lines of the current document that have been read so far.
-    first = depth = 0
+    first = depth = size = 0
     in_array = False
     for number, line in enumerate(lines, 1):
         # Fast path: most files have one complete document per line.
@@ -180,7 +208,7 @@ def _documents(lines: Iterator[str]) -> Iterator[tuple[int, str] | BadRow]:
                     in_array = token == "["
                     start += 1
                     continue
-                first = number
+                first, size = number, 0
             depth += 1 if token in "{[" else -1
             if not depth:
                 yield first, "".join([*pending, line[start : part.end()]])
@@ -189,6 +217,12 @@ def _documents(lines: Iterator[str]) -> Iterator[tuple[int, str] | BadRow]:
         rest = line[start:]
         if depth and not rest.isspace():
             pending.append(rest)
+            size += len(rest) + LINE_OVERHEAD
+            if size > LINE_MAX:
+                raise CommandFailed(
+                    f"the JSON document that begins on line {first} exceeds the limit of "
+                    f"{LINE_MAX >> 20} MiB. {SPLIT_ADVICE}"
+                )
         elif not depth and rest.strip(_DOCUMENT_SEPARATORS):
             yield number, rest
     if depth:
@@ -219,7 +253,7 @@ def read_table(lines: Iterator[str], known: Sequence[str], needed: Collection[st
     The header is the first line that contains all ``needed`` names. The ``known`` names are matched
     regardless of case, and a space matches an underscore.
     """
-    csv.field_size_limit((1 << 31) - 1)
+    csv.field_size_limit(CELL_MAX)
     top = list(islice(lines, HEADER_LINES_MAX))
     canonical_names = {_normalize_name(name): name for name in known}
     for above in range(len(top)):
@@ -240,7 +274,10 @@ def read_table(lines: Iterator[str], known: Sequence[str], needed: Collection[st
 
 
 def _first_row(lines: list[str], delimiter: str) -> list[str]:
-    return next(csv.reader(lines, delimiter=delimiter), [])
+    try:
+        return next(csv.reader(lines, delimiter=delimiter), [])
+    except csv.Error as error:
+        raise CommandFailed(f"the header cannot be read: {error}. {SPLIT_ADVICE}") from None
 
 
 def _normalize_name(name: str) -> str:

@@ -22,6 +22,7 @@ from kvorum.cli.framework.output import out
 from kvorum.cli.importer.command import import_records
 from kvorum.cli.local.table_files.detection import may_define_tables, read_templates
 from kvorum.cli.local.table_files.documents import Document, Seed, read_text
+from kvorum.cli.local.table_files.parameters import Parameters
 from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest, CommandFailed, SettingsInvalid, UnknownTable
 from kvorum.model.dynamodb_names import PREFIX
@@ -44,11 +45,12 @@ _LEFTOVER: Final = re.compile(
 
 def read_seeds(path: Path, parameters: Mapping[str, str] | None = None) -> list[Seed]:
     """Return the tables that a folder or a file defines. Raises ``SettingsInvalid``."""
+    values = Parameters(parameters or {})
     if not path.is_file():
-        seeds = _read_folder(path, parameters or {})
+        seeds = _read_folder(path, values)
     elif path.name.endswith(DEFINITION_SUFFIX) and not may_define_tables(path):
         seeds = [_read_seed(path, [])]
-    elif not (seeds := read_templates([path], parameters or {})[path]):
+    elif not (seeds := read_templates([path], values)[path]):
         raise SettingsInvalid(
             f"{path} defines no DynamoDB table. Expected a CloudFormation, SAM or serverless "
             f"template, a NoSQL Workbench model, or a file named NAME{DEFINITION_SUFFIX}"
@@ -57,10 +59,12 @@ def read_seeds(path: Path, parameters: Mapping[str, str] | None = None) -> list[
     for seed, name in zip(seeds, names, strict=True):
         if (first := seeds[names.index(name)]) is not seed:
             raise SettingsInvalid(f"{seed.file}: the table {name} is also defined in {first.file}")
+    for warning in values.warnings():
+        out.note(warning)
     return seeds
 
 
-def _read_folder(folder: Path, parameters: Mapping[str, str]) -> list[Seed]:
+def _read_folder(folder: Path, parameters: Parameters) -> list[Seed]:
     with using(folder):
         files = sorted(file for file in folder.iterdir() if not file.name.startswith("."))
     for file in [file for file in files if _LEFTOVER.search(file.name)]:

@@ -14,6 +14,7 @@ from typing import Annotated, Any, Final
 
 import msgspec
 
+from kvorum.bounded_input import read_file
 from kvorum.cli.framework.error_handling import using
 from kvorum.cli.framework.output import out
 from kvorum.client.net.addresses import DEFAULT_PORT, Address, parse_address
@@ -102,7 +103,7 @@ def _read_text(file: Path) -> bytes:
     """Return a text file as UTF-8. Raises ``SettingsInvalid`` if it cannot be read or decoded."""
     try:
         with using(file):
-            text = as_utf8(file.read_bytes())
+            text = as_utf8(read_file(file))
         if b"\0" in text:
             raise SettingsInvalid(
                 f"{file}: contains zero bytes, so it may be UTF-16 without a byte-order mark; "

@@ -5,6 +5,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Annotated, Any
 
+from kvorum.bounded_input import read_file
 from kvorum.cli.framework.error_handling import using
 from kvorum.cli.framework.output import out
 from kvorum.errors import CommandFailed, SettingsInvalid
@@ -261,7 +262,7 @@ def _check_totals(totals: Totals, require_points: bool | None) -> None:
 
 def _read(file: Path) -> Plan:
     try:
-        return read_plan(file.read_text(encoding="utf-8"))
+        return read_plan(read_file(file).decode())
     except (OSError, UnicodeDecodeError) as error:
         raise SettingsInvalid(f"{file} cannot be read: {error}") from error
     except PlanInvalid as error:

@@ -11,6 +11,7 @@ import re
 from binascii import a2b_base64, b2a_base64
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from kvorum.bounded_input import read_file
 from kvorum.client.net.addresses import COPY_ADVICE, Address, parse_addresses
 from kvorum.errors import BadRequest, SettingsInvalid
 from kvorum.overrides import override
@@ -153,8 +154,7 @@ def read_pem(file: str) -> str:
 
     Raises ``SettingsInvalid`` if a block is incomplete.
     """
-    with open(file, "rb") as opened:
-        data = opened.read()
+    data = read_file(file)
     try:
         # Secret stores and JSON escape line breaks as a backslash and a letter.
         text = as_utf8(data).decode("ascii", "replace").replace("\\r", "").replace("\\n", "\n")

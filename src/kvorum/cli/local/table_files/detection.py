@@ -1,6 +1,5 @@
 """Recognizes templates and models by their contents, and reads their tables."""
 
-from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
@@ -8,6 +7,7 @@ from kvorum.cli.framework.error_handling import using
 from kvorum.cli.local.table_files.cloudformation import TABLE_TYPES, template_tables
 from kvorum.cli.local.table_files.documents import Seed, read_document
 from kvorum.cli.local.table_files.intrinsics import Template
+from kvorum.cli.local.table_files.parameters import Parameters
 from kvorum.cli.local.table_files.serverless import Service
 from kvorum.cli.local.table_files.workbench import model_tables
 from kvorum.errors import CommandFailed, SettingsInvalid
@@ -26,7 +26,7 @@ def may_define_tables(file: Path) -> bool:
     return file.stem == "serverless" or any(marker.encode() in content for marker in markers)
 
 
-def read_templates(files: list[Path], parameters: Mapping[str, str]) -> dict[Path, list[Seed]]:
+def read_templates(files: list[Path], parameters: Parameters) -> dict[Path, list[Seed]]:
     """Return the tables of each file. Raises ``SettingsInvalid``."""
     included: set[Path] = set()
     # A serverless.yml comes first, because the files that it includes are not read on their own.
@@ -36,7 +36,7 @@ def read_templates(files: list[Path], parameters: Mapping[str, str]) -> dict[Pat
     }
 
 
-def _read(file: Path, parameters: Mapping[str, str], included: set[Path]) -> list[Seed]:
+def _read(file: Path, parameters: Parameters, included: set[Path]) -> list[Seed]:
     try:
         document = read_document(file)
         if not isinstance(document, dict):
@@ -47,7 +47,7 @@ def _read(file: Path, parameters: Mapping[str, str], included: set[Path]) -> lis
             return list(template_tables(file, Template(document, parameters)))
         service = Service(file, document, parameters)
         seeds = list(template_tables(file, service.template()))
-        included |= service.included
+        included.update(service.included)
         return seeds
     except (ValueError, CommandFailed) as error:
         cause = str(error)

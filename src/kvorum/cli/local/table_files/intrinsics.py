@@ -4,10 +4,17 @@ Values are evaluated on demand, so a reference is an error only if a table depen
 """
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Any, Final
 
-from kvorum.cli.local.table_files.documents import Document, Unresolved, text_of
+from kvorum.cli.local.table_files.documents import (
+    Document,
+    Expansion,
+    Unresolved,
+    text_of,
+    weight_of,
+)
+from kvorum.cli.local.table_files.parameters import Parameters
 
 _PLACEHOLDER: Final = re.compile(r"\$\{([^}]*)\}")
 
@@ -18,13 +25,16 @@ class Template:
     def __init__(
         self,
         document: Document,
-        parameters: Mapping[str, str],
+        parameters: Parameters,
         expand: Callable[[Any], Any] = lambda value: value,
     ) -> None:
         """``expand`` replaces the variables of a framework that generates the template."""
         self._document = document
         self._parameters = parameters
         self.expand = expand
+        self._expansion = Expansion()
+        if isinstance(declared := document.get("Parameters"), dict):
+            parameters.known.update(map(str, declared))
 
     def section(self, name: str) -> Document:
         return dict(self.expand(self._document.get(name)) or {})
@@ -36,6 +46,7 @@ class Template:
             ((name, argument),) = value.items()
             if name in ("Ref", "Condition") or name.startswith("Fn::"):
                 value = self._call(name, self.expand(argument))
+        self._expansion.add(weight_of(value))
         if isinstance(value, str) and "{{resolve:" in value:
             raise Unresolved(value)
         return value

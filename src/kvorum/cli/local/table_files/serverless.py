@@ -2,13 +2,20 @@
 
 import os
 import re
-from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from kvorum.cli.local.table_files.documents import Document, Unresolved, read_document, text_of
+from kvorum.cli.local.table_files.documents import (
+    Document,
+    Expansion,
+    Unresolved,
+    read_document,
+    text_of,
+    weight_of,
+)
 from kvorum.cli.local.table_files.intrinsics import Template
+from kvorum.cli.local.table_files.parameters import Parameters
 
 # CloudFormation's own placeholders, such as ${Stage} and ${AWS::Region}, do not match.
 _START: Final = re.compile(r"\$\{\s*[a-z]\w*[:(]")
@@ -20,11 +27,12 @@ PROVIDER_DEFAULTS: Final = {"stage": "dev", "region": "us-east-1"}
 class Service:
     """A configuration of the Serverless Framework. Its methods raise ``ValueError``."""
 
-    def __init__(self, file: Path, document: Document, parameters: Mapping[str, str]) -> None:
+    def __init__(self, file: Path, document: Document, parameters: Parameters) -> None:
         self._folder = file.parent
         self._document = document
         self._parameters = parameters
-        self.included: set[Path] = set()  # The files that variables have referred to.
+        self._expansion = Expansion()
+        self.included: dict[Path, Any] = {}  # The files that variables have referred to.
 
     def template(self) -> Template:
         """Return the section ``resources``, which may be a list of parts."""
@@ -36,6 +44,7 @@ class Service:
         return Template(merged, self._parameters, self._expand)
 
     def _expand(self, value: Any) -> Any:
+        self._expansion.add(weight_of(value))
         if not isinstance(value, str) or not (match := _START.search(value)):
             return value
         alternatives, end = _split_variable(value, match.start())
@@ -100,8 +109,9 @@ class Service:
             raise ValueError(
                 f"{name} is neither JSON nor YAML. Load the output of `serverless print` instead"
             )
-        self.included.add(file.resolve())
-        return read_document(file)
+        if (path := file.resolve()) not in self.included:
+            self.included[path] = read_document(file)
+        return self.included[path]
 
     def _follow(self, value: Any, path: str) -> Any:
         """Return the member at a dotted path, or None if there is none."""
