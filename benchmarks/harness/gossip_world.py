@@ -61,7 +61,7 @@ class GossipNode(Environment):
         self.start_count = start_count
         self.now = world.schedule.now
         self.wall = self.now
-        self.clock_correction = 0
+        self.clock_correction = self.confirmed_wall = 0
         self.random = Random(f"{world.schedule.seed}/{me}/{start_count}")
         self.counters = Counters()
         self.links = {}
@@ -102,7 +102,7 @@ class GossipNode(Environment):
     def on_heard(self, member: int, nonce: bytes) -> None:
         """Do nothing, because no two processes run as the same member in this simulation."""
 
-    def on_response(self, member: int, sent_at: int, wall: int) -> None:
+    def on_response(self, member: int, sent_at: int, wall: int, confirmed_wall: int) -> None:
         """Do nothing, because all nodes share one clock."""
 
     def send(self, target: int, message: Message) -> bool:

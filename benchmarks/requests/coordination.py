@@ -55,7 +55,7 @@ class _StubEnvironment(Environment):
         config = NodeConfig()
         self.now = 1
         self.wall = WALL
-        self.clock_correction = 0
+        self.clock_correction = self.clock_wait_us = 0
         self.random = Random(1)
         self.counters = Counters()
         self.dirty: list[Link] = []

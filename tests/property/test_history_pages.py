@@ -38,7 +38,7 @@ class Replica:
         identity = {"cluster_id": bytes(8), "member_id": 1, "member_name": "a"}
         self.store = open_store(None, MemoryEngine(), draw=Random(1).randbytes, **identity)
         self.log = RaftLog(self.store, 0, b"", True, lambda: 1)
-        self.log.start_after(START + skipped, min(skipped, 1))
+        self.log.start_after(START + skipped, min(skipped, 1), wall=1)
         assert self.log.append_entries(START + skipped, min(skipped, 1), entries[skipped:])
         self.log.mark_applied(len(entries) - skipped)
         self.log.compact(0, -1)

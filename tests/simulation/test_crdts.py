@@ -50,7 +50,7 @@ def write_a_field_behind_a_fast_clock() -> object:
     with Cluster() as cluster:
         b, a = (kvorum.connect(cluster.address(node), only_given=True) for node in "ba")
         b.create_table("carts", resolution="map")
-        cluster.clock("b", 3)
+        cluster.clock("b", 0.24)  # A larger error would be corrected.
         cluster.partition("a", "bc")
         b.maps("carts")["alice"]["book"] = 1
         cluster.heal(at_once=True)

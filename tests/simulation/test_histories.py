@@ -226,14 +226,16 @@ def fast_clock(stage: Stage) -> None:
     If the tombstone were reaped too early, the new write could get a lower timestamp, and would
     lose against an owner that still has the tombstone.
     """
-    stage.play("cluster a b c n=3 r=2 w=2", "table latest lww", "skew b 8s")
-    stage.play("put b latest:k=1 as first", "pass 60ms", "delete b latest:k with first w=3")
+    # The clocks stay apart only if neither a third node nor an earlier agreement can correct them.
+    stage.play("cluster a b n=2 r=2 w=2", "table latest lww", "pass 1s", "kill a", "kill b")
+    stage.play("skew b 8s", "start a", "start b", "pass 12s")
+    stage.play("put b latest:k=1 as first", "pass 60ms", "delete b latest:k with first")
     stage.play("pass 3s")
     held = values(stage, "latest:k")
     stage.play("put a latest:k=2 as second", "pass 3s")
     assert all_owners_have(stage, ["2"], "latest:k")
     assert set(map(tuple, held.values())) == {("deleted",)}, "the tombstone was reaped too early"
-    stage.play("delete b latest:k with second w=3", "pass 90s")
+    stage.play("delete b latest:k with second", "pass 90s")
     assert all_owners_have(stage, [], "latest:k"), "the tombstone was never reaped"
 
 

@@ -13,8 +13,8 @@ from kvorum.simulator.plans.generate_follow import draw_follow
 from kvorum.simulator.plans.generate_forgetting import draw_forgetting
 from kvorum.simulator.plans.generate_listings import draw_listings
 from kvorum.simulator.plans.generate_multi_region import draw_regions
-from kvorum.simulator.plans.generate_thresholds import with_small_thresholds
 from kvorum.simulator.plans.plan import Plan
+from kvorum.simulator.plans.variations import with_variations
 from kvorum.simulator.run import Result, Totals, run_plan, run_seed, run_seeds
 from kvorum.thresholds import CONSTANTS
 from tests.simulation.mistakes.core import PlanGenerator
@@ -108,7 +108,7 @@ def run_other_workloads(totals: Totals, first: int) -> None:
             missing = set(names.split()).intersection(totals.thresholds_never_crossed)
             if not missing:
                 break
-            plan = with_small_thresholds(draw(seed))
+            plan = with_variations(draw(seed))
             if any(name in plan.thresholds or name not in CONSTANTS for name in missing):
                 result = run_plan(plan)
                 assert not result.failures, f"{draw.__name__}({seed})"

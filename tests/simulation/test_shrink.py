@@ -8,9 +8,9 @@ import pytest
 from kvorum.cli.framework.error_handling import OK, REFUSED, USAGE
 from kvorum.cli.main import run
 from kvorum.simulator.plans.generate import draw_plan
-from kvorum.simulator.plans.generate_thresholds import with_small_thresholds
 from kvorum.simulator.plans.plan_file import read_plan
 from kvorum.simulator.plans.shrink import kind_of
+from kvorum.simulator.plans.variations import with_variations
 from tests.simulation.mistakes.core import responds_at_the_first_ack
 
 
@@ -50,7 +50,7 @@ def test_passing_simulation_plan_is_not_shrunk(
     file = tmp_path / "good.toml"
     assert run(["simulate", "--seed", "3", "--shrink", "--output", str(file)]) == OK
     assert "nothing to shrink" in capsys.readouterr().err
-    assert read_plan(file.read_text()) == with_small_thresholds(draw_plan(3))
+    assert read_plan(file.read_text()) == with_variations(draw_plan(3))
 
 
 def test_invalid_or_missing_simulation_plan_is_a_usage_error(

@@ -10,8 +10,8 @@ import sys
 from collections.abc import Callable
 from random import Random
 
-from kvorum.simulator.plans.generate_thresholds import with_small_thresholds
 from kvorum.simulator.plans.plan import Plan
+from kvorum.simulator.plans.variations import with_variations
 from kvorum.simulator.run import run_plan
 
 FIRST_FIXED_SEED = 1_000_000
@@ -37,7 +37,7 @@ def seeded_random() -> Random:
 def assert_seeds_pass(draw: Callable[[int], Plan], seeds: int) -> None:
     """Assert that no checker finds a violation in the plans of ``seeds`` seeds."""
     for seed in range(first_seed(), first_seed() + seeds):
-        result = run_plan(with_small_thresholds(draw(seed)))
+        result = run_plan(with_variations(draw(seed)))
         assert not result.failures, "\n".join([*result.failures, f"{draw.__name__}({seed})"])
 
 

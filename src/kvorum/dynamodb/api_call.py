@@ -60,6 +60,7 @@ Operation: TypeAlias = Callable[["ApiCall"], Steps[bytes]]
 NodeRequest: TypeAlias = Callable[[int], bytes]
 
 PUT_ID_BYTES: Final = 16
+CLOCK_POLL_SECONDS: Final = 0.02
 # Processing more bytes than this without yielding would delay the event loop.
 LARGE_WORK_BYTES: Final = 1 << 20
 # Access rights refer to a DynamoDB table by its name with this prefix.
@@ -162,7 +163,15 @@ class ApiCall(ClientChannel):
     def begin(self, steps: Steps[bytes] | None = None) -> None:
         """Start the operation, or ``steps``, which prepare the call and then run the operation."""
         self._steps = self._operation(self) if steps is None else steps
+        if self.node.clocks.is_waiting:
+            self._steps = self._after_clock_check(self._steps)
         self._run_next_step()
+
+    def _after_clock_check(self, steps: Steps[bytes]) -> Steps[bytes]:
+        """Wait until the node knows the time, with which calls date their locks and tokens."""
+        while self.node.clocks.is_waiting:
+            yield from self.pause(CLOCK_POLL_SECONDS)
+        return (yield from steps)
 
     def begin_when_admitted(self, steps: Steps[bytes] | None = None) -> None:
         """Like ``begin``, but wait or fail with a throttling error if the node is overloaded."""

@@ -1,13 +1,22 @@
 """Corrects this node's time by the clocks of its peers, and renews the hybrid clock's lease.
 
 Peers report their machines' clocks in handshakes and probe acks. If this node's clock differs from
-their median by more than ``max_clock_skew``, it is **skewed**, and the node stops coordinating
-last-write-wins puts.
+the median of all these clocks, the difference is added to ``Environment.wall``, so that every
+stored time and every decision uses the peers' time. Once peers have confirmed the time, it follows
+the monotonic clock. A jump of the machine's clock then has no effect unless the peers confirm it.
 
-If a majority of all these clocks outvotes the node's own, the difference is added to
-``Environment.wall``, so that every stored time and every decision uses the peers' time. If there is
-no such majority, as with a single peer, the time is **untrusted**. The node then treats nothing as
-expired, and computes the expiry of new values from the later clock.
+The time is **in doubt** in three cases:
+
+- The node has started, and no peer has confirmed its time yet.
+- The clock has jumped far ahead, and no peer has responded since. The new time may be right,
+  because the monotonic clock stops while a machine is suspended.
+- Most peers differ by more than ``max_clock_skew``, but they are no majority of all clocks.
+
+A node in doubt treats nothing as expired. At first it is also **waiting**: it probes its peers, and
+refuses the requests that depend on the time. That normally takes one round trip. After
+``Environment.clock_wait_us`` it serves them again, so that the last node of a cluster remains
+usable. A node that has only started then assumes that its clock is right. In the other two cases it
+computes the expiry of new values from the later clock, and coordinates no last-write-wins puts.
 
 Each peer's clock is stored as an offset from this node's *monotonic* clock, so the value remains
 correct when the wall clock is changed and as time passes. In a large cluster it is enough to keep
@@ -19,7 +28,9 @@ After a restart the clock begins above the lease, so it never repeats a timestam
 crash.
 """
 
-from typing import Final
+from collections.abc import Callable
+from enum import Enum, auto
+from typing import Final, NamedTuple
 
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.keyspace import KEY_LEASE
@@ -32,129 +43,265 @@ CLOCK_REPORT_LIFETIME_US: Final = 60_000_000  # How long a peer's clock report r
 CLOCKS_MAX: Final = 31  # Maximum number of peers whose clocks are stored.
 # Slower responses are ignored, because they give too imprecise a reading of the peer's clock.
 ROUND_TRIP_MAX_US: Final = 2_000_000
-# A correction follows only larger changes, so that imprecise readings do not make the time jitter.
-CORRECTION_STEP_US: Final = 250_000
-# How far a corrected time can be ahead. Values expire this much later, so that none expires early.
-CORRECTION_ERROR_US: Final = ROUND_TRIP_MAX_US // 2 + CORRECTION_STEP_US
+# Smaller differences and jumps are not corrected, so that the time does not jitter.
+TOLERANCE_US: Final = 250_000
+WAITING_FOR_CLOCKS: Final = (
+    "this node is comparing its clock with those of the other nodes; try again, and check the "
+    "clocks if this lasts"
+)
+
+
+class TimeBasis(Enum):
+    """The evidence for a node's time."""
+
+    STARTING = auto()  # There is none yet.
+    ASSUMED = auto()  # No peer could confirm the machine's clock, so the node follows that clock.
+    CONFIRMED = auto()  # Peers have confirmed the time.
+    JUMPED = auto()  # The time was confirmed, but the machine may have been suspended since.
+
+
+class _Report(NamedTuple):
+    """A reading of a peer's clock."""
+
+    base: int  # The clock of the peer's machine, minus this node's monotonic clock.
+    error: int  # How far the reading can be off in either direction.
+    asked_at: int  # When the request was sent, or -1 if the reading is only a lower bound.
+    heard_at: int
+    # Whether the peer's time is confirmed, or None if the message does not say.
+    is_confirmed: bool | None
+    correction: int  # The peer's correction of its own clock, if its time is confirmed.
 
 
 class PeerClocks:
-    """Tracks the peers' wall clocks, and decides whether this node's clock is skewed."""
+    """Tracks the peers' wall clocks, and keeps this node's time in agreement with them.
+
+    A *base* is a wall time minus this node's monotonic clock.
+    """
 
     __slots__ = (
-        "_advanced_at",
+        "_base",
         "_env",
+        "_is_disputed",
+        "_is_in_doubt",
         "_is_outdated",
-        "_is_trusted",
+        "_jumped_at",
         "_max_clock_skew",
+        "_on_change",
         "_reports",
         "_ring",
-        "_wall_base",
-        "_was_skewed",
+        "basis",
+        "is_waiting",
+        "wait_left_us",
     )  # fmt: skip
 
-    def __init__(self, env: Environment, max_clock_skew: int, ring: Ring) -> None:
+    def __init__(
+        self,
+        env: Environment,
+        max_clock_skew: int,
+        ring: Ring,
+        on_change: Callable[[bool], None] | None = None,
+    ) -> None:
+        """``on_change`` is called when the time or the doubt changes, and while the node waits.
+
+        Its argument says whether peers should be probed now.
+        """
         self._env = env
         self._ring = ring
         self._max_clock_skew = max_clock_skew
-        # For each member: its wall clock minus this node's monotonic clock, and the time of the
-        # report.
-        self._reports: dict[int, tuple[int, int]] = {}
-        # Whether the last call of ``check_skew`` found this node's clock to be skewed.
-        self._was_skewed = False
-        self._is_trusted = True
-        self._advanced_at = -1  # When the wall clock last jumped forward.
-        # Whether a peer has reported its clock since the last check for clock skew.
-        self._is_outdated = False
-        # The wall clock minus the monotonic clock at the last check for clock skew.
-        self._wall_base = env.wall - env.now
+        self._on_change = on_change
+        self._reports: dict[int, _Report] = {}
+        self._base = env.wall - env.now  # The base of the corrected time at the last comparison.
+        self._jumped_at = 0  # Readings that were requested before this time cannot correct it.
+        self._is_outdated = False  # Whether a peer has reported since the last comparison.
+        self._is_disputed = False  # Whether most peers disagree with the corrected time.
+        self.wait_left_us = env.clock_wait_us
+        # Whether requests that depend on the time must be refused with ``WAITING_FOR_CLOCKS``.
+        self.is_waiting = self.wait_left_us > 0 and self._has_peers()
+        self._is_in_doubt = self.is_waiting
+        self.basis = TimeBasis.STARTING if self.is_waiting else TimeBasis.ASSUMED
 
-    def on_response(self, member: int, asked_at: int, wall: int) -> None:
+    # Reports.
+
+    def on_response(
+        self, member: int, asked_at: int, wall: int, confirmed_wall: int | None = None
+    ) -> None:
         """Record the clock in a peer's response to a request that was sent at ``asked_at``.
 
         The reading is accurate to half the round-trip time.
         """
         now = self._env.now
         if 0 <= now - asked_at <= ROUND_TRIP_MAX_US and not self._ring.is_remote(member):
-            self._store_offset(member, wall + (now - asked_at) // 2 - now)
+            error = (now - asked_at) // 2
+            is_confirmed = None if confirmed_wall is None else confirmed_wall != 0
+            correction = confirmed_wall - wall if confirmed_wall else 0
+            report = _Report(wall + error - now, error, asked_at, now, is_confirmed, correction)
+            self._store(member, report)
+            if self.is_waiting:
+                self.check_skew()
 
     def on_unsolicited(self, member: int, wall: int) -> None:
         """Record a peer's clock from a message that is not a response to a request.
 
         The message may have been delayed for an unknown time, so the peer's clock may be further
-        ahead by now.
+        ahead by now. Such a reading can put the time in doubt, but cannot correct it.
         """
-        if (
-            wall > self._env.system_wall
-            and not self._is_known(member)
-            and not self._ring.is_remote(member)
-        ):
-            self._store_offset(member, wall - self._env.now)
+        env = self._env
+        is_known = member in self._recent_reports()
+        if wall > env.system_wall and not is_known and not self._ring.is_remote(member):
+            self._store(member, _Report(wall - env.now, 0, -1, env.now, None, 0))
 
-    def _store_offset(self, member: int, ahead: int) -> None:
-        """Store a peer's clock offset, and evict the oldest report if there are too many."""
+    def _store(self, member: int, report: _Report) -> None:
+        """Store a report, and evict the oldest one if there are too many."""
         known = self._reports
         known.pop(member, None)
-        known[member] = ahead, self._env.now
+        known[member] = report
         if len(known) > CLOCKS_MAX:
             del known[next(iter(known))]
         self._is_outdated = True
 
-    def _is_known(self, member: int) -> bool:
-        known = self._reports.get(member)
-        return known is not None and known[1] >= self._env.now - CLOCK_REPORT_LIFETIME_US
+    def _recent_reports(self) -> dict[int, _Report]:
+        oldest = self._env.now - CLOCK_REPORT_LIFETIME_US
+        return {member: one for member, one in self._reports.items() if one.heard_at >= oldest}
 
     def forget(self, member: int) -> None:
         self._reports.pop(member, None)
 
+    def _has_peers(self) -> bool:
+        if self._reports:
+            return True
+        count = 0
+        for member in self._ring.member_ids:
+            count += not self._ring.is_remote(member)
+            if count > 1:
+                return True
+        return False
+
+    # Comparing the clocks.
+
     def refresh(self) -> None:
         """Compare the clocks again if a peer has reported, or if this node's clock has jumped."""
-        if self._is_outdated or self._has_jumped():
+        if self._is_outdated or abs(self._env.wall - self._env.now - self._base) > TOLERANCE_US:
             self.check_skew()
 
-    def _has_jumped(self) -> bool:
-        return abs(self._env.wall - self._env.now - self._wall_base) > self._max_clock_skew
+    def on_probe_interval(self, interval_us: int) -> None:
+        """Count down the wait. A pause of the process, in which it hears nobody, does not count."""
+        if self.is_waiting:
+            self.wait_left_us -= interval_us
+        self.check_skew()
+        if self.is_waiting and self._on_change is not None:
+            self._on_change(True)
+
+    def accept_jump(self, jump_us: int) -> None:
+        """Follow a jump of the machine's clock without confirmation, for tests that skip time."""
+        self._env.wall += jump_us
+        self._base += jump_us
+        self._jumped_at = self._env.now + 1
 
     def check_skew(self) -> None:
         """Compare this node's clock with the peers' clocks, and update the correction."""
-        env, offsets = self._env, list(self.offsets.values())
+        env = self._env
+        correction, was_in_doubt = env.clock_correction, self._is_in_doubt
         self._is_outdated = False
-        self._was_skewed = is_skewed(offsets, self._max_clock_skew)
-        if self._has_jumped() and env.wall - env.now > self._wall_base:
-            # The machine may have been suspended, which stops the monotonic clock. The earlier
-            # reports would then turn a correct time into an old one.
-            self._advanced_at = env.now
-        fresh = [
-            offset
-            for member, offset in self.offsets.items()
-            if self._reports[member][1] > self._advanced_at
-        ]
-        correction, measured = env.clock_correction, median_offset([*fresh, 0])
-        if abs(measured) > self._max_clock_skew:
-            if abs(measured - correction) > CORRECTION_STEP_US:
-                correction = measured
-        elif self._has_jumped() or (offsets and not self._was_skewed):
-            # Otherwise the correction stays, because losing peers does not repair a clock.
+        has_jumped = self._undo_jump()
+        if self._has_peers():
+            self._compare_with_peers()
+        else:
+            self._set_base(env.system_wall - env.now)
+            self.basis, self._is_disputed = TimeBasis.ASSUMED, False
+        self._base = env.wall - env.now
+        if self.basis is TimeBasis.STARTING and self.wait_left_us <= 0:
+            self.basis = TimeBasis.ASSUMED
+        is_in_doubt = self._is_disputed or self.basis in (TimeBasis.STARTING, TimeBasis.JUMPED)
+        if not is_in_doubt:
+            self.wait_left_us = env.clock_wait_us
+        self._is_in_doubt = is_in_doubt
+        self.is_waiting = is_in_doubt and self.wait_left_us > 0
+        has_changed = is_in_doubt != was_in_doubt or env.clock_correction != correction
+        if has_changed and self._on_change is not None:
+            self._on_change(has_jumped or is_in_doubt)
+
+    def _undo_jump(self) -> bool:
+        """Keep a confirmed time if the machine's clock has jumped. Return whether it has."""
+        env = self._env
+        jump = env.wall - env.now - self._base
+        if abs(jump) <= TOLERANCE_US:
+            return False
+        self._jumped_at = env.now
+        if self._was_confirmed:
+            self._set_base(self._base)
+            if abs(env.clock_correction) <= self._max_clock_skew:
+                self.basis = TimeBasis.CONFIRMED
+            elif jump > self._max_clock_skew:
+                self.basis = TimeBasis.JUMPED
+        return True
+
+    @property
+    def _was_confirmed(self) -> bool:
+        return self.basis is TimeBasis.CONFIRMED or self.basis is TimeBasis.JUMPED
+
+    def _compare_with_peers(self) -> None:
+        env, reports = self._env, list(self._recent_reports().values())
+        fresh = [report for report in reports if report.asked_at >= self._jumped_at]
+        agreed = self._agreed_base(fresh)
+        if agreed is not None:
+            self._set_base(agreed)
+        self._is_disputed = is_skewed(self._disagreements(fresh or reports), self._max_clock_skew)
+        if agreed is not None and (env.clock_correction or not self._is_disputed):
+            self.basis = TimeBasis.CONFIRMED
+
+    def _agreed_base(self, reports: list[_Report]) -> int | None:
+        """Return a base that one wrong clock cannot have decided, or None if there is none."""
+        if not reports:
+            return None
+        env = self._env
+        own, current = env.system_wall - env.now, env.wall - env.now
+        # Each reading is a base and its error.
+        readings = [(own, 0), *[(report.base, report.error) for report in reports]]
+        if len(reports) == 1:
+            # Two clocks that differ need a third opinion. A time that was confirmed earlier is one.
+            peer = reports[0]
+            if self._was_confirmed:
+                readings.append((current, 0))
+            elif peer.is_confirmed:
+                readings = [(peer.base + peer.correction, peer.error)]
+            elif abs(peer.base - own) > peer.error + TOLERANCE_US:
+                return None
+        low = sorted([base - error for base, error in readings])[(len(readings) - 1) // 2]
+        high = sorted([base + error for base, error in readings])[len(readings) // 2]
+        for candidate in (current, own):
+            if low - TOLERANCE_US <= candidate <= high + TOLERANCE_US:
+                return candidate
+        return min(max(current, low), high)
+
+    def _set_base(self, base: int) -> None:
+        env = self._env
+        correction = base + env.now - env.system_wall
+        if abs(correction) <= TOLERANCE_US:
             correction = 0
         env.wall += correction - env.clock_correction
         env.clock_correction = correction
-        self._is_trusted = not is_skewed(self._remaining_offsets(), self._max_clock_skew)
-        self._wall_base = env.wall - env.now
 
-    def _remaining_offsets(self) -> list[int]:
-        """Return how far the peers' clocks are ahead of the corrected time."""
-        return [offset - self._env.clock_correction for offset in self.offsets.values()]
+    def _disagreements(self, reports: list[_Report]) -> list[int]:
+        """Return how far each peer is ahead of the corrected time.
+
+        A peer agrees if either its clock or its corrected time does. A peer that is unsure of its
+        time cannot dispute a confirmed one.
+        """
+        current, offsets = self._env.wall - self._env.now, []
+        for report in reports:
+            if report.is_confirmed is not False or not self._was_confirmed:
+                raw = report.base - current
+                corrected = raw + report.correction
+                offsets.append(raw if abs(raw) < abs(corrected) else corrected)
+        return offsets
+
+    # Results.
 
     @property
     def offsets(self) -> dict[int, int]:
         """How far each member's recently reported clock is ahead of ours, in microseconds."""
-        oldest = self._env.now - CLOCK_REPORT_LIFETIME_US
-        shift = self._env.now - self._env.system_wall
-        return {
-            member: ahead + shift
-            for member, (ahead, heard_at) in self._reports.items()
-            if heard_at >= oldest
-        }
+        own = self._env.system_wall - self._env.now
+        return {member: report.base - own for member, report in self._recent_reports().items()}
 
     @property
     def offset(self) -> int:
@@ -163,42 +310,44 @@ class PeerClocks:
 
     @property
     def ours_is_skewed(self) -> bool:
-        """Whether this node's clock is skewed. A large clock jump is detected at once."""
+        """Whether the time is in doubt, or the machine's clock is off by more than is allowed."""
         self.refresh()
-        return self._was_skewed
+        return self._is_in_doubt or abs(self._env.clock_correction) > self._max_clock_skew
 
     @property
     def wall(self) -> int:
-        """The wall time for expiry checks, or 0 if it is untrusted, so that nothing expires."""
+        """The wall time for expiry checks, or 0 if it is in doubt, so that nothing expires."""
         self.refresh()
-        if not self._is_trusted:
-            return 0
-        return self._env.wall - (CORRECTION_ERROR_US if self._env.clock_correction else 0)
+        return 0 if self._is_in_doubt else self._env.wall
+
+    @property
+    def confirmed_wall(self) -> int:
+        """The wall time that peers may adopt, or 0 if it is not confirmed."""
+        return self._env.wall if self.basis is TimeBasis.CONFIRMED else 0
 
     @property
     def best_guess(self) -> int:
-        """The wall time by the peers' clocks, even if they are no majority."""
-        return self._env.system_wall + self.offset if self.offsets else self._env.wall
+        """The confirmed time, or else that of the peers' clocks, even if they are no majority."""
+        return self.confirmed_wall or self._env.system_wall + self.offset
+
+    @property
+    def latest_wall(self) -> int:
+        """The wall time or, if that is in doubt, the latest time that may be right.
+
+        A value that expires late does little harm, but one that expires early is lost.
+        """
+        env = self._env
+        return self.wall or max(env.wall, env.system_wall + max(self.offset, 0))
 
     @property
     def expired_by(self) -> int:
-        """The time before which values have expired on every node, or 0 if it is untrusted."""
+        """The time before which values have expired on every node, or 0 if it is in doubt."""
         wall = self.wall
         return wall - self._max_clock_skew if wall else 0
 
     def corrected_ttl(self, ttl: int) -> int:
-        """Correct a TTL so that the value lives for ``ttl`` by the peers' clocks. Never returns 0.
-
-        This matters while the time is untrusted. Peers could otherwise treat a new value as
-        expired, if this node's clock is far behind theirs.
-        """
-        if self.wall:
-            return ttl
-        # A value that expires late does little harm, but one that expires early is lost. Therefore
-        # compute the median clock offset twice, with and without this node's own clock, and use the
-        # result that gives the later expiry.
-        offsets = self._remaining_offsets()
-        return ttl + max(median_offset(offsets), median_offset([*offsets, 0])) or 1
+        """Lengthen a TTL, so that it counts from ``latest_wall`` when added to ``env.wall``."""
+        return ttl + self.latest_wall - self._env.wall
 
 
 def clock_floor(store: Store) -> int:

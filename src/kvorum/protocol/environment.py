@@ -176,9 +176,12 @@ class Environment(ABC):
     random: "Random"
     # Fault injection points. They are all disabled except in the simulator.
     faults: Faults = NO_FAULTS
+    # How long a node that doubts its time waits for its peers' clocks (``clock_monitor.py``).
+    clock_wait_us: int = 3_000_000
 
     def __init__(self, config: "NodeConfig") -> None:
-        # What the peers' clocks add to this machine's clock if that is wrong, and otherwise 0.
+        # The microseconds that are added to this machine's clock so that ``wall`` agrees with the
+        # peers (``clock_monitor.py``). The correction is 0 while the machine's clock is right.
         self.clock_correction = 0
         self.counters = Counters()
         # How many of the records in ``counters.replica_puts`` arrived in bulk.

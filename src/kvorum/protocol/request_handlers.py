@@ -93,3 +93,6 @@ class RequestHandler(NamedTuple):
     # Whether the request can write although ``is_change`` is not set. The outcome of either kind of
     # request is unknown if its handler raises an unexpected exception.
     may_write: bool = False
+    # Whether the response contains the time, or omits expired values. Such a request is refused
+    # while the node waits for its peers' clocks.
+    needs_time: bool = False

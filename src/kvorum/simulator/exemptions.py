@@ -67,9 +67,13 @@ class Exemption(Enum):
         "operate/failures.md#disks",
         "Check the disk, and then restart the node",
     )
-    # Expiry and last-write-wins keys, once clocks have differed by more than the allowed skew.
-    # Also expiry that has to wait for the scrub, on a node whose clock was set back.
-    WRONG_CLOCK = ("limitations.md#ways-to-lose-data", "A wrong clock is not always corrected")
+    # Expiry and last-write-wins keys after ``clock_far_off``, which can affect most clocks, or a
+    # node without peers. Also expiry that waits for the scrub after such clocks were set back. The
+    # single wrong clock of ``faults/clock_faults.py`` has no exemption.
+    UNCORRECTABLE_CLOCKS = (
+        "limitations.md#ways-to-lose-data",
+        "Wrong clocks need a majority to correct them",
+    )
 
     # The order and visibility of writes.
 

@@ -32,7 +32,7 @@ def stores_hints_without_their_quorum(patch: Patch) -> None:
 def misreads_the_clocks_of_its_peers(patch: Patch) -> None:
     original = PeerClocks.on_response
 
-    def on_response(self: PeerClocks, member: int, asked_at: int, wall: int) -> None:
+    def on_response(self: PeerClocks, member: int, asked_at: int, wall: int, *_: int) -> None:
         original(self, member, asked_at, wall - 60 * SECOND)
 
     patch.setattr(PeerClocks, "on_response", on_response)

@@ -159,8 +159,8 @@ def spreads_votes_over_two_regions(patch: Patch) -> None:
 def compares_clocks_across_regions(patch: Patch) -> None:
     original = PeerClocks.__init__
 
-    def begin(self: PeerClocks, env: Any, most: int, ring: Ring) -> None:
-        original(self, env, most, Ring(view_of(ring.topology, ring.region)))
+    def begin(self: PeerClocks, env: Any, most: int, ring: Ring, *more: Any) -> None:
+        original(self, env, most, Ring(view_of(ring.topology, ring.region)), *more)
 
     patch.setattr(PeerClocks, "__init__", begin)
 

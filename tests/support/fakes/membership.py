@@ -102,7 +102,7 @@ class OneMember:
             topology_sync=self.documents,
             tables=self.documents,
             handshakes=self.documents,
-            clocks=SimpleNamespace(on_response=lambda *_: None),
+            clocks=SimpleNamespace(on_response=lambda *_: None, confirmed_wall=0),
             ring=Ring(some_topology(members)),
         )
         self.membership = core.membership = Membership(core)

@@ -165,6 +165,7 @@ class RecordingEnvironment(Environment):
         super().__init__(config)
         self.now = NOW
         self.wall = WALL
+        self.clock_wait_us = 0  # The peers of these tests do not report their clocks.
         self.random = Random(me)
         for links in (self.links, self.large_links):
             links.update({member: self.new_link(member) for member in members if member != me})

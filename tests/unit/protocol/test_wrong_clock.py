@@ -2,12 +2,13 @@
 
 import pytest
 
+from kvorum.errors import Overloaded
 from kvorum.testing import Cluster
 from kvorum.thresholds import lowered
 
 KEYS = [b"k%02d" % number for number in range(12)]
 MONTH = 30 * 86_400
-ERRORS = pytest.mark.parametrize("error_seconds", [60, -60, MONTH, -MONTH])
+ERRORS = pytest.mark.parametrize("error_seconds", [7, -7, MONTH, -MONTH])
 
 
 @pytest.fixture
@@ -39,7 +40,7 @@ def test_values_expire_neither_early_nor_late(cluster, resolution, error_seconds
     assert present(table) == []
 
 
-@pytest.mark.parametrize("dead", ["", "c"], ids=["corrected", "untrusted"])
+@pytest.mark.parametrize("dead", ["", "c"], ids=["two peers", "one peer"])
 @pytest.mark.parametrize("resolution", ["atomic", "siblings", "set"])
 def test_fast_clock_destroys_nothing(cluster, resolution, dead):
     table = table_of(cluster, resolution)
@@ -67,13 +68,47 @@ def test_stored_changes_keep_all_replicas(cluster, error_seconds):
         assert status.change_bytes > len(KEYS) * 10_000
 
 
-def test_correction_outlasts_the_peers_and_ends_when_the_clock_is_set(cluster):
+@ERRORS
+@pytest.mark.parametrize("resolution", ["atomic", "siblings"])
+def test_node_that_starts_with_a_wrong_clock_adopts_the_time_of_one_peer(
+    cluster, resolution, error_seconds
+):
+    table = table_of(cluster, resolution)
+    cluster.kill("bc")
+    cluster.clock("b", error_seconds)
+    cluster.start("b")
+    table.set_many(dict.fromkeys(KEYS, b"value"))
+    cluster.sleep(13)
+    assert present(table) == KEYS
+    cluster.sleep(3)
+    assert present(table) == []
+
+
+def test_lone_node_refuses_only_what_depends_on_the_time_and_only_at_first(cluster):
+    table_of(cluster, "siblings").put("key", b"value", ttl_seconds=600, w=3)
+    cluster.kill("abc")
+    cluster.start("a", at_once=True)
+    client = cluster.client(timeout_seconds=1.5)
+    table = client.table("things")
+    client.table("default").put("lasting", b"value", w=1)
+    with pytest.raises(Overloaded):
+        table.put("other", b"value", w=1)
+    with pytest.raises(Overloaded):
+        table.get("key", r=1)
+    cluster.sleep(3)
+    table.put("other", b"value", w=1)
+    assert table.get("key", r=1)
+
+
+def test_correction_outlasts_the_peers_and_further_jumps(cluster):
     table = table_of(cluster, "siblings")
     cluster.clock("a", MONTH)
     table.put("key", b"value", ttl_seconds=60, w=3)
     cluster.kill("bc")
-    assert table.get("key", r=1)
-    cluster.clock("a", 100)
+    for error_seconds in (MONTH, 100, -MONTH, 0):
+        cluster.clock("a", error_seconds)
+        assert table.get("key", r=1)
+    cluster.later(60)
     assert not table.get("key", r=1)
 
 

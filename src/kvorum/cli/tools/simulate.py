@@ -21,10 +21,10 @@ from kvorum.simulator.plans.generate_follow import draw_follow
 from kvorum.simulator.plans.generate_forgetting import draw_forgetting
 from kvorum.simulator.plans.generate_listings import draw_listings
 from kvorum.simulator.plans.generate_multi_region import draw_regions
-from kvorum.simulator.plans.generate_thresholds import with_small_thresholds
 from kvorum.simulator.plans.plan import Plan
 from kvorum.simulator.plans.plan_file import PlanInvalid, read_plan, write_plan
 from kvorum.simulator.plans.shrink import Shrinker
+from kvorum.simulator.plans.variations import with_variations
 from kvorum.simulator.run import (
     Result,
     RunStats,
@@ -200,7 +200,7 @@ def simulate(
         if output is not None:
             _check_output(output)
         draw, _ = VARIANTS[option]
-        plan = with_small_thresholds(draw(seed or 0)) if plan_file is None else _read(plan_file)
+        plan = with_variations(draw(seed or 0)) if plan_file is None else _read(plan_file)
         _run_one(plan, trace, shrink, output)
         return
     if shrink or output is not None or trace:

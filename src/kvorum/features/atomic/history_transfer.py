@@ -183,9 +183,7 @@ class HistoryTransfers(Task):
         log = transfer.log
         transfer.is_in_round = False
         missing = self.missing_sources(log)
-        # The start was dated by the steady clock, which is as wrong as the machine's clock was.
-        now = min(self._core.clocks.wall, self._core.handshakes.steady)
-        has_expired = log.history.joined_at < now - RETENTION_US.value
+        has_expired = log.history.joined_at < self._core.clocks.wall - RETENTION_US.value
         if not missing or any(transfer.exhausted.values()) or has_expired:
             log.complete_history()
         else:

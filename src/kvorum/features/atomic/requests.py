@@ -91,6 +91,7 @@ from kvorum.model.records.stored_record import (
 )
 from kvorum.model.tables import TableSettings
 from kvorum.overrides import override
+from kvorum.protocol.clock_monitor import WAITING_FOR_CLOCKS
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel, begin_request, record_latency
 from kvorum.protocol.feature import PendingWrites, TableKind
@@ -437,6 +438,8 @@ class AtomicRequests(TableKind):
         put = request.put
         request.refusal = None
         try:
+            if self._core.clocks.is_waiting:
+                raise NotWritten(OVERLOADED, WAITING_FOR_CLOCKS)
             if request.payload[0] == GET and frame_flags(request.payload) & LEADER_SCAN:
                 request.record = self._scan(request, leader)
                 leader.wait_for_commit(request, False)

@@ -24,6 +24,7 @@ from kvorum.model.records.hint import stored_record_of_hint
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, with_local_dot
 from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import RECORD_READ, Task
+from kvorum.protocol.clock_monitor import WAITING_FOR_CLOCKS
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature, MessageHandler
@@ -94,6 +95,8 @@ class BackupReader(Task, Feature):
     def on_query(self, client: ClientChannel, query: BackupQuery) -> None:
         """Respond to a hash query, or start reading a page of records."""
         if isinstance(query, HashesQuery):
+            if self._core.clocks.is_waiting and not query.partitions:
+                raise Overloaded(WAITING_FOR_CLOCKS)  # Such a query reads or stores the time.
             if query.ended or query.incomplete_ended:
                 self._last.on_backup(query)
             if query.restorable is not None:

@@ -57,11 +57,11 @@ class Consumers(Feature):
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
         return {
             ConsumerOpen: RequestHandler(
-                self._on_open, _consumers, is_counted=True, may_write=True
+                self._on_open, _consumers, is_counted=True, may_write=True, needs_time=True
             ),
             ConsumerDrop: RequestHandler(self._on_drop, _consumers, is_change=True),
-            ConsumerList: RequestHandler(self._on_list, readers),
-            CandidatesQuery: RequestHandler(self._on_candidates, _workers),
+            ConsumerList: RequestHandler(self._on_list, readers, needs_time=True),
+            CandidatesQuery: RequestHandler(self._on_candidates, _workers, needs_time=True),
         }
 
     @override

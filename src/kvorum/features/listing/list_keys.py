@@ -67,7 +67,7 @@ class KeyListing(Feature):
 
     @override
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
-        return {KeysQuery: RequestHandler(self.on_query, readers, is_counted=True)}
+        return {KeysQuery: RequestHandler(self.on_query, readers, is_counted=True, needs_time=True)}
 
     @override
     def message_handlers(self) -> Mapping[type[Message], MessageHandler]:

@@ -140,7 +140,11 @@ class RecordPages(Task, Feature):
 
     @override
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
-        return {RecordPageQuery: RequestHandler(self.on_query, readers, is_counted=True)}
+        return {
+            RecordPageQuery: RequestHandler(
+                self.on_query, readers, is_counted=True, needs_time=True
+            )
+        }
 
     @override
     def message_handlers(self) -> Mapping[type[Message], MessageHandler]:

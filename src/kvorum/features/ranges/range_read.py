@@ -543,7 +543,9 @@ class RangeReads(Feature):
 
     @override
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
-        return {RangeQuery: RequestHandler(self.on_query, readers, is_counted=True)}
+        return {
+            RangeQuery: RequestHandler(self.on_query, readers, is_counted=True, needs_time=True)
+        }
 
     @property
     @override

@@ -268,7 +268,8 @@ class RecordStore:
         queue, at = self.due_at(key, stored)
         if queue == NOT_DUE:
             return
-        if held and self._may_need_work(record_head(held), held):
+        # Without the time, it is unknown whether ``held`` has expired and its row has moved on.
+        if held and self._may_need_work(record_head(held), held) and self._clocks.wall:
             held_queue, held_at = self.due_at(key, held)
             if held_queue == queue and held_at <= at and queue != REAP:
                 return

@@ -1,14 +1,13 @@
 """Checks that values with a time to live expire and are removed at the right time.
 
-Each node uses its own clock, so the checks allow for the largest clock error that has occurred in
-the simulation.
+If several clocks can be off, the checks allow for the largest error that has occurred. For a single
+wrong clock, they allow only for the precision with which its node can read the peers' clocks.
 """
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
-from kvorum.model.records.hybrid_clock import median_offset
 from kvorum.model.records.record import Value
-from kvorum.protocol.clock_monitor import ROUND_TRIP_MAX_US
+from kvorum.protocol.clock_monitor import ROUND_TRIP_MAX_US, TOLERANCE_US
 from kvorum.simulator.checks.key_history import WrittenVersion
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND
@@ -17,6 +16,9 @@ from kvorum.simulator.runtime.machine import EPOCH
 if TYPE_CHECKING:
     from kvorum.simulator.runtime.process import Process
     from kvorum.simulator.simulation import World
+
+# The largest error that a corrected time can have, which takes very slow and uneven network paths.
+RESIDUE_MAX_US: Final = ROUND_TRIP_MAX_US + TOLERANCE_US
 
 
 class ExpiryChecker:
@@ -28,6 +30,22 @@ class ExpiryChecker:
         self._max_ahead_us = 0
         # The furthest that any node's wall clock has been behind the true time.
         self._max_behind_us = 0
+        self.wrong_member = 0  # The member whose wrong clock the peers must correct, if any.
+        # How much of that clock's error can remain in each direction.
+        self._residue_ahead_us = self._residue_behind_us = 0
+
+    def on_wrong_clock(self, member: int, error: int) -> None:
+        self.wrong_member = member
+        self._residue_ahead_us = max(self._residue_ahead_us, min(error, RESIDUE_MAX_US))
+        self._residue_behind_us = max(self._residue_behind_us, min(-error, RESIDUE_MAX_US))
+
+    @property
+    def _ahead_us(self) -> int:
+        return self._max_ahead_us + self._residue_ahead_us
+
+    @property
+    def _behind_us(self) -> int:
+        return self._max_behind_us + self._residue_behind_us
 
     def on_clock_set(self, skew: int) -> None:
         self._max_ahead_us = max(self._max_ahead_us, skew)
@@ -36,7 +54,7 @@ class ExpiryChecker:
     @property
     def clock_spread_us(self) -> int:
         """The largest difference that the injected faults can have caused between two clocks."""
-        return self._max_ahead_us + self._max_behind_us
+        return self._ahead_us + self._behind_us
 
     def may_be_older(self, written_at: int, age_us: int) -> bool:
         """Return whether some node's clock may have shown that a write is older than ``age_us``."""
@@ -44,21 +62,19 @@ class ExpiryChecker:
 
     def latest_clock(self) -> int:
         """Return the highest time that any node's wall clock could currently show."""
-        return EPOCH + self._world.schedule.now + self._max_ahead_us
+        return EPOCH + self._world.schedule.now + self._ahead_us
 
     def check_new_value(self, process: "Process", version: WrittenVersion) -> None:
         """Check that a new value expires after its table's time to live, if the table has one.
 
-        The coordinator normally computes the expiry from its own clock. If its clock is skewed, the
-        coordinator uses its peers' clocks instead, unless only one peer disagrees with its clock.
+        A coordinator that doubts its time counts from the latest time that may be right.
         """
         value = Value(version.encoded)
         ttl = version.write.table.ttl_seconds * SECOND
-        wall = process.env.wall
-        clocks = process.node.clocks
-        if not clocks.wall:
-            offsets = [each - process.env.clock_correction for each in clocks.offsets.values()]
-            wall += max(median_offset(offsets), median_offset([*offsets, 0]))
+        env, clocks = process.env, process.node.clocks
+        wall = env.wall
+        if ttl and not clocks.wall:
+            wall = max(wall, env.system_wall, env.system_wall + clocks.offset)
         expected = wall + ttl if ttl and not value.tombstone else 0
         if value.expiry != expected:
             self._world.fail(
@@ -76,7 +92,7 @@ class ExpiryChecker:
         """
         error = start - (EPOCH + version.created_at)
         margin = ROUND_TRIP_MAX_US // 2
-        if not -self._max_behind_us - margin <= error <= self._max_ahead_us + margin:
+        if not -self._behind_us - margin <= error <= self._ahead_us + margin:
             self._world.fail(
                 f"expiry: the expiry of {version.write.text} is off by {error} us, which is more "
                 "than the error of any clock"
@@ -97,20 +113,22 @@ class ExpiryChecker:
                     f"expired early: a get of {name} reports {version.write.text} as expired "
                     f"{early} us before any clock reaches its expiry time"
                 )
-        elif expiry <= EPOCH + started_at - self._max_behind_us:
-            late = EPOCH + started_at - self._max_behind_us - expiry
+        elif expiry <= EPOCH + started_at - self._behind_us:
+            late = EPOCH + started_at - self._behind_us - expiry
             self._world.fail_unless(
-                self.wrong_clock,
+                self.uncorrectable_clocks,
                 name,
                 f"outlived: a get of {name} returned {version.write.text}, although it began "
                 f"{late} us after every clock had passed the expiry time",
             )
 
     @property
-    def wrong_clock(self) -> Exemption | None:
-        """The exemption that applies once clocks have differed by more than the allowed skew."""
+    def uncorrectable_clocks(self) -> Exemption | None:
+        """The exemption for clock faults outside the fault model. One wrong clock has none."""
         allowed_us = self._world.plan.config.max_clock_skew_ms * 1_000
-        return Exemption.WRONG_CLOCK.when(self.clock_spread_us > allowed_us)
+        return Exemption.UNCORRECTABLE_CLOCKS.when(
+            self._max_ahead_us + self._max_behind_us > allowed_us
+        )
 
     def check_discarded_data(
         self, process: "Process", before: dict[bytes, bytes], after: dict[bytes, bytes]

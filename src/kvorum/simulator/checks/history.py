@@ -578,7 +578,7 @@ class History(OutcomeObserver):
             self._record_causal_past(process, history, version, old, record)
         elif version.order < history.reaped_order:
             world.fail_unless(
-                world.expiry.wrong_clock,
+                world.expiry.uncorrectable_clocks,
                 write.name,
                 f"overtaken: {process.machine.name} gave {write.text} an earlier timestamp than "
                 "a reaped value, so replicas that still have that value will ignore the write",

@@ -187,9 +187,9 @@ class WritabilityChecker:
     def _exemption(self, ring: Ring, write: Write, gone: list[int]) -> Exemption | None:
         """Return why a put may fail although a write quorum is available, if it may."""
         world = self._world
-        if write.table.lww and world.expiry.wrong_clock:
+        if write.table.lww and world.expiry.uncorrectable_clocks:
             # The put needs a later timestamp than the stored value, which can be hours ahead.
-            return world.expiry.wrong_clock
+            return world.expiry.uncorrectable_clocks
         partition = ring.partition_of_engine_key(write.key)
         listed = ring.preference_list(partition)
         present = [replica for replica in listed if self._comes_back(replica, gone)]

@@ -15,6 +15,7 @@ from random import Random
 from typing import Final
 
 from kvorum.simulator.exemptions import Exemption
+from kvorum.simulator.faults.clock_faults import CLOCK_FAULTS
 from kvorum.simulator.faults.membership_changes import MEMBERSHIP_FAULTS
 from kvorum.simulator.faults.network_faults import NETWORK_FAULTS
 from kvorum.simulator.faults.region_faults import REGION_FAULTS
@@ -234,7 +235,7 @@ FAULTS: Final[dict[str, FaultFunction]] = {
         kill_in_turn, *NETWORK_FAULTS,
         clock_skew, clock_step, slow_disk, full_disk, full_engine, failing_disk,
         failed_sync, wiped_disk, rolled_back_disk, rot, flipped_bit, *MEMBERSHIP_FAULTS,
-        *REGION_FAULTS,
+        *REGION_FAULTS, *CLOCK_FAULTS,
     )
 }  # fmt: skip
 

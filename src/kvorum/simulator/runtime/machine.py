@@ -126,6 +126,7 @@ class Machine:
         self.paused = False
         self.when_resumed: list[Callable[[], None]] = []
         self._skew = 0
+        self.clock_error = 0  # A further error, which the peers must correct (``clock_faults.py``).
         self.was_clock_set_back = False
         self.slowness = 1  # The factor by which disk syncs are slowed down.
         self.copies: list[AcknowledgedCopy] = []
@@ -167,7 +168,7 @@ class Machine:
         return self.world.schedule.random_for(f"ids/{self.member}").randbytes(size)
 
     def wall(self) -> int:
-        return EPOCH + self.world.schedule.now + self._skew
+        return EPOCH + self.world.schedule.now + self._skew + self.clock_error
 
     @property
     def skew(self) -> int:

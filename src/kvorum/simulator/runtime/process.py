@@ -94,7 +94,7 @@ class SimulatedEnvironment(Environment):
         if event in UNEXPECTED_EVENTS:
             self._process.report_failure(f"{event}: {detail}")
         if event == "due_rows_restored" and not machine.world.exemptions.use(
-            Exemption.WRONG_CLOCK.when(machine.was_clock_set_back)
+            Exemption.UNCORRECTABLE_CLOCKS.when(machine.was_clock_set_back)
         ):
             machine.world.fail(f"due index: the scrub of {machine.name} has restored missing rows")
         if event == "generations_adopted":

@@ -8,7 +8,9 @@ from random import Random
 from typing import Any, Final
 
 from kvorum.simulator.checks.dynamodb_expiry import ExpiryHistory, Token
+from kvorum.simulator.checks.expiry import RESIDUE_MAX_US
 from kvorum.simulator.checks.linearizable import NEVER
+from kvorum.simulator.plans.generate_clocks import WRONG_CLOCK_KINDS
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.runtime.machine import EPOCH
 from kvorum.simulator.simulation import World
@@ -32,7 +34,8 @@ class TokenWorkload:
     def __init__(self, world: World) -> None:
         self._world = world
         skews = [abs(fault.amount) for fault in world.plan.faults if fault.kind.startswith("clock")]
-        self._history = ExpiryHistory(max(skews, default=0))
+        has_wrong_clock = any(fault.kind in WRONG_CLOCK_KINDS for fault in world.plan.faults)
+        self._history = ExpiryHistory(max(skews, default=0) + has_wrong_clock * RESIDUE_MAX_US)
         self._kinds = {work.kind for work in world.plan.work}
         self.is_used = any(work.table == EXPIRING for work in world.plan.work)
 

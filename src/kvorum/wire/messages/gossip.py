@@ -53,6 +53,9 @@ class ProbeAck(GossipMessage, tag=41):
     echo: int  # The probe's ``sent_at``.
     wall: int  # The sender's wall clock in microseconds, which is used to detect clock skew.
     gossip: GossipPayload
+    # The sender's corrected time if its peers have confirmed that time, and otherwise 0.
+    # Compatibility with 2fed12b: its nodes omit the field.
+    confirmed_wall: int | None = None
 
 
 class ProbeRequest(GossipMessage, tag=42):

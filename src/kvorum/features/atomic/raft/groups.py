@@ -418,14 +418,14 @@ class RaftGroups:
         """Discard the local log, and restart it at the oldest entry that the leader can send."""
         if self.primary_region.is_moving_here:
             log.become_non_voting()
-            log.start_after(prev_index, prev_term)
+            log.start_after(prev_index, prev_term, self._clocks.latest_wall)
             self.primary_region.sync_learner(log.partition, restart=True)
         elif log.is_new and not prev_term:
             # The leader is sending its log from the very first entry, so this replica misses no
             # entries.
             log.start_after(prev_index)
         else:
-            log.restart_after(prev_index, prev_term)
+            log.restart_after(prev_index, prev_term, self._clocks.latest_wall)
             # This replica skips entries that the leader can no longer send, so it must fetch their
             # records through anti-entropy.
             self._catch_up.on_record_lost(log.partition)
@@ -537,6 +537,7 @@ class RaftGroups:
             or (not log.is_voting and self._partitions.behind[partition])
             or not log.is_readable
             or self._sync_watch.hung_us
+            or self._clocks.is_waiting
         ):
             return
         self.step_down(log)

@@ -628,11 +628,14 @@ class RaftLog:
         self.save()
         self._store.drop_range(self._key(0), end_of_spared(self.partition))
 
-    def start_after(self, index: int, term: int = 0) -> None:
-        """Delete all entries, and start the log after the given index and term."""
+    def start_after(self, index: int, term: int = 0, wall: int = 0) -> None:
+        """Delete all entries, and start the log after the given index and term.
+
+        With a term, the log joins an existing history, and ``wall`` must be the current time.
+        """
         assert self.role is not Role.LEADER, "a leader never discards its own log"
         had_history = self.history.first_index != 0
-        self._set_history(LogHistory(joined_at=self._clock() if term else 0))
+        self._set_history(LogHistory(joined_at=wall if term else 0))
         if had_history:
             # After a crash, the history must not claim spared entries that have been deleted.
             self.save()
@@ -647,7 +650,7 @@ class RaftLog:
         self._clear_compaction_points()
         self.save()
 
-    def restart_after(self, index: int, term: int) -> None:
+    def restart_after(self, index: int, term: int, wall: int) -> None:
         """Restart the log after the leader's compacted index, as a non-voting replica.
 
         This takes the place of InstallSnapshot (section 7).
@@ -655,7 +658,7 @@ class RaftLog:
         # Save the non-voting state before deleting the entries. Otherwise a crash between the two
         # steps would leave a voting replica that has lost its entries.
         self.become_non_voting()
-        self.start_after(index, term)
+        self.start_after(index, term, wall)
         self.put_ids_since, self.put_ids_after = self._clock(), index
 
     @property
