@@ -158,8 +158,10 @@ class BatchRequest(AdmittedRequest):
         else:
             value = json_bytes("value", operation.value)
         connection = self.connection
-        steady = connection.driver.node.handshakes.steady
-        sent = self.api.put_ids.send(operation_put_id(operation), steady)
+        node = connection.driver.node
+        sent = self.api.put_ids.send(
+            operation_put_id(operation), node.env.wall, node.handshakes.steady
+        )
         number = connection.number_request(self)
         self._in_flight[number] = result, sent
         frame = sent.frame(

@@ -32,11 +32,16 @@ UNAVAILABLE: Final = (OVERLOADED, QUORUM_NOT_MET, NOT_OWNER)
 class SentPut:
     """A put in flight, from when it is sent to the node until the client gets its outcome."""
 
-    __slots__ = ("_ids", "_open", "put_id")
+    __slots__ = ("_clock_offset", "_ids", "_open", "put_id")
 
     def __init__(
-        self, ids: "PutIdGenerator", put_id: PutId, open_ids: dict[int, None] | None
+        self,
+        ids: "PutIdGenerator",
+        put_id: PutId,
+        open_ids: dict[int, None] | None,
+        clock_offset: int,
     ) -> None:
+        self._clock_offset = clock_offset
         self._ids = ids
         # Each generated put id is a client id plus a counter. These are the counters, under this
         # put's client id, of the puts that can still be retried. None if the HTTP client supplied
@@ -74,7 +79,7 @@ class SentPut:
             content_type,
             client,
             counter,
-            first_sent,
+            max(first_sent + self._clock_offset, 0),
             self.lowest_open,
             options.w,
             options.durability,
@@ -122,13 +127,17 @@ class PutIdGenerator:
         # The counters of the puts that may still be retried, in increasing order.
         self._open: dict[int, None] = {}
 
-    def send(self, supplied_id: PutId | None, now: int) -> SentPut:
-        """Register a put under the id that the client supplied, or under a newly generated id."""
+    def send(self, supplied_id: PutId | None, wall: int, steady: int) -> SentPut:
+        """Register a put under the id that the client supplied, or under a newly generated id.
+
+        Ids contain the wall time, but the node measures a put's age on its steady clock, which
+        stays as wrong as the machine's clock was at the start.
+        """
         if supplied_id is not None:
-            return SentPut(self, supplied_id, None)
+            return SentPut(self, supplied_id, None, steady - wall)
         self._last = counter = self._last + 1
         self._open[counter] = None
-        return SentPut(self, PutId(self._client, counter, now), self._open)
+        return SentPut(self, PutId(self._client, counter, wall), self._open, steady - wall)
 
     def retire_client_id(self, open_ids: dict[int, None]) -> None:
         """Switch to a new client id, because a put in ``open_ids`` has an unknown outcome.

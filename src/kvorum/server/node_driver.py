@@ -56,6 +56,10 @@ class NodeDriver:
         # Histogram of event loop lag (how late timers fire), with the buckets of counters.py.
         self.lags = OperationCounts().durations
         self._stalls = StallReporter(node)
+        # A timer fires in every probe interval, so a longer time between iterations is a stall.
+        self._gap_max_us = node.config.probe_interval_ms * 1000 + STALL_US
+        self.resumed_at = 0  # When the last such stall ended, or 0.
+        self.stall_us = 0  # The length of that stall.
         env.call_turn = self.call_turn
         env.call_later = loop.call_later
         self._readers = ReadThreads(node.store.buffer, env.counters, self.call_turn)
@@ -67,9 +71,16 @@ class NodeDriver:
         """Start an event loop iteration of the node, unless one is already in progress."""
         if not self.under_way:
             self.under_way = True
-            self.env.read_clocks()
-            self.node.clocks.refresh()
+            self._read_clocks()
             self.loop.call_soon(self._end)
+
+    def _read_clocks(self) -> None:
+        env = self.env
+        before = env.now
+        env.read_clocks()
+        self.node.clocks.refresh()
+        if env.now - before > self._gap_max_us:
+            self.resumed_at, self.stall_us = env.now, env.now - before
 
     def _end(self) -> None:
         env = self.env
@@ -80,8 +91,7 @@ class NodeDriver:
         if monotonic_ns() // 1000 - began_at > CLOCK_AGE_MAX_US:
             # The process may have been frozen between reading its clocks and reading its input. A
             # put that has expired meanwhile must not replace the newer writes in that input.
-            env.read_clocks()
-            node.clocks.refresh()
+            self._read_clocks()
         arrived = self.arrived
         self.arrived = []
         for connection, data in arrived:

@@ -1,6 +1,7 @@
 """Writes that were abandoned in the sockets of a frozen node do not replace later writes."""
 
 import os
+import socket
 import subprocess
 import sys
 import time
@@ -66,3 +67,29 @@ def test_http_put_with_an_id_does_not_run_again_when_its_node_resumes(nodes, tab
     status_of(abandoned)
     with nodes.connect(timeout_seconds=60) as client:
         assert client.table(table).get("http", r=3).values == (b"second",)
+
+
+@pytest.mark.parametrize("size", [10, 200_000])
+def test_resumed_node_runs_only_the_http_puts_whose_clients_still_wait(nodes, size):
+    value, connections = bytes(size), {}
+    nodes.processes["a"].pause()
+    try:
+        for state in ("closed", "half-closed", "open"):
+            connection = HTTPConnection(nodes.http_url("a").removeprefix("http://"), timeout=60)
+            connection.connect()
+            connection.sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 2 * size)
+            connection.request("PUT", f"/tables/siblings/keys/{state}{size}", value)
+            connections[state] = connection
+        connections.pop("closed").close()
+        connections["half-closed"].sock.shutdown(socket.SHUT_WR)
+        time.sleep(1)
+    finally:
+        nodes.processes["a"].resume()
+    for connection in connections.values():
+        with closing(connection):
+            assert connection.getresponse().status < 300
+    time.sleep(1)
+    with nodes.connect(timeout_seconds=60) as client:
+        keys = [f"{state}{size}" for state in ("closed", *connections)]
+        results = client.table("siblings").get_many(keys, r=3)
+        assert [bool(found) for found in results] == [False, True, True]

@@ -101,6 +101,7 @@ class FakeTurns:
         self.loop = FakeLoop()
         self.accepted = SimpleNamespace(access=None)  # Authentication is off.
         self.under_way = False
+        self.resumed_at = self.stall_us = 0
         self.arrived: list[tuple[Connection, bytes]] = []
         self.deferred: list[Connection] = []
         self.dirty: list[Connection] = []

@@ -11,11 +11,18 @@ client with a slow clock would then silently lose its writes.
 
 A node that does not respond is ignored, because its failure is the usual reason for a retry. But if
 the coordinator itself has been frozen, the attempt is probably abandoned, and is not written.
+
+An add to a counter is stricter, because a duplicate would count twice. It is not written while a
+node that may have applied it cannot say so: one that does not respond, or has restarted since. A
+node that was already down when the add was first sent is ignored, so counters remain available.
 """
 
-from collections.abc import Callable, Iterable
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable
 from typing import Final
 
+from kvorum.model.cluster.member_status import MemberState
+from kvorum.model.dynamodb_names import FUNCTION_PREFIX
 from kvorum.protocol.peer_queries import NoResponse
 from kvorum.protocol.requests.deduplication import PUT_FORWARDED, PutIds
 from kvorum.protocol.shared_state import SharedState
@@ -27,6 +34,14 @@ DELAYED_AFTER_US: Final = 100_000
 QUERY_TIMEOUT_US: Final = 250_000
 # The timeout for a put that such a client has already moved, and will soon move again.
 MOVED_TIMEOUT_US: Final = 50_000
+# How far a client's clock may be ahead when it decides whether a node was down before an add.
+CLIENT_LEAD_MAX_US: Final = 250_000
+# For this long after a freeze, the node may still be reading input that arrived during the freeze.
+DRAIN_TIME_US: Final = 2_000_000
+ADD_UNDECIDED: Final = (
+    "a node that may have applied an earlier attempt of this add cannot confirm that it has not; "
+    "retry with the same put id"
+)
 # The results of a search that are not member ids.
 NOT_FOUND: Final = 0
 UNDECIDED: Final = -1
@@ -40,6 +55,13 @@ class DuplicateSearch:
         self._put_ids = put_ids
         self._running_at = shared.env.now
         self._resumed_at: int | None = None  # The end of this process's last freeze.
+        self._started_at = shared.env.now
+        self._lost_at: dict[int, int] = {}  # When each member's connection last closed.
+        # The number of running searches for each put id.
+        self._searches: Counter[tuple[bytes, int]] = Counter()
+
+    def on_lost(self, member: int) -> None:
+        self._lost_at[member] = self._shared.env.now
 
     def note_running(self) -> None:
         """Detect a freeze of this process. Must be called at least once per probe interval."""
@@ -48,34 +70,93 @@ class DuplicateSearch:
             self._resumed_at = now
         self._running_at = now
 
+    def is_abandoned(self, put: PutRequest, is_forwarded: bool) -> bool:
+        """Return whether a put that is older than the request timeout has waited through a freeze.
+
+        A node that forwarded it has then given up, and the SDK of a DynamoDB call may have too.
+        Other puts have a deadline, or come from a client that is known to be waiting.
+        """
+        self.note_running()
+        return (
+            self._resumed_at is not None
+            and self._shared.env.now < self._resumed_at + DRAIN_TIME_US
+            and not put.lifetime
+            and (is_forwarded or put.content_type.startswith(FUNCTION_PREFIX))
+        )
+
+    def has_lost_any(self, members: Iterable[int], age_us: int) -> bool:
+        """Return whether one of the members may have applied an add, and has disconnected since."""
+        return any(
+            not self._shared.env.reaches(member) and not self._was_down(member, age_us)
+            for member in members
+            if member != self._shared.me
+        )
+
+    def _was_down(self, member: int, age_us: int) -> bool:
+        """Return whether a member has been down ever since a put was first sent."""
+        env, status = self._shared.env, self._shared.members.of(member)
+        link = env.links.get(member)
+        if status is None or link is None or link.on_demand:
+            return True  # The member does not share the put's partition with this node anymore.
+        down_us = env.now - self._lost_at.get(member, self._started_at)
+        return (
+            not link.connected
+            and status.state != MemberState.ALIVE
+            and down_us > age_us + CLIENT_LEAD_MAX_US
+        )
+
+    def _may_have_added(self, member: int, result: PutIdResponse | NoResponse, age_us: int) -> bool:
+        if isinstance(result, NoResponse):
+            return not self._was_down(member, age_us)
+        return result.certain_us is not None and result.certain_us <= max(age_us, 0)
+
     def search(
-        self, put: PutRequest, age_us: int, members: Iterable[int], on_done: Callable[[int], None]
+        self,
+        put: PutRequest,
+        age_us: int,
+        members: Collection[int],
+        is_add: bool,
+        on_done: Callable[[int], None],
     ) -> None:
         """Call ``on_done`` with a member that knows the put, ``NOT_FOUND`` or ``UNDECIDED``."""
         shared = self._shared
         first_sent_at = shared.env.now - age_us
+        put_id = put.client_id, put.counter
+        self._searches[put_id] += 1
+        # Compatibility with 4d77673: its nodes do not support ``PutIdQuery``.
+        asked = [member for member in members if shared.peer_features.handles(member, PutIdQuery)]
+        unasked = [member for member in members if member not in asked]
+        may_be_forgotten = is_add and (
+            self._started_at > first_sent_at or self.has_lost_any(unasked, age_us)
+        )
 
         def conclude(results: dict[int, PutIdResponse | NoResponse]) -> None:
+            self._searches[put_id] -= 1
+            if not self._searches[put_id]:
+                del self._searches[put_id]
             self.note_running()
             was_frozen = self._resumed_at is not None and self._resumed_at > first_sent_at
-            found = NOT_FOUND
+            found = UNDECIDED if may_be_forgotten else NOT_FOUND
             for member, result in results.items():
                 if isinstance(result, PutIdResponse) and result.is_known:
                     found = member
                     break
-                if isinstance(result, NoResponse) and was_frozen:
+                if (isinstance(result, NoResponse) and was_frozen) or (
+                    is_add and self._may_have_added(member, result, shared.env.now - first_sent_at)
+                ):
                     found = UNDECIDED
             on_done(found)
 
         has_moved = put.retry_flags and put.flags & REPEATABLE
         timeout_us = MOVED_TIMEOUT_US if has_moved else QUERY_TIMEOUT_US
         query = PutIdQuery(0, put.client_id, put.counter)
-        # Compatibility with 4d77673: its nodes do not support ``PutIdQuery``.
-        asked = [member for member in members if shared.peer_features.handles(member, PutIdQuery)]
         shared.queries.ask_all(dict.fromkeys(asked, query), PutIdResponse, timeout_us, conclude)
 
     def on_query(self, member: int, query: PutIdQuery) -> PutIdResponse:
         known = (
             self._put_ids.recall(query.client_id, query.counter, 0) if query.counter >= 0 else None
         )
-        return PutIdResponse(query.request, known is not None and known is not PUT_FORWARDED)
+        is_searching = (query.client_id, query.counter) in self._searches
+        certain_us = 0 if is_searching else self._shared.env.now - self._started_at
+        is_known = known is not None and known is not PUT_FORWARDED
+        return PutIdResponse(query.request, is_known, certain_us)

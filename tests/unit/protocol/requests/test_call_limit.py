@@ -109,7 +109,7 @@ def test_rest_request_waits_and_is_refused_before_it_writes(ending):
 
 def test_refused_rest_retry_does_not_claim_that_nothing_was_written():
     node = HttpNode(OneNode(count=1, n=1, durable=False))
-    put_id = str(node.api.put_ids.send(None, 1).put_id)
+    put_id = str(node.api.put_ids.send(None, 1, 1).put_id)
     overload(node.api.call_limits[node.api.table_id(b"default")])
     client = node.client()
     client.send(request("PUT", "/tables/default/keys/k?timeout_ms=9", b"v", X_Kvorum_Put_Id=put_id))
