@@ -58,6 +58,13 @@ soak: setup
 	@build=$$($(BIN)/python -m scripts.compiled) && \
 		PYTHONPATH=$$build $(BIN)/python -m tests.support.soak --minutes $(MINUTES)
 
+# Damages the files of compiled nodes. See docs/internals/testing.md.
+FAULTS ?= 300
+.PHONY: damage
+damage: setup
+	@build=$$($(BIN)/python -m scripts.compiled) && \
+		PYTHONPATH=$$build $(BIN)/python -m tests.support.damage --faults $(FAULTS) --seed $(FROM)
+
 bench: setup
 	@$(BIN)/python -m benchmarks
 

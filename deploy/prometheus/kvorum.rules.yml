@@ -229,6 +229,23 @@ groups:
           action: "Run kvorum status, and read the reason in the line that begins with load."
           runbook: docs/operate/alerts.md#kvorumscalingheld
 
+      - alert: KvorumDamagedFiles
+        expr: kvorum_damage_found_timestamp_seconds > 0 and time() - kvorum_damage_found_timestamp_seconds < 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has found that its files were damaged"
+          action: "The node refills itself from the other replicas if it can. Check its disk."
+          runbook: docs/operate/alerts.md#kvorumdamagedfiles
+
+      - alert: KvorumDamageUnrepaired
+        expr: kvorum_unrepaired_nodes > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} knows of a node with damaged files that cannot refill itself"
+          action: "Run kvorum status, and start the nodes that are down."
+          runbook: docs/operate/alerts.md#kvorumdamageunrepaired
+
       - alert: KvorumDamagedRecords
         expr: increase(kvorum_quarantined_total[1h]) > 0
         labels: {severity: warning}

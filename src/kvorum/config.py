@@ -71,6 +71,7 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     background_share_idle_percent: int = 100
     reap_interval_ms: int = 1_000
     replace_after_s: int = 600
+    refills_per_day_max: int = 3
     forget_after_s: int = 0
     consumer_notes_max: int = 256
 
@@ -240,6 +241,11 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
             "Time that the node takes for one background pass in which it reads and verifies "
             "every stored record."
         ),
+        "refills_per_day_max": (
+            "How often in one day a node with damaged files may set them aside and refill itself "
+            "from the other replicas. It then refuses to start. With 0, the node keeps running on "
+            "damaged files if it can, which can harm the other replicas."
+        ),
         "reap_interval_ms": (
             "Interval between checks for tombstones (delete markers) that can be removed."
         ),
@@ -312,6 +318,7 @@ _MAY_BE_ZERO: Final = (
     "hint_bytes_per_peer_max",
     "missed_keys_bytes_max",
     "replace_after_s",
+    "refills_per_day_max",
     "forget_after_s",
     "stop_drain_ms",
 )

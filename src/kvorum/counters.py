@@ -176,6 +176,10 @@ MEANINGS: Final[dict[str, str]] = {
     ),
     "log_claims": "leader elections that this node started in Raft groups",
     "log_leads": "leader elections that this node won in Raft groups",
+    "reads_disputed": (
+        "reads of this node as a Raft leader that differed from a follower's records, so that "
+        "both nodes verified their disks"
+    ),
     "probes": "probes sent by the failure detector",
     "probes_failed": (
         "probes of the failure detector that got no response, either directly or through "
@@ -370,6 +374,7 @@ class Counters:
     records_set_aside: int
     log_claims: int
     log_leads: int
+    reads_disputed: int
     probes: int
     probes_failed: int
     indirect_probes: int

@@ -59,6 +59,8 @@ OVERLAY_BYTES_MAX: Final = Threshold("overlay_bytes_max", ())
 FLUSH_CHUNK_RECORDS: Final = Constant("flush_chunk_records", 1024, (2, 5))
 # The write buffer remembers the keys of this many damaged records, and only counts the others.
 QUARANTINE_MAX: Final = Constant("quarantine_max", 4096, (1, 2))
+# Reads are checked against the Merkle tree until this many rows a second have been read for that.
+CHECKED_ROWS_PER_SECOND: Final = Constant("checked_rows_per_second", 20_000, (0,))
 # Flushed segments of the write-ahead log are kept for continuous backups up to this size. A value
 # below the size of a segment would leave a gap after every flush.
 RETAINED_WAL_BYTES: Final = Constant("retained_wal_bytes", 1 << 30, (20_000,))

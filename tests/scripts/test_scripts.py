@@ -10,6 +10,7 @@ SCRIPTS = sorted(Path(__file__).parent.rglob("*.script"))
 NEED_FEATURES = (
     "after",
     "atomic",
+    "damaged_leader",
     "stored_changes",
     "descriptions",
     "follow",

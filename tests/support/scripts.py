@@ -38,6 +38,8 @@ ms, so the traces are the same on every machine. The commands are:
     start a | start a 60ms             Start a node, and run for 900 ms or the given time.
     pause a | resume a                 Freeze or resume the process.
     full a | rot a k                   Fill the disk, or corrupt the stored record of k.
+    flush a | hide a k                 Flush the memtable, or make the engine deny that k exists.
+    busy                               Leave nodes no budget for checking their reads locally.
     slow a 20                          Make the disk this many times as slow.
     skew a 8s                          Set the node's wall clock ahead.
     save a | restore a                 Copy the disk, or kill the node and restore the copy.
@@ -77,6 +79,7 @@ from kvorum.simulator.trace_formatter import TraceFormatter
 from kvorum.simulator.workloads.key_value import SimulatedClient, WorkloadOperation
 from kvorum.simulator.workloads.listing import SimulatedListing
 from kvorum.storage.flush import drain
+from kvorum.thresholds import CHECKED_ROWS_PER_SECOND, lowered
 from kvorum.wire.messages.backup import RestoreAnswer, RestoreQuery
 from kvorum.wire.messages.backup_log import (
     FramesAnswer,
@@ -140,10 +143,11 @@ def run_script(path: Path) -> str:
     """Run a script, and return its text with the traces of this run."""
     blocks = parse(path.read_text())
     stage = Stage()
-    for block in blocks:
-        if block.commands:
-            stage.play(*block.commands)
-            block.trace = stage.take_lines()
+    with lowered({CHECKED_ROWS_PER_SECOND.name: CHECKED_ROWS_PER_SECOND.value}):
+        for block in blocks:
+            if block.commands:
+                stage.play(*block.commands)
+                block.trace = stage.take_lines()
     assert not stage.world.failures, stage.world.failures
     return render(blocks)
 
@@ -591,6 +595,20 @@ class Stage:
         assert drain(machine.process.store.buffer)
         machine.rot(self._engine_key(words[1]))
         self._pass(3 * CONNECT_US)
+
+    def _do_flush(self, words: list[str], options: dict[str, str]) -> None:
+        process = self.world.machines[self._member(words[0])].process
+        process.store.buffer.flush_requested = True
+        process.keep_disk_busy()
+        self._pass(20_000)
+
+    def _do_hide(self, words: list[str], options: dict[str, str]) -> None:
+        machine = self.world.machines[self._member(words[0])]
+        machine.engine.wrong_rows[self._engine_key(words[1])] = None
+        machine.has_damaged_files = True
+
+    def _do_busy(self, words: list[str], options: dict[str, str]) -> None:
+        CHECKED_ROWS_PER_SECOND.value = 0  # ``run_script`` restores it.
 
     def _engine_key(self, name: str) -> bytes:
         table, _, key = name.rpartition(":")

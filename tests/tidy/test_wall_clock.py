@@ -26,6 +26,7 @@ ALLOWED = {
     "protocol/members/handshake.py": "reports the clock to peers",
     "dynamodb/api_call.py": "detects that the machine was suspended",
     "dynamodb/stalls.py": "detects that the machine was suspended",
+    "server/damage_repair.py": "dates refills, without peers",
     "server/tls/certificates.py": "OpenSSL checks certificates by this clock",
     "server/tls/node_identity.py": "OpenSSL checks certificates by this clock",
 }

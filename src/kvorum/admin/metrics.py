@@ -178,6 +178,18 @@ GAUGES: Final = (
         MICROSECONDS,
     ),
     Gauge(
+        "damage_found",
+        "damage_found_timestamp_seconds",
+        "when this node found that its files were damaged; 0 if it has not, or after a restart "
+        "that follows the refill",
+    ),
+    Gauge(
+        "unrepaired_nodes",
+        "unrepaired_nodes",
+        "nodes with damaged files that cannot refill themselves now: this node, and the peers that "
+        "have asked it",
+    ),
+    Gauge(
         "sync_hung",
         "sync_hung_seconds",
         "for how long no sync of the write-ahead log has finished although data is waiting; 0 "

@@ -18,6 +18,7 @@ from kvorum.admin.region_status import STARTUP_GRACE_US
 from kvorum.admin.replication_lag import lag_into
 from kvorum.admin.status import (
     certificate_text,
+    damage_text,
     error_text,
     hung_disk_text,
     raft_problem_text,
@@ -55,6 +56,7 @@ def check_restart(topology: Topology, statuses: Statuses, tables: Tables) -> Res
         else:
             obstacles = [
                 *_node_obstacles(status),
+                *(damage_text(status, one) for one in status.damage if one.is_unrepaired),
                 *_epoch_obstacles(topology, status),
                 *_peer_obstacles(status, unreachable),
             ]
@@ -121,6 +123,7 @@ def _node_obstacles(status: StatusAnswer) -> Iterator[str]:
         yield f"refuses writes: {status.unwritable_reason}"
     if status.sync_hung:
         yield hung_disk_text(status)
+    yield from (damage_text(status, one) for one in status.damage if one.stage == "refilling")
     if status.uptime < STARTUP_GRACE_US:
         # A node that has just started can report itself as healthy although it has missed writes.
         # It finds out about missed writes only after it has heard from its peers.

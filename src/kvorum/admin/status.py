@@ -28,6 +28,7 @@ from kvorum.model.merkle import LEAVES
 from kvorum.wire.messages import (
     LAG_UNKNOWN,
     UNEQUAL,
+    DamageStatus,
     OperationStatus,
     PeerStatus,
     RegionStatus,
@@ -100,6 +101,7 @@ def faults_of(answer: StatusAnswer | KvorumError, absent: Container[str] = ()) -
         faults.append(hung_disk_text(answer))
     if answer.certificate_problem:
         faults.append(certificate_text(answer))
+    faults += [damage_text(answer, damage) for damage in answer.damage]
     if answer.rollback_detected:
         faults.append(rollback_text(answer))
     if answer.copy_awaits:
@@ -143,6 +145,27 @@ def faults_of(answer: StatusAnswer | KvorumError, absent: Container[str] = ()) -
             "internal_error in its log, and please report the bug"
         )
     return faults
+
+
+def damage_text(answer: StatusAnswer, damage: DamageStatus) -> str:
+    """Describe the damaged files of a node or its peer, to be shown after the node's name."""
+    if damage.name != answer.name:
+        return (
+            f"reports that node {damage.name} has damaged files ({damage.reason}), and stays down "
+            "until all other owners confirm that they have its data; start them, or see its log"
+        )
+    outcome = {
+        "refilling": "it has set them aside, and is copying its data from the other replicas",
+        "done": "it has replaced them with the data of the other replicas",
+    }.get(
+        damage.stage,
+        "it still uses them, because no refill was possible, so data may be missing or outdated",
+    )
+    found = datetime.fromtimestamp(damage.found_at, UTC)
+    return (
+        f"found at {found:%Y-%m-%d %H:%M} UTC that its files were damaged ({damage.reason}); "
+        f"{outcome}; check its disk"
+    )
 
 
 def hung_disk_text(answer: StatusAnswer) -> str:

@@ -32,7 +32,8 @@ COMPILED: Final = {
     "features": "read_your_writes",
     "features/atomic": "feature key_turns leader_scan log_survey mutations owner_quorum relay_flags"
     " description_fences dynamodb_storage replica_reads requests",
-    "features/atomic/raft": "append_entries apply entry groups leader log primary_region retention",
+    "features/atomic/raft": "append_entries apply cross_checks entry groups leader log open_checks"
+    " primary_region retention",
     "features/ranges": "range_read",
     "http": "connection exchange request_parser",
     "model": "binary key_hashing latency_estimator merkle quorum",
@@ -43,7 +44,7 @@ COMPILED: Final = {
     " request_handlers shared_state timers",
     "protocol/connections": "fair_queue inbound outbound peer_connector session",
     "protocol/replicas": "due_index merge_remote reap_generations record_sender record_store"
-    " table_positions table_stats version_writer",
+    " read_checks table_positions table_stats version_writer",
     "protocol/requests": "admission call_limit cross_region_read cross_region_write"
     " deduplication forward"
     " get put put_replication quorum_read range_chunks replica_handler replica_set validation",

@@ -181,9 +181,8 @@ class TableKind(ABC):
     def prefetch_scan(self, payload: bytes, wait: Wait) -> None:
         """Prefetch the records for a get with the flag ``LEADER_SCAN``."""
 
-    def keys_in_entries(self, body: bytes) -> list[bytes]:
-        """Return the keys that the entries of an ``OP_APPEND_ENTRIES`` write, for prefetching."""
-        return []
+    def prefetch_entries(self, body: bytes, wait: Wait) -> None:
+        """Prefetch the records that an ``OP_APPEND_ENTRIES`` reads."""
 
     def repair(self, key: bytes) -> None:
         """Called when a record in this kind of table is damaged and must be rewritten."""

@@ -45,3 +45,9 @@ class PeerFeatures:
         """Return whether a member is known to refuse a put after the put's deadline."""
         welcome = self._welcomes.get(member)
         return welcome is not None and welcome.put_deadlines
+
+    # Compatibility with 2fed12b: its followers do not compare the reads of a Raft leader.
+    def compares_checks(self, member: int) -> bool:
+        """Return False if a member is known not to understand the checks in AppendEntries."""
+        welcome = self._welcomes.get(member)
+        return welcome is None or welcome.compares_checks

@@ -81,8 +81,7 @@ def _prefetch_body(core: Core, op: int, key: bytes, body: bytes, wait: Wait) -> 
         _prefetch_run(core, [key for key, _ in unpack_run(body)], wait)
     elif op == batches.OP_APPEND_ENTRIES:
         for kind in core.kinds.values():
-            for written in kind.keys_in_entries(body):
-                _fetch(core, written, wait)
+            kind.prefetch_entries(body, wait)
 
 
 def _prefetch_run(core: Core, keys: list[bytes], wait: Wait) -> None:

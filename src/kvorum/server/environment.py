@@ -28,7 +28,7 @@ from kvorum.server.member_names import MemberNames
 WARNINGS: Final = (
     "disk_rolled_back", "identity_not_saved", "certificate_not_renewed",
     "incarnation_ended", "incarnation_not_ended", "handshake_refused", "peer_mute", "peer_silent",
-    "disk_hung",
+    "disk_hung", "damage_found", "peer_damaged",
     "limit_reached",
     "key_mismatch", "bad_frames", "unexpected_input", "log_refused", "store_failed",
     "engine_full", "client_cut_off", "quarantined", "connect_refused", "node_stopping_itself",

@@ -110,6 +110,7 @@ class NodeDriver:
                 connection.run_deferred()
         handled_at = monotonic_ns() // 1000
         store = node.store
+        node.read_checks.check_reads()
         if not store.end_turn():
             self._on_refused_write()
         while env.dirty or self.dirty:
@@ -129,6 +130,7 @@ class NodeDriver:
 
     def _flush(self) -> None:
         now = self.env.now
+        self.node.read_checks.check_reads()  # Sending can resume work that reads.
         links, peers = self.env.dirty, self.env.peers
         if links and peers is not None:
             dirty_links = links[:]

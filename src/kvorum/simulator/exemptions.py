@@ -47,20 +47,20 @@ class Exemption(Enum):
         "operate/failures.md#a-disk-was-rolled-back",
         "the node can vote in Raft elections without the writes that it had acknowledged",
     )
-    # A write that a replica has lost without knowing it. The engine tests count missing rows here.
+    # A row that a bare engine hides in the engine tests. No simulation uses this.
     UNNOTICED_DAMAGE = (
         "limitations.md#ways-to-lose-data",
-        "A node does not notice all damage to its files",
+        "Some damage is found late",
     )
     # A deleted value, on replicas whose disks no longer record the removal of its tombstone.
     REVIVED_VALUE = (
         "operate/failures.md#copies-that-were-set-aside",
         "can hold values that were deleted long ago",
     )
-    # The simulator gives a new disk to a node that refuses to start with a damaged log.
+    # The simulator gives a new disk to a node that can neither open its files nor refill itself.
     REPLACED_BY_OPERATOR = (
-        "operate/failures.md#a-node-does-not-start",
-        "If the files are damaged, replace the node",
+        "operate/failures.md#if-a-refill-is-not-possible",
+        "If the node cannot open its files, replace the node",
     )
     # The simulator restarts a node whose sync has failed.
     RESTARTED_BY_OPERATOR = (

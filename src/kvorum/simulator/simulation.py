@@ -20,6 +20,7 @@ from kvorum.model.cluster.topology import (
     make_topology,
     topology_hash,
 )
+from kvorum.simulator.checks.damage import find_remaining_damage
 from kvorum.simulator.checks.data_loss import DataLoss
 from kvorum.simulator.checks.expiry import ExpiryChecker
 from kvorum.simulator.checks.forgetting import check_forgotten_members
@@ -467,6 +468,9 @@ class World:
                 if machine.process.store.failed:
                     machine.kill()
             machine.start()
+        for machine in list(self.machines.values()):
+            if machine.has_damaged_files and self.plan.faults:
+                find_remaining_damage(machine)
 
     def read_behind(self, found: Found) -> list[Machine]:
         """Return the replicas that served a get, if the get's result was marked as incomplete.

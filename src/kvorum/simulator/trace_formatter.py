@@ -14,7 +14,12 @@ import msgspec
 from kvorum.client.follow.requests import LEASE_KEY, Lease
 from kvorum.client.ops.requests import decode_found, decode_stored
 from kvorum.client.results import Found
-from kvorum.features.atomic.raft.append_entries import decode_append_entries
+from kvorum.features.atomic.raft.append_entries import (
+    HAS_CHECKS,
+    decode_append_entries,
+    decode_rejection,
+)
+from kvorum.features.atomic.raft.cross_checks import split_checks
 from kvorum.model.cluster.member_status import MemberStatus, MemberStatusTable, is_newer_status
 from kvorum.model.dynamodb_names import FUNCTION_PREFIX
 from kvorum.model.key_hashing import engine_key
@@ -152,6 +157,13 @@ if TYPE_CHECKING:
     from kvorum.simulator.runtime.network import End
     from kvorum.simulator.simulation import World
 
+RAFT_REJECTIONS: Final = (
+    "stale term",
+    "log mismatch",
+    "non-voting",
+    "reads differ",
+    "reads unchecked",
+)
 STATUS_NAMES: Final = (
     "ok",
     "record",
@@ -367,8 +379,11 @@ class TraceFormatter:
                 owner = self.host(unpack_hint(body, 0)[0])
                 lines.append(f"ReplicaPut {self.key(key)} = {record}  (hint for {owner})")
             elif op == OP_APPEND_ENTRIES:
-                _, _, before, _, _, _, taken = decode_append_entries(body)
-                lines.append(f"AppendEntries: {len(taken)}{'' if before else ', from the start'}")
+                _, _, before, _, _, flags, taken = decode_append_entries(body)
+                notes = "" if before else ", from the start"
+                if flags & HAS_CHECKS:
+                    notes += f", checks: {len(split_checks(taken.pop(0)))}"
+                lines.append(f"AppendEntries: {len(taken)}{notes}")
             elif op == OP_RANGE:
                 lines.append(_slice_request(body))
             elif op == OP_RUN:
@@ -390,7 +405,9 @@ class TraceFormatter:
             position += PAYLOAD_HEADER_BYTES
             body = payload[position : position + length]
             position += length
-            if status == ANSWERED_RECORD:
+            if status == ANSWERED_RECORD and (reason := decode_rejection(body)[0]):
+                lines.append(f"Response: {RAFT_REJECTIONS[reason - 1]}")
+            elif status == ANSWERED_RECORD:
                 lines.append(f"Response: {self.record(body)}")
             elif status == RANGE_CHUNK:
                 lines.append(f"Response: {_slice_response(body, self.record)}")

@@ -68,6 +68,10 @@ class FileSystem(ABC):
         """
 
     @abstractmethod
+    def overwrite(self, name: str, data: bytes) -> None:
+        """Write the start of a file, which is created if necessary, cheaply and without a sync."""
+
+    @abstractmethod
     def size(self, name: str) -> int:
         """Return the size of a file in bytes."""
 

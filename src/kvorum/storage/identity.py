@@ -24,6 +24,7 @@ from zlib import crc32
 
 import msgspec
 
+from kvorum.overrides import override
 from kvorum.storage.engine import StorageError
 from kvorum.storage.filesystem import FileSystem
 from kvorum.storage.wal_replay import segment_number
@@ -43,6 +44,11 @@ DEFAULT_ENGINE: Final = "lmdb"
 # of this many earlier starts.
 EARLIER_NONCES_MAX: Final = 200
 
+IDENTITY_ADVICE: Final = (
+    "The records are not affected. Restore only the identity file from an earlier copy of the "
+    "directory. The age of the copy does not matter."
+)
+
 # Checkpoint header: magic, store id, start count, WAL position.
 _checkpoint_header = Struct("<8s8sQQ")
 
@@ -51,6 +57,15 @@ RandomBytes = Callable[[int], bytes]  # A function that returns the given number
 
 class DirectoryRefused(StorageError):
     """This node cannot use the data directory in its current state. The message says why."""
+
+
+class DirectoryDamaged(DirectoryRefused):
+    """The files of the data directory do not fit together, or one of them is corrupt."""
+
+    @property
+    @override
+    def is_damage(self) -> bool:
+        return True
 
 
 class Identity(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -131,10 +146,9 @@ def _verified_json(data: bytes, name: str) -> bytes:
     """Return a file's JSON. Raises `DirectoryRefused` if the file is damaged or too new."""
     body, _, check = data.partition(b"\n")
     if check != b"%08x\n" % crc32(body):
-        raise DirectoryRefused(
-            f"the file {name!r} in the data directory is damaged (wrong checksum). The records "
-            "are not affected. Restore only this file from an earlier copy of the directory. "
-            "The age of the copy does not matter."
+        raise DirectoryDamaged(
+            f"the file {name!r} in the data directory is damaged (wrong checksum). "
+            + IDENTITY_ADVICE
         )
     version = msgspec.json.decode(body, type=_FormatOnly).format
     if version > FORMAT_WITH_ENGINE:
@@ -153,10 +167,9 @@ def read_identity(files: FileSystem) -> Identity | None:
         return msgspec.json.decode(body, type=Identity)
     segments = [name for name in names if segment_number(name) >= 0]
     if segments:
-        raise DirectoryRefused(
+        raise DirectoryDamaged(
             f"the data directory has a write-ahead log ({segments[0]}) but no identity file, so "
-            "it is unknown which node the data belongs to. Restore only the identity file from "
-            "an earlier copy of the directory. The age of the copy does not matter."
+            f"it is unknown which node the data belongs to. {IDENTITY_ADVICE}"
         )
     return None
 

@@ -31,6 +31,7 @@ from xxhash import xxh3_64
 
 from kvorum.model.keyspace import KEY_AMENDMENT, KEY_SUMMARY, SPACE_HINTS, SPACE_RECORDS
 from kvorum.storage.engine import Commit, Engine, EngineFailed, EngineFull, Ranges, Rows
+from kvorum.storage.expected_rows import SECTION, ExpectedRows
 from kvorum.storage.wal_replay import DROP, PUT
 from kvorum.storage.write_buffer import WriteBuffer, add_checksum, strip_checksum
 
@@ -92,6 +93,7 @@ class SummaryWriter:
         self._nonce = nonce
         self._position = 0  # The WAL position of the last summary of this start.
         self._stored = stored
+        self.expected: ExpectedRows | None = None  # If set, it is stored as a further section.
         # Returns the current summary. It is set by the component that observes all writes. Without
         # a source, the next flush removes the stored summary.
         self.source: Callable[[], Summary] | None = None
@@ -137,6 +139,8 @@ class SummaryWriter:
         """Return the commit that stores a summary, and assume that it will be applied."""
         assert position >= self._position, "a summary never replaces a newer one"
         self._position = position
+        if self.expected is not None:
+            summary = summary | {SECTION: self.expected.encoded()}
         drops: Ranges = [(KEY_SUMMARY, BEYOND_SUMMARY)] if self._stored is None else []
         stored = self._stored or {}
         deletes: list[bytes] = []
@@ -177,7 +181,12 @@ class SummaryReplay:
 
     def read_summary(self, nonce: bytes) -> None:
         """Start from the summary in the engine, if the start with this nonce has written it."""
-        self.stored, self._position = _read(self._buffer.engine, nonce)
+        self.stored, self._position = _read(self._buffer, nonce)
+
+    @property
+    def position(self) -> int:
+        """The WAL position of the stored summary, or 0 if there is none."""
+        return self._position
 
     def apply(self, operation: int, key: bytes, value: bytes) -> None:
         """Apply the next WAL entry, or keep it for ``finish`` if it is newer than the summary."""
@@ -195,7 +204,8 @@ class SummaryReplay:
         # it. The summary then includes writes that the store might not have.
         has_all_entries = self._position + len(self._tail) == last_position
         if update is not None and self.stored is not None and has_all_entries:
-            summary = update(self.stored, changes)
+            sections = {name: data for name, data in self.stored.items() if name != SECTION}
+            summary = update(sections, changes)
         for _ in changes:
             pass  # Apply the entries that ``update`` has not consumed.
         return summary
@@ -230,14 +240,18 @@ class SummaryReplay:
         buffer.engine.read_ahead(sorted(key for key in keys if not buffer.is_in_memory(key)))
 
 
-def _read(engine: Engine, nonce: bytes) -> tuple[Summary | None, int]:
+def _read(buffer: WriteBuffer, nonce: bytes) -> tuple[Summary | None, int]:
     """Return the summary that the start ``nonce`` wrote and its position, or None and 0.
 
-    A summary that is unreadable for any reason counts as missing, because the node can recompute it
-    from the records.
+    A summary that is unreadable counts as missing, because the node can recompute it. Damage is
+    reported nevertheless, because it may extend to records, and only the summary could show that.
     """
+    engine = buffer.engine
     try:
-        encoded = strip_checksum(KEY_SUMMARY, engine.get(KEY_SUMMARY) or b"")
+        stored = engine.get(KEY_SUMMARY)
+        encoded = strip_checksum(KEY_SUMMARY, stored or b"")
+        if stored is not None and not encoded:
+            buffer.report_wrong_row(KEY_SUMMARY)
         header = msgspec.msgpack.decode(encoded, type=_Header)
         if header.format != FORMAT or header.nonce != nonce:
             return None, 0
@@ -246,7 +260,8 @@ def _read(engine: Engine, nonce: bytes) -> tuple[Summary | None, int]:
         while rows := engine.scan(start, BEYOND_SUMMARY, SCAN_ROWS):
             blocks |= {key: strip_checksum(key, value) for key, value in rows}
             start = rows[-1][0] + b"\0"
-    except (EngineFailed, msgspec.DecodeError):
+    except (EngineFailed, msgspec.DecodeError) as error:
+        buffer.on_engine_error(error)
         return None, 0
     summary = {
         name: b"".join(
@@ -255,7 +270,10 @@ def _read(engine: Engine, nonce: bytes) -> tuple[Summary | None, int]:
         )
         for name, length in header.sections
     }
-    return (summary, header.position) if _digest(summary) == header.digest else (None, 0)
+    if _digest(summary) != header.digest:
+        buffer.report_wrong_row(KEY_SUMMARY)
+        return None, 0
+    return summary, header.position
 
 
 def _blocks(content: bytes) -> dict[int, bytes]:

@@ -31,6 +31,7 @@ from librt.strings import BytesWriter, write_i64_le
 from kvorum.fault_points import NO_FAULTS, Faults
 from kvorum.storage.engine import StorageError
 from kvorum.storage.filesystem import FileSystem, LogFile
+from kvorum.storage.synced_position import SyncedPosition, write_synced_position
 from kvorum.storage.wal_replay import (
     FRAME_MAGIC,
     SEGMENT_HEADER_BYTES,
@@ -156,6 +157,7 @@ class WriteAheadLog:
         self._removal_failed = False
         self._in_flight = False
         self._folder_changed = False
+        self.start: SyncedPosition | None = None  # If set, each sync is recorded outside the log.
         self.number = replayed.last_number
         self._salt = 0
         self.segment_bytes = 0  # The size of the current segment.
@@ -284,6 +286,8 @@ class WriteAheadLog:
         if self.failed:
             return
         self.durable_position = ticket.position
+        if self.start is not None:
+            write_synced_position(self._system, self.start, ticket.position)
         self._removal_failed = ticket.removed < len(ticket.removable)
         if ticket.removed:
             for name in self._obsolete[: ticket.removed]:

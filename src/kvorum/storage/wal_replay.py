@@ -29,6 +29,7 @@ from struct import Struct
 from typing import Final, NamedTuple
 from zlib import crc32
 
+from kvorum.overrides import override
 from kvorum.storage.engine import RECOVERY_ADVICE, StorageError
 from kvorum.storage.filesystem import FileSystem
 
@@ -57,6 +58,20 @@ Apply = Callable[[int, bytes, bytes], None]
 
 class WalCorrupt(StorageError):
     """The WAL is damaged, and the lost part may contain acknowledged writes."""
+
+    @property
+    @override
+    def is_damage(self) -> bool:
+        return True
+
+
+class WalTooNew(WalCorrupt):
+    """A later release has written the WAL."""
+
+    @property
+    @override
+    def is_damage(self) -> bool:
+        return False
 
 
 class Segment(NamedTuple):
@@ -132,7 +147,7 @@ def _damaged(name: str, offset: int, reason: str) -> WalCorrupt:
         repair_step = f"remove {name}"
     return WalCorrupt(
         f"{name} is damaged at byte {offset}: {reason}. The damaged part may contain "
-        "acknowledged writes, so the node refuses to start. Check the disk. "
+        "acknowledged writes. "
         f"{RECOVERY_ADVICE} Only in a cluster of one node, you can instead give up the rest of the "
         f"write-ahead log and its writes: keep a copy of the log files, {repair_step}, remove the "
         "later log files and the file 'clean-stop', and start the node."
@@ -147,8 +162,14 @@ def read_segment(name: str, data: bytes, data_id: bytes) -> Segment | None:
     magic, version, header_number, salt, first, header_data_id, crc = segment_header.unpack_from(
         data, 0
     )
-    if magic == SEGMENT_MAGIC and version > SEGMENT_FORMAT:
-        raise WalCorrupt(
+    # The checksum tells a later format from a flipped bit in the format's number.
+    known_header = pack_segment_header(header_number, salt, first, header_data_id)
+    if (
+        magic == SEGMENT_MAGIC
+        and version > SEGMENT_FORMAT
+        and segment_header.unpack(known_header)[-1] != crc
+    ):
+        raise WalTooNew(
             f"{name} has log format {version}; this version of kvorum reads up to "
             f"{SEGMENT_FORMAT}. Start the newer version that wrote it."
         )
@@ -216,7 +237,7 @@ class ReplayResult(NamedTuple):
 def replay(files: FileSystem, data_id: bytes, apply: Apply, known: int = 0) -> ReplayResult:
     """Apply the entire WAL, truncate its torn tail, and make the rest durable.
 
-    ``known`` is a position that a clean shutdown recorded as durable. A WAL that ends
+    ``known`` is a position that is recorded elsewhere as durable. A WAL that ends
     before this position is corrupt, even if its end looks like a torn tail.
     """
     names = sorted(name for name in files.names() if segment_number(name) >= 0)

@@ -25,6 +25,9 @@ it is harmless if the engine already has the entries.
 **Quarantine.** Every record in the engine has a CRC over its key and value. A record that fails
 this check, or that the engine cannot read, is quarantined: ``get`` returns ``b""`` for it (which
 means "damaged" rather than "not found"), scans skip it, and the next put of its key replaces it.
+
+**Damage** that is not confined to the value of one record is also passed to ``report_damage``, and
+the node then refills itself (``protocol/members/refills.py``).
 """
 
 from bisect import bisect_left
@@ -36,6 +39,7 @@ from struct import Struct
 from typing import Final
 from zlib import crc32
 
+from kvorum.model.keyspace import SPACE_HINTS, SPACE_RECORDS
 from kvorum.overrides import override
 from kvorum.storage.engine import (
     SCAN_BYTES,
@@ -48,6 +52,7 @@ from kvorum.storage.engine import (
     StorageError,
 )
 from kvorum.storage.engines.memory import MemoryEngine
+from kvorum.storage.expected_rows import ExpectedRows
 from kvorum.storage.prefetch import Prefetcher, Wait
 from kvorum.storage.sorted_keys import SortedKeys
 from kvorum.storage.wal import WalSyncTicket, WriteAheadLog
@@ -68,6 +73,8 @@ ABSENT: Final = b""  # A cache value which means that the engine has no such key
 # done at most once in this interval, at the end of an iteration or after this many engine reads.
 DISK_CHECK_INTERVAL_NS: Final = 5_000_000
 DISK_CHECK_READS: Final = 16
+
+RECORD_SPACE_BYTE: Final = 1
 
 DEFAULT_FREEZE_BYTES: Final = 8 << 20
 DEFAULT_LIMIT_BYTES: Final = 64 << 20
@@ -194,19 +201,26 @@ class WriteBuffer:
         "_quarantine",
         "_trusted",
         "_unchecked_reads",
+        "damage",
         "engine",
+        "expected",
         "failed",
         "flush_error",
         "flush_requested",
         "freeze_bytes",
         "frozen",
         "is_cold",
+        "is_key_intact",
         "limit_bytes",
         "log",
+        "notes_reads",
+        "on_damage",
         "on_freeze",
         "position",
         "prefetcher",
         "quarantine_count",
+        "read_keys",
+        "read_ranges",
         "start_count",
         "unavailable_reason",
     )  # fmt: skip
@@ -252,6 +266,16 @@ class WriteBuffer:
         # Damaged keys, in the order of their discovery.
         self._damaged_keys: deque[bytes] = deque(maxlen=QUARANTINE_MAX.value)
         self.quarantine_count = 0
+        self.damage = ""  # The first damage that was reported, if any.
+        self.on_damage: Callable[[str], None] | None = None
+        self.expected: ExpectedRows | None = None  # None without a WAL, and during its replay.
+        # Tells from a corrupt row's key and record whether the key is right.
+        self.is_key_intact: Callable[[bytes, bytes], bool] | None = None
+        # With ``notes_reads``, these lists collect the records that were read from the engine,
+        # until ``protocol/replicas/read_checks.py`` takes them.
+        self.notes_reads = False
+        self.read_keys: list[bytes] = []
+        self.read_ranges: Ranges = []
         # The runtime sets this if it can read from the engine in other threads.
         self.prefetcher: Prefetcher | None = None
         self.is_cold = False  # Whether requests should prefetch. The prefetcher maintains this.
@@ -362,11 +386,19 @@ class WriteBuffer:
                 self.unavailable_reason = EngineFull(text)
                 return QUARANTINED
             self.unavailable_reason = None
+            self.on_engine_error(error)
             return self._add_to_quarantine(key)
         self.unavailable_reason = None
-        if stored is None or self._trusted:
+        if self._trusted:
             return stored
-        return strip_checksum(key, stored) or self._add_to_quarantine(key)
+        if stored is not None:
+            stored = strip_checksum(key, stored) or self._add_to_quarantine(key)
+        if key[0] == RECORD_SPACE_BYTE:
+            if self.notes_reads:
+                self.read_keys.append(key)
+        elif stored == b"" or (self.expected is not None and self.expected.is_wrong(key, stored)):
+            self.report_wrong_row(key)
+        return stored
 
     def scan(
         self, lo: bytes, hi: bytes, limit: int, reverse: bool = False, most_bytes: int = SCAN_BYTES
@@ -429,6 +461,7 @@ class WriteBuffer:
             frozen_keys = frozen.order.between(lo, hi, limit, reverse)
             if len(frozen_keys) == limit:
                 lo, hi = _up_to(frozen_keys[-1], lo, hi, reverse)
+        self._note_scan(lo, hi)
         intact = engine_rows if self._trusted else self._checked(engine_rows)
         has_drops = bool(active.drops) or (frozen is not None and bool(frozen.drops))
         if not (active_keys or frozen_keys or has_drops):
@@ -463,6 +496,8 @@ class WriteBuffer:
             # The engine might have more rows in these ranges, so the result is complete only up to
             # the last row that the engine returned.
             end = engine_rows[-1][0] + b"\0"
+        for lo, hi in runs:
+            self._note_scan(lo, min(hi, end))
         merged = dict(engine_rows if self._trusted else self._checked(engine_rows))
         for memtable in (self.frozen, self._active):
             if memtable is None or not (memtable.entries or memtable.drops):
@@ -494,9 +529,17 @@ class WriteBuffer:
             if rows is not None:
                 return rows
         self._unchecked_reads += 1
-        if len(runs) == 1:
-            return self.engine.scan(runs[0][0], runs[0][1], limit, reverse, most_bytes)
-        return self.engine.scan_runs(runs, limit, most_bytes)
+        try:
+            if len(runs) == 1:
+                return self.engine.scan(runs[0][0], runs[0][1], limit, reverse, most_bytes)
+            return self.engine.scan_runs(runs, limit, most_bytes)
+        except EngineFailed as error:
+            self.on_engine_error(error)
+            raise
+
+    def _note_scan(self, lo: bytes, hi: bytes) -> None:
+        if self.notes_reads and SPACE_RECORDS <= lo < hi <= SPACE_HINTS:
+            self.read_ranges.append((lo, hi))
 
     def _checked(self, engine_rows: list[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
         """Verify and remove the checksums of rows from the engine.
@@ -509,11 +552,17 @@ class WriteBuffer:
             entry = strip_checksum(key, stored)
             if entry:
                 intact.append((key, entry))
-            elif not self._hidden(key):
+            elif not self.overrides(key):
+                # A corrupt key stands for an unknown record, and hides others from searches.
+                is_key_intact = self.is_key_intact
+                if not (
+                    key in self._quarantine or (is_key_intact and is_key_intact(key, stored[4:]))
+                ):
+                    self.report_wrong_row(key)
                 self._add_to_quarantine(key)
         return intact
 
-    def _hidden(self, key: bytes) -> bool:
+    def overrides(self, key: bytes) -> bool:
         """Return whether a memtable has a newer value or a delete for a key in the engine."""
         frozen = self.frozen
         return self._active.hides(key) or (frozen is not None and frozen.hides(key))
@@ -522,7 +571,7 @@ class WriteBuffer:
 
     def is_in_memory(self, key: bytes) -> bool:
         """Return whether `get` can do without the engine."""
-        return key in self._cache or key in self._old_cache or self._hidden(key)
+        return key in self._cache or key in self._old_cache or self.overrides(key)
 
     def prefetch(self, key: bytes, wait: Wait | None, now: int) -> bool:
         """Return whether a key can be read now. If not, see `Prefetcher.fetch`."""
@@ -550,7 +599,27 @@ class WriteBuffer:
             self._unchecked_reads = 0
             check()
 
-    # Quarantine.
+    # Damage and quarantine.
+
+    def report_damage(self, reason: str) -> None:
+        """Report that the files can no longer be trusted. In a real node, this may not return."""
+        if not self.damage:
+            self.damage = reason
+            if self.on_damage is not None:
+                self.on_damage(reason)
+
+    def report_wrong_row(self, key: bytes) -> None:
+        self.report_damage(f"the storage engine has lost or altered the row {key[:33].hex()}")
+
+    def on_engine_error(self, error: Exception) -> None:
+        """Report an error of the engine if it proves damage."""
+        if isinstance(error, StorageError) and error.is_damage and not self.engine.away:
+            self.report_damage(str(error))
+
+    def has_log_from(self, key: bytes) -> bool:
+        """Return whether the engine should have the Raft entry ``key``, or a later one."""
+        end = b"" if self.expected is None else self.expected.log_end(key)
+        return end >= key and not self.overrides(end)
 
     def _add_to_quarantine(self, key: bytes) -> bytes:
         """Quarantine a damaged record, and return the value that `get` returns for it."""
@@ -578,11 +647,11 @@ class WriteBuffer:
 
         Writing a key ends its quarantine.
         """
-        return [key for key in self._quarantine if not self._hidden(key)]
+        return [key for key in self._quarantine if not self.overrides(key)]
 
     def holds_damaged(self, lo: bytes, hi: bytes) -> bool:
         """Return whether a record with ``lo <= key < hi`` is known to be quarantined."""
-        return any(lo <= key < hi and not self._hidden(key) for key in self._quarantine)
+        return any(lo <= key < hi and not self.overrides(key) for key in self._quarantine)
 
     # Writing the WAL, syncing and flushing.
 
@@ -684,6 +753,8 @@ class WriteBuffer:
         frozen.position = self.position
         frozen.next_segment = self.log.number if self.log is not None else 0
         frozen.start_count = self.start_count
+        if self.expected is not None:
+            self.expected.add(frozen)
         frozen.summary = self.on_freeze(self.position) if self.on_freeze is not None else None
         self.flush_requested = False
         self.frozen = frozen

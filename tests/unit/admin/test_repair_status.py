@@ -20,7 +20,7 @@ NOT_WORK = {
     "siblings_made", "lww_dropped", "hedged_gets", "silences", "replica_puts", "replica_merges",
     "replica_gets", "replica_refusals", "incarnations_ended", "clock_refusals", "overloads",
     "bad_frames", "handshakes_refused", "logins_refused", "not_allowed", "throttled",
-    "log_refusals", "log_claims", "log_leads", "internal_errors",
+    "log_refusals", "log_claims", "log_leads", "reads_disputed", "internal_errors",
     "peer_connects", "peer_losses", "probes",
     "probes_failed", "indirect_probes", "suspicions", "false_suspicions", "refutations",
     "deaths_declared", "push_pulls", "disk_waits", "thread_reads",

@@ -150,7 +150,7 @@ def test_wiped_or_rolled_back_engine_renews_the_store_id(disk: Directory, way: s
     second = disk.open()
     assert second.clean_start
     assert second.close_clean(1)
-    disk.engine.records.clear()
+    disk.engine.commit([(b"", b"\xff")], [], [])
     if way == "rolled back":
         disk.engine.records.update(older)
     third = disk.open()

@@ -1,5 +1,7 @@
 """The write-ahead log: frames, positions, group commit, segment rotation and disk failures."""
 
+from zlib import crc32
+
 import pytest
 
 from kvorum.simulator.runtime.disk import Disk
@@ -240,8 +242,15 @@ def test_segment_with_a_newer_format_is_rejected() -> None:
     content = bytearray(files.read(segment_name(1)))
     content[6] = 9
     files.write(segment_name(1), bytes(content))
-    with pytest.raises(WalCorrupt, match=r"log format 9; .* reads up to 1"):
+    with pytest.raises(WalCorrupt) as flipped:
         open_log(files)
+    assert flipped.value.is_damage, "the checksum still fits the known format"
+    crc_at = SEGMENT_HEADER_BYTES - 4
+    content[crc_at:SEGMENT_HEADER_BYTES] = crc32(content[:crc_at]).to_bytes(4, "little")
+    files.write(segment_name(1), bytes(content))
+    with pytest.raises(WalCorrupt, match=r"log format 9; .* reads up to 1") as newer:
+        open_log(files)
+    assert not newer.value.is_damage
 
 
 def test_last_segment_with_unwritten_header_is_ignored() -> None:

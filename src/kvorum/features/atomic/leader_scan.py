@@ -11,7 +11,6 @@ partition recently lacks old entries, and another owner can then be asked for th
 
 from typing import Final
 
-from kvorum.errors import OVERLOADED
 from kvorum.features.atomic.mutations import expires_by, is_alive
 from kvorum.features.atomic.raft.entry import (
     LOG_KEY_BYTES,
@@ -30,7 +29,6 @@ from kvorum.model.records.record import HEAD_BYTES, NO_PUT_ID, Value, lww_record
 from kvorum.model.records.stored_record import record_of
 from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.scanner import ROWS_MAX
-from kvorum.protocol.replicas.version_writer import NotWritten
 from kvorum.storage.store import Store
 from kvorum.wire.client_frames import DEFAULT, GET_HEAD_BYTES, WHOLE_RECORD, unpack_get
 from kvorum.wire.scan_result import LeaderScanResult, encode_scan_result
@@ -44,6 +42,10 @@ LOG_SCAN_ENTRIES: Final = 256
 LOG_SCAN_BYTES: Final = 256 << 10
 
 
+class CorruptRecord(Exception):
+    """A record that a request needs is corrupt on the leader, or cannot be read now."""
+
+
 def scan_routing_key(ring: Ring, start: bytes, end: bytes) -> bytes:
     """Return a storage key that identifies the partition to scan, or ``b""`` for bad bounds."""
     if start[:1] == SPACE_LOG and len(start) == len(end) == LOG_KEY_BYTES and start < end:
@@ -53,14 +55,18 @@ def scan_routing_key(ring: Ring, start: bytes, end: bytes) -> bytes:
     return start if is_valid else b""
 
 
-def scan_on_leader(core: Core, leader: RaftLeader, payload: bytes) -> bytes:
-    """Serve a scan request. Return a record whose value is the encoded ``LeaderScanResult``."""
+def scan_on_leader(core: Core, leader: RaftLeader, payload: bytes) -> tuple[bytes, bytes]:
+    """Serve a scan request.
+
+    Return a record whose value is the encoded ``LeaderScanResult``, and the check that a follower
+    must confirm, if any (``raft/cross_checks.py``).
+    """
     log, unapplied = leader.log, leader.unapplied_records
     _, flags, key_length, _, reverse, wanted, _, table_id = unpack_get(payload, 0)
     start = payload[GET_HEAD_BYTES : GET_HEAD_BYTES + key_length]
     end = payload[GET_HEAD_BYTES + key_length :]
     if start[:1] == SPACE_LOG:
-        return scan_log(core.store, log, table_id, start, end, log.last_index)
+        return scan_log(core.store, log, table_id, start, end, log.last_index), b""
     end = min(end, core.ring.partition_range(log.partition)[1])
     # Read a few more records than wanted, because each unapplied entry may delete one.
     most = ROWS_MAX if wanted == DEFAULT else max(1, min(wanted + len(unapplied), WANTED_MAX))
@@ -68,10 +74,7 @@ def scan_on_leader(core: Core, leader: RaftLeader, payload: bytes) -> bytes:
         table_id, start, end, reverse != 0, core.clocks.wall, most
     )
     if chunk.damaged:
-        raise NotWritten(
-            OVERLOADED,
-            "a record in this range is damaged on the leader and is being repaired; try again",
-        )
+        raise CorruptRecord
     stored_records = chunk.stored_records
     newer = [key for key in unapplied if chunk.start <= key < chunk.end]
     if newer:
@@ -86,11 +89,11 @@ def scan_on_leader(core: Core, leader: RaftLeader, payload: bytes) -> bytes:
             record = record_of(stored)
             if is_alive(record) and not expires_by(record, core.clocks.wall):
                 rows.append((key, record if has_records else Value(record[HEAD_BYTES:]).data))
-    return _as_record(
-        LeaderScanResult(
-            chunk.start, chunk.end, rows, has_records=has_records, log_end=log.last_index + 1
-        )
+    result = LeaderScanResult(
+        chunk.start, chunk.end, rows, has_records=has_records, log_end=log.last_index + 1
     )
+    check = leader.groups.cross_checks.of_chunk(table_id, chunk, core.clocks.wall)
+    return _as_record(result), check
 
 
 def scan_log(
@@ -130,6 +133,8 @@ def read_log(
     low, high = log_key(partition, index), log_key(partition, end_index)
     scanned = store.scan(low, high, LOG_SCAN_ENTRIES, False, LOG_SCAN_BYTES)
     found = scanned[0][0] if scanned else high
+    if found != low and index >= log.first_stored_index:
+        log.report_missing(index)
     if first == low and found != low:
         first, index = found, parse_log_key(found)[1]
         gap_time = term_and_time(scanned[0][1])[1] if scanned else 0

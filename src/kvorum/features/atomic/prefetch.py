@@ -1,12 +1,14 @@
 """The reads of atomic tables, for ``protocol/prefetch_plans.py``."""
 
 from kvorum.features.atomic.leader_scan import LOG_SCAN_BYTES, LOG_SCAN_ENTRIES, scan_routing_key
-from kvorum.features.atomic.raft.append_entries import decode_append_entries
+from kvorum.features.atomic.raft.append_entries import HAS_CHECKS, decode_append_entries
+from kvorum.features.atomic.raft.cross_checks import bounds_of, split_checks, table_of
 from kvorum.features.atomic.raft.entry import changes_among, checked_records
 from kvorum.features.atomic.raft.groups import RaftGroups
-from kvorum.model.key_hashing import TABLE_ID_OFFSET
+from kvorum.model.key_hashing import SORT_KEY_OFFSET, TABLE_ID_OFFSET
 from kvorum.model.keyspace import SPACE_LOG
 from kvorum.protocol.core import Core
+from kvorum.storage.engine import MAX_KEY_BYTES
 from kvorum.storage.prefetch import Wait
 from kvorum.storage.scan_window import Scan
 from kvorum.wire.client_frames import GET_HEAD_BYTES, unpack_get
@@ -34,14 +36,29 @@ def prefetch_scan(core: Core, groups: RaftGroups, payload: bytes, wait: Wait) ->
             prefetcher.fetch_scan(scan, wait)
     elif may_lead(groups, key):
         end = min(end, core.ring.partition_range(core.ring.partition_of_engine_key(key))[1])
-        reverse = r != 0
-        if reverse or start[:TABLE_ID_OFFSET] == end[:TABLE_ID_OFFSET]:
-            core.replica.chunks.prefetch(start, end, reverse, wait, core.clocks.wall)
+        _prefetch_live(core, table_id, start, end, r != 0, wait)
+
+
+def _prefetch_live(
+    core: Core, table_id: bytes, start: bytes, end: bytes, reverse: bool, wait: Wait
+) -> None:
+    if reverse or start[:TABLE_ID_OFFSET] == end[:TABLE_ID_OFFSET]:
+        core.replica.chunks.prefetch(start, end, reverse, wait, core.clocks.wall)
+    else:
+        core.replica.chunks.prefetch_table(table_id, start, end, wait)
+
+
+def prefetch_entries(core: Core, body: bytes, wait: Wait) -> None:
+    """Prefetch the records that a follower compares and replaces for an AppendEntries."""
+    flags, entries = decode_append_entries(body)[-2:]
+    keys: list[bytes] = []
+    for check in split_checks(entries.pop(0)) if flags & HAS_CHECKS and entries else ():
+        start, end = bounds_of(check)
+        if end:
+            _prefetch_live(core, table_of(check), start, end, False, wait)
         else:
-            core.replica.chunks.prefetch_table(table_id, start, end, wait)
-
-
-def keys_in_entries(body: bytes) -> list[bytes]:
-    """Return the keys that a follower reads when it applies the entries of an AppendEntries."""
-    entries = decode_append_entries(body)[-1]
-    return [key for entry in entries for key, _ in changes_among(entry, checked_records(entry))]
+            keys.append(start)
+    keys += [key for entry in entries for key, _ in changes_among(entry, checked_records(entry))]
+    for key in keys:
+        if SORT_KEY_OFFSET <= len(key) <= MAX_KEY_BYTES:
+            core.store.buffer.prefetch(key, wait, core.env.now)

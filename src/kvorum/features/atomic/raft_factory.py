@@ -7,6 +7,7 @@ from collections.abc import Callable
 from functools import partial
 
 from kvorum.features.atomic.raft.apply import StateMachine
+from kvorum.features.atomic.raft.cross_checks import CrossChecks
 from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.log import RaftLog
 from kvorum.features.atomic.raft.primary_region import PrimaryRegion
@@ -51,6 +52,7 @@ def create_raft_groups(
         replica_sets=core.requests.replica_sets,
         primary_region=primary_region,
         state_machine=state_machine,
+        cross_checks=CrossChecks(core),
         retention=Retention(core.store, UnreadChanges(core.registry, core.ring)),
         catch_up=core.catch_up,
         handshakes=core.handshakes,

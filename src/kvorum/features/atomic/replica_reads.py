@@ -9,6 +9,10 @@ election restriction (Raft paper, section 5.4.1), the log then has every entry t
 before the read began. The reader also declines a read if an unapplied entry touches its keys. Its
 store thus has the latest committed values, and never has uncommitted ones.
 
+**No single disk decides.** If the reader cannot prove its results
+(``protocol/replicas/read_checks.py``), a second owner must have returned the same ones. For a while
+after such a response, the asking node therefore sends each read to two owners.
+
 The caller sends all other reads to the leaders. These include reads of values that may have
 expired, because only the leader's clock decides that, and reads that would wait for a disk.
 """
@@ -35,20 +39,32 @@ from kvorum.wire.messages.replica_reads import ReplicaReadQuery, ReplicaReadResp
 from kvorum.wire.scan_result import LeaderScanResult, encode_scan_result
 
 READS_MAX: Final = 256  # In one call of ``ReplicaReads.read``.
+TWO_READERS_US: Final = 60_000_000
 SCANNED_ROWS_MAX: Final = 1024  # A member stops reading once it has scanned this many rows.
 
 
 class ReplicaReads:
     """Sends this node's replica reads, and serves those of other members."""
 
-    __slots__ = ("_clock_skew_us", "_core", "_groups", "_quorum", "_scanned_rows")
+    __slots__ = (
+        "_clock_skew_us",
+        "_core",
+        "_groups",
+        "_is_unproven",
+        "_quorum",
+        "_scanned_rows",
+        "_two_readers_until",
+    )
 
     def __init__(self, core: Core, groups: RaftGroups) -> None:
         self._core = core
         self._groups = groups
         self._quorum = OwnerQuorum(core, groups)
         self._clock_skew_us = core.config.max_clock_skew_ms * 1000
-        self._scanned_rows = 0  # For the query that is being served.
+        self._two_readers_until = 0
+        # These two describe the query that is being served.
+        self._scanned_rows = 0
+        self._is_unproven = False
 
     def _partition_of(self, key: bytes) -> int:
         if is_in_record_space(key):
@@ -78,16 +94,19 @@ class ReplicaReads:
                     epoch = core.ring.topology.epoch
                     queries[member] = ReplicaReadQuery(0, table_id, epoch, [], [])
                 queries[member].partitions.append(partition)
+        readers = 2 if started_at < self._two_readers_until else 1
         for position, partition in enumerate(partitions):
-            if partition in majorities:
-                queries[majorities[partition][0]].reads.append(reads[position])
+            for member in majorities.get(partition, [])[:readers]:
+                queries[member].reads.append(reads[position])
 
         def on_responses(responses: dict[int, Any]) -> None:
             if responses and core.registry.live(table_id) is not None:
                 core.env.counters.gets += 1
                 core.env.counters.gets_ok += 1
                 count_duration(core.env.counters.tables[table_id].get, core.env.now - started_at)
-            on_done(_confirmed_results(partitions, majorities, responses))
+            if any(response.is_unproven for response in responses.values()):
+                self._two_readers_until = core.env.now + TWO_READERS_US
+            on_done(_confirmed_results(partitions, majorities, readers, responses))
 
         self._quorum.ask(queries, ReplicaReadResponse, self.on_query, on_responses)
 
@@ -118,6 +137,7 @@ class ReplicaReads:
                     log = groups.loaded(partition)
                     log_ends[partition] = (0, 0) if log is None else (log.last_term, log.last_index)
         size = self._scanned_rows = 0
+        self._is_unproven = False
         try:
             for start, end in query.reads:
                 partition, result = self._partition_of(start), None
@@ -132,7 +152,7 @@ class ReplicaReads:
         except Exception as error:
             contain(core, "a batch of reads", error)
             log_ends.clear()
-        return ReplicaReadResponse(query.query_id, log_ends, results)
+        return ReplicaReadResponse(query.query_id, log_ends, results, self._is_unproven)
 
     def _serve(
         self, log: RaftLog | None, table_id: bytes, start: bytes, end: bytes
@@ -145,6 +165,7 @@ class ReplicaReads:
 
     def _get(self, key: bytes) -> bytes | None:
         stored = self._core.records.get(key)
+        self._is_unproven = self._is_unproven or self._groups.cross_checks.of_key(key) != b""
         if stored is None:
             return b""
         if not stored:
@@ -164,6 +185,7 @@ class ReplicaReads:
         # With the time 0, only tombstones are skipped, so a wrong clock cannot hide a value.
         chunk = core.replica.chunks.read_live(table_id, start, end, False, 0, ROWS_MAX)
         self._scanned_rows += len(chunk.stored_records) + chunk.dead_count
+        self._is_unproven = self._is_unproven or not core.read_checks.confirms_scans()
         if chunk.damaged:
             return None
         rows: list[tuple[bytes, bytes]] = []
@@ -205,7 +227,7 @@ def is_up_to_date(partition: int, majority: list[int], responses: dict[int, Any]
 
 
 def _confirmed_results(
-    partitions: list[int], majorities: dict[int, list[int]], responses: dict[int, Any]
+    partitions: list[int], majorities: dict[int, list[int]], readers: int, responses: dict[int, Any]
 ) -> dict[int, bytes | None]:
     results: dict[int, bytes | None] = {}
     read_counts: dict[int, int] = {}  # By reader.
@@ -214,11 +236,15 @@ def _confirmed_results(
         if majority is None:
             results[position] = None
             continue
-        reader = majority[0]
-        number = read_counts.get(reader, 0)
-        read_counts[reader] = number + 1
+        found: list[bytes | None] = []
+        for reader in majority[:readers]:
+            number = read_counts.get(reader, 0)
+            read_counts[reader] = number + 1
+            if reader in responses:
+                found += responses[reader].results[number : number + 1]
         if not is_up_to_date(partition, majority, responses):
             results[position] = None
-        elif number < len(responses[reader].results):
-            results[position] = responses[reader].results[number]
+        elif len(found) == min(readers, len(majority)):
+            is_proven = len(majority) == 1 or not responses[majority[0]].is_unproven
+            results[position] = found[0] if is_proven or found[:1] == found[1:] else None
     return results

@@ -40,7 +40,7 @@ from kvorum.features.atomic.dynamodb_storage import (
 )
 from kvorum.features.atomic.forgotten_puts import may_have_forgotten
 from kvorum.features.atomic.key_turns import KeyTurns, Unprepared
-from kvorum.features.atomic.leader_scan import scan_on_leader, scan_routing_key
+from kvorum.features.atomic.leader_scan import CorruptRecord, scan_on_leader, scan_routing_key
 from kvorum.features.atomic.mutations import (
     Function,
     call,
@@ -141,6 +141,7 @@ OUTCOME_FORGOTTEN: Final = (
     "this put may already have been written, but the cluster can no longer tell; read the "
     "key to find out"
 )
+CORRUPT_ON_LEADER: Final = "a record is damaged on the leader and is being repaired; try again"
 MAJORITY_TIMED_OUT: Final = "a majority of the key's owners did not respond in time"
 LEADER_TIMED_OUT: Final = "the leader of the key's partition did not accept the request in time"
 # The pause before a request that the leader did not accept is routed again.
@@ -335,8 +336,8 @@ class AtomicRequests(TableKind):
         prefetch.prefetch_scan(self._core, self.groups, payload, wait)
 
     @override
-    def keys_in_entries(self, body: bytes) -> list[bytes]:
-        return prefetch.keys_in_entries(body)
+    def prefetch_entries(self, body: bytes, wait: Wait) -> None:
+        prefetch.prefetch_entries(self._core, body, wait)
 
     # Routing.
 
@@ -436,13 +437,13 @@ class AtomicRequests(TableKind):
     def _serve(self, request: AtomicRequest, leader: RaftLeader) -> None:
         """Run a request on the key's newest record. The response waits for the Raft commit."""
         put = request.put
-        request.refusal = None
+        request.refusal, record = None, b""
         try:
             if self._core.clocks.is_waiting:
                 raise NotWritten(OVERLOADED, WAITING_FOR_CLOCKS)
             if request.payload[0] == GET and frame_flags(request.payload) & LEADER_SCAN:
-                request.record = self._scan(request, leader)
-                leader.wait_for_commit(request, False)
+                request.record, check = self._scan(request, leader)
+                leader.wait_for_commit(request, False, check)
                 return
             record = self._newest_record(request.key, leader, put)
             if record and record_flags(record, 0) & EXPIRES:
@@ -450,29 +451,36 @@ class AtomicRequests(TableKind):
                 record = self._newest_record(request.key, leader)
             if put is None:
                 request.record = record
-                leader.wait_for_commit(request, False)
+                leader.wait_for_commit(request, False, leader.check_of(request.key))
             elif not self._handle_duplicate(request, put, leader):
                 self._write(request, put, record, leader)
+        except CorruptRecord:
+            if self.groups.on_corrupt_record(leader.log):
+                self.route(request)
+            else:
+                self._fail(request, OVERLOADED, CORRUPT_ON_LEADER)
         except NotWritten as refusal:
             if refusal.code == CONFLICT:
                 request.refusal = Conflict(refusal.text)
-                record = request.record = self._newest_record(request.key, leader)
+                request.record, check = record, leader.check_of(request.key)
                 assert put is not None
                 # The put may arrive more than once. Append its refusal to the Raft log, so that a
                 # duplicate is refused too.
                 if put.retry_flags & RESENT:
                     stored = encode_stored_record(NO_LOCAL_DOT, put.partition_key, record)
                     records = [(request.key, stored)] if record else []
-                    leader.append(put.put_id, records, REFUSED)
-                leader.wait_for_commit(request, put.retry_flags & RESENT != 0)
+                    leader.append(put.put_id, records, REFUSED, check)
+                    leader.wait_for_commit(request, True)
+                else:
+                    leader.wait_for_commit(request, False, check)
             else:
                 self._fail(request, refusal.code, refusal.text)
 
-    def _scan(self, request: AtomicRequest, leader: RaftLeader) -> bytes:
-        """Return the result of a scan. Raises ``NotWritten``."""
+    def _scan(self, request: AtomicRequest, leader: RaftLeader) -> tuple[bytes, bytes]:
+        """Return the result of a scan and its check. Raises ``NotWritten`` or ``CorruptRecord``."""
         try:
             return scan_on_leader(self._core, leader, request.payload)
-        except NotWritten:
+        except CorruptRecord:
             raise
         except EngineFailed as error:
             raise NotWritten(
@@ -515,9 +523,7 @@ class AtomicRequests(TableKind):
         if stored is None or (not stored and put is not None and _replaces_all(put)):
             return b""
         if not stored:
-            raise NotWritten(
-                OVERLOADED, "the record is damaged on the leader and is being repaired; try again"
-            )
+            raise CorruptRecord
         return record_of(stored)
 
     @override
@@ -589,7 +595,7 @@ class AtomicRequests(TableKind):
             return False
         try:
             self._delete_expired(row.key, partition_key_of(stored), leader)
-        except NotWritten:
+        except CorruptRecord:
             return False  # The record has just become unreadable.
         return True
 
@@ -711,8 +717,19 @@ class AtomicRequests(TableKind):
         if value:
             request.may_be_written = True
             record = request.record = lww_record(value)
-            self._append(leader, request.key, put.partition_key, record, put.put_id, 0)
-        leader.wait_for_commit(request, value != b"")
+            self._append(
+                leader,
+                request.key,
+                put.partition_key,
+                record,
+                put.put_id,
+                0,
+                b"",
+                _replaces_all(put),
+            )
+            leader.wait_for_commit(request, True)
+        else:
+            leader.wait_for_commit(request, False, leader.check_of(request.key))
 
     def _append(
         self,
@@ -723,12 +740,13 @@ class AtomicRequests(TableKind):
         put_id: bytes,
         flags: int,
         previous: bytes = b"",
+        is_blind: bool = False,
     ) -> None:
         records = [(key, encode_stored_record(NO_LOCAL_DOT, partition_key, record))]
         if is_alive(previous):
             records.append((key, encode_stored_record(NO_LOCAL_DOT, partition_key, previous)))
             flags |= HAS_PREVIOUS
-        leader.append(put_id, records, flags)
+        leader.append(put_id, records, flags, b"" if is_blind else leader.check_of(key))
 
     def _partition_key(self, request: AtomicRequest) -> bytes:
         if request.put is not None:

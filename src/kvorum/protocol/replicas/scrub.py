@@ -4,10 +4,13 @@ Writes keep the leaves up to date (``model/merkle.py``). A clean shutdown saves 
 checkpoint, and after a crash they come from the summary that is stored with each flush
 (``record_summary.py``). If there is neither, all leaves are stale, and a background task recomputes
 them from the records while writes continue. The task also runs as a slow **scrub**: once per
-``scrub_interval_s`` it reads every record, verifies its checksum, and corrects and reports any
-wrong leaf. A partition with a wrong leaf must catch up again, because the leaf may have hidden a
-difference from the other owners. The position of the scrub is stored, so that it continues after a
-restart or a crash.
+``scrub_interval_s`` it reads every record, and verifies its checksum and its leaf. It also reads
+all other rows, such as hints and Raft entries. The position of the scrub is stored, so that it
+continues after a restart or a crash.
+
+**A leaf that differs from its records is evidence against the records**, so the store is reported
+as damaged. Only a node that cannot refill itself (``members/refills.py``) continues. It corrects
+the leaf and catches up again, because the leaf may have hidden a difference from the other owners.
 
 After a crash, the scrub makes one **verification pass** over all records without pausing. The pass
 checks the recovered leaves, and finds records that the crash has damaged. Reads and anti-entropy do
@@ -20,14 +23,17 @@ The same scan rebuilds the table statistics if they are unknown (``table_stats.p
 that records have their rows in the due index. A damaged row makes ``due_work.py`` rebuild the rows.
 """
 
+from collections import deque
+from collections.abc import Callable
 from typing import Final
 
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
-from kvorum.model.keyspace import KEY_SCRUB, SPACE_DUE
+from kvorum.model.keyspace import BEYOND_DUE, KEY_SCRUB, SPACE_DUE
 from kvorum.model.merkle import LEAF_BYTES, LEAVES, NO_LEAF, MerkleTrees, leaf_of, leaf_start
 from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import RECORD_READ, BackgroundScheduler, Task
 from kvorum.protocol.replicas.catch_up import CatchUp
+from kvorum.protocol.replicas.read_checks import WRONG_RECORDS, leaves_between
 from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.replicas.record_summary import is_complete, load_summary, summarize
 from kvorum.protocol.replicas.scanner import ROWS_MAX, Scanner
@@ -47,6 +53,15 @@ LEAVES_SHIFT: Final = 8
 # The verification pass leaves the background budget to catching up, but for at most this long after
 # the start, because catching up cannot finish while another owner is down.
 VERIFICATION_DELAY_MAX_US: Final = 10_000_000
+
+
+class _Doubt:
+    """A range of keys whose records must be verified before the other work of the scrub."""
+
+    def __init__(self, lo: bytes, hi: bytes) -> None:
+        self.lo, self.hi = lo, hi
+        self.verified_to, self.end = leaves_between(lo, hi)
+        self.callbacks: list[Callable[[], None]] = []
 
 
 class Scrub(Task):
@@ -82,6 +97,8 @@ class Scrub(Task):
         self._saved_at = self._scrub_at  # The value of ``_scrub_at`` that is in the store.
         self._scrub_until = self._scrub_at  # The leaf at which the scrub pauses next.
         self._scanner = Scanner(store)
+        self._other_rows = Scanner(store)
+        self._doubts: deque[_Doubt] = deque()
         self._has_refined_bitmaps = False
         self.trees: MerkleTrees = records.trees
         # The Merkle leaf at which the verification pass continues, or ``LEAVES`` if it is done.
@@ -108,6 +125,7 @@ class Scrub(Task):
                 table_stats.reset_all()
         else:
             self._verified_to = 0
+            self._other_rows.begin(SPACE_HINTS, BEYOND_DUE)
             if summary is not None:
                 load_summary(summary, self.trees, table_stats)
             else:
@@ -138,12 +156,36 @@ class Scrub(Task):
         """Look for newly damaged records, and resume the work that was waiting."""
         self.save_position()
         self.check_quarantine()
-        if self._may_verify:
+        if self._may_verify or self._doubts:
             self._background.wake(self)
         is_known = not self.trees.stale_count and self._records.table_stats.is_exact
         if self._is_summary_outdated and is_known:
             # A node with few writes might not flush for days, and a crash would repeat the rebuild.
             self._shared.store.buffer.flush_requested = True
+
+    def verify(self, lo: bytes, hi: bytes, on_done: Callable[[], None] | None) -> None:
+        """Verify the records with ``lo <= key < hi`` as soon as possible."""
+        if not self._doubts:
+            self._scanner.stop()
+        if len(self._doubts) < 2 or (self._doubts[-1].lo, self._doubts[-1].hi) != (lo, hi):
+            self._doubts.append(_Doubt(lo, hi))
+        if on_done is not None:
+            self._doubts[-1].callbacks.append(on_done)
+        self._background.wake(self)
+
+    def _settle_doubt(self, rows: list[tuple[bytes, bytes]], first: int, reached: int) -> None:
+        """Account for the rows that the scan has just read from these leaves."""
+        doubt, buffer = self._doubts[0], self._shared.store.buffer
+        for key, stored in rows:
+            # Damage can mislead a search but not a scan.
+            if doubt.lo <= key < doubt.hi and buffer.get(key) not in (stored, b""):
+                buffer.report_damage(WRONG_RECORDS)
+        if first <= doubt.verified_to < reached:
+            doubt.verified_to = reached
+        if doubt.verified_to >= doubt.end:
+            self._scanner.stop()
+            for callback in self._doubts.popleft().callbacks:
+                callback()
 
     def check_quarantine(self) -> None:
         """Schedule the recomputation of the Merkle leaves that contain newly damaged records."""
@@ -182,13 +224,15 @@ class Scrub(Task):
         scan.
         """
         shared = self._shared
-        if self._scanner.done and not self.trees.stale_count:
+        if self._scanner.done and not (self.trees.stale_count or self._doubts):
             if self._records.table_stats.is_estimate:
                 self._records.table_stats.reset_counts()
             elif not self._has_refined_bitmaps:
                 # This can cost a pass over all records, so it happens only once after each start.
                 self._has_refined_bitmaps = True
                 self._records.table_stats.refine_bitmaps()
+            if self._scrub_at >= LEAVES and self._other_rows.done and not shared.store.volatile:
+                self._other_rows.begin(SPACE_HINTS, BEYOND_DUE)
             self._scrub_at %= LEAVES
             self._scrub_until = min(self._scrub_at + SCRUB_LEAVES, LEAVES)
             self._begin(self._scrub_at, self._scrub_until)
@@ -203,7 +247,10 @@ class Scrub(Task):
     def work_for(self, allowance: int) -> int:
         shared = self._shared
         trees, scanner, table_stats = self.trees, self._scanner, self._records.table_stats
-        if scanner.done or (trees.stale_count and not trees.stale[self._leaf]):
+        if self._doubts:
+            if scanner.done:
+                self._begin(self._doubts[0].verified_to, self._doubts[0].end)
+        elif scanner.done or (trees.stale_count and not trees.stale[self._leaf]):
             stale = trees.first_stale(0) if trees.stale_count else NO_LEAF
             if stale != NO_LEAF:
                 # Recompute only up to the next Merkle leaf that is still valid, so that one damaged
@@ -217,17 +264,21 @@ class Scrub(Task):
             elif self._scrub_at < self._scrub_until:
                 self._begin(self._scrub_at, self._scrub_until)
             else:
-                return 0
+                return self._read_other_rows(allowance)
         if not scanner.prefetch():
             return allowance
         first, start = self._leaf, scanner.at
         until = min(scanner.end, leaf_start(min(first + STEP_LEAVES, LEAVES)))
+        noted = len(shared.store.buffer.read_ranges)
         try:
             rows = scanner.read(min(ROWS_MAX, allowance // RECORD_READ + 1), until)
         except EngineFailed:
             # The storage engine has failed. Stop for now, and let the next timer resume the scan.
             scanner.stop()
+            if self._doubts and shared.store.buffer.damage:
+                self._settle_doubt([], 0, LEAVES)  # The node runs on files that it cannot verify.
             return 0
+        del shared.store.buffer.read_ranges[noted:]  # The rows are verified here.
         if shared.store.buffer.quarantine_count != self._quarantines:
             # The read found a damaged record. The hash of the Merkle leaf still includes that
             # record, so the leaf must be recomputed from its first key.
@@ -252,10 +303,26 @@ class Scrub(Task):
             shared.env.report("due_rows_restored", count=missing, first_leaf=first)
         shared.env.counters.records_scanned += len(rows)
         settled = (LEAVES if scanner.done else self._leaf) - first
+        if self._doubts:
+            self._settle_doubt(rows, first, reached)
         return scanner.cost + (min(settled, STEP_LEAVES) >> LEAVES_SHIFT)
+
+    def _read_other_rows(self, allowance: int) -> int:
+        """Read rows that are not records. The write buffer reports any damage that it meets."""
+        scanner = self._other_rows
+        if scanner.done or self._verified_to < LEAVES:
+            return 0
+        if not scanner.prefetch():
+            return allowance
+        try:
+            scanner.read(min(ROWS_MAX, allowance // RECORD_READ + 1))
+        except EngineFailed:
+            scanner.stop()
+        return scanner.cost
 
     def _on_wrong_leaves(self, first: int, end: int) -> None:
         """Repeat the work that relied on a range of leaves, of which some were wrong."""
+        self._shared.store.buffer.report_damage(WRONG_RECORDS)
         shift = self._shared.ring.shift
         for partition in range(first >> shift, (end - 1 >> shift) + 1):
             self._catch_up.on_record_lost(partition)

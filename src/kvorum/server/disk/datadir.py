@@ -18,26 +18,48 @@ from kvorum.model.cluster.topology import Member, Topology, encode_topology
 from kvorum.operating_system import has_file_open, sync_directory
 from kvorum.protocol.replicas.record_summary import update_summary
 from kvorum.server.crash_marker import CrashMarker
-from kvorum.server.disk.engine_registry import VOLATILE, default_engine, find_engine, open_engine
+from kvorum.server.disk.engine_registry import (
+    BUILT_IN,
+    VOLATILE,
+    default_engine,
+    find_engine,
+    open_engine,
+)
 from kvorum.server.disk.filesystem import (
     LOCK_FILE,
     DiskFolder,
     make_folder,
 )
-from kvorum.storage.engine import Engine, StorageError
+from kvorum.storage.damage_report import DAMAGE_FILE, RepairStage, read_damage_report
+from kvorum.storage.engine import RECOVERY_ADVICE, Engine, EngineFailed, StorageError
 from kvorum.storage.engines.error_classification import is_transient_at_start
 from kvorum.storage.engines.memory import MemoryEngine
+from kvorum.storage.flush import flushed_up_to
 from kvorum.storage.identity import (
     DEFAULT_ENGINE,
+    IDENTITY_ADVICE,
     IDENTITY_FILE,
+    DirectoryDamaged,
     DirectoryRefused,
+    check_owner,
     read_identity,
 )
 from kvorum.storage.store import Store, first_position, open_store
+from kvorum.storage.synced_position import SYNCED_FILE, read_synced_position
 
 STORE_FOLDER: Final = "store"
 ENGINE_FOLDER: Final = "engine"
 TOPOLOGY_FILE: Final = "topology.json"
+
+
+class DataDamaged(SettingsInvalid):
+    """The node's own data directory is damaged. The message includes advice for the operator."""
+
+    def __init__(self, data: Path, cause: str, engine: str) -> None:
+        self.reason = cause.partition(RECOVERY_ADVICE)[0].partition(IDENTITY_ADVICE)[0].rstrip(". ")
+        self.engine = engine
+        advice = f". {RECOVERY_ADVICE}" if self.reason == cause else ""
+        super().__init__(f"the data directory {data} cannot be used: {cause}{advice}")
 
 
 class OpenedData:
@@ -54,6 +76,7 @@ class OpenedData:
         self.engine = engine
         self._folder = folder
         self._crash_marker = crash_marker
+        self._flushed = (0, 0)  # The engine's flush marker at the last check.
 
     @property
     def path(self) -> str:
@@ -80,6 +103,22 @@ class OpenedData:
         )
         return True
 
+    def check_engine(self) -> None:
+        """Report damage if the engine's main file was deleted, or overwritten by an older copy."""
+        buffer, kind = self.store.buffer, self.engine.capabilities
+        if not kind.file or self.store.closed or self.store.failed or buffer.damage:
+            return
+        folder = engine_folder(Path(self.path).parent, self.store.identity.engine)
+        try:
+            if not (folder / kind.file).exists() and folder.exists():
+                buffer.report_damage(f"{folder / kind.file} was deleted")
+            before, self._flushed = self._flushed, flushed_up_to(self.engine)
+        except (EngineFailed, OSError) as error:
+            buffer.on_engine_error(error)
+            return
+        if self._flushed < before:
+            buffer.report_damage("the storage engine has lost writes that were flushed to it")
+
     def close(self, last_clock: int, checkpoint: bytes = b"") -> bool:
         """Close the store and the engine. Returns True if the shutdown was recorded as clean."""
         clean = self.store.close_clean(last_clock, checkpoint)
@@ -92,8 +131,9 @@ class OpenedData:
 
 
 def has_data(folder: Path) -> bool:
-    """Return whether a folder is a node's data directory, judging by its identity file."""
-    return (folder / STORE_FOLDER / IDENTITY_FILE).exists()
+    """Return whether a folder is a node's data directory, even a damaged one."""
+    names = (IDENTITY_FILE, SYNCED_FILE, DAMAGE_FILE)
+    return any((folder / STORE_FOLDER / name).exists() for name in names)
 
 
 def check_unlocked(data: Path) -> None:
@@ -136,9 +176,14 @@ def check_engine_options(data: Path | None, engine: str) -> None:
 
 
 def open_data(
-    topology: Topology, member: Member, data: Path | None, engine_name: str, config: NodeConfig
+    topology: Topology,
+    member: Member,
+    data: Path | None,
+    engine_name: str,
+    config: NodeConfig,
+    tolerates_damage: bool = True,
 ) -> OpenedData:
-    """Open a node's store. Raises ``SettingsInvalid``, ``InUse`` or ``NotNow``.
+    """Open a node's store. Raises ``SettingsInvalid``, ``DataDamaged``, ``InUse`` or ``NotNow``.
 
     If neither ``engine_name`` nor the settings name an engine, the directory's existing engine is
     used.
@@ -162,22 +207,48 @@ def open_data(
     engine: Engine | None = None
     crash_marker = CrashMarker(folder.path)
     try:
-        name = _choose_engine(data, folder, name)
+        report = read_damage_report(folder)
+        if report.stage is RepairStage.CONFIRMED:
+            raise DataDamaged(data, report.reason, report.engine)
+        if report.is_in_place and not tolerates_damage:
+            raise DirectoryDamaged(report.reason)
+        name = _choose_engine(data, folder, name, report.engine)
         crash_marker.check_after_crash(find_engine(name), str(engine_folder(data, name)))
         crash_marker.begin()
         engine = _open_engine(data, name, folder, config.engine_url)
         engine.check_record(config.frame_bytes_max)
-        store = _open(topology, member, folder, engine, config)
+        store = _open(topology, member, folder, engine, config, tolerates_damage)
         _save_topology(data, topology)
         return OpenedData(store, engine, folder, crash_marker)
     except (KvorumError, StorageError, OSError) as error:
         if engine is not None:
             engine.close()
         crash_marker.end()
-        folder.close()
+        with contextlib.closing(folder):
+            if isinstance(error, StorageError) and error.is_damage:
+                raise _damage_error(data, folder, topology, member, error) from error
         if isinstance(error, KvorumError):
             raise
         raise cannot_use(data, error) from error
+
+
+def _damage_error(
+    data: Path, folder: DiskFolder, topology: Topology, member: Member, error: StorageError
+) -> KvorumError:
+    """Return ``DataDamaged`` only if the directory provably belongs to this node."""
+    try:
+        with contextlib.suppress(DirectoryDamaged):
+            if identity := read_identity(folder):
+                check_owner(identity, topology.cluster_id, member.id, member.name)
+                return DataDamaged(data, str(error), identity.engine)
+        synced = read_synced_position(folder)
+    except (DirectoryRefused, OSError) as refusal:
+        return cannot_use(data, refusal)
+    engines = [name for name in BUILT_IN if engine_folder(data, name).is_dir()]
+    is_own = synced and (synced.cluster_id, synced.member) == (topology.cluster_id, member.id)
+    if is_own and len(engines) == 1:
+        return DataDamaged(data, str(error), engines[0])
+    return cannot_use(data, error)
 
 
 def _save_topology(data: Path, topology: Topology) -> None:
@@ -212,11 +283,14 @@ def used_folder(data: Path, name: str) -> Path:
     return folder
 
 
-def _choose_engine(data: Path, folder: DiskFolder, wanted: str) -> str:
-    """Return the directory's existing engine, or the requested engine for a new directory."""
+def _choose_engine(data: Path, folder: DiskFolder, wanted: str, replaced: str) -> str:
+    """Return the directory's existing engine, or the requested engine for a new directory.
+
+    ``replaced`` is the engine whose damaged files were set aside, if any.
+    """
     identity = read_identity(folder)
     if identity is None:
-        return wanted or default_engine()
+        return wanted or replaced or default_engine()
     if wanted and wanted != identity.engine:
         raise SettingsInvalid(
             f"{data} has its data in the engine {identity.engine}, not {wanted}. To keep using "
@@ -233,6 +307,12 @@ def _open_engine(data: Path, name: str, folder: DiskFolder, url: str) -> Engine:
     if not file or ((engine_path / file).exists() and (engine_path / file).stat().st_size):
         return open_engine(name, str(engine_path), url)
     first = first_position(folder)
+    # A disk that is not mounted leaves an empty folder, or none.
+    if engine_path.is_dir() and any(map(Path.is_file, engine_path.iterdir())) and first > 1:
+        raise DirectoryDamaged(
+            f"{engine_path / file} is missing or empty. {RECOVERY_ADVICE} If you put the file back "
+            "instead, no data is lost."
+        )
     if first > 1:
         raise DirectoryRefused(
             f"{engine_path / file} is missing, and the write-ahead log only goes back to entry "
@@ -253,6 +333,7 @@ def _open(
     folder: DiskFolder | None,
     engine: Engine,
     config: NodeConfig,
+    tolerates_damage: bool = True,
 ) -> Store:
     return open_store(
         folder,
@@ -264,6 +345,7 @@ def _open(
         freeze_bytes=min(config.flush_bytes, config.overlay_bytes_max // 2),
         limit_bytes=config.overlay_bytes_max,
         update_summary=update_summary,
+        tolerates_damage=tolerates_damage,
     )
 
 

@@ -111,6 +111,7 @@ class DiskFolder(FileSystem):
         make_folder(path)
         self._folder = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         self._lock = -1
+        self._overwritten: dict[str, int] = {}  # The files that `overwrite` keeps open.
 
     def lock(self) -> None:
         """Lock the folder until `close`. Raises `InUse` if another process holds the lock."""
@@ -191,6 +192,13 @@ class DiskFolder(FileSystem):
             raise OSError(errno.EIO, f"the disk has not stored the end of {name}; check the disk")
 
     @override
+    def overwrite(self, name: str, data: bytes) -> None:
+        if name not in self._overwritten:
+            flags = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC
+            self._overwritten[name] = os.open(name, flags, 0o600, dir_fd=self._folder)
+        os.pwrite(self._overwritten[name], data, 0)
+
+    @override
     def size(self, name: str) -> int:
         return os.stat(name, dir_fd=self._folder).st_size
 
@@ -229,7 +237,8 @@ class DiskFolder(FileSystem):
 
     def close(self) -> None:
         """Close the folder and release the lock."""
-        for descriptor in (self._lock, self._folder):
+        for descriptor in (*self._overwritten.values(), self._lock, self._folder):
             if descriptor >= 0:
                 os.close(descriptor)
+        self._overwritten.clear()
         self._lock = self._folder = -1

@@ -131,6 +131,7 @@ class FlushThreads:
         self.wake()
 
     def _fail(self, error: Exception) -> None:
+        self._buffer.on_engine_error(error)
         self._buffer.fail(f"the engine has failed: {str(error) or type(error).__name__}")
         self._on_change()
 

@@ -220,6 +220,7 @@ class Connection(SessionConnection):
         self.closed = True
         self.on_closed()
         if self.dirty:
+            self.driver.node.read_checks.check_reads()
             self.flush()
         if self.transport is not None:
             self.transport.close()

@@ -73,4 +73,6 @@ class DataLoss:
         """Return whether a key's replica may lack a write of the time ``since`` unknowingly."""
         replicas = self._replicas(self._world.ring.partition_of_engine_key(key))
         damage = [one for machine in replicas for one in machine.damage_to(key) if one.at >= since]
-        return Exemption.UNNOTICED_DAMAGE.when(any(one.is_image or one.key for one in damage))
+        if any(one.is_image for one in damage):
+            return Exemption.ROLLED_BACK_VOTER
+        return Exemption.CORRUPT_EVERYWHERE.when(all(one.damage_to(key, since) for one in replicas))

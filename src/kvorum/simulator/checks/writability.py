@@ -75,6 +75,11 @@ class WritabilityChecker:
         if spare < 1 or random.random() >= PARTIAL_HEAL_SHARE:
             return
         away = random.sample(machines, random.randint(1, spare))
+        # A node with damaged files counts as down until it has been refilled.
+        if damaged := [machine for machine in machines if machine.has_damaged_files]:
+            away = damaged
+            if len(away) > spare:
+                return
         self._failure_kind = random.choice((DEAD, STOPPED, CUT_OFF))
         if not self._choose(away):
             world.count("quorums healed: nobody entitled")

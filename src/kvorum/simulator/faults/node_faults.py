@@ -16,12 +16,14 @@ from typing import Final
 
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.faults.clock_faults import CLOCK_FAULTS
+from kvorum.simulator.faults.damage_faults import DAMAGE_FAULTS
 from kvorum.simulator.faults.membership_changes import MEMBERSHIP_FAULTS
 from kvorum.simulator.faults.network_faults import NETWORK_FAULTS
 from kvorum.simulator.faults.region_faults import REGION_FAULTS
 from kvorum.simulator.plans.generate import LONGEST_FAULT_US, draw_duration
 from kvorum.simulator.plans.plan import PlannedFault
-from kvorum.simulator.runtime.machine import UNLIMITED_BYTES, Machine, SimulatedEngine
+from kvorum.simulator.runtime.engine import SimulatedEngine
+from kvorum.simulator.runtime.machine import UNLIMITED_BYTES, Machine
 from kvorum.simulator.runtime.process import DIES_AFTER_LOG, DIES_BEFORE_LOG, DIES_HALF_FLUSHED
 from kvorum.simulator.simulation import World
 
@@ -208,10 +210,7 @@ def rot(world: World, fault: PlannedFault, random: Random) -> str:
 
 
 def flipped_bit(world: World, fault: PlannedFault, random: Random) -> str:
-    """Kill a node and flip a bit in its write-ahead log.
-
-    If the node then fails to start, it gets a new disk.
-    """
+    """Kill a node and flip a bit in its write-ahead log."""
     machine = world.pick(fault.node)
     if machine.volatile:
         return ""
@@ -236,6 +235,7 @@ FAULTS: Final[dict[str, FaultFunction]] = {
         clock_skew, clock_step, slow_disk, full_disk, full_engine, failing_disk,
         failed_sync, wiped_disk, rolled_back_disk, rot, flipped_bit, *MEMBERSHIP_FAULTS,
         *REGION_FAULTS, *CLOCK_FAULTS,
+        *DAMAGE_FAULTS,
     )
 }  # fmt: skip
 

@@ -1,10 +1,11 @@
 """Applies the random variations that the plans of all workloads share."""
 
 from kvorum.simulator.plans.generate_clocks import with_wrong_clock
+from kvorum.simulator.plans.generate_damage import with_bad_disk
 from kvorum.simulator.plans.generate_thresholds import with_small_thresholds
 from kvorum.simulator.plans.plan import Plan
 
 
 def with_variations(plan: Plan) -> Plan:
     """Return the plan as it runs for its seed."""
-    return with_wrong_clock(with_small_thresholds(plan))
+    return with_bad_disk(with_wrong_clock(with_small_thresholds(plan)))

@@ -165,6 +165,15 @@ class Disk(FileSystem):
         self.sync(content)
 
     @override
+    def overwrite(self, name: str, data: bytes) -> None:
+        if name not in self._names:
+            self.create(name)
+        content = self._find(name)
+        if content.before is None:
+            content.before = bytes(content.bytes)
+        content.bytes[: len(data)] = data
+
+    @override
     def size(self, name: str) -> int:
         return len(self._find(name).bytes)
 

@@ -12,17 +12,19 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.key_hashing import SPACE_RECORDS
-from kvorum.model.keyspace import BEYOND_HINTS, SPACE_LOG
-from kvorum.overrides import override
+from kvorum.protocol.members.refills import Verdict
 from kvorum.protocol.replicas.catch_up import mark_first_store
 from kvorum.protocol.replicas.record_summary import update_summary
 from kvorum.protocol.topology.sync import newest_topology
 from kvorum.simulator.exemptions import Exemption
+from kvorum.simulator.plans.generate_damage import DAMAGE
+from kvorum.simulator.runtime.damage_repair import SimulatedRepair
 from kvorum.simulator.runtime.disk import Disk
+from kvorum.simulator.runtime.engine import SimulatedEngine
 from kvorum.simulator.runtime.fault_points import SimulatedFaults
 from kvorum.simulator.runtime.process import Process
-from kvorum.storage.engine import SCAN_BYTES, EngineFull, Ranges, Rows, StorageError
-from kvorum.storage.engines.memory import DurableMemoryEngine, MemoryEngine
+from kvorum.storage.engine import EngineDamaged, StorageError
+from kvorum.storage.engines.memory import MemoryEngine
 from kvorum.storage.store import open_store
 from kvorum.storage.wal_replay import segment_number
 
@@ -39,45 +41,6 @@ UNLIMITED_BYTES: Final = 1 << 40
 SUMMARY_LOSS_PERIOD: Final = 4
 
 
-class SimulatedEngine(DurableMemoryEngine):
-    """An engine whose contents survive a crash, and that can be full or briefly unavailable."""
-
-    def __init__(self, machine: "Machine") -> None:
-        super().__init__()
-        self._machine = machine
-        self.full = False
-
-    @override
-    def get(self, key: bytes) -> bytes | None:
-        if SPACE_RECORDS <= key < BEYOND_HINTS:
-            self._may_be_unavailable()
-        return super().get(key)
-
-    @override
-    def scan(
-        self, lo: bytes, hi: bytes, limit: int, reverse: bool = False, most_bytes: int = SCAN_BYTES
-    ) -> Rows:
-        if lo.startswith(SPACE_LOG):
-            self._may_be_unavailable()
-        return super().scan(lo, hi, limit, reverse, most_bytes)
-
-    def _may_be_unavailable(self) -> None:
-        machine = self._machine
-        process = machine.process
-        if (
-            process is not None
-            and not process.is_being_inspected
-            and machine.faults.hit("engine.comes_back")
-        ):
-            raise EngineFull("")
-
-    @override
-    def commit(self, drops: Ranges, deletes: list[bytes], puts: Rows) -> None:
-        if self.full:
-            raise EngineFull("the engine is out of space")
-        super().commit(drops, deletes, puts)
-
-
 class Snapshot(NamedTuple):
     """A backup of a machine's disk, which can be restored later."""
 
@@ -87,6 +50,7 @@ class Snapshot(NamedTuple):
     # The time intervals whose writes the disk had already lost when the backup was taken.
     losses: list[tuple[int, int]]
     is_image: bool
+    is_damaged: bool
 
 
 class Damage(NamedTuple):
@@ -140,7 +104,9 @@ class Machine:
         self.released_in_epoch: dict[int, int] = {}
         self.stopped_at = -1  # When the machine's last process ended, or -1.
         self.power_lost_at = -1
-        self.log_damaged = False  # Whether a bit in the write-ahead log has been flipped.
+        self.started_at = -1
+        self.has_damaged_files = False  # Whether a fault has damaged the current disk.
+        self.repair = SimulatedRepair(self)
         # Whether the current disk was rolled back, or has ever had a damaged write-ahead log.
         self.may_lack_synced_writes = False
         # The time intervals (start, end) whose writes this disk has lost.
@@ -151,6 +117,10 @@ class Machine:
     def put_in_force(self, topology: Topology) -> None:
         """Record that the node has applied a topology."""
         self._applied_topologies.append((self.world.schedule.now, topology))
+
+    @property
+    def newest_topology(self) -> Topology:
+        return self._applied_topologies[-1][1] if self._applied_topologies else self.topology
 
     def fewest_owners(self, key: bytes, since: int) -> int:
         """Return the lowest number of owners that a key has had since the time ``since``.
@@ -210,10 +180,18 @@ class Machine:
         world = self.world
         plan = world.plan
         world.network.power_on(self.member)
+        if self.repair.report.is_in_place:
+            verdict = self.repair.ask()
+            if verdict is Verdict.WAIT:
+                return
+            if verdict is Verdict.REFILL:
+                self.wipe()
         if self.volatile:
             self.engine = MemoryEngine()
         self._start_attempts += 1
         keeps_summary = (self._start_attempts + self.member) % SUMMARY_LOSS_PERIOD != 0
+        # Recomputed leaves would describe the damaged records, so that would be a second fault.
+        keeps_summary |= any(one.kind in DAMAGE and one.node == self.member for one in plan.faults)
         try:
             store = open_store(
                 None if self.volatile else self.disk,
@@ -226,6 +204,7 @@ class Machine:
                 limit_bytes=plan.limit_bytes,
                 faults=self.faults,
                 update_summary=update_summary if keeps_summary else None,
+                tolerates_damage=self.repair.report.is_in_place,
             )
         except OSError as error:
             self.note(f"cannot start: {error}")
@@ -233,12 +212,8 @@ class Machine:
             world.schedule.after(START_RETRY_US, self.start)
             return
         except StorageError as error:
-            if self.log_damaged:
-                self.note(f"gets a new disk: {error}")
-                world.count("damaged logs noticed")
-                world.exemptions.use(Exemption.REPLACED_BY_OPERATOR)
-                self.wipe()
-                self.start()
+            if error.is_damage:
+                self._on_damaged_start(error)
                 return
             world.fail(f"no start: {self.name}: {error}")
             self.should_run = False
@@ -256,10 +231,23 @@ class Machine:
         self.note(
             f"starts as {store.store_id.hex()} ({'clean' if store.clean_start else 'new id'})"
         )
-        self.log_damaged = False
+        self.started_at = world.schedule.now
         world.observer.on_start(self)
-        self.process = process = Process(self, store, plan.config)
+        try:
+            self.process = process = Process(self, store, plan.config)
+        except EngineDamaged as error:
+            self._on_damaged_start(error)
+            return
+        process.node.refills.begin(self.repair.report)
         process.begin()
+
+    def _on_damaged_start(self, error: StorageError) -> None:
+        if self.repair.report.is_in_place:
+            self.repair.call_operator()
+            self.wipe()
+        else:
+            self.repair.on_found(str(error))
+        self.start()
 
     def kill(self) -> None:
         """Kill the process. Everything that it has written to its files is kept."""
@@ -337,7 +325,8 @@ class Machine:
         """Replace the disk with an empty one. The node must be down."""
         assert self.process is None
         self.disk = Disk()
-        self.log_damaged = False
+        self.has_damaged_files = False
+        self.repair = SimulatedRepair(self)
         self.may_lack_synced_writes = False
         self.engine = SimulatedEngine(self)
         self._destroyed()
@@ -352,7 +341,12 @@ class Machine:
         if process is not None and process.store.written_position < process.store.position:
             moment = process.logged_at
         return Snapshot(
-            self.disk.copied(image), dict(self.engine.records), moment, self.losses[:], image
+            self.disk.copied(image),
+            dict(self.engine.records),
+            moment,
+            self.losses[:],
+            image,
+            self.has_damaged_files,
         )
 
     def restore(self, snapshot: Snapshot) -> None:
@@ -360,7 +354,8 @@ class Machine:
         assert self.process is None
         self.disk = snapshot.disk
         self.may_lack_synced_writes = True
-        self.log_damaged = False
+        self.has_damaged_files = snapshot.is_damaged
+        self.repair = SimulatedRepair(self)
         self.disk.free_bytes = UNLIMITED_BYTES
         self.engine = SimulatedEngine(self)
         self.engine.commit([], [], sorted(snapshot.records.items()))
@@ -378,10 +373,12 @@ class Machine:
             return ""
         name = random.choice(names)
         at = self.disk.flip(name, random)
-        self.log_damaged = True
-        self.may_lack_synced_writes = True
-        self._destroyed()
+        self.note_log_damage()
         return f"{name} at {at}"
+
+    def note_log_damage(self) -> None:
+        self.has_damaged_files = self.may_lack_synced_writes = True
+        self._destroyed()
 
     def _destroyed(self, since: int = -1, is_image: bool = False) -> None:
         """Record that the disk has lost everything that was written after ``since``."""
@@ -417,6 +414,7 @@ class Machine:
         at = self.random.randrange(len(stored))
         stored[at] ^= 1 << self.random.randrange(8)
         self.engine.records[key] = bytes(stored)
+        self.has_damaged_files = True
         self.destroyed_at = self.world.schedule.now
         self.damage.append(Damage(self.destroyed_at, SPACE_RECORDS + key[1:]))
         self.world.observer.on_destroyed(self, SPACE_RECORDS + key[1:])

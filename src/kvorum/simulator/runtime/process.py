@@ -26,6 +26,7 @@ from kvorum.protocol.connections.authorization import Access
 from kvorum.protocol.connections.inbound import STOPPED, CleanShutdown, InboundSessions
 from kvorum.protocol.connections.session import RefusedWrites
 from kvorum.protocol.environment import Environment
+from kvorum.protocol.members.refills import is_only_owner
 from kvorum.protocol.node import Node
 from kvorum.protocol.topology.sync import newest_topology
 from kvorum.simulator.exemptions import Exemption
@@ -38,15 +39,17 @@ from kvorum.simulator.runtime.connections import (
 )
 from kvorum.simulator.runtime.disk import SyncSnapshot
 from kvorum.simulator.runtime.network import End
-from kvorum.storage.engine import EngineFull
+from kvorum.storage.engine import EngineDamaged, EngineFull
 from kvorum.storage.flush import MemtableFlush
 from kvorum.storage.store import Store
 from kvorum.storage.wal import WalSyncTicket
+from kvorum.storage.write_buffer import strip_checksum
 
 if TYPE_CHECKING:
     from kvorum.simulator.runtime.machine import Machine
 
 FLUSH_SLICE_DELAY_US: Final = 200  # The delay between two chunks of a memtable flush.
+RESTART_US: Final = 200_000  # How long a node that has found damage takes to start again.
 ENGINE_FULL_PAUSE_US: Final = 100_000
 
 # Log events that no injected fault can explain. If a node logs one, the simulation fails.
@@ -181,8 +184,15 @@ class Process:
 
     def stored(self, key: bytes) -> bytes | None:
         """Read a key from the store on behalf of a checker, without injecting any faults."""
+        buffer, engine = self.store.buffer, self.machine.engine
+        if self.machine.has_damaged_files and not buffer.overrides(key):
+            # A checker must neither believe the damaged engine, nor reveal the damage to the node.
+            row = engine.records.get(key)
+            return None if row is None else strip_checksum(key, row)
         self.is_being_inspected = True
+        noted = len(buffer.read_keys)
         entry = self.store.get(key)
+        del buffer.read_keys[noted:]
         self.is_being_inspected = False
         return entry
 
@@ -271,7 +281,12 @@ class Process:
                 put_off, self.put_off = self.put_off, {}
                 for connection in put_off:
                     connection.go_on()
+            self.node.read_checks.check_reads()
+            self._stop_if_damaged()
         except ProcessDied:
+            return
+        except EngineDamaged:
+            self._on_engine_damaged()
             return
         self.world.observer.on_turn(self, overlay)
         plan = self.world.plan
@@ -354,6 +369,24 @@ class Process:
         self.close_after_turn.clear()
         self.keep_disk_busy()
 
+    def _stop_if_damaged(self) -> None:
+        """End the process before any effect of this iteration, if its store has reported damage."""
+        machine, reason = self.machine, self.store.buffer.damage
+        if not reason or machine.repair.report.is_in_place:
+            return
+        machine.repair.on_found(reason)
+        self.node.refills.report = machine.repair.report
+        if not is_only_owner(self.node.ring.topology, machine.member):
+            if self.stopping is None:
+                self.schedule.after(RESTART_US, machine.start)
+            self._die()
+
+    def _on_engine_damaged(self) -> None:
+        """Handle an error that has aborted some work. A real node would have stopped before."""
+        self.machine.repair.on_found("a block of the engine has a wrong checksum")
+        self.schedule.after(RESTART_US, self.machine.start)
+        self.machine.kill()
+
     def _die(self) -> None:
         self.machine.kill()
         raise ProcessDied
@@ -407,6 +440,9 @@ class Process:
         if not commit.done:
             try:
                 commit.commit_chunk()
+            except EngineDamaged:
+                self._on_engine_damaged()
+                return
             except EngineFull:
                 self.world.count("engine full")
                 self._after(ENGINE_FULL_PAUSE_US, self._flush_slice, commit)

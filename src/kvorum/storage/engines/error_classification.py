@@ -10,7 +10,7 @@ import errno
 import os
 from typing import Final
 
-from kvorum.storage.engine import EngineFailed, EngineFull, StorageError
+from kvorum.storage.engine import EngineDamaged, EngineFailed, EngineFull, StorageError
 
 # The operations that can fail. Each value completes the sentence "The engine cannot ...".
 OPEN: Final = "be opened"
@@ -27,11 +27,12 @@ _SYSTEM: Final = {
     for number in (
         errno.ENOSPC, errno.EDQUOT, errno.EIO, errno.EACCES, errno.EPERM, errno.EROFS,
         errno.ENOTDIR, errno.EISDIR, errno.ELOOP, errno.ENAMETOOLONG, errno.ENOENT,
+        errno.EMFILE, errno.ENFILE, errno.ENOMEM,
     )
 }  # fmt: skip
 _FULL: Final = frozenset(("ENOSPC", "EDQUOT", "SQLITE_FULL", "DBNoSpaceError"))
 _DAMAGE: Final = frozenset((
-    "CorruptedError", "PageNotFoundError", "InvalidError",  # LMDB
+    "CorruptedError", "PageNotFoundError", "InvalidError", "BadTxnError", "PageFullError",  # LMDB
     "SQLITE_CORRUPT", "SQLITE_NOTADB", "SQLITE_FORMAT", "SQLITE_IOERR_SHORT_READ",
     "SQLITE_READONLY_DBMOVED",
     "Corruption",  # RocksDB
@@ -39,6 +40,8 @@ _DAMAGE: Final = frozenset((
     # MySQL: corrupt table, index or tablespace
     1033, 1034, 1035, 1194, 1195, 1712, 1812, 1817, 1877,
 ))  # fmt: skip
+# RocksDB reports any failure to open one of its files as corruption, even for these causes.
+_LACK_OF_RESOURCES: Final = frozenset(("EMFILE", "ENFILE", "ENOMEM", "EACCES", "EPERM"))
 _MISCONFIGURATION: Final = frozenset((
     "EACCES", "EPERM", "EROFS", "ENOTDIR", "EISDIR", "ELOOP", "ENAMETOOLONG", "ENOENT",
     "UnicodeEncodeError",  # The directory's name is not valid UTF-8.
@@ -90,6 +93,10 @@ def failure(engine: str, operation: str, error: Exception, folder: str = "") -> 
             "automatically"
         )
     is_permanent = not identifiers.isdisjoint(_PERMANENT[operation])
+    is_damage = bool(identifiers & _DAMAGE) or (operation == READ and "EIO" in identifiers)
+    if is_damage and identifiers.isdisjoint(_LACK_OF_RESOURCES):
+        place = f" in {folder}" if operation == OPEN and folder else ""
+        return EngineDamaged(f"{engine} cannot {operation}{place}: {cause}")
     if operation == OPEN:
         text = f"{engine} cannot be opened{folder and ' in '}{folder}: {cause}"
         return EngineFailed(text) if is_permanent else EngineFull(text)

@@ -13,7 +13,7 @@ from struct import Struct
 from struct import error as struct_error
 from typing import Final, NamedTuple
 
-from kvorum.storage.engine import RECOVERY_ADVICE, EngineFailed
+from kvorum.storage.engine import RECOVERY_ADVICE, EngineDamaged
 
 PAGE_HEADER_BYTES: Final = 16
 NUMBER_BYTES: Final = 8
@@ -26,6 +26,9 @@ IN_OVERFLOW_PAGES, _IS_TREE = 1, 2  # Node flags, which say how the node's value
 # tree, last page, transaction id.
 _meta = Struct("<16xII16xI36xQ40xQQQ")
 _page = Struct("<Q2xHHxx")  # Page header: page number, flags, end of the node offset list.
+# The fields that are equal in both meta pages: version, address, page size, flags of both trees.
+_settings = Struct("<20xIQ8xIH46xH")
+_free_end = Struct("<14xH")  # Page header: the offset at which the nodes begin.
 TREE = Struct("<40xQ")  # Database record: root page number.
 # Node header: the value size and flags, or a child page number in three parts; then the key size.
 NODE = Struct("<HHHH")
@@ -54,6 +57,9 @@ def read_meta(file: int) -> Meta | None:
     second = os.pread(file, _meta.size, page_bytes)
     metas = [_meta.unpack(page) for page in (first, second) if len(page) == _meta.size]
     if page_bytes < 512 or [meta[0] for meta in metas] != [_META_MAGIC] * 2:
+        return None
+    settings = [_settings.unpack_from(page) for page in (first, second)]
+    if settings[0] != settings[1]:
         return None
     return max((Meta(*meta[2:]) for meta in metas), key=lambda meta: meta.transaction)
 
@@ -95,7 +101,7 @@ def _count_free(file: int, meta: Meta, first: int) -> int:
 
 
 def check_pages(path: str) -> None:
-    """Raise `EngineFailed` if any page that contains records or leads to them is damaged.
+    """Raise `EngineDamaged` if any page that contains records or leads to them is damaged.
 
     LMDB trusts the offsets and lengths in its pages, so a wrong one kills the process with SIGSEGV
     or SIGBUS, as does a page that the disk cannot read. This function reads every such page without
@@ -109,7 +115,8 @@ def check_pages(path: str) -> None:
         if meta is None:
             # A meta page is damaged. `check_and_fix_length` reports that when the engine is opened.
             return
-        unvisited = [meta.root] if meta.root != NO_PAGE else []
+        unvisited = [root for root in (meta.root, meta.free_root) if root != NO_PAGE]
+        free_tree = {meta.free_root}
         seen = bytearray(meta.last_page + 1)
         while unvisited:
             number = unvisited.pop()
@@ -117,26 +124,31 @@ def check_pages(path: str) -> None:
                 if seen[number]:
                     raise ValueError("it is referenced twice")
                 seen[number] = True
-                unvisited += _check_page(file, number, meta)
-            except (struct_error, ValueError, IndexError, EngineFailed) as error:
-                raise EngineFailed(
+                children = _check_page(file, number, meta, number not in free_tree)
+                unvisited += children
+                if number in free_tree:
+                    free_tree.update(children)
+            except (struct_error, ValueError, TypeError, IndexError, EngineDamaged) as error:
+                raise EngineDamaged(
                     f"page {number} of {path} is damaged: {error}. {RECOVERY_ADVICE}"
                 ) from error
             except OSError as error:
                 # Leave the original error's text out of the message. Errors are classified by their
                 # text, so including it would make this corruption look like a transient disk
                 # problem.
-                raise EngineFailed(
+                raise EngineDamaged(
                     f"page {number} of {path} cannot be read. {RECOVERY_ADVICE}"
                 ) from error
     finally:
         os.close(file)
 
 
-def _check_page(file: int, number: int, meta: Meta) -> list[int]:
+def _check_page(file: int, number: int, meta: Meta, is_bytewise: bool = False) -> list[int]:
     """Check a page and return its children. Raises `ValueError` or `struct.error` if damaged."""
     page, flags, nodes = read_page(file, number, meta)
     end = PAGE_HEADER_BYTES + nodes.nbytes
+    if flags not in (BRANCH, _LEAF) or _free_end.unpack_from(page)[0] != min(nodes):
+        raise ValueError("its header does not match its contents")
     children: list[int] = []
     previous = b""
     for index, node_offset in enumerate(nodes):
@@ -144,11 +156,13 @@ def _check_page(file: int, number: int, meta: Meta) -> list[int]:
         value = node_offset + NODE.size + key_bytes
         key = page[node_offset + NODE.size : value]
         size = low | middle << 16
-        if node_offset < end or value > len(page) or (key <= previous and index):
+        if node_offset < end or value > len(page) or (is_bytewise and index and key <= previous):
             raise ValueError("a key is out of bounds or out of order")
         previous = key
         if flags & BRANCH:
             children.append(size | high << 32)
+        elif high not in (0, IN_OVERFLOW_PAGES, _IS_TREE):
+            raise ValueError("a value has unknown flags")
         elif high & IN_OVERFLOW_PAGES:
             (overflow,) = NUMBER.unpack_from(page, value)
             if not 0 < overflow <= meta.last_page:
@@ -166,12 +180,12 @@ def _check_page(file: int, number: int, meta: Meta) -> list[int]:
 def _read(file: int, offset: int, size: int) -> bytes:
     data = os.pread(file, size, offset)
     if len(data) != size:
-        raise EngineFailed(f"LMDB's data file ends before byte {offset + size}")
+        raise EngineDamaged(f"LMDB's data file ends before byte {offset + size}")
     return data
 
 
 def check_and_fix_length(path: str, read_only: bool = False) -> None:
-    """Extend a data file to the length that its meta page declares, or raise `EngineFailed`.
+    """Extend a data file to the length that its meta page declares, or raise `EngineDamaged`.
 
     Reading a page past the end of the file would kill the process. LMDB counts pages that a
     transaction allocated and freed again, but does not write them, so an intact file may be a few
@@ -186,7 +200,7 @@ def check_and_fix_length(path: str, read_only: bool = False) -> None:
     try:
         meta = read_meta(file)
         if meta is None:
-            raise EngineFailed(
+            raise EngineDamaged(
                 f"{path} is not an LMDB file for this machine's architecture, or its first pages "
                 "are damaged. " + RECOVERY_ADVICE
             )
@@ -197,12 +211,12 @@ def check_and_fix_length(path: str, read_only: bool = False) -> None:
         missing = meta.last_page + 1 - present
         try:
             free = _count_free(file, meta, present)
-        except (struct_error, ValueError, IndexError, EngineFailed):
+        except (struct_error, ValueError, IndexError, EngineDamaged):
             # Assume that none of the missing pages is free, because the list of free pages is
             # damaged or is itself in the missing part of the file.
             free = 0
         if free < missing:
-            raise EngineFailed(
+            raise EngineDamaged(
                 f"{path} is truncated: it has {size} bytes and should have {meta.file_bytes}; "
                 f"{missing - free} of the missing pages held data. " + RECOVERY_ADVICE
             )

@@ -34,6 +34,8 @@ class RequestVoteResponse(Message, tag=141):
     leader: int = 0
     # False if the voter has lost data, so that its vote does not count toward a majority.
     is_voting: bool = True
+    # True if the voter is non-voting only because it has missed entries, and has lost none.
+    is_only_behind: bool = False
 
 
 class RaftWakeUp(Message, tag=142):

@@ -28,6 +28,8 @@ class ReplicaReadResponse(Message, tag=311):
     # The results of as many reads as fit: a value, which is empty for a missing key, or an encoded
     # ``LeaderScanResult``. None means that the leader must serve the read.
     results: list[bytes | None]
+    # Whether the member's disk alone vouches for some result, so that a second owner must agree.
+    is_unproven: bool = False
 
 
 class LogSurveyQuery(Message, tag=312):

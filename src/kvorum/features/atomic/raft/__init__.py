@@ -88,4 +88,7 @@ Departures from the paper
 
 12. **Leadership returns to the partition's first owner,** so that the load is spread evenly and
     most requests reach the leader without being forwarded.
+
+13. **A follower confirms the leader's reads.** Because entries contain results, a leader with a
+    damaged disk could otherwise overwrite the intact replicas (``cross_checks.py``).
 """

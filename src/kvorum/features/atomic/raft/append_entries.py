@@ -8,13 +8,14 @@ with the partition's position on the ring, and its body has these little-endian 
     u64 prev_term         the term of that entry
     u64 commit_index      the leader's commit index
     u64 min_match_index   the highest index that every replica is known to have
-    u8  flags             IN_SYNC, LOG_START and COMPACTED
+    u8  flags             IN_SYNC, LOG_START, COMPACTED and HAS_CHECKS
+    with HAS_CHECKS:      u32 length, then the checks (``cross_checks.py``)
     for each entry:       u32 length, then the entry (``entry.py``)
 
 The response ``OK`` means that the receiver accepts this leader, has all entries up to the last one
-in the request, and may be counted in a quorum. The three Raft rejections have this payload:
+in the request, and may be counted in a quorum. The Raft rejections have this payload:
 
-    u8  reason            STALE_TERM, LOG_MISMATCH or NON_VOTING
+    u8  reason            STALE_TERM, LOG_MISMATCH, NON_VOTING, READS_DIFFER or READS_UNCHECKED
     u64 term              the receiver's current term
     u64 index             the receiver's last index that may match the leader's log
 """
@@ -30,7 +31,7 @@ from kvorum.model.binary import u32, u64, write_u32, write_u64
 from kvorum.wire.framing import FrameInvalid
 
 # Request flag: the request includes everything up to the leader's last entry, so a receiver that
-# accepts it has the leader's entire log.
+# accepts it has the leader's entire log. Entries whose reads are still unconfirmed do not count.
 IN_SYNC: Final = 1
 # Request flag: these are the oldest entries that the leader can send. If they do not follow on from
 # the receiver's log, the receiver discards its log and starts a new one with these entries.
@@ -38,6 +39,8 @@ LOG_START: Final = 2
 # Request flag: the leader has already applied these entries and keeps them only for change feed
 # consumers. The receiver stores them, but does not write their records.
 COMPACTED: Final = 4
+# Request flag: checks of the leader's reads take the place of the first entry.
+HAS_CHECKS: Final = 8
 
 STALE_TERM: Final = 1  # Rejection: the receiver is in a higher term than the sender.
 # Rejection: the receiver has no entry that matches ``prev_index`` and ``prev_term``.
@@ -45,6 +48,10 @@ LOG_MISMATCH: Final = 2
 # Rejection: the receiver has stored the entries, but must not be counted in a quorum yet, because
 # it is still catching up, for example after losing its disk.
 NON_VOTING: Final = 3
+# Rejections: the receiver's records differ from what the leader has read, or the receiver cannot
+# compare them. In both cases, it has stored none of the entries.
+READS_DIFFER: Final = 4
+READS_UNCHECKED: Final = 5
 
 HEAD_BYTES: Final = 41
 LENGTH_BYTES: Final = 4

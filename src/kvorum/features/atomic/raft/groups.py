@@ -28,7 +28,8 @@ they have been in sync and have completed anti-entropy with the current primary 
 **Leadership transfer.** The first owner of a partition should be its leader, so that all nodes have
 an equal load. Any other leader transfers the leadership back to it, for one partition in each probe
 interval. A leader that the other owners find slow (``features/slow_peers.py``) hands its partitions
-to the next owner, many at a time. A leader whose disk hangs steps down.
+to the next owner, many at a time. A leader whose disk hangs steps down, and so does one that finds
+a corrupt record.
 """
 
 from collections import deque
@@ -38,15 +39,19 @@ from typing import Final
 from kvorum.config import NodeConfig
 from kvorum.features.atomic.raft.append_entries import (
     COMPACTED,
+    HAS_CHECKS,
     IN_SYNC,
     LOG_MISMATCH,
     LOG_START,
     NON_VOTING,
+    READS_DIFFER,
+    READS_UNCHECKED,
     STALE_TERM,
     decode_append_entries,
     encode_rejection,
 )
 from kvorum.features.atomic.raft.apply import StateMachine
+from kvorum.features.atomic.raft.cross_checks import Comparison, CrossChecks
 from kvorum.features.atomic.raft.leader import RaftLeader
 from kvorum.features.atomic.raft.log import (
     NEVER,
@@ -111,6 +116,10 @@ ELECTIONS_PER_CHECK: Final = 4
 COUNTED_PER_CHECK: Final = 512  # A batch also ends when retention has read this many entries.
 # The periodic check of the Raft logs pauses this long after each batch of logs.
 CHECK_PAUSE_US: Final = 5_000
+# A node with a corrupt record leaves the leadership to others until the record is repaired, but at
+# most this long, and only once in the following interval. The others may have corrupt records too.
+CORRUPT_PAUSE_US: Final = 3_000_000
+CORRUPT_PAUSE_INTERVAL_US: Final = 60_000_000
 
 
 class RaftGroups:
@@ -121,6 +130,7 @@ class RaftGroups:
         "_catch_up",
         "_check_queue",
         "_clocks",
+        "_corrupt_since",
         "_election_timeout_us",
         "_failed_elections",
         "_handshaken",
@@ -143,6 +153,7 @@ class RaftGroups:
         "active_leaders",
         "active_logs",
         "config",
+        "cross_checks",
         "env",
         "leaders",
         "me",
@@ -168,6 +179,7 @@ class RaftGroups:
         replica_sets: ReplicaSets,
         primary_region: PrimaryRegion,
         state_machine: StateMachine,
+        cross_checks: CrossChecks,
         retention: Retention,
         catch_up: CatchUp,
         handshakes: Handshakes,
@@ -196,6 +208,9 @@ class RaftGroups:
         self.replica_sets = replica_sets
         self.primary_region = primary_region
         self.state_machine = state_machine
+        self.cross_checks = cross_checks
+        # When a corrupt record last made this node give up each partition's leadership.
+        self._corrupt_since: dict[int, int] = {}
         self._catch_up = catch_up
         self._handshakes = handshakes
         self._started_at: int = handshakes.steady
@@ -383,6 +398,11 @@ class RaftGroups:
             self._reset_election_timeout(partition)
             self._on_leader(log)
         log.leader_contact_at = self.env.now
+        if flags & HAS_CHECKS and entries:
+            comparison = self._compare(log, entries.pop(0), prev_index, prev_term, commit_index)
+            if comparison is not Comparison.EQUAL:
+                is_different = comparison is Comparison.DIFFERENT
+                return _rejection(READS_DIFFER if is_different else READS_UNCHECKED, log, 0)
         try:
             if not log.append_entries(prev_index, prev_term, entries):
                 if not flags & LOG_START:
@@ -413,6 +433,17 @@ class RaftGroups:
         ):
             return OK, b""
         return _rejection(NON_VOTING, log, log.last_index)
+
+    def _compare(
+        self, log: RaftLog, checks: bytes, prev_index: int, prev_term: int, commit_index: int
+    ) -> Comparison:
+        """Compare the leader's reads with the local records as of the leader's commit index."""
+        if not (log.is_voting and log.append_entries(prev_index, prev_term, [])):
+            return Comparison.UNKNOWN
+        self.state_machine.apply(log, min(commit_index, prev_index))
+        if log.applied_index < commit_index:
+            return Comparison.UNKNOWN
+        return self.cross_checks.compare(checks)
 
     def _restart_log(self, log: RaftLog, prev_index: int, prev_term: int) -> None:
         """Discard the local log, and restart it at the oldest entry that the leader can send."""
@@ -454,10 +485,32 @@ class RaftGroups:
                 self._store.buffer.has_storage_fault
                 or self._sync_watch.hung_us > 0
                 or self._awaits_witness(partition)
+                or self._awaits_repair(partition)
             )
             and len(self.ring.owners(partition)) > 1
             and not self.primary_region.missing_majority(partition)
         )
+
+    def on_corrupt_record(self, log: RaftLog) -> bool:
+        """Step down if another owner is likely to serve the record. Return whether that is so."""
+        partition, now = log.partition, self.env.now
+        since = self._corrupt_since.get(partition)
+        if since is not None and now - since < CORRUPT_PAUSE_INTERVAL_US:
+            return False
+        self._corrupt_since[partition] = now
+        if not self.must_hand_over(partition):
+            del self._corrupt_since[partition]
+            return False
+        self._catch_up.on_record_lost(partition)  # This starts the repair at once.
+        self.step_down(log)
+        return True
+
+    def _awaits_repair(self, partition: int) -> bool:
+        since = self._corrupt_since.get(partition)
+        if since is None or self.env.now - since >= CORRUPT_PAUSE_US:
+            return False
+        low, high = self.ring.partition_range(partition)
+        return self._store.buffer.holds_damaged(low, high)
 
     def _can_take_part(self, partition: int) -> bool:
         """Return whether the state of this node's disk allows it to vote and to lead."""
@@ -538,6 +591,7 @@ class RaftGroups:
             or not log.is_readable
             or self._sync_watch.hung_us
             or self._clocks.is_waiting
+            or self._awaits_repair(partition)
         ):
             return
         self.step_down(log)
@@ -705,6 +759,7 @@ class RaftGroups:
         vote = RequestVoteResponse(
             partition, request.epoch, request.term, granted, log.term, NO_LEADER_ID, log.is_voting
         )
+        vote.is_only_behind = log.is_only_behind
         self.when_durable.then(lambda: self.env.send(member, vote))
         if granted:
             self._postpone_election(partition)

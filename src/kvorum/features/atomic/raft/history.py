@@ -60,6 +60,9 @@ class LogHistory(msgspec.Struct, array_like=True):
     joined_at: int = 0
     # The format in which the tables' ``log_bytes`` were counted.
     format: int = 1
+    # Whether the replica was voting until it started in the middle of the log, and has lost
+    # nothing since. It then lacks only entries that a majority had without it.
+    was_voting: bool = False
 
     def table(self, table_id: bytes) -> TableHistory:
         """Return a table's history, which is added if necessary."""

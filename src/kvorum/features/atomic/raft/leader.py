@@ -27,15 +27,32 @@ from typing import TYPE_CHECKING, Final
 
 from kvorum.features.atomic.raft.append_entries import (
     COMPACTED,
+    HAS_CHECKS,
     IN_SYNC,
     LOG_MISMATCH,
     LOG_START,
+    READS_DIFFER,
+    READS_UNCHECKED,
     STALE_TERM,
     decode_rejection,
     encode_append_entries,
 )
-from kvorum.features.atomic.raft.entry import FIRST_ENTRY_ID, Records, encode_entry
-from kvorum.features.atomic.raft.log import NEVER, NO_LEADER_ID, RaftLog, Role, next_term
+from kvorum.features.atomic.raft.entry import (
+    FIRST_ENTRY_ID,
+    Records,
+    encode_entry,
+    records_of,
+    term_and_time,
+)
+from kvorum.features.atomic.raft.log import (
+    NEVER,
+    NO_LEADER_ID,
+    RaftLog,
+    Role,
+    leader_of_term,
+    next_term,
+)
+from kvorum.features.atomic.raft.open_checks import NO_ENTRY, Check, OpenChecks
 from kvorum.features.atomic.raft.primary_region import PrimaryRegion
 from kvorum.model.binary import count_bits
 from kvorum.model.records.record import NO_PUT_ID
@@ -60,18 +77,21 @@ RETRY_PAUSE_MAX_US: Final = 100_000
 # If most replicas have lost their disks, the new leader skips this many log indexes. New records
 # then have higher indexes than any records that survived.
 DATA_LOSS_INDEX_GAP: Final = 1 << 32
+# A follower that has not confirmed a check is sent no further checks for this long.
+CHECK_PAUSE_US: Final = 100_000
 
 
 class PendingRequest(ABC):
     """A request whose response waits for a commit, and possibly for a round of heartbeats."""
 
-    __slots__ = ("log_index", "read_seq")
+    __slots__ = ("check", "log_index", "read_seq")
 
     def __init__(self) -> None:
         self.log_index = 0  # The entry at this index must be committed before the response is sent.
         # The sequence number of the round of heartbeats that a majority must acknowledge before the
         # response is sent, or 0 if no heartbeat is needed.
         self.read_seq: int = 0
+        self.check: Check | None = None  # The request's read, if a follower must confirm it.
 
     @abstractmethod
     def on_committed(self, leader: "RaftLeader") -> None:
@@ -88,6 +108,7 @@ class FollowerProgress:
     __slots__ = (
         "attempt",
         "bit",
+        "checks_from",
         "commit_index",
         "is_learner",
         "is_voting",
@@ -125,6 +146,7 @@ class FollowerProgress:
         # Whether this replica is a learner: it receives entries because its region is being
         # promoted to primary, but does not vote.
         self.is_learner = False
+        self.checks_from = 0  # The time from which the follower may be sent checks.
 
     def pause(self, now: int) -> None:
         """Schedule a retry. The longer this follower has been failing, the longer the delay."""
@@ -140,10 +162,25 @@ class _AppendResponseHandler(ReplyHandler):
     on its disk (``on_disk``), if the leader has asked for that.
     """
 
-    __slots__ = ("_attempt", "_commit_index", "_follower", "_last_index", "_leader", "_read_seq")
+    __slots__ = (
+        "_attempt",
+        "_checks",
+        "_commit_index",
+        "_follower",
+        "_last_index",
+        "_leader",
+        "_read_seq",
+    )
 
-    def __init__(self, leader: "RaftLeader", follower: FollowerProgress, last_index: int) -> None:
+    def __init__(
+        self,
+        leader: "RaftLeader",
+        follower: FollowerProgress,
+        last_index: int,
+        checks: list[Check] | None,
+    ) -> None:
         super().__init__()
+        self._checks = checks
         self._leader = leader
         self._follower = follower
         # If the follower accepts the request, its log matches the leader's up to this index.
@@ -162,8 +199,11 @@ class _AppendResponseHandler(ReplyHandler):
         follower.read_seq = max(follower.read_seq, self._read_seq)
         follower.commit_index = max(follower.commit_index, self._commit_index)
         follower.paused_at = 0
+        if self._checks is not None:
+            for check in self._checks:
+                self._leader.checks.close(check)
         if self.wants_disk:
-            if self._leader.confirmed_read_seq < self._leader.read_seq:
+            if self._checks is not None or self._leader.confirmed_read_seq < self._leader.read_seq:
                 self._leader.advance_commit_index()
         else:
             self.on_disk(peer)
@@ -187,6 +227,9 @@ class _AppendResponseHandler(ReplyHandler):
                 follower.match_index = min(follower.match_index, retry_after)
                 follower.next_index = retry_after + 1
                 self._leader.send_entries([follower])
+        elif reason in (READS_DIFFER, READS_UNCHECKED):
+            self._retry_later()
+            self._leader.on_unconfirmed(follower, self._checks or [], reason == READS_DIFFER)
         else:
             follower.is_voting = False
             follower.commit_index = max(follower.commit_index, self._commit_index)
@@ -231,6 +274,7 @@ class RaftLeader:
     __slots__ = (
         "_heartbeat_at",
         "_me",
+        "_only_behind",
         "_owners",
         "_quorum_masks",
         "_routing_key",
@@ -238,6 +282,7 @@ class RaftLeader:
         "_term_start_index",
         "_transferred_by",
         "_votes",
+        "checks",
         "commit_index",
         "confirmed_at",
         "confirmed_read_seq",
@@ -278,6 +323,8 @@ class RaftLeader:
         self.term = next_term(log.term, groups.me)
         # The members that have granted their vote, and whether each of them is a voting replica.
         self._votes: dict[int, bool] = {}
+        # The non-voting ones among them whose disks have lost nothing.
+        self._only_behind: dict[int, None] = {}
         self._term_start_index = 0  # The index of the no-op entry with which this term began.
         # The highest index that has been synced to this node's own disk in this term.
         self._synced_index = 0
@@ -291,6 +338,7 @@ class RaftLeader:
         # When a majority last confirmed this leader, by a commit or a heartbeat.
         self.confirmed_at = NEVER
         self.pending: deque[PendingRequest] = deque()
+        self.checks: OpenChecks = OpenChecks(groups.cross_checks)
 
     @property
     def role(self) -> Role:
@@ -352,6 +400,8 @@ class RaftLeader:
     def on_vote(self, member: int, vote: RequestVoteResponse) -> None:
         """Handle an owner's response to RequestVote."""
         if vote.term == self.term and self.role is Role.CANDIDATE and vote.granted:
+            if vote.is_only_behind:
+                self._only_behind[member] = None
             self.record_vote(member, vote.is_voting)
 
     def record_vote(self, member: int, is_voting: bool) -> None:
@@ -366,7 +416,8 @@ class RaftLeader:
             # they wrote still exist. In that case, skip far ahead in the log, so that new records
             # get higher indexes than those old ones.
             log = self.log
-            if log.last_index and 2 * voting < len(self._owners):
+            intact = voting + len(self._only_behind) + int(log.is_only_behind)
+            if log.last_index and 2 * intact < len(self._owners):
                 self.groups.state_machine.apply(log, log.last_index)
                 if log.applied_index < log.last_index:
                     # The storage engine is unavailable, so this node cannot become the leader now.
@@ -396,7 +447,11 @@ class RaftLeader:
         self._term_start_index = log.last_index + 1
         for follower in self.followers:
             follower.next_index = self._term_start_index
-        for _, changes in log.unapplied:
+        for index, (entry, changes) in enumerate(log.unapplied, log.applied_index + 1):
+            if leader_of_term(term_and_time(entry)[0]) == self._me:
+                # This node has computed the entry, and no follower may have confirmed its read.
+                for key, _ in records_of(entry)[:1]:
+                    self._open_check(self.check_of(key), index)
             self.unapplied_records.update(changes)
         groups.leaders[log.partition] = self
         groups.env.counters.log_leads += 1
@@ -405,11 +460,16 @@ class RaftLeader:
 
     # Log replication (section 5.3).
 
-    def append(self, put_id: bytes, records: Records, flags: int = 0) -> None:
-        """Append an entry to the local log, and send it to the followers that are up to date."""
+    def append(self, put_id: bytes, records: Records, flags: int = 0, check: bytes = b"") -> None:
+        """Append an entry to the local log, and send it to the followers that are up to date.
+
+        ``check`` describes the read from which the entry was computed.
+        """
         log, groups = self.log, self.groups
         entry = encode_entry(self.term, groups.env.wall, put_id, records, flags)
         index = log.append(entry, records)
+        if check:
+            self._open_check(check, index)
         for key, stored in log.unapplied[-1][1]:
             self.unapplied_records[key] = stored
         groups.active_logs[log.partition] = None
@@ -429,20 +489,29 @@ class RaftLeader:
         if self.role is Role.LEADER:
             self.advance_commit_index()
 
-    def send_entries(self, followers: list[FollowerProgress]) -> None:
-        """Send AppendEntries to each follower, starting at its next index."""
+    def send_entries(
+        self, followers: list[FollowerProgress], reads: list[Check] | None = None
+    ) -> None:
+        """Send AppendEntries to each follower, starting at its next index.
+
+        ``reads`` are checks to include in addition to those of the entries.
+        """
         log, groups = self.log, self.groups
         if self.role is not Role.LEADER:
             # This node has stepped down, and its log may contain another leader's entries by now.
             return
         operation, operation_first, last_index = b"", -1, 0
+        has_checks, operation_compares = bool(reads or self.checks.of_entries), False
+        checks: list[Check] | None = None
         for follower in followers:
             # Compatibility with 2fed12b: its learners cannot fetch compacted entries themselves.
             oldest = log.first_stored_index if follower.is_learner else log.compacted_index + 1
             first = follower.next_index = max(follower.next_index, oldest)
-            if first != operation_first:
-                operation_first = first
-                operation, last_index = self._build_append_entries(first, oldest)
+            compares = has_checks and self._can_compare(follower)
+            if first != operation_first or compares != operation_compares:
+                operation_first, operation_compares = first, compares
+                checks = list(reads or ()) if compares else None
+                operation, last_index = self._build_append_entries(first, oldest, checks)
                 if not operation:
                     # An entry is damaged on this node, so it cannot be sent. Step down, so that an
                     # owner with an intact copy can become the leader.
@@ -450,7 +519,7 @@ class RaftLeader:
                     return
             link = follower.link
             if link.connected and link.send_op(
-                operation, _AppendResponseHandler(self, follower, last_index)
+                operation, _AppendResponseHandler(self, follower, last_index, checks)
             ):
                 follower.next_index = last_index + 1
                 follower.paused = False
@@ -459,17 +528,23 @@ class RaftLeader:
             else:
                 self.pause(follower)
 
-    def _build_append_entries(self, first: int, oldest: int) -> tuple[bytes, int]:
+    def _build_append_entries(
+        self, first: int, oldest: int, checks: list[Check] | None
+    ) -> tuple[bytes, int]:
         """Return an AppendEntries operation that starts at index ``first``, and its last index.
 
         ``oldest`` is the lowest index that this follower can be sent. The operation is empty if an
-        entry cannot be read.
+        entry cannot be read. The entries' open checks are added to ``checks``. If that is None, the
+        operation ends before the first entry that has an open check.
         """
         log = self.log
         entries: list[bytes] = []
         size = 0
         is_compacted = first <= log.compacted_index
-        limit = log.compacted_index if is_compacted else log.last_index
+        end = log.last_index
+        if checks is None and self.checks.of_entries:
+            end = self.checks.last_confirmed(first, end)
+        limit = log.compacted_index if is_compacted else end
         while first + len(entries) <= limit and not APPEND_BYTES_MAX.is_reached_by(size):
             entry = log.entry_at(first + len(entries))
             if not entry:
@@ -483,10 +558,15 @@ class RaftLeader:
             # ``first`` as the previous term. Sending 0 would wrongly tell the follower that
             # ``first`` is the start of the log.
             prev_term = log.term_at(first)
-        flags = (IN_SYNC if last_index == log.last_index else 0) | (
+        flags = (IN_SYNC if last_index == end >= self._term_start_index else 0) | (
             LOG_START if first == oldest else 0
         )
         flags |= COMPACTED if is_compacted else 0
+        if checks is not None:
+            checks += self.checks.between(first, last_index)
+            if checks:
+                flags |= HAS_CHECKS
+                entries.insert(0, b"".join([check.encoded for check in checks]))
         body = encode_append_entries(
             self.term,
             prev_index,
@@ -506,31 +586,40 @@ class RaftLeader:
         if self.role is Role.LEADER:
             self.groups.active_leaders[self.log.partition] = self
 
-    def confirm_leadership(self) -> int:
+    def confirm_leadership(self, check: Check | None = None) -> int:
         """Return the sequence number of the heartbeats that a read must wait for.
 
         Once a majority acknowledges these heartbeats, this node is known to still be the leader.
-        New heartbeats are sent unless some were already sent in this event loop iteration.
+        One round serves all reads of an event loop iteration, except that each check has its own.
         """
-        if self._heartbeat_at != self.groups.env.now:
+        if check is not None or self._heartbeat_at != self.groups.env.now:
             responsive = [
                 follower
                 for follower in self.followers
                 if follower.bit & self.replicas.owner_mask
                 if follower.is_voting and not follower.paused and not follower.link.silent
             ]
+            if check is not None:
+                responsive = [follower for follower in responsive if self._can_compare(follower)]
+                if not responsive:
+                    self.checks.scrub(check, self.advance_commit_index)
             needed = len(self._owners) // 2
             if len(responsive) > needed:
                 _move_fastest_first(responsive, needed)
             is_enough = len(responsive) >= needed and not self.learner_mask
-            self.send_heartbeats(responsive[:needed] if is_enough else self.followers)
+            self.send_heartbeats(
+                responsive[:needed] if is_enough else self.followers,
+                None if check is None else [check],
+            )
         return self.read_seq
 
-    def send_heartbeats(self, followers: list[FollowerProgress]) -> None:
+    def send_heartbeats(
+        self, followers: list[FollowerProgress], reads: list[Check] | None = None
+    ) -> None:
         """Start a round of heartbeats: send AppendEntries, even if there are no new entries."""
         self._heartbeat_at = self.groups.env.now
         self.read_seq += 1
-        self.send_entries(followers)
+        self.send_entries(followers, reads)
 
     def can_transfer_to(self, member: int) -> bool:
         """Return whether a member can lead at once: it may vote and has the whole log on disk."""
@@ -572,6 +661,7 @@ class RaftLeader:
             self.send_heartbeats(
                 [follower for follower in self.followers if follower.read_seq < self.read_seq]
             )
+        has_checks = self._resend_checks(now)
         due = [
             follower
             for follower in self.followers
@@ -580,7 +670,7 @@ class RaftLeader:
         self.send_entries(due)
         # Followers that are waiting for a retry do not count as remaining work. Sending to them
         # resumes when they reconnect, or at the next periodic check of the Raft logs.
-        return len(self.pending) > 0 or any(not follower.paused for follower in due)
+        return has_checks or len(self.pending) > 0 or any(not follower.paused for follower in due)
 
     @property
     def has_no_retries(self) -> bool:
@@ -595,17 +685,68 @@ class RaftLeader:
             for follower in self.followers
         )
 
+    # Confirming reads with a second disk (``cross_checks.py``).
+
+    def check_of(self, key: bytes) -> bytes:
+        """Return the check for the key's newest record, or ``b""`` if it needs none."""
+        if key in self.unapplied_records or len(self._owners) == 1:
+            return b""
+        return self.groups.cross_checks.of_key(key)
+
+    def _open_check(self, encoded: bytes, index: int) -> Check | None:
+        groups = self.groups
+        if not encoded or len(self._owners) == 1:
+            return None
+        # Compatibility with 2fed12b: its followers would mistake a check for an entry.
+        for follower in self.followers:
+            if not groups.cross_checks.is_understood_by(follower.member):
+                return None
+        groups.active_leaders[self.log.partition] = self
+        return self.checks.add(encoded, index, groups.env.now)
+
+    def _can_compare(self, follower: FollowerProgress) -> bool:
+        """Return whether a follower is likely to have the records that this node has applied."""
+        return (
+            follower.is_voting
+            and follower.bit & self.replicas.owner_mask != 0
+            and follower.next_index > self.commit_index
+            and follower.checks_from <= self.groups.env.now
+            and self.groups.cross_checks.is_understood_by(follower.member)
+        )
+
+    def on_unconfirmed(self, follower: FollowerProgress, checks: list[Check], differ: bool) -> None:
+        """Handle a follower's refusal to confirm some checks."""
+        follower.checks_from = self.groups.env.now + CHECK_PAUSE_US
+        if differ:
+            self.groups.env.counters.reads_disputed += 1
+        if differ or not any(
+            one.link.connected and self._can_compare(one) for one in self.followers
+        ):
+            for check in checks:
+                self.checks.scrub(check, self.advance_commit_index)
+
+    def _resend_checks(self, now: int) -> bool:
+        """Seek another confirmation for the overdue checks. Return whether any check is open."""
+        checks = self.checks
+        if not (checks.of_entries or checks.of_responses):
+            return False
+        if late := checks.take_late(now - HEARTBEAT_ALL_AFTER_US):
+            self.send_entries([one for one in self.followers if not one.paused], late)
+        checks.scrub_overdue(now, self.advance_commit_index)
+        return True
+
     # Committing entries and confirming reads (sections 5.4.2 and 8).
 
-    def wait_for_commit(self, request: PendingRequest, written: bool) -> None:
+    def wait_for_commit(self, request: PendingRequest, written: bool, check: bytes = b"") -> None:
         """Queue a request until the entry that is now last in the log has been committed.
 
         If the request has appended no entry (``written`` is false), it also waits until a majority
-        has acknowledged a heartbeat.
+        has acknowledged a heartbeat, and until its ``check`` has been confirmed.
         """
         request.log_index = self.log.last_index
+        request.check = self._open_check(check, NO_ENTRY) if check else None
         if not written:
-            request.read_seq = self.confirm_leadership()
+            request.read_seq = self.confirm_leadership(request.check)
         if self.role is not Role.LEADER:
             request.on_leadership_lost()
             return
@@ -635,6 +776,8 @@ class RaftLeader:
             request = pending[0]
             if request.log_index > self.commit_index or request.read_seq > self.confirmed_read_seq:
                 return
+            if request.check is not None and request.check.is_open:
+                return
             pending.popleft()
             request.on_committed(self)
 
@@ -642,6 +785,10 @@ class RaftLeader:
         """Commit and apply the entries up to ``index``."""
         assert index > self.commit_index, "the commit index never decreases"
         assert index >= self._term_start_index, "a commit ends with an entry of the current term"
+        if self.checks.of_entries:
+            # A follower has stored these entries, so it has confirmed their reads at some time.
+            for check in self.checks.between(self.commit_index + 1, index):
+                self.checks.close(check)
         self.commit_index = index
         self.confirmed_at = self.groups.env.now
         self.groups.state_machine.apply(self.log, index)

@@ -307,12 +307,20 @@ class RaftLog:
                 self._track_entry(entry, records_of(entry))
             low = entries[-1][0] + b"\0"
         self.applied_index = min(self.applied_index, self.last_index)
-        end_key = self._key(self.last_index + 1)
-        if low > end_key or self._store.buffer.holds_damaged(end_key, high):
+        end_key, buffer = self._key(self.last_index + 1), self._store.buffer
+        if low > end_key or buffer.holds_damaged(end_key, high) or buffer.has_log_from(end_key):
+            self.report_missing(self.last_index + 1)
             # An entry is damaged, so it and all later entries are discarded. The replica has thus
             # lost entries, and must not vote until it has caught up.
             self.become_non_voting()
             self._store.drop_range(end_key, high)
+
+    def report_missing(self, index: int) -> None:
+        """Report the store as damaged, because it lacks an entry that this log should have."""
+        self._store.buffer.report_damage(
+            f"the storage engine has lost entry {index} of the Raft log of partition "
+            f"{self.partition}"
+        )
 
     def _key(self, index: int) -> bytes:
         return log_key(self.partition, index)
@@ -340,9 +348,14 @@ class RaftLog:
 
     def become_non_voting(self) -> None:
         """Stop voting and counting toward commits until the lost entries have been recovered."""
-        self.is_voting = False
+        self.is_voting = self.history.was_voting = False
         self.in_sync_epoch = NEVER
         self.save()
+
+    @property
+    def is_only_behind(self) -> bool:
+        """Whether this replica is non-voting although its disk has lost nothing."""
+        return self.history.was_voting and not self.is_voting
 
     # Terms and roles (sections 5.1 and 5.2).
 
@@ -390,7 +403,10 @@ class RaftLog:
         """Return the entry at an index, or ``b""`` if it is damaged or has been deleted."""
         if index > self.applied_index:
             return self.unapplied[index - self.applied_index - 1][0]
-        return self._store.get(self._key(index)) or b""
+        entry = self._store.get(self._key(index))
+        if entry is None and index >= self.first_stored_index:
+            self.report_missing(index)
+        return entry or b""
 
     def has_unapplied_changes(self, table_id: bytes) -> bool:
         """Return whether an entry that has not been applied yet changes a record of a table."""
@@ -657,8 +673,11 @@ class RaftLog:
         """
         # Save the non-voting state before deleting the entries. Otherwise a crash between the two
         # steps would leave a voting replica that has lost its entries.
+        was_voting = self.is_voting or self.history.was_voting
         self.become_non_voting()
         self.start_after(index, term, wall)
+        self.history.was_voting = was_voting
+        self.save()
         self.put_ids_since, self.put_ids_after = self._clock(), index
 
     @property

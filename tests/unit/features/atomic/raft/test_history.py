@@ -17,6 +17,7 @@ STORED = (
     b"\x1a\0\0\0\x96\x09\x92\x01\x02\xc3\x0c\x81\xc4\x08table id\x94\x92\x03\x04\x05\x06\x07\x08"
 )
 STORED_2 = b"\x1b\0\0\0\x97\x09\x92\1\2\xc3\x0c\x81\xc4\x08table id\x94\x92\3\4\5\6\7\x08\2"
+STORED_WAS_VOTING = b"\x1c\0\0\0\x98" + STORED_2[5:] + b"\xc3"
 
 
 def test_stored_history_is_readable() -> None:
@@ -24,8 +25,10 @@ def test_stored_history_is_readable() -> None:
     history = LogHistory(9, Horizon(1, 2), True, 12, tables, 8)
     assert decode_history(STORED + b"a later field") == history
     history.format = 2
-    assert encode_history(history) == STORED_2
     assert decode_history(STORED_2) == history
+    history.was_voting = True
+    assert encode_history(history) == STORED_WAS_VOTING
+    assert decode_history(STORED_WAS_VOTING) == history
     assert spared_key(1, b"table id", 2) == b"\5\0\1" + 8 * b"\xff" + b"table id\0\0\0\0\0\0\0\2"
 
 

@@ -1,0 +1,89 @@
+"""The reads of one leader that still await their confirmation (see ``cross_checks.py``)."""
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from kvorum.features.atomic.raft.cross_checks import CrossChecks
+
+NO_ENTRY: Final = 0
+# If no follower has confirmed a read within this time, the leader verifies the read itself.
+SCRUB_AFTER_US: Final = 300_000
+
+
+class Check:
+    """One read that needs a confirmation."""
+
+    __slots__ = ("created_at", "encoded", "index", "is_late", "is_open", "is_scrubbing")
+
+    def __init__(self, encoded: bytes, index: int, created_at: int) -> None:
+        self.encoded = encoded
+        self.index = index  # The log entry that was computed from the read, or ``NO_ENTRY``.
+        self.created_at = created_at
+        self.is_open = True
+        self.is_late = False  # Whether the check has been sent to all followers.
+        self.is_scrubbing = False
+
+
+class OpenChecks:
+    """One leader's unconfirmed checks."""
+
+    __slots__ = ("_cross_checks", "of_entries", "of_responses")
+
+    def __init__(self, cross_checks: CrossChecks) -> None:
+        self._cross_checks = cross_checks
+        self.of_entries: dict[int, Check] = {}  # By log index, in ascending order.
+        # The checks of gets, scans and failed conditions, oldest first.
+        self.of_responses: dict[Check, None] = {}
+
+    def add(self, encoded: bytes, index: int, now: int) -> Check:
+        check = Check(encoded, index, now)
+        if index == NO_ENTRY:
+            self.of_responses[check] = None
+        else:
+            self.of_entries[index] = check
+        return check
+
+    def close(self, check: Check) -> None:
+        check.is_open = False
+        if check.index == NO_ENTRY:
+            self.of_responses.pop(check, None)
+        else:
+            self.of_entries.pop(check.index, None)
+
+    def between(self, first: int, last: int) -> list[Check]:
+        """Return the checks of the entries from ``first`` to ``last``."""
+        checks = self.of_entries
+        return [checks[index] for index in range(first, last + 1) if index in checks]
+
+    def last_confirmed(self, first: int, last: int) -> int:
+        """Return the index up to which the entries from ``first`` to ``last`` need no check."""
+        for index in self.of_entries:
+            if index >= first:
+                return min(index - 1, last)
+        return last
+
+    def take_late(self, created_by: int) -> list[Check]:
+        """Return the checks of responses that have become late since the last call."""
+        late = [
+            one for one in self.of_responses if one.created_at <= created_by and not one.is_late
+        ]
+        for check in late:
+            check.is_late = True
+        return late
+
+    def scrub(self, check: Check, on_closed: Callable[[], None]) -> None:
+        """Verify a read against the Merkle tree, and close its check afterwards."""
+        if check.is_open and not check.is_scrubbing:
+            check.is_scrubbing = True
+            self._cross_checks.scrub(check.encoded, partial(self._finish_scrub, check, on_closed))
+
+    def _finish_scrub(self, check: Check, on_closed: Callable[[], None]) -> None:
+        self.close(check)
+        on_closed()
+
+    def scrub_overdue(self, now: int, on_closed: Callable[[], None]) -> None:
+        """Verify the reads that no follower has confirmed in time."""
+        for check in [*self.of_entries.values(), *self.of_responses]:
+            if now - check.created_at >= SCRUB_AFTER_US:
+                self.scrub(check, on_closed)

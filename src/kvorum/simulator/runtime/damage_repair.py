@@ -1,0 +1,70 @@
+"""Carries out the repair of a simulated machine's damaged files.
+
+The real survey and responses decide (``protocol/members/refills.py``). This module takes the place
+of the sockets and of moving the files. A question reaches a member whose path is not blocked.
+"""
+
+from typing import TYPE_CHECKING
+
+from kvorum.protocol.members.refills import SURVEY_INTERVAL_US, RefillSurvey, Verdict
+from kvorum.simulator.exemptions import Exemption
+from kvorum.storage.damage_report import DamageReport
+from kvorum.wire.messages import RefillResponse
+
+if TYPE_CHECKING:
+    from kvorum.simulator.runtime.machine import Machine
+
+
+class SimulatedRepair:
+    """The state of one machine's repair, which outlives its processes."""
+
+    def __init__(self, machine: "Machine") -> None:
+        self._machine = machine
+        self.report = DamageReport()
+        self.survey: RefillSurvey | None = None  # Set while the node waits for the other owners.
+
+    def on_found(self, reason: str) -> None:
+        machine = self._machine
+        machine.note(f"finds damage: {reason}")
+        if not machine.has_damaged_files:
+            machine.world.fail(f"false damage: {machine.name} has intact files, but {reason}")
+        self.report = self.report.found(reason, machine.wall() // 1_000_000, "memory")
+
+    def ask(self) -> Verdict:
+        """Run one round of the survey. If the node must wait, schedule the next round."""
+        machine, world = self._machine, self._machine.world
+        known = machine.newest_topology if self.survey is None else self.survey.topology
+        survey = RefillSurvey(known, machine.member, self.report.reason)
+        responses = {member.id: self._response(survey, member.id) for member in survey.members}
+        verdict = survey.verdict({member: one for member, one in responses.items() if one})
+        self.survey = survey if verdict is Verdict.WAIT else None
+        if verdict is Verdict.WAIT:
+            world.schedule.after(SURVEY_INTERVAL_US, self._ask_again, survey)
+        elif verdict is Verdict.REFILL:
+            machine.note("sets its files aside")
+            world.count("refills")
+        else:
+            machine.note("keeps its damaged files")
+        return verdict
+
+    def _ask_again(self, survey: RefillSurvey) -> None:
+        if self.survey is survey:
+            self._machine.start()
+
+    def _response(self, survey: RefillSurvey, member: int) -> RefillResponse | None:
+        me, world = self._machine.member, self._machine.world
+        peer, path = world.all_machines.get(member), world.network.path
+        if peer is None or peer.paused or path(me, member).cuts or path(member, me).cuts:
+            return None
+        question = survey.question(member)
+        if peer.process is None:
+            return peer.repair.survey.respond(question) if peer.repair.survey else None
+        response = peer.process.node.handshakes.on_hello(question)
+        return response if isinstance(response, RefillResponse) else None
+
+    def call_operator(self) -> None:
+        """Account for a disk that an operator replaces, because the node cannot refill itself."""
+        machine, world = self._machine, self._machine.world
+        machine.note("gets a new disk")
+        if not world.exemptions.use(Exemption.REPLACED_BY_OPERATOR.when(not world.plan.inside)):
+            world.fail(f"no refill: {machine.name} needs an operator: {self.report.reason}")

@@ -1,0 +1,87 @@
+"""The storage engine of a simulated machine, and the ways in which it can fail or lie."""
+
+from typing import TYPE_CHECKING
+
+from kvorum.model.keyspace import BEYOND_HINTS, SPACE_LOG, SPACE_RECORDS
+from kvorum.overrides import override
+from kvorum.storage.engine import SCAN_BYTES, EngineDamaged, EngineFull, Ranges, Rows
+from kvorum.storage.engines.memory import DurableMemoryEngine
+
+if TYPE_CHECKING:
+    from kvorum.simulator.runtime.machine import Machine
+
+
+class SimulatedEngine(DurableMemoryEngine):
+    """An engine whose contents survive a crash, and that can be full, unavailable or damaged."""
+
+    def __init__(self, machine: "Machine") -> None:
+        super().__init__()
+        self._machine = machine
+        self.full = False
+        # What reads return instead of the truth in ``records``, until the key is written again.
+        self.wrong_rows: dict[bytes, bytes | None] = {}
+        self.unreadable: Ranges = []
+        # The previous value of each key, if the plan has a fault that brings such values back.
+        self.replaced_rows: dict[bytes, bytes] = {}
+        self._keeps_replaced = any(fault.kind == "old_rows" for fault in machine.world.plan.faults)
+
+    @property
+    def is_damaged(self) -> bool:
+        return bool(self.wrong_rows or self.unreadable)
+
+    @override
+    def get(self, key: bytes) -> bytes | None:
+        if SPACE_RECORDS <= key < BEYOND_HINTS:
+            self._may_be_unavailable()
+        if self.unreadable:
+            self._check_readable(key, key + b"\0")
+        return self.wrong_rows.get(key, super().get(key))
+
+    @override
+    def scan(
+        self, lo: bytes, hi: bytes, limit: int, reverse: bool = False, most_bytes: int = SCAN_BYTES
+    ) -> Rows:
+        if lo.startswith(SPACE_LOG):
+            self._may_be_unavailable()
+        if not self.is_damaged:
+            return super().scan(lo, hi, limit, reverse, most_bytes)
+        found: dict[bytes, bytes | None] = dict(
+            super().scan(lo, hi, limit + len(self.wrong_rows), reverse, 1 << 40)
+        )
+        found.update((key, value) for key, value in self.wrong_rows.items() if lo <= key < hi)
+        rows: Rows = []
+        for key in sorted(found, reverse=reverse):
+            if len(rows) >= limit or most_bytes < 0:
+                lo, hi = (key, hi) if reverse else (lo, key)
+                break
+            if value := found[key]:
+                rows.append((key, value))
+                most_bytes -= len(value)
+        self._check_readable(lo, hi)
+        return rows
+
+    def _check_readable(self, lo: bytes, hi: bytes) -> None:
+        if any(max(lo, low) < min(hi, high) for low, high in self.unreadable):
+            raise EngineDamaged("a block of the engine has a wrong checksum")
+
+    def _may_be_unavailable(self) -> None:
+        machine = self._machine
+        process = machine.process
+        if (
+            process is not None
+            and not process.is_being_inspected
+            and machine.faults.hit("engine.comes_back")
+        ):
+            raise EngineFull("")
+
+    @override
+    def commit(self, drops: Ranges, deletes: list[bytes], puts: Rows) -> None:
+        if self.full:
+            raise EngineFull("the engine is out of space")
+        if self._keeps_replaced or self.wrong_rows:
+            dropped = [key for lo, hi in drops for key in self.wrong_rows if lo <= key < hi]
+            for key in (*dropped, *deletes, *dict(puts)):
+                self.wrong_rows.pop(key, None)
+                if key in self.records:
+                    self.replaced_rows[key] = self.records[key]
+        super().commit(drops, deletes, puts)

@@ -1,0 +1,73 @@
+"""The file in which a data directory records its damage, and how far the repair has come.
+
+``protocol/members/refills.py`` describes the repair. The file stays in place when the other files
+are set aside, so that a crash at any step resumes the repair, and so that attempts can be counted.
+"""
+
+from enum import Enum
+from typing import Final
+
+import msgspec
+
+from kvorum.storage.filesystem import FileSystem
+
+DAMAGE_FILE: Final = "damage.json"
+FORMAT: Final = 1
+DAY_SECONDS: Final = 86_400
+REASON_LENGTH_MAX: Final = 500
+
+
+class RepairStage(Enum):
+    """The stages of a repair, in order."""
+
+    FOUND = "found"  # The damaged files are still in place.
+    CONFIRMED = "confirmed"  # The other owners have all data, so the files are being set aside.
+    REFILLING = "refilling"  # The node runs on new files, and keeps the damaged ones.
+    DONE = "done"
+
+
+class DamageReport(msgspec.Struct, frozen=True):
+    """The latest damage of a data directory."""
+
+    format: int = FORMAT
+    stage: RepairStage = RepairStage.DONE
+    reason: str = ""
+    found_at: int = 0  # In seconds since 1970, or 0 if the directory has never been damaged.
+    engine: str = ""  # The engine of the damaged files, which the new files use too.
+    refills: tuple[int, ...] = ()  # When the refills of the last day began.
+
+    @property
+    def is_in_place(self) -> bool:
+        """Whether any of the damaged files may not have been set aside yet."""
+        return self.stage in (RepairStage.FOUND, RepairStage.CONFIRMED)
+
+    def found(self, reason: str, now: int, engine: str) -> "DamageReport":
+        """Return the report after damage was found at the time ``now``."""
+        recent = tuple(at for at in self.refills if abs(now - at) < DAY_SECONDS)
+        if self.is_in_place:
+            return msgspec.structs.replace(self, refills=recent)
+        reason = reason[:REASON_LENGTH_MAX].encode(errors="replace").decode()
+        return DamageReport(FORMAT, RepairStage.FOUND, reason, max(now, 1), engine, recent)
+
+    def confirmed(self, now: int) -> "DamageReport":
+        refills = (*self.refills, now)
+        return msgspec.structs.replace(self, stage=RepairStage.CONFIRMED, refills=refills)
+
+    def at(self, stage: RepairStage) -> "DamageReport":
+        return msgspec.structs.replace(self, stage=stage)
+
+
+def read_damage_report(files: FileSystem) -> DamageReport:
+    """Return the directory's report, or an empty one. Raises `OSError`."""
+    if DAMAGE_FILE not in files.names():
+        return DamageReport()
+    try:
+        return msgspec.json.decode(files.read(DAMAGE_FILE), type=DamageReport)
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        # Any damage that the report described is found again by the checks that found it first.
+        return DamageReport()
+
+
+def write_damage_report(files: FileSystem, report: DamageReport) -> None:
+    """Write the report and sync it to disk. Raises `OSError`."""
+    files.replace(DAMAGE_FILE, msgspec.json.encode(report) + b"\n")

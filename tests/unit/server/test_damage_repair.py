@@ -1,0 +1,161 @@
+"""What a starting node does with a damaged, foreign or unmounted data directory."""
+
+import os
+import shutil
+
+import pytest
+
+from kvorum.config import NodeConfig
+from kvorum.errors import KvorumError, SettingsInvalid
+from kvorum.protocol.members.refills import Verdict
+from kvorum.server import damage_repair
+from kvorum.server.damage_repair import DamageRepair
+from kvorum.server.disk import damaged_files
+from kvorum.server.disk.datadir import DataDamaged, open_data
+from kvorum.storage.damage_report import RepairStage
+from kvorum.storage.flush import drain
+from kvorum.testing import Cluster
+
+FLUSHED, LOGGED = b"\4flushed", b"\4logged"
+
+
+class Directory:
+    def __init__(self, path, nodes=3):
+        with Cluster(nodes=nodes) as cluster:
+            self.topology = cluster._machine("a").topology
+        self.path = path
+        self.repair = DamageRepair(path, self.topology, 1, NodeConfig())
+
+    def open(self, engine="", member=0):
+        own, tolerates = self.topology.members[member], self.repair.tolerated is not None
+        return open_data(self.topology, own, self.path, engine, NodeConfig(), tolerates)
+
+    def fill(self, engine="lmdb"):
+        opened = self.open(engine)
+        opened.store.put(FLUSHED, b"value")
+        assert drain(opened.store.buffer)
+        opened.store.put(LOGGED, b"value")
+        assert opened.close(0)
+        (self.path / "store/clean-stop").unlink()
+
+    def cut_log(self):
+        os.truncate(max(self.path.glob("store/log-*")), 40)
+
+    def prepare(self, verdict=Verdict.REFILL):
+        with pytest.raises(DataDamaged) as caught:
+            self.open()
+        self.repair.prepare_start(caught.value, lambda *_: verdict)
+
+    def contents(self):
+        opened = self.open()
+        try:
+            return opened.store.identity.engine, opened.store.get(FLUSHED)
+        finally:
+            opened.close(0)
+
+
+@pytest.fixture
+def directory(tmp_path):
+    return Directory(tmp_path / "a")
+
+
+@pytest.mark.parametrize(
+    ("engine", "pattern"),
+    [
+        ("lmdb", "engine/data.mdb"),
+        ("lmdb", "store/log-*"),
+        ("rocksdb", "store/identity"),
+        ("rocksdb", "engine-rocksdb/MANIFEST-*"),
+        ("rocksdb", "engine-rocksdb/*.sst"),
+    ],
+)
+def test_directory_that_lacks_a_file_is_set_aside_and_keeps_its_engine(directory, engine, pattern):
+    directory.fill(engine)
+    max(directory.path.glob(pattern)).unlink()
+    directory.prepare()
+    assert directory.contents() == (engine, None)
+    assert directory.repair.read_report().stage is RepairStage.REFILLING
+    assert list(directory.path.glob("store/damaged/*/synced"))
+
+
+def test_engine_that_is_ahead_of_the_log_is_damaged(directory, tmp_path):
+    directory.fill()
+    shutil.copytree(directory.path / "store", tmp_path / "earlier")
+    directory.fill()
+    shutil.rmtree(directory.path / "store")
+    shutil.copytree(tmp_path / "earlier", directory.path / "store")
+    with pytest.raises(DataDamaged):
+        directory.open()
+
+
+@pytest.mark.parametrize("cause", ["store", "engine", "foreign", "foreign without identity"])
+def test_unmounted_or_foreign_directory_is_only_refused(directory, cause):
+    directory.fill()
+    if cause == "foreign":
+        (directory.path / "engine/data.mdb").unlink()
+    elif cause == "foreign without identity":
+        (directory.path / "store/identity").unlink()
+    else:
+        shutil.rmtree(directory.path / cause)
+        (directory.path / cause / "lost+found").mkdir(parents=True)
+    with pytest.raises(SettingsInvalid) as caught:
+        directory.open(member=int("foreign" in cause))
+    assert not isinstance(caught.value, DataDamaged)
+
+
+def test_files_stay_if_another_owner_is_incomplete_and_a_later_start_asks_again(directory):
+    directory.fill()
+    directory.cut_log()
+    directory.prepare(Verdict.KEEP)
+    assert directory.contents() == ("lmdb", b"value")
+    directory.repair.tolerated = None
+    directory.prepare()
+    assert directory.contents() == ("lmdb", None)
+
+
+def test_single_node_starts_with_what_it_has_or_refuses(tmp_path):
+    directory = Directory(tmp_path, nodes=1)
+    directory.fill()
+    directory.cut_log()
+    directory.prepare()
+    assert directory.contents() == ("lmdb", b"value")
+    os.truncate(tmp_path / "engine/data.mdb", 100)
+    with pytest.raises(DataDamaged):
+        directory.prepare()
+    assert not list(tmp_path.glob("*/damaged"))
+
+
+def test_fourth_refill_in_a_day_is_refused(directory):
+    for _ in range(3):
+        directory.fill()
+        directory.cut_log()
+        directory.prepare()
+    directory.fill()
+    directory.cut_log()
+    with pytest.raises(SettingsInvalid, match="refills_per_day_max"):
+        directory.prepare()
+    assert len(list(directory.path.glob("engine/damaged/*/data.mdb"))) == 3
+
+
+def test_damaged_files_are_deleted_first_if_the_disk_has_no_room_for_both(directory, monkeypatch):
+    monkeypatch.setattr(damaged_files, "free_disk_bytes", lambda path: 4096)
+    directory.fill()
+    directory.cut_log()
+    directory.prepare()
+    assert not list(directory.path.glob("*/damaged"))
+    assert directory.contents() == ("lmdb", None)
+
+
+def test_interrupted_move_is_finished_without_asking_again(directory, monkeypatch):
+    def move_engine_only(folders, label):
+        damaged_files.set_aside(folders[:1], label)
+        raise OSError("interrupted")
+
+    directory.fill()
+    directory.cut_log()
+    with monkeypatch.context() as patch:
+        patch.setattr(damage_repair, "set_aside", move_engine_only)
+        with pytest.raises(KvorumError):
+            directory.prepare()
+    directory.prepare(Verdict.KEEP)
+    assert directory.contents() == ("lmdb", None)
