@@ -32,7 +32,7 @@ def reads_another_table(patch: Patch) -> None:
     patch.setattr(
         ChangeFeeds,
         "read",
-        lambda self, request, _, position: read(self, request, ID_PREFIX + b"000", position),
+        lambda self, request, _, *rest: read(self, request, ID_PREFIX + b"000", *rest),
     )
 
 

@@ -79,12 +79,12 @@ def feeds_uncommitted_changes(patch: Patch) -> None:
     original = ChangeFeeds.read
 
     def read(
-        self: ChangeFeeds, request: int, table_id: bytes, position: list[int]
+        self: ChangeFeeds, request: int, table_id: bytes, position: list[int], most: int
     ) -> ChangesAnswer:
         applied = {log: log.applied_index for log in self._groups._logs.values()}
         for log in applied:
             log.applied_index = log.last_index
-        response = original(self, request, table_id, position)
+        response = original(self, request, table_id, position, most)
         for log, index in applied.items():
             log.applied_index = index
         return response

@@ -164,9 +164,11 @@ class ChangeFeeds:
             self._query_owners(waiter)
             self._retry_later(waiter)
 
-    def read(self, request: int, table_id: bytes, position: list[int]) -> ChangesAnswer:
+    def read(
+        self, request: int, table_id: bytes, position: list[int], changes_max: int = 0
+    ) -> ChangesAnswer:
         """Return a table's committed changes after a position, from this node's logs."""
-        return self._reader.read(request, table_id, position)
+        return self._reader.read(request, table_id, position, changes_max)
 
     def _query_owners(self, waiter: _FeedRequest) -> None:
         """Start a round of queries, either for the start position or for new changes."""
@@ -196,10 +198,11 @@ class ChangeFeeds:
             for member in members:
                 if member not in queries:
                     queries[member] = ChangesQuery(0, table_id, [NO_ANSWER] * len(position))
+                    queries[member].changes_max = waiter.query.changes_max
                 queries[member].position[partition] = position[partition]
         responses: dict[int, ChangesAnswer] = {}
         if local := queries.pop(core.me, None):
-            responses[core.me] = self.read(0, table_id, local.position)
+            responses[core.me] = self.read(0, table_id, local.position, local.changes_max)
 
         def on_results(results: dict[int, ChangesAnswer | NoResponse]) -> None:
             for member, result in results.items():

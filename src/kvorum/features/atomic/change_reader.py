@@ -44,10 +44,18 @@ SUCCESSORS_MAX: Final = 256
 class _Read:
     """A response that is being built."""
 
-    __slots__ = ("read_bytes", "response", "response_bytes", "successor_ids", "table")
+    __slots__ = (
+        "changes_max",
+        "read_bytes",
+        "response",
+        "response_bytes",
+        "successor_ids",
+        "table",
+    )
 
-    def __init__(self, table: TableSettings, response: ChangesAnswer) -> None:
+    def __init__(self, table: TableSettings, response: ChangesAnswer, changes_max: int) -> None:
         self.table = table
+        self.changes_max = changes_max
         self.response = response
         self.read_bytes = self.response_bytes = 0
         self.successor_ids: set[bytes] = set()  # Computed when first needed.
@@ -55,7 +63,9 @@ class _Read:
     @property
     def is_full(self) -> bool:
         return (
-            CHANGES_PAGE_BYTES.is_reached_by(self.response_bytes) or self.read_bytes >= READ_BYTES
+            CHANGES_PAGE_BYTES.is_reached_by(self.response_bytes)
+            or self.read_bytes >= READ_BYTES
+            or 0 < self.changes_max <= len(self.response.changes)
         )
 
     def add(self, partition: int, index: int, entry: bytes) -> None:
@@ -79,13 +89,15 @@ class ChangeReader:
         # When a read first stopped at an entry of each table, by table id.
         self._stopped_at: dict[bytes, int] = {}
 
-    def read(self, request: int, table_id: bytes, position: list[int]) -> ChangesAnswer:
+    def read(
+        self, request: int, table_id: bytes, position: list[int], changes_max: int = 0
+    ) -> ChangesAnswer:
         """Return a table's committed changes after a position."""
         response = ChangesAnswer(request, [NO_ANSWER] * len(position), [])
         table = self._core.registry.live(table_id)
         if table is None:
             return response
-        read = _Read(table, response)
+        read = _Read(table, response, changes_max)
         for partition, index in enumerate(position[: self._core.ring.partitions]):
             if index == NO_ANSWER or not self._groups.primary_region.owns(partition):
                 continue

@@ -212,7 +212,7 @@ class AtomicTables(Feature):
         logs. A request with a wait time was relayed from another region.
         """
         if not query.wait_ms:
-            return self.feeds.read(query.request, query.table_id, query.position)
+            return self.feeds.read(query.request, query.table_id, query.position, query.changes_max)
         consumer = RemoteConsumer(self.groups.env, member)
         try:
             self._waiting.on_query(consumer, query)

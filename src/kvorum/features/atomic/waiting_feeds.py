@@ -70,6 +70,7 @@ class _Group:
         return (
             self.since is not None
             and query.knows_changes_lost == self.query.knows_changes_lost
+            and query.changes_max == self.query.changes_max
             and query.position in (self.query.position, self.since)
         )
 
@@ -78,6 +79,7 @@ class _Group:
         return (
             self.since is not None
             and other.query.knows_changes_lost == self.query.knows_changes_lost
+            and other.query.changes_max == self.query.changes_max
             and all(map(le, other.query.position, self.query.position))
             and all(map(le, self.since, other.query.position))
         )

@@ -364,14 +364,17 @@ class Access(CallerPolicy):
     def allowed(self, client: ClientChannel, caller: Caller, payloads: list[bytes]) -> list[bytes]:
         """Return the requests that the caller is authorized to make, and refuse the others."""
         allowed = []
+        key = caller[:3]  # Without the address, so that all connections share cached decisions.
         for payload in payloads:
-            if self._check_request(client, caller, payload):
+            if self._check_request(client, caller, key, payload):
                 allowed.append(payload)
             else:
                 count_refusal(self._node, client, payload, NOT_ALLOWED)
         return allowed
 
-    def _check_request(self, client: ClientChannel, caller: Caller, payload: bytes) -> bool:
+    def _check_request(
+        self, client: ClientChannel, caller: Caller, key: tuple[str, int, int], payload: bytes
+    ) -> bool:
         kind = payload[0]
         if kind == CONTROL:
             return self._check_control_request(
@@ -393,7 +396,7 @@ class Access(CallerPolicy):
             # The Raft logs still contain the changes of dropped tables. A dropped table has no name
             # to check rights against, so reading its changes requires a right on all tables.
             name = EVERYTHING
-        request = (caller[:3], kind, name)
+        request = (key, kind, name)
         if request in self._allowed_cache:
             return True
         need = RequiredRight(LEVEL_OF.get(kind, AccessLevel.ADMIN), name) if name else NO_RIGHT

@@ -19,7 +19,11 @@ from kvorum.wire.messages.changes import ChangesQuery
 
 DELAY_MIN_MS: Final = 200  # Even a request that does not want to wait may be delayed this long.
 DELAY_MAX_MS: Final = 5000
-REQUESTS_MAX: Final = 1024
+REQUESTS_MAX: Final = 4096
+# With a limit on work, a page has a twentieth of a second's worth of changes. A full page would
+# stall the node for other users, and put its own user into a long debt.
+PAGES_PER_SECOND: Final = 20
+PAGE_CHANGES_MIN: Final = 16
 RELEASE_INTERVAL_US: Final = 2000  # Lets one response be charged before the next request starts.
 
 
@@ -39,6 +43,8 @@ class FeedPacer:
         if self._is_releasing or not (self._queues.get(user) or self._debt_us(user)):
             if throttled := node.limits.count(user, user, (WORK,)):
                 raise throttled
+            if work := node.tables.users.limit(user, WORK):
+                query.changes_max = max(work // PAGES_PER_SECOND, PAGE_CHANGES_MIN)
             return False
         self._requests.make_room(client, REQUESTS_MAX, "throttled change feed requests")
         request = self._requests.admit(client, query.request)

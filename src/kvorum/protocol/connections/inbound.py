@@ -8,7 +8,7 @@ size of a response to a forwarded request is not known in advance, so such respo
 twice the limit. Beyond that they are replaced by refusals.
 
 **Fairness.** Client requests start in the order that ``fair_queue.py`` decides. At the limit on
-connections, the tenant with the most gives way (``protocol/tenants.py``).
+connections, the tenant with the most gives way (``shares.py``).
 
 **Security.** Clients of a secure cluster send their credentials in the ``Hello``, and each request
 is authorized before the node sees it (``authorization.py``).
@@ -19,7 +19,6 @@ client that its unanswered requests were never started. Members that forward req
 try other owners, and receive their ``Reject`` last.
 """
 
-from collections import Counter
 from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import mypyc_attr
@@ -31,8 +30,9 @@ from kvorum.overrides import override
 from kvorum.protocol.connections.authorization import NO_LOGIN, WRONG_LOGIN, Access, Caller
 from kvorum.protocol.connections.fair_queue import Backlog, FairQueue
 from kvorum.protocol.connections.session import ConnectionSession, SessionConnection
+from kvorum.protocol.connections.shares import ConnectionShares
 from kvorum.protocol.prefetch_queues import FrameGate
-from kvorum.protocol.tenants import address_tenant, largest_tenants, user_tenant
+from kvorum.protocol.tenants import address_tenant, user_tenant
 from kvorum.wire.batch_server import BatchServer
 from kvorum.wire.client_frames import (
     FLAGS_OFFSET,
@@ -68,8 +68,6 @@ STOP_POLL_US: Final = 10_000
 # How many of these intervals a stopping node waits for members to stop forwarding requests to it.
 DISMISSAL_POLLS: Final = 50
 STOPPED: Final = -1
-# An administrator's program can always open this many connections. Beyond that, it may be the leak.
-ADMINISTRATOR_CONNECTIONS: Final = 16
 HTTP_RESPONSE: Final = (
     b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n"
     b"This is kvorum's native port, which does not speak HTTP: a node does so on the ports "
@@ -89,6 +87,7 @@ class InboundSessions:
         self.node = node
         self.config = config
         self.open: dict[InboundSession, None] = {}
+        self.clients = ConnectionShares(node)  # The established sessions of clients.
         self.queue = FairQueue(node)
         # The sessions whose member is waiting for a sync ack, which confirms that its writes are on
         # this node's disk.
@@ -127,44 +126,12 @@ class InboundSessions:
 
     def make_room(self, reason: str) -> None:
         """Close a connection of the largest tenant, because no file descriptor is left."""
-        clients = [session for session in self.open if not session.is_member]
-        largest = largest_tenants(self._report_limit(clients, len(clients)))
-        _most_idle([one for one in clients if one.connection.tenant in largest]).evict(reason)
-
-    def make_room_for(self, newcomer: "InboundSession", is_administrator: bool) -> bool:
-        """At ``clients_max``, close another connection, or return False to refuse the new one.
-
-        A program never displaces its own connections, because evicted clients reconnect, and would
-        displace each other forever.
-        """
-        clients = [one for one in self.open if one.is_established and not one.is_member]
-        if not clients:
-            return is_administrator
-        held = self._report_limit(clients, self.config.clients_max)
-        largest, tenant = largest_tenants(held), newcomer.connection.tenant
-        own = [one for one in clients if one.connection.tenant == tenant]
-        programs = Counter([one.program for one in own])
-        own_program = programs[newcomer.program]
-        if not (is_administrator and own_program < ADMINISTRATOR_CONNECTIONS):
-            largest = [other for other in largest if held[other] > len(own) + 1]
-        victims = [one for one in clients if one.connection.tenant in largest]
-        if not victims:
-            # The largest tenant's other programs, such as a command, can still connect.
-            larger = [name for name in programs if programs[name] > 2 * own_program + 1]
-            victims = [one for one in own if one.program in larger]
-        if victims:
-            _most_idle(victims).evict("the node has reached clients_max")
-        return bool(victims)
-
-    def _report_limit(self, clients: "list[InboundSession]", limit: int) -> Counter[str]:
-        """Report that no connection is left, and return how many each tenant has."""
-        held = Counter([session.connection.tenant for session in clients])
-        tenant, count = held.most_common(1)[0]
-        newest = next(one for one in reversed(clients) if one.connection.tenant == tenant)
-        peer = newest.connection.peer_name()
-        self.node.env.counters.overloads += 1
-        self.node.shared_limits.note("client connections", limit, tenant, count, peer)
-        return held
+        # Unlike ``clients``, this includes the connections that have not finished their handshake.
+        connections = ConnectionShares(self.node)
+        for session in self.open:
+            if not session.is_member:
+                connections.add(session)
+        connections.evict_from_largest(self.clients_open, reason)
 
     def close_finished(self, forwarders: bool = False) -> None:
         """During shutdown, close the client connections that have no request in flight.
@@ -186,12 +153,6 @@ class InboundSessions:
         self.closing = True
         for session in list(self.open):
             session.connection.end()
-
-
-def _most_idle(sessions: "list[InboundSession]") -> "InboundSession":
-    """Return the session that has been idle longest. New and busy ones are the last resort."""
-    idle = [session for session in sessions if session.is_idle]
-    return min(idle or sessions, key=lambda session: session.active_at)
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -454,8 +415,10 @@ class InboundSession(ConnectionSession):
         if caller is not None:
             self.connection.caller, self.connection.tenant = caller, user_tenant(caller.user)
         limit, access = sessions.config.clients_max, sessions.access
-        if sessions.client_count < limit or sessions.make_room_for(
-            self, access is not None and caller is not None and access.is_administrator(caller)
+        if sessions.client_count < limit or sessions.clients.make_room_for(
+            self,
+            limit,
+            access is not None and caller is not None and access.is_administrator(caller),
         ):
             return None
         return Reject(
@@ -499,6 +462,8 @@ class InboundSession(ConnectionSession):
             self._backlog.wait_max_us = time_to_start(max(hello.timeout_us, 0))
             self.reader.payload_bytes_max = config.client_frame_bytes_max
             sessions.client_count += 1
+            if not self.is_member:
+                sessions.clients.add(self)
             return
         self.reader.payload_bytes_max = config.frame_bytes_max
         connection.output_bytes_max = config.peer_queue_bytes_max
@@ -602,6 +567,8 @@ class InboundSession(ConnectionSession):
         sessions.member_count -= self.is_member
         if self._role == _CLIENT:
             sessions.client_count -= 1
+            if not self.is_member:
+                sessions.clients.remove(self)
             if sessions.access is not None:
                 sessions.access.audit.on_closed(self.connection)
         elif self._role == _BATCHES:

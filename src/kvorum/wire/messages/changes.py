@@ -43,6 +43,8 @@ class ChangesQuery(Message, tag=152):
     wait_ms: int = 0  # The maximum time to wait for a change. The node may respond earlier.
     # Whether the consumer knows the error code ``CHANGES_LOST``. Otherwise it gets ``BAD_REQUEST``.
     knows_changes_lost: bool = False
+    # If not 0, each owner stops reading at about this many changes. Older nodes ignore it.
+    changes_max: int = 0
 
 
 class ChangesAnswer(Message, tag=153):

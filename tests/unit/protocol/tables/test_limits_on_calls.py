@@ -122,7 +122,6 @@ def test_items_of_a_batch_count_as_work_but_not_as_requests(operation, body):
         lambda table_id: KeysQuery(1, table_id, b"no match", b"", 1000),
         lambda table_id: RecordPageQuery(1, table_id, b"", b"\1\0\0", SPACE_HINTS, True, 0),
         lambda table_id: RangeQuery(1, table_id, b"k", b"", None, False, 1000, True),
-        lambda table_id: ChangesQuery(1, table_id, [OLDEST]),
     ],
 )
 def test_records_of_a_page_count_as_work(query):
@@ -159,3 +158,20 @@ def test_limit_on_work_is_stored_as_a_register_that_earlier_releases_accept():
     assert TABLES.fullmatch(stored.tables)
     assert decode_users(owner.ask(UserList(1)).users)[0][1:] == ({"*": "write"}, (1,), {"work": 2})
     assert owner.ask(TableSet(1, "default", limits=[(WORK, 2)])).code == BAD_REQUEST
+
+
+def test_limit_on_work_shortens_the_pages_of_a_feed_without_skipping_a_change():
+    node, owner, user = with_user({WORK: 10})
+    orders = node.one.create("orders", resolution="atomic")
+    for number in range(50):
+        owner.set(orders, b"%d" % (number % 3), b"v")
+    began, position, pages = node.one.env.now, [OLDEST], []
+    for _ in range(4):
+        page = user.ask(ChangesQuery(1, orders, position, 5000))
+        pages.append(page.changes)
+        position = page.position
+    assert [len(page) for page in pages] == [16, 16, 16, 2]
+    assert [change for page in pages for change in page] == owner.ask(
+        ChangesQuery(1, orders, [OLDEST])
+    ).changes
+    assert node.one.env.now - began >= 4 * SECOND
