@@ -269,7 +269,7 @@ class KvorumCache(BaseCache):
         client, table = self._connection
         listing = Listing(self._name, b"")
         while not listing.done:
-            table.delete_many(listing.read_page(client.runtime.run(listing.next_page())))
+            table.delete_many(listing.read_page(client.runtime.run_page(listing.next_page())))
 
     # Django implements these with one call for each key, and ``aincr`` with a get and a set, which
     # is not atomic. Its other async methods call the methods above.

@@ -380,7 +380,7 @@ class AsyncTableCalls(AnyTable[V]):
         ``return_exceptions``, the list contains the exception for each failed key instead.
         """
         batch = multi_request.gets_of(self.name, keys, r, sloppy, self._values, after)
-        return await self._runtime.run_many(batch, return_exceptions)
+        return await self._runtime.run_many(batch, return_exceptions, waits_for_limits=True)
 
     @overload
     async def set_many(
@@ -436,7 +436,7 @@ class AsyncTableCalls(AnyTable[V]):
         stored_type = content_type or self._values.content_type
         options = put_options(w, durability, sloppy, retry, ttl_seconds, stored_type)
         batch = multi_request.puts_of(self.name, items, options, READ_FIRST, self._values)
-        return await self._runtime.run_many(batch, return_exceptions)
+        return await self._runtime.run_many(batch, return_exceptions, waits_for_limits=True)
 
     @overload
     async def put_many(
@@ -492,7 +492,7 @@ class AsyncTableCalls(AnyTable[V]):
         stored_type = content_type or self._values.content_type
         options = put_options(w, durability, sloppy, retry, ttl_seconds, stored_type)
         batch = multi_request.puts_of(self.name, items, options, 0, self._values)
-        return await self._runtime.run_many(batch, return_exceptions)
+        return await self._runtime.run_many(batch, return_exceptions, waits_for_limits=True)
 
     @overload
     async def delete_many(
@@ -538,7 +538,7 @@ class AsyncTableCalls(AnyTable[V]):
             raise no_such_argument(self.delete_many, unknown)
         options = put_options(w, durability, sloppy, retry)
         batch = multi_request.deletes_of(self.name, keys, options)
-        return await self._runtime.run_many(batch, return_exceptions)
+        return await self._runtime.run_many(batch, return_exceptions, waits_for_limits=True)
 
     async def keys(
         self, *, prefix: Key = b"", r: int | None = None, sloppy: bool | None = None
@@ -554,7 +554,9 @@ class AsyncTableCalls(AnyTable[V]):
         """
         walk = KeyWalk(self.name, prefix, self._values, r, sloppy)
         while not walk.done:
-            for result in await self._runtime.run_many([walk.next_page()], True):
+            for result in await self._runtime.run_many(
+                [walk.next_page()], True, waits_for_limits=True
+            ):
                 for key in walk.take_keys(result):
                     yield key
 
@@ -621,7 +623,7 @@ class AsyncTableCalls(AnyTable[V]):
         query = range_query(key, start, end, reverse, r, sloppy)
         walk = RangeWalk(self.name, query, limit, self._values)
         while not walk.done:
-            for record in walk.read_page(await self._runtime.run(walk.next_page())):
+            for record in walk.read_page(await self._runtime.run_page(walk.next_page())):
                 yield record
 
     def changes(

@@ -375,7 +375,7 @@ class TableCalls(AnyTable[V]):
         ``return_exceptions``, the list contains the exception for each failed key instead.
         """
         batch = multi_request.gets_of(self.name, keys, r, sloppy, self._values, after)
-        return self._runtime.run_many(batch, return_exceptions)
+        return self._runtime.run_many(batch, return_exceptions, waits_for_limits=True)
 
     @overload
     def set_many(
@@ -431,7 +431,7 @@ class TableCalls(AnyTable[V]):
         stored_type = content_type or self._values.content_type
         options = put_options(w, durability, sloppy, retry, ttl_seconds, stored_type)
         batch = multi_request.puts_of(self.name, items, options, READ_FIRST, self._values)
-        return self._runtime.run_many(batch, return_exceptions)
+        return self._runtime.run_many(batch, return_exceptions, waits_for_limits=True)
 
     @overload
     def put_many(
@@ -487,7 +487,7 @@ class TableCalls(AnyTable[V]):
         stored_type = content_type or self._values.content_type
         options = put_options(w, durability, sloppy, retry, ttl_seconds, stored_type)
         batch = multi_request.puts_of(self.name, items, options, 0, self._values)
-        return self._runtime.run_many(batch, return_exceptions)
+        return self._runtime.run_many(batch, return_exceptions, waits_for_limits=True)
 
     @overload
     def delete_many(
@@ -533,7 +533,7 @@ class TableCalls(AnyTable[V]):
             raise no_such_argument(self.delete_many, unknown)
         options = put_options(w, durability, sloppy, retry)
         batch = multi_request.deletes_of(self.name, keys, options)
-        return self._runtime.run_many(batch, return_exceptions)
+        return self._runtime.run_many(batch, return_exceptions, waits_for_limits=True)
 
     def keys(
         self, *, prefix: Key = b"", r: int | None = None, sloppy: bool | None = None
@@ -549,7 +549,7 @@ class TableCalls(AnyTable[V]):
         """
         walk = KeyWalk(self.name, prefix, self._values, r, sloppy)
         while not walk.done:
-            for result in self._runtime.run_many([walk.next_page()], True):
+            for result in self._runtime.run_many([walk.next_page()], True, waits_for_limits=True):
                 yield from walk.take_keys(result)
 
     def items(
@@ -614,7 +614,7 @@ class TableCalls(AnyTable[V]):
         query = range_query(key, start, end, reverse, r, sloppy)
         walk = RangeWalk(self.name, query, limit, self._values)
         while not walk.done:
-            yield from walk.read_page(self._runtime.run(walk.next_page()))
+            yield from walk.read_page(self._runtime.run_page(walk.next_page()))
 
     def changes(
         self, name: str = "", *, anew: bool = False, timeout_seconds: Lifetime | None = None

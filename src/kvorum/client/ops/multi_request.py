@@ -28,7 +28,7 @@ from kvorum.client.ops.bulk_window import BulkWindow
 from kvorum.client.ops.control_requests import make_get_after
 from kvorum.client.ops.requests import Get, Given, Put, Request, make_delete, make_get, make_put
 from kvorum.client.results import Stored
-from kvorum.errors import BadRequest, Conflict, KvorumError, OutcomeUnknown
+from kvorum.errors import BadRequest, Conflict, KvorumError, OutcomeUnknown, Throttled
 from kvorum.wire.client_frames import READ_FIRST
 
 WINDOW: Final = 256  # The maximum number of requests in flight.
@@ -195,6 +195,8 @@ class Pipeline(Generic[T]):
         # The unfinished requests, by their index in the results.
         self._open: dict[int, Request[T]] = {}
         self._exhausted = False
+        # Whether ``refill`` has done nothing, so that the caller can resend throttled requests.
+        self.is_throttled = False
         self._gets = 0  # The number of unfinished gets.
         # A request that is held back until an earlier write of the same key has finished.
         self._next: Request[Any] | KvorumError | None = None
@@ -202,13 +204,22 @@ class Pipeline(Generic[T]):
         self._replaced: set[tuple[bytes, bytes]] = set()
         self._answer_bytes = ASSUMED_RESPONSE_BYTES
 
-    def refill(self, now: int = 0) -> Iterator[list[Request[T]]]:
+    def refill(self, now: int = 0, stops_if_throttled: bool = False) -> Iterator[list[Request[T]]]:
         """Yield batches of requests to submit, until the window is full.
 
         Batches let the nodes start working while the next requests are being built. Each batch
         costs system calls, so batches grow with the number of requests that the nodes already have.
         """
-        size = self._take_results(now)
+        # Another thread can finish requests meanwhile. Only those that were done before the search
+        # for throttled requests are collected.
+        requests = self.open_requests()[::-1]
+        done = [request.done for request in requests]
+        self.is_throttled = stops_if_throttled and any(
+            isinstance(request.error, Throttled) for request in requests
+        )
+        if self.is_throttled:
+            return
+        size = self._take_results(now, done)
         window = self._congestion.size(self._window, now)
         batch: list[Request[T]] = []
         while (
@@ -244,14 +255,15 @@ class Pipeline(Generic[T]):
         if batch:
             yield batch
 
-    def _take_results(self, now: int) -> int:
+    def _take_results(self, now: int, done: list[bool]) -> int:
         """Collect the results of finished requests, to free their memory.
 
-        Returns the total size in bytes of the unfinished requests.
+        ``done`` says which open requests to collect, from the last to the first. Returns the total
+        size in bytes of the others.
         """
         size, last_sent_at, is_congested = 0, -1, False
         for index, request in list(self._open.items()):
-            if request.done:
+            if done.pop():
                 last_sent_at = max(last_sent_at, request.sent_at)
                 is_congested = is_congested or request.met_congestion
                 error = request.error

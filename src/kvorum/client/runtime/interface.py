@@ -11,7 +11,7 @@ from kvorum.client.ops import multi_request, requests
 from kvorum.client.ops.requests import Call, Request
 from kvorum.client.results import Stored
 from kvorum.client.runtime.base import Pauses
-from kvorum.errors import KvorumError
+from kvorum.errors import KvorumError, Throttled
 
 T = TypeVar("T")
 
@@ -61,23 +61,53 @@ class Runtime(Pauses):
         batch: Iterable[Request[Any] | KvorumError],
         return_exceptions: bool,
         window: int = multi_request.WINDOW,
+        waits_for_limits: bool = False,
     ) -> list[Any]:
         """Run requests in a pipeline, and return their results in order.
 
         With ``return_exceptions``, a failed request's result is its error. Otherwise the first
-        error is raised after all requests have finished.
+        error is raised after all requests have finished. With ``waits_for_limits``, throttled
+        requests are resent for as long as some of them get through.
         """
         if self.starting_feeds:
             self._wait_for_feeds()
         pipeline = multi_request.Pipeline(batch, window, self.bulk_window)
         call = self.new_call()
         while not pipeline.finished:
-            for part in pipeline.refill(self.now()):
+            for part in pipeline.refill(self.now(), waits_for_limits):
                 self.submit(part, call)
+            if pipeline.is_throttled:
+                call.enough = 0
+                self.wait(call, pipeline.open_requests())
+                waits_for_limits = self._resend_throttled(pipeline.open_requests())
+                call = self.new_call()
+                for part in pipeline.refill(self.now()):
+                    self.submit(part, call)
             call.enough = call.open // 2
             self.wait(call, pipeline.open_requests())
         results = pipeline.results()
         return results if return_exceptions else multi_request.all_succeeded(results)
+
+    def _resend_throttled(self, batch: list[Request[Any]]) -> bool:
+        """Resend the throttled ones among finished requests. Return False if that is hopeless."""
+        # Imported here because few clients are ever throttled.
+        from kvorum.client.ops.throttled_requests import ThrottledRequests
+
+        throttled = ThrottledRequests(batch)
+        while batch := throttled.next_round():
+            self.sleep(throttled.pause_us)
+            call = self.new_call()
+            self.submit(batch, call)
+            self.wait(call, batch)
+        return not throttled.is_hopeless
+
+    def run_page(self, request: Request[T]) -> T:
+        """Like ``run``, but wait for a rate limit, which the previous page may have exceeded."""
+        try:
+            return self.run(request)
+        except Throttled:
+            self._resend_throttled([request])
+        return request.outcome()
 
     def run_update(self, update: multi_request.Update[V]) -> Stored[V]:
         """Run the reads and writes of a read-modify-write, with a backoff after conflicts."""
@@ -89,6 +119,13 @@ class Runtime(Pauses):
                 call = self.new_call()
                 self.submit([update.request], call)
                 self.wait(call, [update.request])
+                error = update.request.error
+                if isinstance(error, Throttled) and update.puts:
+                    # Starting over would not help, because the read may use up the limit again.
+                    pause_us = max(error.wait_ms, 1) * 1000
+                    if self.now() + pause_us < deadline:
+                        self.sleep(pause_us)
+                        continue
                 if not update.advance(is_in_time=self.now() < deadline):
                     return update.outcome()
                 if update.backoff_us:

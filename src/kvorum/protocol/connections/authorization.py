@@ -428,8 +428,10 @@ class Access(CallerPolicy):
         self, client: ClientChannel, caller: Caller, number: int, size: int, table: str
     ) -> bool:
         # A consumer is in debt after each large page. It must still be able to save its position
-        # and renew its lease, or it would read the same page forever.
-        is_progress = table in SHARED_TABLES or consumer_of(table) is not None
+        # and renew its lease, or it would read the same page forever. Receipts are not exempt,
+        # because there is one for each key, and reading them would keep the consumer in debt.
+        consumer = consumer_of(table)
+        is_progress = table in SHARED_TABLES if consumer is None else table == consumer.lease_table
         kinds = (REQUESTS,) if is_progress else USER_LIMITS
         return self._limits.try_admit(client, number, size, caller.user, caller.user, kinds)
 
