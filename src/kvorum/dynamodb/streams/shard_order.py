@@ -209,6 +209,29 @@ class ShardOrder:
                 positions[log] = first + count
         return positions
 
+    def known_positions(self, target: StoredPage, last: StoredPage) -> Steps[dict[int, int]]:
+        """Like ``positions_after``, but for only the logs that the remaining pages describe.
+
+        These are all logs if a checkpoint follows ``target``.
+        """
+        positions: dict[int, int] = {}
+        earlier: StoredPage | None = target
+        while earlier is not None:
+            for log, first, count in reversed(earlier.page.runs):
+                positions.setdefault(log, first + count)
+            earlier = yield from self.at(earlier.page.before, last)
+        log_index = target.log_index
+        while log_index < last.log_index:
+            for later in (yield from self.pages_after(log_index, last)):
+                if later.page.before > log_index:
+                    return positions  # The pages in between have just been trimmed.
+                for log, first, _ in later.page.runs:
+                    positions.setdefault(log, first)
+                if later.page.passed:
+                    return dict(enumerate(later.page.passed)) | positions
+                log_index = later.log_index
+        return positions
+
 
 def shards_of(stream: StreamRecord) -> range:
     """Return the numbers of a stream's shards."""

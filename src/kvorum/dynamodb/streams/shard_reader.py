@@ -398,12 +398,13 @@ class ShardReader:
         positions = yield from self._order.positions_after(target, last)
         if positions is None:
             # The earlier pages (stored batches of changes) have been removed from the log, because
-            # the stream had no consumer for a day. Estimate the log positions from timestamps.
+            # the stream had no consumer for a day. Estimate the log positions from timestamps, but
+            # only where the remaining pages do not state them.
             if (yield from self._logs.go_to(target.page.time)) and is_resuming:
                 raise trimmed()
             positions = self.passed
-            for log, first, count in target.page.runs:
-                positions[log] = first + count
+            for log, position in (yield from self._order.known_positions(target, last)).items():
+                positions[log] = position
         return [*map(max, positions, self._legacy_counts)]
 
     def _set_position(self, page: int, passed: Iterable[int]) -> None:

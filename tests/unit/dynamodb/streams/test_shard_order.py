@@ -309,3 +309,23 @@ def test_stream_of_a_table_that_an_earlier_release_deleted_stays_readable(
     assert numbers == sorted(set(numbers))
     assert len(numbers) == 20
     assert numbers_of(table, iterator_after(table, numbers[7])) == numbers[8:]
+
+
+def test_consumer_resumes_exactly_after_its_checkpoint_was_trimmed(
+    wrong_clocks: Random, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    table = StreamedTable()
+    consumer = ShardConsumer(table, "TRIM_HORIZON", 0)
+    for number in range(20):
+        table.put(number, a=str(number))
+        consumer.request_records(table, 1)
+        assert consumer.receive_records(table) == 1
+    numbers = [number for number, _ in consumer.received]
+    oldest, pages_in = parse_sequence_number(numbers[4])[0], ShardOrder._pages_in
+
+    def untrimmed(order: ShardOrder, entries: Any) -> list[StoredPage]:
+        return [one for one in pages_in(order, entries) if one.page.base + one.log_index >= oldest]
+
+    monkeypatch.setattr(ShardOrder, "_pages_in", untrimmed)
+    for at in (4, 9, 14):
+        assert numbers_of(table, iterator_after(table, numbers[at])) == numbers[at + 1 :]
