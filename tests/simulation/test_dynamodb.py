@@ -120,6 +120,22 @@ def test_transactions_that_wait_for_each_other_all_commit(seed: int) -> None:
     assert run.world.counts["dynamodb ok"] - before == 5
 
 
+@pytest.mark.long
+def test_many_transactions_on_few_items_all_commit() -> None:
+    run, random = Run(replace(calm_plan(1, []), delay=200, jitter=500, disk_delay=1_000)), Random(1)
+    run.world.start()
+    run.world.schedule.run_until(SECOND)
+    run._make_tables()
+    for number in range(24):
+        keys = random.sample(range(10), 5)
+        items = [{"Update": appending(f"{TABLES[0]}/{key}", number)} for key in keys]
+        sdk = Sdk(run.world, run.world.add_client(True))
+        sdk.start(sdk.call("TransactWriteItems", TransactItems=items))
+    before = run.world.counts["dynamodb ok"]
+    run.world.schedule.run_until(run.world.schedule.now + 3 * SECOND)
+    assert run.world.counts["dynamodb ok"] - before == 24
+
+
 def test_plan_file_repeats_the_run() -> None:
     plan = calm_plan(1, ["update", "transact", "job"])
     plan.work = tuple(sorted(plan.work, key=lambda work: work.at))

@@ -3,8 +3,9 @@
 ``model/dynamodb_locks.py`` describes the locking protocol of writes. Reads take no locks. They read
 all items repeatedly until two consecutive rounds return the same versions.
 
-A transaction locks its items in parallel, so two transactions can wait for each other. The younger
-one then aborts, waits for the older one, and starts again with a new id but its original time.
+A transaction first locks its items in parallel, so two transactions can wait for each other. One
+that keeps waiting for a key while it holds a later key therefore aborts. It starts again with a new
+id, and then locks its items one at a time in key order.
 
 Duplicates of a request with the same client token share one commit record and the put ids of their
 locks. A duplicate that finds no decision locks the items, and the leaders recognize the put ids if
@@ -53,11 +54,16 @@ from kvorum.dynamodb.schema.request_types import (
     TransactWriteItems,
 )
 from kvorum.dynamodb.schema.request_validation import decode
-from kvorum.dynamodb.store.commit_records import read_decisions, resolve_locks, unlock_request
+from kvorum.dynamodb.store.commit_records import resolve_locks, unlock_request
 from kvorum.dynamodb.store.consumed_capacity import CapacityTotals, consumed_capacity_of, read_units
 from kvorum.dynamodb.store.index_maintenance import StorageKey
 from kvorum.dynamodb.store.pending_write import ItemWrite, PendingWrite
-from kvorum.dynamodb.store.writes import ContentionWait, release_after_response, run_writes
+from kvorum.dynamodb.store.writes import (
+    ContentionWait,
+    lock_in_order,
+    release_after_response,
+    run_writes,
+)
 from kvorum.model.dynamodb_locks import (
     ABORTED,
     COMMITTED,
@@ -115,14 +121,18 @@ def transact_write_items(call: ApiCall) -> Steps[bytes]:
             PendingWrite(call, write, digest(decision, b"%d" % number), (decision, requested_at))
             for number, write in enumerate(writes)
         ]
+        gives_way = False
         try:
-            older = yield from run_writes(call, pending, wait)
+            if attempt:
+                yield from lock_in_order(call, pending, wait)
+            else:
+                gives_way = yield from run_writes(call, pending, wait)
         except Failure:
             yield from _conclude(call, pending, table, decision, False, ABORTED)
             raise
         failures = [one.answer if isinstance(one.answer, Failure) else None for one in pending]
         proposal = ABORTED if any(failures) else COMMITTED + contents
-        if (yield from _conclude(call, pending, table, decision, bool(older), proposal)):
+        if (yield from _conclude(call, pending, table, decision, gives_way, proposal)):
             for entry in pending:
                 # A write has no response if a retry of the same API call committed the transaction
                 # before this attempt did.
@@ -132,7 +142,7 @@ def transact_write_items(call: ApiCall) -> Steps[bytes]:
         for failure in failures:
             if failure is not None and failure.status >= 500:
                 raise failure
-        if not older or not (yield from _await_decisions(call, older, wait)):
+        if not gives_way or wait.is_over:
             raise _cancelled(failures)
     raise Failure(
         "IdempotentParameterMismatchException",
@@ -146,15 +156,6 @@ def _read_commit_record(call: ApiCall, table: bytes, decision: bytes) -> Steps[b
         text = f"The record of the transaction's ClientRequestToken is unavailable: {state.message}"
         raise Failure(state.name, text)
     return state
-
-
-def _await_decisions(call: ApiCall, older: dict[bytes, int], wait: ContentionWait) -> Steps[bool]:
-    """Wait for other transactions to end, and return whether they have done so in time."""
-    while not wait.is_over:
-        if len((yield from read_decisions(call, older))) == len(older):
-            return True
-        yield from wait.pause()
-    return False
 
 
 def _conclude(

@@ -38,7 +38,7 @@ LONG_ROUNDS_MAX: Final = 40
 PAUSE_SECONDS: Final = 0.003
 PAUSE_SECONDS_MAX: Final = 0.03
 PAUSES_MAX: Final = 100
-# A transaction suspects a deadlock if the same older one has blocked it in this many rounds.
+# A transaction suspects a deadlock if the same other one has blocked it in this many rounds.
 DEADLOCK_ROUNDS: Final = 3
 # After this many puts in a row have created new items, puts claim theirs at once.
 INSERTS_IN_A_ROW: Final = 3
@@ -61,6 +61,10 @@ class ContentionWait:
     @property
     def is_over(self) -> bool:
         return self._call.env.now >= self._deadline or self._pauses >= PAUSES_MAX
+
+    def on_progress(self) -> None:
+        """Begin with short pauses again, because other calls may now be waiting for this one."""
+        self._pauses = 0
 
     def pause(self) -> Steps[None]:
         self._pauses += 1
@@ -141,11 +145,10 @@ def _run_in_queue(call: ApiCall, pending: PendingWrite, wait: ContentionWait) ->
 
 def run_writes(
     call: ApiCall, writes: list[PendingWrite], wait: ContentionWait, queue: ItemQueue | None = None
-) -> Steps[dict[bytes, int]]:
+) -> Steps[bool]:
     """Run writes until each has its final answer. ``queue`` has the updates behind a single write.
 
-    If the writes are the locks of a transaction that must give way to older ones, return the ids of
-    those transactions and the times of their locks.
+    Return whether the writes are the locks of a transaction that must give way to avoid a deadlock.
     """
     if any(pending.lock is not None or pending.write.table.indexes for pending in writes):
         call.outlive_connection()
@@ -155,12 +158,12 @@ def run_writes(
     rounds_blocked: dict[bytes, int] = {}
     while waiting := [pending for pending in writes if not _is_finished(pending)]:
         running = yield from _remove_decided_locks(call, waiting)
-        older = _possible_deadlocks(writes, running, rounds_blocked)
-        if older or (rounds >= ROUNDS_MIN and wait.is_over):
+        gives_way = _may_be_deadlocked(writes, running, rounds_blocked)
+        if gives_way or (rounds >= ROUNDS_MIN and wait.is_over):
             # A write that has the turn uses it, because other writes would wait for it to expire.
             if is_last_round or all(pending.error != ENTRIES_MISSING for pending in waiting):
                 _give_up(waiting)
-                return older
+                return gives_way
             is_last_round = wait.is_over
         claims: dict[PendingWrite, list[NodeRequest]] = {}
         followers: dict[PendingWrite, list[NodeRequest]] = {}
@@ -180,7 +183,27 @@ def run_writes(
             if queue is not None and _is_finished(pending):
                 queue.remove(pending)
         rounds += 1
-    return {}
+    return False
+
+
+def lock_in_order(call: ApiCall, locks: list[PendingWrite], wait: ContentionWait) -> Steps[None]:
+    """Take a transaction's locks one at a time in key order, so that it need not give way."""
+    remaining = sorted(locks, key=_lock_order, reverse=True)
+    while remaining and not wait.is_over:
+        pending = remaining.pop()
+        wait.on_progress()
+        yield from run_writes(call, [pending], wait)
+        answer = pending.answer
+        # After a failed condition, the other items are still needed for the cancellation reasons.
+        if isinstance(answer, Failure) and (answer.name == CONFLICT or answer.status >= 500):
+            return
+    # Without time to wait, there can be no lasting deadlock either.
+    yield from run_writes(call, remaining, wait)
+
+
+def _lock_order(pending: PendingWrite) -> tuple[bytes, bytes, bytes]:
+    partition_key, sort_key = pending.write.storage_key
+    return pending.write.table.id, partition_key, sort_key
 
 
 def _is_finished(pending: PendingWrite) -> bool:
@@ -277,21 +300,21 @@ def _remove_decided_locks(call: ApiCall, writes: list[PendingWrite]) -> Steps[di
     return {decision: at for decision, at in times.items() if decision not in states}
 
 
-def _possible_deadlocks(
+def _may_be_deadlocked(
     writes: list[PendingWrite], running: dict[bytes, int], rounds_blocked: dict[bytes, int]
-) -> dict[bytes, int]:
-    """Return the older transactions that keep blocking this one, and may be waiting for it.
+) -> bool:
+    """Return whether another transaction keeps blocking this one, and may be waiting for it.
 
-    In every cycle of waiting transactions, one waits for an older one. The oldest never gives way.
+    In every cycle of waiting transactions, one holds a later key than the one that it waits for.
     """
-    lock = writes[0].lock
-    older: dict[bytes, int] = {}
-    if lock is not None and any(isinstance(pending.answer, bytes) for pending in writes):
-        for decision, at in running.items():
-            rounds_blocked[decision] = rounds_blocked.get(decision, 0) + 1
-            if rounds_blocked[decision] >= DEADLOCK_ROUNDS and (at, decision) < (lock[1], lock[0]):
-                older[decision] = at
-    return older
+    if writes[0].lock is None or not running:
+        return False
+    for decision in running:
+        rounds_blocked[decision] = rounds_blocked.get(decision, 0) + 1
+    held = [_lock_order(pending) for pending in writes if isinstance(pending.answer, bytes)]
+    wanted = [_lock_order(pending) for pending in writes if pending.error == LOCKED]
+    is_out_of_order = bool(held) and sorted(held)[-1] > sorted(wanted)[0]
+    return is_out_of_order and any(rounds_blocked[one] >= DEADLOCK_ROUNDS for one in running)
 
 
 # Claims.
