@@ -5,12 +5,15 @@ then applied in the order of their paths, so that elements beyond the end of a l
 order. List elements are removed last, so that removals do not shift the indexes of other actions.
 """
 
+from functools import lru_cache
 from operator import itemgetter
 from typing import Any, Final
 
 from kvorum.dynamodb.errors import Failure, invalid
 from kvorum.dynamodb.expressions.document_paths import Projection, Tree, member, value_at
 from kvorum.dynamodb.expressions.parser import (
+    CACHED_LONG_EXPRESSIONS,
+    SIZE_MAX,
     ExpressionInvalid,
     Operand,
     OperatorCall,
@@ -64,13 +67,18 @@ class ItemUpdate:
 
     __slots__ = ("changes", "mismatch", "parts", "touched")
 
-    def __init__(self, changes: list[UpdateAction], mismatch: str = WRONG_OPERAND) -> None:
+    def __init__(
+        self,
+        changes: list[UpdateAction],
+        mismatch: str = WRONG_OPERAND,
+        touched: Projection | None = None,
+    ) -> None:
         self.changes = changes
         # The updated item consists of at most this many parts: the old item, and one value for each
         # action. The count gives an upper bound on the size of the updated item.
         self.parts = 1 + len(changes)
         self.mismatch = mismatch
-        self.touched = Projection(change.path for change in changes)
+        self.touched = touched or Projection(change.path for change in changes)
 
     def known_values(self) -> Item:
         """Return a sample value for each attribute whose type after the update is already known."""
@@ -242,20 +250,52 @@ def _too_large() -> Failure:
     return invalid("Item size to update has exceeded the maximum allowed size")
 
 
+class _Targets:
+    """The paths that an expression changes. Requests that differ only in values share them."""
+
+    __slots__ = ("nested", "paths", "touched", "used_names")
+
+    def __init__(self, text: str, names: tuple[tuple[str, str], ...]) -> None:
+        placeholders = Placeholders(dict(names), None)
+        self.paths = [placeholders.path(action.path) for action in read_update(text)]
+        self.touched = Projection(self.paths)
+        self.nested = placeholders.nested
+        self.used_names = [name for name, _ in names if name not in placeholders.unused_names]
+
+
+_cached_targets: Final = lru_cache(CACHED_LONG_EXPRESSIONS)(_Targets)
+
+
+def _bind_targets(text: str, placeholders: Placeholders) -> _Targets | None:
+    """Return the expression's targets, or None if they are invalid or too large for the cache."""
+    names = placeholders.names
+    if len("".join(names)) + len("".join(names.values())) > SIZE_MAX:
+        return None
+    try:
+        targets: _Targets = _cached_targets(text, tuple(sorted(names.items())))
+    except ExpressionInvalid:
+        return None  # The caller reports the first error in the text, which may concern a value.
+    placeholders.nested.update(targets.nested)
+    for name in targets.used_names:
+        placeholders.unused_names.pop(name, None)
+    return targets
+
+
 def parse_update(text: str, placeholders: Placeholders) -> ItemUpdate:
     """Parse and validate an UpdateExpression. Raises ``Failure``."""
     calls: list[OperatorCall] = []
     try:
-        update = ItemUpdate(
-            [
-                UpdateAction(
-                    action.clause,
-                    placeholders.path(action.path),
-                    None if action.value is None else placeholders.operand(action.value, calls),
-                )
-                for action in read_update(text)
-            ]
-        )
+        actions = read_update(text)
+        targets = _bind_targets(text, placeholders)
+        changes = [
+            UpdateAction(
+                action.clause,
+                placeholders.path(action.path) if targets is None else targets.paths[number],
+                None if action.value is None else placeholders.operand(action.value, calls),
+            )
+            for number, action in enumerate(actions)
+        ]
+        update = ItemUpdate(changes, touched=None if targets is None else targets.touched)
         update.parts += len(calls)
         check_counts(calls)
         for call in calls:

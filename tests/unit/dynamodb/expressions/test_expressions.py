@@ -12,6 +12,7 @@ from kvorum.dynamodb.expressions.placeholders import (
     check_parameters,
     check_placeholders,
 )
+from kvorum.dynamodb.expressions.updates import parse_update
 from kvorum.dynamodb.schema.key_encoding import KeyAttribute, KeySchema
 from tests.support.fakes.dynamodb import refusal
 
@@ -268,3 +269,11 @@ def test_mixing_expression_and_legacy_parameters_is_rejected() -> None:
         "ExpressionAttributeValues can only be specified when using expressions:"
         " ConditionExpression is null"
     )
+
+
+def test_repeated_update_expression_uses_the_names_and_values_of_each_request() -> None:
+    for name, text in (("a", "first"), ("a", "second"), ("b", "third")):
+        placeholders = Placeholders({"#n": name, "#unused": "c"}, {":v": {"S": text}})
+        update = parse_update("SET #n.x = :v", placeholders)
+        assert update.apply({name: {"M": {}}}) == {name: {"M": {"x": {"S": text}}}}
+        assert (placeholders.nested, list(placeholders.unused_names)) == ({name}, ["#unused"])
