@@ -357,7 +357,7 @@ def get_records(call: ApiCall) -> Steps[bytes]:
 def _empty_response(
     call: ApiCall, request: GetRecords, iterator: ShardPosition, skipped: list[int]
 ) -> bytes:
-    passed = [*map(add, iterator.passed, skipped)]
+    passed = [*map(add, iterator.passed, skipped)] if any(skipped) else iterator.passed
     advanced = replace(iterator, created=call.env.wall // 1_000_000, passed=passed)
     response = {"Records": [], "NextShardIterator": _encode_iterator(call, advanced)}
     return encode({**response, "IsAtEnd": True} if request.report_end else response)

@@ -64,6 +64,11 @@ class LogSurveys:
     def _combine(self, query: LogSurveyQuery, responses: list[LogSurveyResponse]) -> LogSurvey:
         count, first = len(query.positions), query.first
         reports = [one.skippable for one in responses if len(one.skippable) == count]
+        times: dict[int, int] = {}
+        for response in responses:
+            times.update(response.times)
+        if 2 * len(reports) > self._core.ring.n and reports.count(reports[0]) == len(reports):
+            return LogSurvey(reports[0], times)  # A majority of every log's owners agrees.
         primary_region = self._groups.primary_region
         skippable: list[int] = []
         for offset in range(count):
@@ -74,9 +79,6 @@ class LogSurveys:
                     most = max(most, report[offset])
             is_quiet = 2 * quiet_owners > len(primary_region.owners(first + offset))
             skippable.append(most if is_quiet else MUST_READ)
-        times: dict[int, int] = {}
-        for response in responses:
-            times.update(response.times)
         return LogSurvey(skippable, times)
 
     def on_query(self, member: int, query: LogSurveyQuery) -> LogSurveyResponse:
@@ -87,11 +89,14 @@ class LogSurveys:
         skippable = [MUST_READ] * len(query.positions)
         times: dict[int, int] = {}
         size = 0
+        logs = groups.reliable_logs(first, len(skippable))
         for offset, position in enumerate(query.positions):
-            log = groups.loaded(first + offset)
-            if log is None or not groups.is_reliable(first + offset):
+            log = logs[offset]
+            if log is None:
                 continue
-            if log.last_change_of(table_id) < position <= log.last_index + 1:
+            if position == log.last_index + 1:
+                skippable[offset] = 0
+            elif log.last_change_of(table_id) < position <= log.last_index:
                 skippable[offset] = max(0, log.applied_index + 1 - position)
             elif (
                 log.first_stored_index <= position <= log.last_index

@@ -172,6 +172,8 @@ class Ring:
 
     def is_settled(self, partition: int) -> bool:
         """Return whether a partition is not moving, and no former replica has data to hand over."""
+        if not self._write_replicas and not self._keepers:
+            return True  # Saves two lookups for each partition in a poll of a stream.
         return partition not in self._write_replicas and partition not in self._keepers
 
     def partition_epoch(self, partition: int) -> int:

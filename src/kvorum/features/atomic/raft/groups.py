@@ -333,15 +333,28 @@ class RaftGroups:
 
         The result is False while the partition moves, and until its log has been loaded.
         """
+        return self._is_reliable(partition, self._logs.get(partition), self._partitions.behind)
+
+    def reliable_logs(self, first: int, count: int) -> list[RaftLog | None]:
+        """Return the loaded logs of consecutive partitions, with None unless ``is_reliable``."""
+        behind: list[int] = self._partitions.behind
+        logs: list[RaftLog | None] = []
+        for partition in range(first, first + count):
+            log = self._logs.get(partition)
+            logs.append(
+                log if log is not None and self._is_reliable(partition, log, behind) else None
+            )
+        return logs
+
+    def _is_reliable(self, partition: int, log: RaftLog | None, behind: list[int]) -> bool:
         if not (
             0 <= partition < self.ring.partitions
             and self.primary_region.owns(partition)
-            and not self._partitions.behind[partition]
+            and not behind[partition]
             and self.ring.is_settled(partition)
             and not self._awaits_witness(partition)
         ):
             return False
-        log = self._logs.get(partition)
         if log is None:
             return partition not in self._known_terms and self._partitions.get(partition).complete
         return log.is_readable and log.is_voting
