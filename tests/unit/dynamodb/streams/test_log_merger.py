@@ -145,6 +145,7 @@ def reader_of(responses: list[bytes]) -> LogEntryReader:
     groups = SimpleNamespace(primary_region=SimpleNamespace(owners=lambda _: (0, 1, 2)))
     node = SimpleNamespace(feature=lambda _: SimpleNamespace(groups=groups))
     call = SimpleNamespace(node=node, env=None, scan_request=lambda *_: None, try_send_all=answered)
+    call.charge = lambda _: None
     return LogEntryReader(cast(ApiCall, call), b"")
 
 
