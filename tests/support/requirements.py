@@ -119,6 +119,7 @@ CHECKS: dict[str, Check] = {
     "packet-filter": _runs("iptables --version", "nsenter --version"),
     "tmpfs-mounts": _check_tmpfs_mounts,
     "loop-mounts": _check_loop_mounts,
+    "fuse": _runs("pkg-config fuse3", "test -w /dev/fuse"),
     "compiler": _runs("gcc --version"),
     "go": _runs("go version"),
     "mariadb": _check_mariadb,

@@ -1,0 +1,1 @@
+"""Restarts, scans and background work on an imitated cloud volume."""
