@@ -135,6 +135,12 @@ def drop_cached_pages(descriptor: int) -> None:
         os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
 
 
+def disable_read_ahead(descriptor: int) -> None:
+    """Keep Linux from reading more of an open file than it is asked for."""
+    if sys.platform == "linux":
+        os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_RANDOM)
+
+
 def read_ahead(descriptor: int, offset: int, size: int) -> None:
     """Bring a part of a file into the page cache. Only Linux does so without waiting."""
     for start in range(offset, offset + size, READ_AHEAD_BYTES):

@@ -12,7 +12,7 @@ from struct import Struct
 from typing import Final
 
 from kvorum.model.keyspace import KEY_FLUSHED
-from kvorum.storage.engine import Engine
+from kvorum.storage.engine import SCAN_BYTES, Engine
 from kvorum.storage.write_buffer import (
     Memtable,
     MemtableState,
@@ -46,6 +46,7 @@ class MemtableFlush:
         self._keys: Iterator[bytes] = iter(frozen.order)
         self._chunk: list[bytes] = []  # The keys of the chunk that is being committed.
         self._remaining = len(frozen.entries)
+        self.chunk_records = FLUSH_CHUNK_RECORDS.value
         self._trusted = engine.capabilities.trusted
         # The marker that records how far the write-ahead log has been flushed. It is committed with
         # the last chunk.
@@ -59,8 +60,13 @@ class MemtableFlush:
         """Whether the entire memtable has been flushed."""
         return not self._drops and not self._remaining and not self._marker
 
+    @property
+    def progress(self) -> float:
+        """The share of the entries that have been flushed."""
+        return 1 - self._remaining / max(len(self._entries), 1)
+
     def commit_chunk(self) -> None:
-        """Commit the next chunk to the engine.
+        """Commit the next chunk, of up to ``chunk_records`` records, to the engine.
 
         If this raises `EngineFull` or `EngineFailed`, the chunk was not committed.
         """
@@ -106,7 +112,7 @@ class MemtableFlush:
         for key in self._keys:
             self._chunk.append(key)
             size += len(key) + len(self._entries[key])
-            if len(self._chunk) == FLUSH_CHUNK_RECORDS.value or size >= CHUNK_BYTES:
+            if len(self._chunk) == self.chunk_records or size >= CHUNK_BYTES:
                 FLUSH_CHUNK_RECORDS.note(size < CHUNK_BYTES)
                 break
 
@@ -115,7 +121,13 @@ class MemtableFlush:
         to be dropped.
         """
         lo, hi = self._drops[0]
-        rows = self._engine.scan(lo, hi, FLUSH_CHUNK_RECORDS.value)
+        # Adjacent records share their pages, so these chunks need not shrink on a slow disk.
+        engine, limit = self._engine, FLUSH_CHUNK_RECORDS.value
+        # A remote engine has no connection to spare beside those of the read threads.
+        if engine.capabilities.read_threads and not engine.capabilities.remote:
+            rows = engine.scan_in_thread([(lo, hi)], limit, False, SCAN_BYTES)
+        else:
+            rows = engine.scan(lo, hi, limit)
         if rows:
             middle = rows[-1][0] + b"\0"
             self._engine.commit([(lo, middle)], [], [])

@@ -96,6 +96,7 @@ class Prefetcher:
         self._kept_bytes = 0
         self._age = 0
         self.background_waits = 0  # How often background work was told to wait.
+        self.request_waits = 0  # How often ``on_disk_wait`` was called.
         if self._is_remote:
             self.on_disk_wait()
 
@@ -103,6 +104,7 @@ class Prefetcher:
 
     def on_disk_wait(self) -> None:
         """Treat the store as cold, because a read that something depends on had to wait."""
+        self.request_waits += 1
         self._request_credit = REQUEST_CREDIT
         self._background_credit = BACKGROUND_CREDIT
         self._buffer.is_cold = True
@@ -135,6 +137,10 @@ class Prefetcher:
         self.background_waits += wait is None
         read.add(wait)
         return False
+
+    def has(self, key: bytes) -> bool:
+        """Return whether a thread has recently read the key."""
+        return key in self._values
 
     def is_reading_since(self, key: bytes, time: int) -> bool:
         """Return whether a read of the key is running, and began at or after ``time``."""

@@ -219,7 +219,8 @@ class SummaryReplay:
         keys: list[bytes] = []
         for index, (operation, key, value) in enumerate(tail):
             if index >= amended and not (index - amended) % READ_AHEAD_ENTRIES:
-                self._read_ahead(tail[index : index + READ_AHEAD_ENTRIES])
+                ahead = [entry[1] for entry in tail[index : index + READ_AHEAD_ENTRIES]]
+                buffer.read_ahead([each for each in ahead if each.startswith(SPACE_RECORDS)])
             if operation == DROP:
                 lo, hi = max(key, SPACE_RECORDS), min(value, SPACE_HINTS)
                 if lo < hi:
@@ -233,11 +234,6 @@ class SummaryReplay:
                 yield Amendment(keys, value)
                 keys = []
             buffer.apply_replayed(operation, key, value)
-
-    def _read_ahead(self, entries: list[tuple[int, bytes, bytes]]) -> None:
-        buffer = self._buffer
-        keys = {key for _, key, _ in entries if key.startswith(SPACE_RECORDS)}
-        buffer.engine.read_ahead(sorted(key for key in keys if not buffer.is_in_memory(key)))
 
 
 def _read(buffer: WriteBuffer, nonce: bytes) -> tuple[Summary | None, int]:

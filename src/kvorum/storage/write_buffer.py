@@ -577,6 +577,20 @@ class WriteBuffer:
         """Return whether a key can be read now. If not, see `Prefetcher.fetch`."""
         return not self.is_cold or self.prefetcher is None or self.prefetcher.fetch(key, wait, now)
 
+    def read_ahead(self, keys: list[bytes]) -> None:
+        """Wait for the disk once for several keys, in work that cannot wait for a prefetch."""
+        prefetcher = self.prefetcher
+        unread = {
+            key
+            for key in keys
+            if not self.is_in_memory(key) and not (prefetcher is not None and prefetcher.has(key))
+        }
+        if len(unread) > 1:
+            try:
+                self.engine.read_ahead(sorted(unread))
+            except EngineFailed as error:
+                self.on_engine_error(error)  # The reads that follow handle any other error.
+
     def is_prefetching(self, key: bytes, since: int) -> bool:
         return self.prefetcher is not None and self.prefetcher.is_reading_since(key, since)
 

@@ -9,6 +9,7 @@ replica, and are not replicated, hashed or backed up. ``record_store.py`` adds t
 acts on them, and docs/reference/storage.md describes their format.
 """
 
+from itertools import product
 from struct import Struct
 from typing import Final
 
@@ -75,6 +76,9 @@ class DueIndex:
                 self.rebuild_at = b""
 
     def _find_starts(self) -> None:
+        if self._store.scan(SPACE_DUE, BEYOND_DUE, 1):
+            queues = product(range(QUEUES), range(self._ring.partitions))
+            self._buffer.read_ahead([_queue_start(queue, number) for queue, number in queues])
         start = SPACE_DUE
         while rows := self._store.scan(start, BEYOND_DUE, 1):
             _, partition, queue, _ = _row_head.unpack_from(rows[0][0])

@@ -4,7 +4,7 @@ The *sync thread* runs one sync after another for as long as there are unsynced 
 that arrive during a sync share the next one (group commit without a timer). The *flush thread*
 commits frozen memtables to the engine in slices, and lets the engine release unused disk space
 between two memtables. Both threads work on jobs that the event loop has prepared, and send their
-results back to it. Only the event loop touches the write buffer and the log, so a slow sync or
+results back to it. Only the event loop changes the write buffer and the log, so a slow sync or
 flush does not block it.
 
 After a transient error (see ``storage/engines/error_classification.py``), the slice is retried with
@@ -16,11 +16,12 @@ from collections.abc import Callable
 from functools import partial
 from queue import SimpleQueue
 from threading import Event, Thread
-from time import monotonic, sleep
+from time import monotonic, sleep, thread_time
 from typing import Final
 
 import structlog
 
+from kvorum.server.disk.flush_pace import FlushPace
 from kvorum.storage.engine import EngineFailed, EngineFull
 from kvorum.storage.flush import MemtableFlush
 from kvorum.storage.wal import WalSyncTicket
@@ -57,6 +58,7 @@ class FlushThreads:
         self._buffer = buffer
         self._call_loop = call_loop
         self._on_change = on_change
+        self._pace = FlushPace(self._count_requests)
         self._syncs: SimpleQueue[Job | None] = SimpleQueue()
         self._flushes: SimpleQueue[Job | None] = SimpleQueue()
         # Callbacks that the threads pass to the event loop.
@@ -171,10 +173,10 @@ class FlushThreads:
         pause = FIRST_PAUSE_SECONDS
         try:
             commit = MemtableFlush(self._buffer.engine, frozen)
+            self._pace.begin()
             while not commit.done and not self._stopping.is_set():
                 try:
-                    commit.commit_chunk()
-                    sleep(YIELD_GIL_SECONDS)
+                    self._commit_and_pause(commit, frozen)
                     if pause > FIRST_PAUSE_SECONDS:
                         pause = FIRST_PAUSE_SECONDS
                         self._report(partial(self._set_transient_error, None))
@@ -193,6 +195,25 @@ class FlushThreads:
         except Exception as failure:  # Any other error means that the memtable cannot be flushed.
             error = failure
         self._report(partial(self._on_flushed, frozen, error))
+
+    def _commit_and_pause(self, commit: MemtableFlush, frozen: Memtable) -> None:
+        commit.chunk_records = self._pace.chunk_records
+        began, cpu_seconds = monotonic(), thread_time()
+        commit.commit_chunk()
+        now, buffer = monotonic(), self._buffer
+        waited_seconds = now - began - (thread_time() - cpu_seconds)
+        # A replayed memtable can be so large that the next one has less room than usual.
+        room = min(buffer.freeze_bytes, buffer.limit_bytes - frozen.bytes)
+        filled = 1.0
+        if room > 0 and not buffer.flush_requested:
+            filled = (buffer.bytes - frozen.bytes) / room
+        # Even a pause of 0 releases the GIL.
+        sleep(self._pace.on_chunk(now, waited_seconds, commit.progress, filled))
+
+    def _count_requests(self) -> int:
+        """Return a number that grows with each write, and each read of a request from the disk."""
+        prefetcher = self._buffer.prefetcher
+        return self._buffer.position + (0 if prefetcher is None else prefetcher.request_waits)
 
     def _trim(self) -> None:
         """Let the engine release unused disk space. If the engine is full, try again later."""

@@ -1,4 +1,4 @@
-"""Asks the operating system for the pages that a read from LMDB is about to touch.
+"""Asks the operating system for the pages that a read or a commit of LMDB is about to touch.
 
 The kernel's own read-ahead is off for LMDB's memory map, because it would read many unrelated pages
 for each small record. A large value or a scan would then wait for the disk once per page. LMDB does
@@ -8,15 +8,18 @@ right pages together.
 
 import os
 from bisect import bisect_left, bisect_right
+from collections.abc import Iterator
 from contextlib import suppress
+from itertools import islice, pairwise
 from struct import error as struct_error
 from typing import Final
 
-from kvorum.operating_system import read_ahead
-from kvorum.storage.engine import EngineFailed
+from kvorum.operating_system import disable_read_ahead, read_ahead
+from kvorum.storage.engine import EngineFailed, Ranges
 from kvorum.storage.engines.lmdb_file_check import (
     BRANCH,
     IN_OVERFLOW_PAGES,
+    NO_PAGE,
     NODE,
     NUMBER,
     PAGE_HEADER_BYTES,
@@ -27,21 +30,30 @@ from kvorum.storage.engines.lmdb_file_check import (
 )
 from kvorum.storage.scan_window import Scan
 
-LEAVES_AT_ONCE: Final = 16
+# This many reads in flight saturate a cloud volume, and delay a request by about 10 ms there.
+PAGES_AT_ONCE: Final = 32
+# Two pages with at most this many others between them are read with one request.
+GAP_PAGES_MAX: Final = 4
+DEPTH_MAX: Final = 32  # LMDB's own limit. A damaged file can claim more.
+
+# The pages of one level of the tree, in the order of the scan, each with the runs that touch it.
+_Level = Iterator[tuple[int, Ranges]]
 
 
-def request_pages(path: str, database: bytes, depth: int, scan: Scan) -> None:
+def request_pages(path: str, database: bytes, depth: int, scan: Scan, values: bool = True) -> None:
     """Request the pages for a scan of a named database whose tree has ``depth`` levels.
 
+    Without ``values``, the pages of large values are left out, and the scan's limits are ignored.
     The caller must hold a read transaction, so that LMDB does not reuse the pages.
     """
     # Read-ahead is only advice. If the file is unreadable, LMDB's own read reports the error.
     with suppress(OSError, EngineFailed, ValueError, OverflowError, struct_error):
         file = os.open(path, os.O_RDONLY)
         try:
+            disable_read_ahead(file)
             meta = read_meta(file)
-            if meta is not None:
-                _TreeWalk(file, meta, scan).run(database, depth)
+            if meta is not None and depth > 0:
+                _TreeWalk(file, meta, scan).run(database, depth, values)
         finally:
             os.close(file)
 
@@ -67,7 +79,9 @@ class _Page:
         if self.flags & BRANCH:
             # The first node of a branch has no key, and leads to everything below the second.
             first = bisect_right(self.nodes, lo, 1, key=self.key) - 1
-            end = bisect_left(self.nodes, hi, first + 1, key=self.key)
+            end = first + 1
+            if end < len(self.nodes) and self.key(self.nodes[end]) < hi:
+                end = bisect_left(self.nodes, hi, end, key=self.key)
         else:
             first = bisect_left(self.nodes, lo, key=self.key)
             end = bisect_left(self.nodes, hi, first, key=self.key)
@@ -83,40 +97,62 @@ class _TreeWalk:
         self._scan = scan
         self._rows_left = scan.limit
         self._bytes_left = scan.most_bytes
-        self._pages: dict[int, _Page] = {}
 
-    def run(self, database: bytes, depth: int) -> None:
+    def run(self, database: bytes, depth: int, values: bool) -> None:
         catalog = self._page(self._meta.root)
         for node in catalog.between(database, database + b"\0"):
             (root,) = TREE.unpack_from(catalog.data, catalog.end_of_key(node))
-            for lo, hi in self._scan.runs:
-                self._visit(root, depth, lo, hi)
+            level: _Level = iter([(root, self._scan.runs)])
+            for _ in range(min(depth, DEPTH_MAX) - 1):
+                level = self._children(level)
+            if values:
+                self._visit_leaves(level)
+            else:
+                while leaves := self._request(level, PAGES_AT_ONCE):
+                    self._page(max(leaves)[0])  # Waiting limits the reads in flight.
 
     def _page(self, number: int) -> _Page:
-        if number not in self._pages:
-            self._pages[number] = _Page(self._file, number, self._meta)
-        return self._pages[number]
+        return _Page(self._file, number, self._meta)
 
-    def _is_done(self) -> bool:
-        return self._rows_left <= 0 or self._bytes_left < 0
+    def _request(self, level: _Level, count: int) -> list[tuple[int, Ranges]]:
+        """Start to read the next pages of a level, and return them."""
+        batch = list(islice(level, min(count, PAGES_AT_ONCE)))
+        if len(batch) > 1:
+            numbers, size = sorted(number for number, _ in batch), self._meta.page_bytes
+            first = numbers[0]
+            for last, following in pairwise([*numbers, NO_PAGE]):
+                if following - last > GAP_PAGES_MAX + 1:
+                    read_ahead(self._file, first * size, (last + 1 - first) * size)
+                    first = following
+        return batch
 
-    def _visit(self, number: int, depth: int, lo: bytes, hi: bytes) -> None:
-        if depth <= 0 or self._is_done():
-            return
-        page, page_bytes = self._page(number), self._meta.page_bytes
-        nodes = page.between(lo, hi)
-        if self._scan.reverse:
-            nodes.reverse()
-        for index, node in enumerate(nodes):
-            if not page.flags & BRANCH:
-                self._request_value(page, node)
-            else:
-                if depth == 2 and len(nodes) > 1 and index % LEAVES_AT_ONCE == 0:
-                    for leaf in nodes[index : index + min(LEAVES_AT_ONCE, self._rows_left)]:
-                        read_ahead(self._file, page.child(leaf) * page_bytes, page_bytes)
-                self._visit(page.child(node), depth - 1, lo, hi)
-            if self._is_done():
-                return
+    def _nodes(self, page: _Page, run: tuple[bytes, bytes]) -> list[int]:
+        nodes = page.between(*run)
+        return nodes[::-1] if self._scan.reverse else nodes
+
+    def _children(self, branches: _Level) -> _Level:
+        # A run rarely needs more than one branch before it reaches the scan's limits.
+        while batch := self._request(branches, len(self._scan.runs)):
+            for number, runs in batch:
+                page = self._page(number)
+                if not page.flags & BRANCH:
+                    return  # A commit has changed the depth of the tree.
+                children: dict[int, Ranges] = {}
+                for run in runs:
+                    for node in self._nodes(page, run):
+                        children.setdefault(node, []).append(run)
+                for node, child_runs in children.items():
+                    yield page.child(node), child_runs
+
+    def _visit_leaves(self, leaves: _Level) -> None:
+        while batch := self._request(leaves, self._rows_left):
+            for number, runs in batch:
+                page = self._page(number)
+                for run in runs:
+                    for node in self._nodes(page, run):
+                        self._request_value(page, node)
+                        if self._rows_left <= 0 or self._bytes_left < 0:
+                            return
 
     def _request_value(self, page: _Page, node: int) -> None:
         low, middle, flags, _ = NODE.unpack_from(page.data, node)

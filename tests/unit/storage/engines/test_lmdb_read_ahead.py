@@ -31,3 +31,29 @@ def test_read_ahead_requests_large_values_and_the_leaves_of_scans(
             found = engine.scan_in_thread([(b"01000", b"04000")], 300, reverse, 1 << 20)
             assert sum(value in requested for _, value in found) > 250
             assert len(requested) < 1 << 19
+
+
+@pytest.mark.parametrize("operation", ["scan", "commit"])
+def test_pages_of_scattered_keys_are_requested_together(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, operation: str
+) -> None:
+    rows = [(b"%05d" % n, b"<%05d>" % n * 70) for n in range(10_000)]
+    wanted, batches = rows[::100], [b""]
+    with closing(LmdbEngine(str(tmp_path))) as engine:
+        engine.commit([], [], rows)
+        read_page = lmdb_read_ahead.read_page
+
+        def request(file: int, at: int, size: int) -> None:
+            batches[-1] += os.pread(file, size, at)
+
+        monkeypatch.setattr(lmdb_read_ahead, "read_ahead", request)
+        monkeypatch.setattr(
+            lmdb_read_ahead, "read_page", lambda *page: batches.append(b"") or read_page(*page)
+        )
+        if operation == "scan":
+            runs = [(key, key + b"\0") for key, _ in wanted]
+            assert engine.scan_in_thread(runs, 256, False, 1 << 20) == wanted
+        else:
+            engine.commit([], [], [(key, b"new") for key, _ in wanted])
+    counts = [sum(value in batch for _, value in wanted) for batch in batches]
+    assert [count for count in counts if count] == [32, 32, 32, 4]

@@ -125,3 +125,23 @@ def test_cold_store_needs_no_thread_to_read_most_new_keys(engine):
         buffer.prefetch(key + b"new", None, 0)
     assert buffer.is_cold
     assert len(disk.reads) < 125
+
+
+def test_scan_of_close_runs_reads_ahead_and_returns_only_their_rows(engine, monkeypatch):
+    rows = sorted((b"\2" + Random(key).randbytes(8), value) for key, value in ROWS)
+    engine.commit([], [], rows)
+    compact(engine)
+    cursor, sizes = engine._cursor, []
+    monkeypatch.setattr(engine, "_cursor", lambda hi, n=0: sizes.append(n) or cursor(hi, n))
+    for step, expected in ((20, [rocksdb.IO_BYTES]), (1000, [0, 0, 0])):
+        sizes.clear()
+        runs = [(key, key + b"\0") for key, _ in rows[::step]]
+        assert engine.scan_in_thread(runs, 256, False, 1 << 20) == rows[::step]
+        assert sizes == expected
+
+
+def test_read_ahead_reads_each_stored_key(engine, monkeypatch):
+    keys, read = [key for key, _ in ROWS[:100]], []
+    monkeypatch.setattr(engine, "get_in_thread", read.append)
+    engine.read_ahead([*keys, b"\2absent"])
+    assert sorted(read) == keys

@@ -73,6 +73,9 @@ class StateMachine:
         if is_compacted:
             log.mark_applied(count)
             return
+        if count > 1 and self._store.buffer.is_cold:
+            entries = log.unapplied[:count]
+            self._store.buffer.read_ahead([key for entry in entries for key, _ in entry[1]])
         for offset in range(count):
             for key, stored in log.unapplied[offset][1]:
                 if not self._write(key, stored):

@@ -54,6 +54,7 @@ from kvorum.features.atomic.raft.history import (
     encode_history,
     end_of_spared,
 )
+from kvorum.features.atomic.raft.log_prefetch import PREFETCHED_ENTRIES, prefetch_entries
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET
 from kvorum.model.keyspace import SPACE_RAFT_STATE
 from kvorum.model.records.record import NO_PUT_ID
@@ -123,6 +124,17 @@ def raft_state_key(partition: int) -> bytes:
 def stored_term(state: bytes) -> int:
     """Return the current term from an encoded persistent state."""
     return int.from_bytes(state[:8], "little")
+
+
+def is_stored_as_voting(state: bytes) -> bool:
+    return len(state) >= _state.size and _state.unpack_from(state)[5] != 0
+
+
+def prefetch_log(store: Store, partition: int, state: bytes) -> bool:
+    """Like ``prefetch_entries``, for opening a log that has this encoded persistent state."""
+    compacted_index = int.from_bytes(state[8:16], "little")
+    has_oldest = not compacted_index or prefetch_entries(store, partition, 0, 1)
+    return prefetch_entries(store, partition, compacted_index + 1) and has_oldest
 
 
 def stored_history(state: bytes) -> LogHistory:
@@ -300,7 +312,10 @@ class RaftLog:
             int.from_bytes(first[0][0][-8:], "big") if first else self.compacted_index + 1
         )
         low, high = self._key(self.compacted_index + 1), self._key((1 << 64) - 1)
+        prefetch_entries(self._store, self.partition, self.last_index + 1)
         while entries := self._store.scan(low, high, SCAN_ENTRIES):
+            if len(entries) == SCAN_ENTRIES:
+                prefetch_entries(self._store, self.partition, self.last_index + len(entries) + 1)
             for key, entry in entries:
                 if key != self._key(self.last_index + 1):
                     break
@@ -403,6 +418,8 @@ class RaftLog:
         """Return the entry at an index, or ``b""`` if it is damaged or has been deleted."""
         if index > self.applied_index:
             return self.unapplied[index - self.applied_index - 1][0]
+        if not index % PREFETCHED_ENTRIES:  # Old entries are mostly read in sequence.
+            prefetch_entries(self._store, self.partition, index)
         entry = self._store.get(self._key(index))
         if entry is None and index >= self.first_stored_index:
             self.report_missing(index)
