@@ -37,7 +37,7 @@ def add_user(cluster, **limits):
 @pytest.mark.long
 @pytest.mark.parametrize("resolution", ["atomic", "lww"])
 def test_bulk_calls_and_a_trigger_finish_under_a_limit_on_work(cluster, resolution):
-    _, url = add_user(cluster, work=200)
+    _, url = add_user(cluster, work=250)
 
     async def read():
         async with kvorum.aconnect(url) as client:

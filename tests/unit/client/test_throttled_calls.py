@@ -57,3 +57,11 @@ def test_bulk_call_gives_up_soon_if_nothing_gets_through(client, monkeypatch):
     results = table.get_many(map(str, range(500)), return_exceptions=True)
     assert [type(result) for result in results] == [kvorum.Throttled] * 500
     assert client.runtime.now() - began < 2_000_000
+
+
+def test_follower_reads_at_the_pace_of_the_limit_with_few_refusals(client):
+    table = limited(client)
+    table.set_many({str(number): b"v" for number in range(250)})
+    client.set_table("limited", limits={"requests": 5})
+    assert len(list(table.follow("copy", timeout_seconds=5))) == 250
+    assert sum(status.counters["throttled"] for status in client.statuses().values()) < 1000

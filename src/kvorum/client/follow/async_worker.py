@@ -26,6 +26,7 @@ from kvorum.errors import (
     Conflict,
     KvorumError,
     QuorumNotMet,
+    Throttled,
     UnknownTable,
 )
 from kvorum.model.consumers import (
@@ -49,6 +50,7 @@ OPEN_BYTES_MAX: Final = 256 << 10
 LONGEST_POLL_US: Final = 5_000_000
 # A confirmed batch is removed from the lease after this time, unless the next batch replaces it.
 CLOSE_DELAY_US: Final = 500_000
+PACED_GETS: Final = 16  # Under a rate limit, this many gets are sent together: two for each key.
 FIRST_PAUSE_US: Final = 20_000
 LONGEST_PAUSE_US: Final = 1_000_000
 RETRYABLE: Final = (*TRANSIENT_ERRORS, UnknownTable)  # A node may not have heard of a table yet.
@@ -109,6 +111,7 @@ class AsyncWorker(Generic[V]):
         self._confirmed: dict[RecordKey, tuple[bytes, int]] = {}
         self._backoff = Backoff(FIRST_PAUSE_US, LONGEST_PAUSE_US, runtime.random_below)
         self._in_outage = False
+        self._is_throttled = False  # Whether a rate limit has cut the last batch short.
 
     # The interface.
 
@@ -209,7 +212,7 @@ class AsyncWorker(Generic[V]):
             return False
         confirmed = list(self._confirmed.items())
         puts = [self._receipt(key, *state, self._receipt_deadline) for key, state in confirmed]
-        results = await self.runtime.run_many(puts, True)
+        results = await self.runtime.run_many(puts, True, waits_for_limits=True)
         errors = []
         for (key, _), result in zip(confirmed, results, strict=True):
             if isinstance(result, KvorumError):
@@ -252,7 +255,7 @@ class AsyncWorker(Generic[V]):
             self._receipt((key_bytes(key), sort_key_bytes(sort)), REDELIVER, lease.index, deadline)
             for key, sort in keys
         ]
-        await self.runtime.run_many(puts, False)
+        await self.runtime.run_many(puts, False, waits_for_limits=True)
 
     async def mark_restored(self) -> None:
         """Create the consumer in a state in which workers must pass ``anew``."""
@@ -390,7 +393,7 @@ class AsyncWorker(Generic[V]):
             self._receipt(key, state.digest, self._index, self._receipt_deadline)
             for key, state in skipped.items()
         ]
-        await self.runtime.run_many(puts, False)
+        await self.runtime.run_many(puts, False, waits_for_limits=True)
         return [
             LatestChange(
                 key, state.found, self._index, bool(state.found) and state.delivered == NO_VALUE
@@ -413,6 +416,23 @@ class AsyncWorker(Generic[V]):
                 keys.append(key)
         return keys
 
+    async def _run_gets(self, gets: list[Get[Any]]) -> list[Any]:
+        """Return the results of gets. Under a rate limit, only the first ones may be sent.
+
+        A whole batch would mostly be refused, and waiting for all of it could outlast the lease.
+        """
+        runtime = self.runtime
+        if not self._is_throttled:
+            results = await runtime.run_many(gets, True)
+            self._is_throttled = any(isinstance(result, Throttled) for result in results)
+            return results
+        results, until = [], runtime.now() + self._lease_us // 10
+        while len(results) < len(gets) and (not results or runtime.now() < until):
+            part = gets[len(results) : len(results) + PACED_GETS]
+            results += await runtime.run_many(part, True, waits_for_limits=True)
+        self._is_throttled = len(results) < len(gets)
+        return results
+
     async def _read(
         self, keys: list[RecordKey], candidates: dict[RecordKey, bytes]
     ) -> dict[RecordKey, _State]:
@@ -428,11 +448,11 @@ class AsyncWorker(Generic[V]):
         for key in keys:
             gets.append(make_get(self.table, *key, r, sloppy, self._values))
             gets.append(make_get(receipts_table, *key, None, False))
-        results = await self.runtime.run_many(gets, True)
+        results = await self._run_gets(gets)
         errors = [result for result in results if isinstance(result, KvorumError)]
         states = {}
         for key, get, found, receipt in zip(
-            keys, gets[::2], results[::2], results[1::2], strict=True
+            keys, gets[::2], results[::2], results[1::2], strict=False
         ):
             is_receipt_unread = isinstance(receipt, KvorumError)
             if isinstance(found, KvorumError) or (
