@@ -10,6 +10,9 @@ from kvorum.features.atomic.raft.cross_checks import CrossChecks
 from kvorum.features.atomic.raft.log import raft_state_key
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.keyspace import SPACE_LOG
+from kvorum.model.merkle import leaf_of, leaf_start
+from kvorum.protocol.replicas.read_checks import read_checked
+from kvorum.protocol.replicas.scanner import Scanner
 from kvorum.simulator.runtime import machine as machines
 from kvorum.storage.wal_replay import segment_number
 from kvorum.testing import Cluster
@@ -248,3 +251,27 @@ def test_single_node_reports_damage_and_keeps_serving():
         assert lab.refilled() == []
         assert lab.accounts["k"] == b"1000"
         assert lab.client.status("a").damage_found
+
+
+def test_scan_of_anti_entropy_finds_an_old_row_without_a_budget(lab, under_load):
+    table = lab.client.table("default")
+    table.delete("k")
+    lab.cluster.sleep(5)
+    lab.flush()
+    lab.damage("b", key := lab.key("default"), "old")
+    node, leaf = lab.node("b"), leaf_of(key)
+    scanner = Scanner(node.store, leaf_start(leaf), leaf_start(leaf + 1))
+    read_checked(scanner, 10, node.store.buffer, node.records.trees)
+    assert lab.refilled() == ["b"]
+
+
+def test_one_lost_disk_beside_a_replica_that_is_only_behind_keeps_the_stored_changes(lab):
+    behind, intact = lab.followers
+    lab.cluster.kill(lab.leader, at_once=True)
+    log = lab.node(behind).feature(AtomicTables).groups.open(lab.partition)
+    log.restart_after(log.last_index, log.last_term, lab.node(behind).env.wall)
+    lab.machine(lab.leader).wipe()
+    lab.cluster.start(lab.leader)
+    assert lab.accounts.add("k").value == b"1001"
+    changes = lab.cluster.client(intact).table("accounts").changes("all", timeout_seconds=3)
+    assert [change.value for change in changes] == [b"1", b"1000", b"1001"]

@@ -6,6 +6,7 @@ as in a crash, but needs no service manager and keeps its process id.
 
 import asyncio
 import os
+import stat
 import sys
 import time
 from collections.abc import Callable, Container
@@ -179,6 +180,7 @@ class DamageRepair:
                 os._exit(0)
             if self.was_ready:
                 os.environ[WAS_READY_VARIABLE] = "1"
+            _close_files_on_exec()
             os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])
         except OSError as error:
             self._log.error("node_stopping_itself", reason=f"a refill cannot begin: {error}")
@@ -190,8 +192,9 @@ class DamageRepair:
         if self._writing is not None and not self._writing.done():
             return
         if report.stage is RepairStage.REFILLING:
-            if is_refilled(summary_of(node)):
+            if self._writing is not None:
                 self._finish(node, report)
+            elif is_refilled(summary_of(node)):
                 self._writing = loop.run_in_executor(None, self._delete_old_files, report)
         elif is_newer(node.ring.topology, self._topology) and node.store.writable:
             self._writing = loop.run_in_executor(None, self._save_topology, node.ring.topology)
@@ -213,3 +216,11 @@ class DamageRepair:
         with suppress(OSError), self._folder() as folder:  # The next check tries again.
             folder.replace(MEMBERS_FILE, encode_topology(topology))
             self._topology = topology
+
+
+def _close_files_on_exec() -> None:
+    """Keep an engine's open files from being inherited, which would hold their disk space."""
+    for descriptor in map(int, os.listdir("/dev/fd")):
+        with suppress(OSError):  # The descriptor of the listing is closed by now.
+            if descriptor > 2 and stat.S_ISREG(os.fstat(descriptor).st_mode):
+                os.set_inheritable(descriptor, False)

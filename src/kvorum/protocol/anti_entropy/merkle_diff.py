@@ -57,6 +57,7 @@ from kvorum.protocol.background_scheduler import (
     BackgroundScheduler,
 )
 from kvorum.protocol.replicas.partition_state import Partitions
+from kvorum.protocol.replicas.read_checks import read_checked
 from kvorum.protocol.replicas.reap_generations import ReapGenerations
 from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.replicas.scanner import READ_BYTES, Scanner
@@ -222,7 +223,7 @@ class ReplicaReader:
                 return rows, lo, cost
             limit = min(rows_max - len(rows), (cost_max - cost) // RECORD_READ + 1)
             scanner.begin(lo, hi)
-            chunk = scanner.read(limit)
+            chunk = read_checked(scanner, limit, self.shared.store.buffer, self.trees)
             if self.shared.registry.dropped_ids:
                 chunk = [row for row in chunk if not self.is_dropped(row[0])]
             rows += chunk

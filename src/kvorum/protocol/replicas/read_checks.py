@@ -7,8 +7,8 @@ therefore run at the end of the event loop iteration, before any effect leaves t
 
 Reading a whole leaf costs more than the read that it checks, so the checks have a budget of about
 one percent of the CPU time, and never wait for a disk. Beyond that, reads of atomic tables are
-checked by a second replica (``features/atomic/raft/cross_checks.py``), and all others only by the
-scrub. Engines that have checksums for their own structure need no checks.
+checked by a second replica (``features/atomic/raft/cross_checks.py``), and all others by
+anti-entropy and the scrub. Engines that have checksums for their own structure need no checks.
 """
 
 from collections.abc import Callable
@@ -17,8 +17,10 @@ from typing import Final
 from kvorum.model.key_hashing import SORT_KEY_OFFSET, SPACE_HINTS, engine_key, table_id_of
 from kvorum.model.merkle import LEAVES, NO_LEAF, MerkleTrees, entry_hash, leaf_of, leaf_start
 from kvorum.model.records.stored_record import HEAD_BYTES, partition_key_of
+from kvorum.protocol.replicas.scanner import Scanner
 from kvorum.protocol.shared_state import SharedState
 from kvorum.storage.engine import EngineFailed
+from kvorum.storage.write_buffer import WriteBuffer
 from kvorum.thresholds import CHECKED_ROWS_PER_SECOND
 
 # Costs are in rows, each of which takes about half a microsecond.
@@ -36,6 +38,28 @@ def leaves_between(lo: bytes, hi: bytes) -> tuple[int, int]:
     """Return the first leaf that a range of record keys touches, and the leaf after the last."""
     end = LEAVES if hi >= SPACE_HINTS else leaf_of(hi + b"\0\0")
     return leaf_of(lo + b"\0\0"), end + (end < LEAVES and hi > leaf_start(end))
+
+
+def read_checked(
+    scanner: Scanner, most: int, buffer: WriteBuffer, trees: MerkleTrees
+) -> list[tuple[bytes, bytes]]:
+    """Read a chunk of records, and check the leaves that it contains whole, without any budget."""
+    lo, quarantined, noted = scanner.at, buffer.quarantine_count, len(buffer.read_ranges)
+    rows = scanner.read(most)
+    if not buffer.notes_reads or trees.stale_count or buffer.quarantine_count != quarantined:
+        return rows
+    first, end = leaves_between(lo, scanner.at)
+    first += leaf_start(first) < lo
+    end -= leaf_start(end) > scanner.at
+    low, high = leaf_start(first), leaf_start(end)
+    if first < end and not buffer.holds_damaged(low, high):
+        if not trees.matches(first, end, [row for row in rows if low <= row[0] < high]):
+            buffer.report_damage(WRONG_RECORDS)
+        del buffer.read_ranges[noted:]
+        buffer.read_ranges += [
+            rest for rest in [(lo, low), (high, scanner.at)] if rest[0] < rest[1]
+        ]
+    return rows
 
 
 class ReadChecks:

@@ -119,6 +119,10 @@ class Machine:
         self._applied_topologies.append((self.world.schedule.now, topology))
 
     @property
+    def returns_old_rows(self) -> bool:
+        return isinstance(self.engine, SimulatedEngine) and any(self.engine.wrong_rows.values())
+
+    @property
     def newest_topology(self) -> Topology:
         return self._applied_topologies[-1][1] if self._applied_topologies else self.topology
 

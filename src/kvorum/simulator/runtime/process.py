@@ -96,7 +96,9 @@ class SimulatedEnvironment(Environment):
         self._process.machine.note(f"{event} {detail}" if detail else event)
         if event in UNEXPECTED_EVENTS:
             self._process.report_failure(f"{event}: {detail}")
-        if event == "due_rows_restored" and not machine.world.exemptions.use(
+        # An old row of a damaged engine has no due row either, and the scrub finds that first.
+        lacks_rows = event == "due_rows_restored" and not machine.returns_old_rows
+        if lacks_rows and not machine.world.exemptions.use(
             Exemption.UNCORRECTABLE_CLOCKS.when(machine.was_clock_set_back)
         ):
             machine.world.fail(f"due index: the scrub of {machine.name} has restored missing rows")
