@@ -73,8 +73,9 @@ class Nodes:
     def stop(self) -> None:
         for process in self._processes.values():
             process.terminate()
-        while self._processes:
-            self._processes.popitem()[1].wait()
+        for process in self._processes.values():
+            process.wait()
+        self._processes.clear()
 
     def kill(self, names: str) -> None:
         for name in names:

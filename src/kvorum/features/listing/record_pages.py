@@ -158,6 +158,11 @@ class RecordPages(Task, Feature):
         """Read one chunk. Checks come first, because they complete pages."""
         waiting = self._checks or self._scans
         if waiting and not waiting[0].scanner.prefetch():
+            # A second read keeps the disk busy while the result of the first is processed.
+            if len(waiting) > 1:
+                waiting[1].scanner.prefetch()
+            elif self._checks and self._scans:
+                self._scans[0].scanner.prefetch()
             return allowance
         if self._checks:
             check = self._checks.popleft()

@@ -58,7 +58,9 @@ from kvorum.features.atomic.raft.log import (
     NO_LEADER_ID,
     RaftLog,
     Role,
+    is_stored_as_voting,
     leader_of_term,
+    prefetch_log,
     raft_state_key,
     stored_history,
     stored_term,
@@ -109,6 +111,7 @@ ELECTION_BACKOFFS_MAX: Final = 5
 # microseconds, and this value corresponds to the year 2112. It is half of the largest integer that
 # JavaScript represents exactly.
 START_INDEX_MAX: Final = 1 << 52
+PREFETCHED_LOGS: Final = 8  # The number of logs that are read from the disk at the same time.
 LOGS_PER_CHECK: Final = 32  # The number of logs that are checked in one event loop iteration.
 # A batch also ends after this many elections. Each costs all replicas several messages and writes,
 # and a join needs one for every partition that moves. Elections for requests are not limited.
@@ -145,6 +148,7 @@ class RaftGroups:
         "_partitions",
         "_random",
         "_remote_logs",
+        "_reported_terms",
         "_started_at",
         "_store",
         "_stored_states",
@@ -233,6 +237,8 @@ class RaftGroups:
         self._just_moved: set[int] = set()
         # The persistent state of logs that have not been opened yet, by partition.
         self._stored_states: dict[int, bytes] = {}
+        # The highest terms that other members have reported for those logs.
+        self._reported_terms: dict[int, int] = {}
         # Every partition that has a log on this node, with the log's term when it was loaded.
         self._known_terms: dict[int, int] = {}
         # For each partition that has no Raft log on this node, the other members that have reported
@@ -297,6 +303,7 @@ class RaftGroups:
             # A log can be opened long after the start, but has no put that was sent since then.
             log.put_ids_since = min(log.put_ids_since, self._started_at)
             self._known_terms[partition] = log.term
+            self._on_term_reported(log, self._reported_terms.pop(partition, 0))
         elif not log.is_readable:
             log.load_entries()
         if log.is_uninitialized:
@@ -838,9 +845,18 @@ class RaftGroups:
                 # This node has all of the partition's records, which shows that its disk was not
                 # replaced. It therefore cannot have lost the partition's Raft log.
                 continue
-            log = self.open(partition)
-            if term > log.term and not log.is_voting:
-                self.enter_term(log, term)
+            state = self._stored_states.get(partition, b"")
+            if self._store.buffer.is_cold and is_stored_as_voting(state):
+                # Opening all logs here would stall the node for seconds. The periodic check opens
+                # them after threads have read them.
+                self._reported_terms[partition] = max(term, self._reported_terms.get(partition, 0))
+                self.active_logs[partition] = None
+            else:
+                self._on_term_reported(self.open(partition), term)
+
+    def _on_term_reported(self, log: RaftLog, term: int) -> None:
+        if term > log.term and not log.is_voting:
+            self.enter_term(log, term)
 
     def on_data_lost(self, partitions: list[int] | None = None) -> None:
         """Make replicas non-voting, because the disk may have lost acknowledged entries.
@@ -968,7 +984,7 @@ class RaftGroups:
         counters = self.env.counters
         limit = counters.log_claims + ELECTIONS_PER_CHECK
         least_budget = self.retention.count_budget - COUNTED_PER_CHECK
-        for _ in range(min(LOGS_PER_CHECK, len(self._check_queue))):
+        for _ in range(self._count_checkable()):
             partition = self._check_queue.popleft()
             if partition in self.active_logs:
                 self._check_log(partition)
@@ -976,6 +992,19 @@ class RaftGroups:
                 break
         if self._check_queue:
             self._timers.at(self.env.now + CHECK_PAUSE_US, self._check_next_batch)
+
+    def _count_checkable(self) -> int:
+        """Prefetch the next logs in the queue, and return how many can be checked now."""
+        count, unopened = min(LOGS_PER_CHECK, len(self._check_queue)), 0
+        for index in range(count if self._store.buffer.is_cold else 0):
+            partition = self._check_queue[index]
+            if partition in self._stored_states:
+                unopened += 1
+                if unopened > PREFETCHED_LOGS:
+                    return min(count, index)
+                if not prefetch_log(self._store, partition, self._stored_states[partition]):
+                    count = min(count, index)
+        return count
 
     def _check_log(self, partition: int) -> None:
         """Apply and compact one Raft log, and start an election if the log needs a leader."""

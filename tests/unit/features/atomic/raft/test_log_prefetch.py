@@ -1,0 +1,61 @@
+"""After a start with a cold cache, Raft does not wait for the disk one page at a time."""
+
+import pytest
+
+from kvorum.features.atomic.feature import AtomicTables
+from kvorum.features.atomic.raft.append_entries import IN_SYNC, LOG_START, encode_append_entries
+from kvorum.features.atomic.raft.entry import encode_entry
+from kvorum.features.atomic.raft.groups import CHECK_PAUSE_US, RaftGroups
+from kvorum.model.records.record import lww_record
+from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
+from kvorum.protocol.replicas.reap_generations import make_generation
+from kvorum.storage.engines.memory import DurableMemoryEngine
+from kvorum.wire.messages.raft import RaftTerms
+from tests.support.fakes.cold_disk import ColdDisk
+from tests.support.fakes.recording import OneNode
+from tests.support.records import dot, value
+
+TERM, LATER_TERM = make_generation(1, 2), make_generation(5, 2)
+PARTITIONS = range(4)
+
+
+def restarted(is_voting: bool = True) -> tuple[OneNode, RaftGroups, ColdDisk]:
+    harness = OneNode(count=3, n=3).connect()
+    for partition in PARTITIONS:
+        log = harness.node.feature(AtomicTables).groups.open(partition)
+        log.is_voting = is_voting
+        log.enter_term(TERM)
+    assert harness.store.close_clean(0)
+    harness.start()
+    return harness, harness.node.feature(AtomicTables).groups, ColdDisk(harness.store.buffer)
+
+
+def test_reported_logs_are_opened_after_threads_have_read_them_together() -> None:
+    harness, groups, disk = restarted()
+    groups.on_message(2, RaftTerms([(partition, TERM) for partition in PARTITIONS]))
+    groups.check_logs()
+    assert not any(map(groups.is_loaded, PARTITIONS))
+    assert len(disk.reads) == len(PARTITIONS)
+    while disk.reads:
+        disk.finish()
+    harness.advance(2 * CHECK_PAUSE_US)
+    assert all(map(groups.is_loaded, PARTITIONS))
+
+
+def test_non_voting_log_learns_a_reported_term_at_once() -> None:
+    _, groups, _ = restarted(is_voting=False)
+    groups.on_message(2, RaftTerms([(0, LATER_TERM)]))
+    assert groups.loaded(0).term == LATER_TERM
+
+
+def test_records_of_several_entries_are_read_together(monkeypatch: pytest.MonkeyPatch) -> None:
+    harness, groups, _ = restarted()
+    harness.connect().node.peer_features.volatile |= dict.fromkeys(harness.others, False)
+    keys = [harness.key(b"alice") + sort_key for sort_key in (b"1", b"2", b"3")]
+    stored = encode_stored_record(NO_LOCAL_DOT, b"alice", lww_record(value(dot(1, 1))))
+    entries = [encode_entry(TERM, harness.env.wall, records=[(key, stored)]) for key in keys]
+    partition, read = harness.ring.partition_of_engine_key(keys[0]), []
+    monkeypatch.setattr(DurableMemoryEngine, "read_ahead", lambda engine, keys: read.append(keys))
+    body = encode_append_entries(TERM, 0, 0, 3, 0, IN_SYNC | LOG_START, entries)
+    groups.on_append_entries(partition, harness.ring.partition_epoch(partition), body)
+    assert read == [keys]
