@@ -26,6 +26,7 @@ from tests.support.plans import (
     draw_home,
     draw_ranges,
     draw_region_ranges,
+    draw_slow_links,
     draw_users,
 )
 from tests.support.seeds import assert_seeds_pass, first_seed
@@ -126,6 +127,7 @@ def run_other_workloads(totals: Totals, first: int) -> None:
         (draw_busy_home, 3),
         (draw_ranges, 8),
         (draw_region_ranges, 8),
+        (draw_slow_links, 8),
         (draw_users, 6),
         (draw_regions, 20),
     ],

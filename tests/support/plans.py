@@ -178,6 +178,12 @@ def draw_expiring(seed: int) -> Plan:
     return Plan(seed, 3, 3, 4, tables, clients=1, keys=4, duration=40 * SECOND, work=work)
 
 
+def draw_slow_links(seed: int) -> Plan:
+    """Return a plan with the usual faults, in which a value needs up to 0.1 s to leave its host."""
+    plan = draw_atomic(seed) if seed % 2 else draw_plan(seed)
+    return replace(plan, bandwidth=2_000_000, value_bytes=25_000, work=plan.work[::4])
+
+
 def draw_frozen_node(seed: int, lww: bool = False) -> Plan:
     """Return a plan in which each client writes its own key twice while one node is frozen."""
     random = Random(seed)

@@ -20,6 +20,7 @@ ms, so the traces are the same on every machine. The commands are:
                                        Put through node a, and run until a has begun the put.
                                        "as" names a request, and "with" uses its context.
                                        With "retry", the client tries another owner if a fails.
+                                       The value x*9 stands for nine times x.
     get a k [as X] [r=3] [after X]     Get through a. With "after", the result must include X.
     range a k [r=3] [reverse]          Read all records of k, which are named k/1, k/2, ...
     list                               List the records of the table.
@@ -41,6 +42,7 @@ ms, so the traces are the same on every machine. The commands are:
     flush a | hide a k                 Flush the memtable, or make the engine deny that k exists.
     busy                               Leave nodes no budget for checking their reads locally.
     slow a 20                          Make the disk this many times as slow.
+    narrow a b 1000                    Limit the link from a to b to this many kbit/s.
     skew a 8s                          Set the node's wall clock ahead.
     save a | restore a                 Copy the disk, or kill the node and restore the copy.
     save a image                       Copy the disk with its inodes, like a machine image.
@@ -73,6 +75,7 @@ from kvorum.model.quorum import Durability
 from kvorum.model.records.stored_record import record_of
 from kvorum.simulator.plans.plan import Plan, TablePlan
 from kvorum.simulator.run import Run
+from kvorum.simulator.runtime.bottleneck import Bottleneck
 from kvorum.simulator.runtime.machine import UNLIMITED_BYTES, Snapshot
 from kvorum.simulator.simulation import World, checker_of
 from kvorum.simulator.trace_formatter import TraceFormatter
@@ -423,7 +426,8 @@ class Stage:
         ((name, value),) = [
             (name, value) for name, value in options.items() if name not in ("w", "durability")
         ]
-        self._write("put", words[0], name, value.encode(), words, options)
+        text, _, times = value.partition("*")
+        self._write("put", words[0], name, text.encode() * int(times or 1), words, options)
 
     def _do_delete(self, words: list[str], options: dict[str, str]) -> None:
         kind = "delete" if "with" in words else "remove"
@@ -510,6 +514,10 @@ class Stage:
             pairs += [(other, here) for other in others]
         self.world.network.cut(pairs)
         self._cuts += pairs
+
+    def _do_narrow(self, words: list[str], options: dict[str, str]) -> None:
+        link = Bottleneck(self.world.schedule, int(words[2]) * 1000)
+        self.world.network.route_through(link, [self._member(words[0])], [self._member(words[1])])
 
     def _do_heal(self, words: list[str], options: dict[str, str]) -> None:
         if words:

@@ -5,6 +5,7 @@ that were owners before the partition moved. A backup therefore has every acknow
 every region, fewer than ``w`` of all these nodes remain unread.
 """
 
+import zlib
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -182,11 +183,12 @@ class Surveyor:
         self, surveys: dict[int, Survey], member: int, response: HashesAnswer
     ) -> None:
         size = LEAVES // self._client.topology.ring_size * LEAF_BYTES
+        hashes = zlib.decompress(response.hashes) if response.is_compressed else response.hashes
         for index, partition in enumerate(response.partitions):
             survey = surveys[partition]
             if not any(member in _record_holders(entry) for entry in survey.entries.values()):
                 continue
-            survey.hashes[member] = response.hashes[index * size : (index + 1) * size]
+            survey.hashes[member] = hashes[index * size : (index + 1) * size]
             if partition not in response.behind:
                 survey.caught_up.add(member)
                 if response.is_draining:
@@ -217,7 +219,11 @@ class Surveyor:
         """Ask members for the hashes of partitions, and those in ``catalogs`` for their tables."""
         queries = {
             member: HashesQuery(
-                0, partitions, backup=self._backup_id, wants_catalog=member in catalogs
+                0,
+                partitions,
+                backup=self._backup_id,
+                wants_catalog=member in catalogs,
+                accepts_compressed=True,
             )
             for member, partitions in wanted.items()
         }

@@ -84,6 +84,7 @@ class PageRequest(ControlRequest[RecordPageAnswer]):
     ) -> None:
         ControlRequest.__init__(self, query, RecordPageAnswer, table)
         self.hedge_delay_us = PAGE_HEDGE_DELAY_US
+        self.waits_for_link = True
         self._owners = owners
         self._remote_members = routes.remote_members
 

@@ -20,7 +20,7 @@ MYPY_VERSION: Final = "2.4.1"
 COMPILED: Final = {
     "": "counters fault_points thresholds",
     "client/core": "connection_pool key_order node_connection own_writes pending_requests"
-    " retry_policy routing send_window session slow_nodes upload_meter",
+    " repeat_budget retry_policy routing send_window session slow_nodes transfers upload_meter",
     "client/net": "sockets",
     "client/ops": "bulk_window multi_request request_state requests",
     "dynamodb": "api_call leader_functions runtime stalls",
@@ -53,7 +53,7 @@ COMPILED: Final = {
     "server/net": "connection outbound",
     "storage": "engine sorted_keys store wal write_buffer",
     "storage/engines": "lmdb memory",
-    "wire": "batch_client batch_server client_frames framing put_deadlines record_runs",
+    "wire": "batch_client batch_server client_frames framing progress put_deadlines record_runs",
 }
 
 # No compiled module imports these packages, so they can change without requiring a recompilation.

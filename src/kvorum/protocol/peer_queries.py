@@ -59,10 +59,12 @@ class PeerQueries:
         expected: type[R] | tuple[type[R], ...],
         timeout_us: int,
         on_result: Callable[[R | NoResponse], None],
+        extensions: int = 0,
     ) -> bool:
         """Send a query, or return False if there is no connection to the member.
 
         If the query was sent, ``on_result`` is called exactly once, after this method has returned.
+        The timeout starts again up to ``extensions`` times while a slow transfer is advancing.
         """
         self._last_id += 1
         query_id: int | bytes = self._last_id
@@ -72,8 +74,17 @@ class PeerQueries:
             return False
         self._open[query_id] = _OpenQuery(member, expected, on_result)
         deadline = self._env.now + timeout_us
-        self._timers.at(deadline, partial(self._end, query_id, NoResponse.TIMED_OUT))
+        self._timers.at(deadline, partial(self._on_timeout, query_id, timeout_us, extensions))
         return True
+
+    def _on_timeout(self, query_id: int | bytes, timeout_us: int, extensions: int) -> None:
+        query, now = self._open.get(query_id), self._env.now
+        link = self._env.links.get(query.member) if query is not None and extensions else None
+        if link is not None and now < link.congested_until:
+            check = partial(self._on_timeout, query_id, timeout_us, extensions - 1)
+            self._timers.at(now + timeout_us, check)
+        else:
+            self._end(query_id, NoResponse.TIMED_OUT)
 
     def ask_all(
         self,

@@ -84,6 +84,7 @@ from kvorum.wire.messages.anti_entropy import (
     MissedKeysQuery,
     RecordsQuery,
     RecordsResponse,
+    RegionInflow,
     SubrangesQuery,
     SubrangesResponse,
 )
@@ -149,6 +150,7 @@ from kvorum.wire.messages.replica_reads import (
     ReplicaReadQuery,
     ReplicaReadResponse,
 )
+from kvorum.wire.messages.retries import Progress
 from kvorum.wire.messages.slow_peers import SlownessNotice
 from kvorum.wire.messages.union import Control
 from kvorum.wire.record_runs import unpack_run
@@ -269,6 +271,7 @@ class TraceFormatter:
             message = decode_control(payload)
             line = (
                 _anti_entropy(message)
+                or _transfer(message)
                 or _election(message)
                 or _stored_changes(message)
                 or _bulk_read(message)
@@ -514,6 +517,13 @@ def _anti_entropy(message: Control) -> str:
         case _:
             return ""
     return f"AntiEntropy: {text}"
+
+
+def _transfer(message: Control) -> str:
+    """Return the line for a message about a slow transfer, or an empty string."""
+    if isinstance(message, Progress):
+        return "Progress: your frame is still arriving"
+    return "AntiEntropy: another region is sending" if isinstance(message, RegionInflow) else ""
 
 
 def _forgetting(message: Control, host: Host) -> str:

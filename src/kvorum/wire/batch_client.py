@@ -42,6 +42,7 @@ from kvorum.model.latency_estimator import TIMEOUT_MAX_US, IntervalMean, Latency
 from kvorum.model.records.stored_record import HEAD_BYTES as COPY_HEAD_BYTES
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, with_local_dot
 from kvorum.wire.framing import BATCH, FrameInvalid, pack_length
+from kvorum.wire.progress import pause_allowed_us
 
 # The types of operation in a batch.
 OP_PUT: Final = 1  # Merge the stored record in the body into the receiver's record.
@@ -104,6 +105,12 @@ STALLED_AFTER_US: Final = 250_000
 # If the network has recovered, this is enough time for the next connection attempt to start and
 # succeed (see ``BACKOFF_LIMIT_MIN_US``).
 PEER_WAIT_US: Final = 150_000
+# A batch of this size is not overdue while its connection advances, because sending it to another
+# node would be expensive. Smaller batches are, so that requests avoid a peer behind a full link.
+LARGE_BATCH_BYTES: Final = 64 << 10
+# Hints and missed Raft entries wait while this many bytes are unanswered, so that requests do not
+# queue behind all of them. On a slow link, the limit is what the link carries in one second.
+BACKGROUND_BYTES_MAX: Final = 4 << 20
 BATCH_NUMBER_MASK: Final = 0xFFFFFFFF
 SLOW_PENALTY_US: Final = 20_000  # Added to the latency of a slow peer when peers are ranked.
 
@@ -268,7 +275,9 @@ class Link:
     """
 
     __slots__ = (
+        "_advancing_until",
         "_bytes",
+        "_bytes_per_second",
         "_capacity",
         "_dirty",
         "_frames",
@@ -277,11 +286,13 @@ class Link:
         "_late_until",
         "_number",
         "_parts",
+        "_pause_us",
         "_unsent",
         "_wants_sync_ack",
         "alive",
         "awaiting_sync_ack",
         "batch_bytes_max",
+        "congested_until",
         "connected",
         "fastest_us",
         "finds_us_slow_until",
@@ -293,6 +304,7 @@ class Link:
         "latency",
         "missed_puts",
         "on_demand",
+        "opened_at",
         "peer",
         "queue_bytes_max",
         "response_times",
@@ -321,6 +333,7 @@ class Link:
         self.is_slow = False  # The peer is persistently much slower than the other peers.
         self.finds_us_slow_until = 0  # Until this time, the peer says the same of this node.
         self.connected = False
+        self.opened_at = 0
         # The peer has exceeded its adaptive timeout, so other replicas should be tried first.
         self.silent = False
         # Whether the peer counts as alive: it is connected, and no response has been outstanding
@@ -329,7 +342,14 @@ class Link:
         # Whether the connection is opened only when it is needed. If so, a missing connection does
         # not mean that the peer is down.
         self.on_demand = False
-        self.last_response_at = 0  # The time at which the last response arrived.
+        self.last_response_at = 0  # When a response, or evidence of progress, last arrived.
+        # Until this time, a slow transfer on any connection with the peer counts as advancing, and
+        # may hold up this connection for ``_pause_us`` (see ``progress.py``).
+        self.congested_until = 0
+        self._pause_us = 0
+        # The same time for a transfer on this connection, and the rate of that transfer.
+        self._advancing_until = 0
+        self._bytes_per_second = 0
         # For each owner: the time until which this peer is sent no hints for that owner, because
         # the peer has refused such hints for lack of space.
         self.hints_refused_until: dict[int, int] = {}
@@ -371,6 +391,7 @@ class Link:
         assert not self.connected
         self._capacity = self.queue_bytes_max
         self.connected = True
+        self.opened_at = now
         self.alive = True
         self.silent = False
         self.last_response_at = now
@@ -412,7 +433,37 @@ class Link:
         """Return whether the peer has been overdue for so long that reconnecting may help."""
         if not self.silent or not self.in_flight:
             return False
-        return now - max(self.last_response_at, self.in_flight[0].sent_at) >= STALLED_AFTER_US
+        return self._is_quiet_for(STALLED_AFTER_US, now)
+
+    def _is_quiet_for(self, limit_us: int, now: int) -> bool:
+        """Return whether the peer has been quiet for this long, and no slow link explains that."""
+        if now < self.congested_until:
+            limit_us = max(limit_us, self._pause_us)
+        quiet_us = now - max(self.last_response_at, self.in_flight[0].sent_at)
+        return quiet_us >= limit_us and now >= self._advancing_until
+
+    def on_congestion(self, bytes_per_second: int, now: int) -> None:
+        """Record that a slow transfer has advanced on any connection with the peer."""
+        self._pause_us = pause_allowed_us(bytes_per_second)
+        self.congested_until = now + self._pause_us
+
+    def on_progress(self, bytes_per_second: int, now: int) -> None:
+        """Record that a part of a batch or of a response has crossed this connection."""
+        self.alive = True
+        self.last_response_at = now
+        self._advancing_until = now + pause_allowed_us(bytes_per_second)
+        self._bytes_per_second = bytes_per_second
+
+    def is_advancing(self, now: int) -> bool:
+        """Return whether a slow transfer on this connection is making progress."""
+        return now < self._advancing_until and len(self.in_flight) > 0
+
+    def is_backed_up(self, now: int) -> bool:
+        """Return whether background work should wait before it sends more."""
+        limit = BACKGROUND_BYTES_MAX
+        if now < self._advancing_until:
+            limit = min(limit, max(self._bytes_per_second, LARGE_BATCH_BYTES))
+        return self.unanswered_bytes >= limit
 
     def check_recovered(self) -> bool:
         """Return whether a peer that might have missed puts can now accept puts again.
@@ -691,10 +742,11 @@ class Link:
             if (
                 self.alive
                 and elapsed >= UNRESPONSIVE_AFTER_US
-                and now - self.last_response_at >= UNRESPONSIVE_AFTER_US
+                and self._is_quiet_for(UNRESPONSIVE_AFTER_US, now)
             ):
                 self._mark_unresponsive()
-            if elapsed >= timeout and not batch.abandoned:
+            is_under_way = batch.size >= LARGE_BATCH_BYTES and now < self._advancing_until
+            if elapsed >= timeout and not batch.abandoned and not is_under_way:
                 batch.abandoned = True
                 self.silent = True
                 for handler in batch.handlers:
@@ -734,6 +786,7 @@ class Link:
         self.connected = False
         self.alive = False
         self.is_slow = False
+        self._advancing_until = 0
         self.fastest_us = TIMEOUT_MAX_US
         batches = [*self.awaiting_sync_ack, *self.in_flight, *self._unsent]
         handlers = self.to_retry + self._handlers

@@ -58,7 +58,7 @@ def announce(welcome: Welcome, kinds: Iterable[type[Message]]) -> Welcome:
 
 def announce_as_member(hello: Hello) -> Hello:
     """Fill in the capabilities of a node that connects to another member."""
-    hello.changes = hello.any_row = hello.array_scans = True
+    hello.changes = hello.any_row = hello.array_scans = hello.wants_progress = True
     return hello
 
 

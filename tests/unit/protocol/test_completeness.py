@@ -32,7 +32,7 @@ FROM_MEMBERS = {
     "HandoffOffer", "HandoffCredit", "CoverageQuery",
     "PutIdQuery", "PutIdResponse", "CoverageResponse",
     "AntiEntropyDigest", "CompleteReplicas", "BlocksQuery", "BlocksResponse", "LeavesQuery",
-    "LeavesResponse",
+    "LeavesResponse", "RegionInflow", "Progress",
     "RecordsQuery", "RecordsResponse", "SubrangesQuery", "SubrangesResponse", "MissedKeysQuery",
     "MoveProgressReport", "MoveProgressQuery", "Prepare", "Promise", "Accept", "Accepted",
     "RequestVote", "RequestVoteResponse", "RaftWakeUp", "RaftTerms", "ChangesQuery",

@@ -247,6 +247,7 @@ class ConnectionPool(ABC):
                 key=self.key,
                 resolutions=KNOWN_RESOLUTIONS,
                 timeout_us=min(self._request_timeout, NEVER),
+                wants_progress=True,
             ),
         )
 
@@ -429,6 +430,7 @@ class ConnectionPool(ABC):
             self._check_connection(connection.spare, now)
             return
         due = max(connection.probe_deadline, connection.spare_after)
+        due = max(due, connection.advanced_at + connection.pause_us)
         if due > now:
             self.wake_by(due)
             return

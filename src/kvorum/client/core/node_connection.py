@@ -11,6 +11,7 @@ from kvorum.model.latency_estimator import LatencyEstimator
 from kvorum.wire.capabilities import UNSUPPORTED_RELEASE, has_tag
 from kvorum.wire.framing import FrameReader
 from kvorum.wire.messages import Message, Welcome
+from kvorum.wire.progress import TransferWatch
 
 if TYPE_CHECKING:
     from kvorum.client.net.tls import TlsStream
@@ -60,12 +61,15 @@ class NodeConnection:
     __slots__ = (
         "_handled_tags",
         "address",
+        "advanced_at",
+        "answered_sent_at",
         "awaiting_since",
         "cause",
         "channel",
         "clock_offset",
         "delay_us",
         "delayed_at",
+        "download",
         "enforces_deadlines",
         "failed_at",
         "failures",
@@ -79,6 +83,7 @@ class NodeConnection:
         "next_address_at",
         "number",
         "opened_at",
+        "pause_us",
         "probe_deadline",
         "probe_number",
         "probe_timeout_us",
@@ -133,6 +138,11 @@ class NodeConnection:
         self.last_received_at = 0
         self.latency = LatencyEstimator()
         self.upload = UploadMeter()
+        self.download = TransferWatch()
+        # When a slow transfer in either direction last advanced, and how long it may then pause.
+        self.advanced_at = 0
+        self.pause_us = 0
+        self.answered_sent_at = 0  # When the most recently answered request was sent.
         # The node's longest recent delay, as of its last delayed response (``slow_nodes.py``).
         self.delay_us = 0
         self.repeated_delay_us = 0  # The longest that has occurred more than once.
@@ -207,6 +217,7 @@ class NodeConnection:
     def on_answered(self, request: Request[Any], now: int) -> None:
         """Record that a request's current attempt has arrived, and measure its upload."""
         self.upload.on_arrived(request.upload_end)
+        self.answered_sent_at = request.sent_at
         # Reads are not measured, because they may be long polls or have large responses.
         if request.upload_bytes > SMALL_BYTES and (
             request.is_write or request.frame_bytes > SMALL_BYTES
@@ -282,6 +293,8 @@ class NodeConnection:
         """Reset the state of the connection, or of the attempt to open it."""
         self.in_flight = {}
         self.upload.on_arrived(self.upload.sent)
+        self.download = TransferWatch()
+        self.advanced_at = 0
         self.hedged_since = 0
         self.slow_until = 0
         self.number = 0

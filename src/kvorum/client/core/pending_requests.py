@@ -10,6 +10,7 @@ from kvorum.client.core.connection_pool import NEVER, ConnectionPool, IoAdapter
 from kvorum.client.core.key_order import KeyOrder
 from kvorum.client.core.node_connection import NodeConnection
 from kvorum.client.core.send_window import SendWindow
+from kvorum.client.core.upload_meter import SMALL_BYTES
 from kvorum.client.net.addresses import Address
 from kvorum.client.ops.request_state import State
 from kvorum.client.ops.requests import RETRY_ATTEMPT_TIMEOUT_US, Put, Request
@@ -96,7 +97,10 @@ class PendingRequests(ConnectionPool):
         connection.on_answered(request, self.io.now)
         elapsed = self.io.now - request.sent_at
         if elapsed > LATENCY_FLOOR_US or connection.latency.mean > LATENCY_FLOOR_US:
-            connection.latency.observe(elapsed)
+            # The time of a slow transfer says nothing about how long a small request should take.
+            is_small_write = request.is_write and request.frame_bytes <= SMALL_BYTES
+            if is_small_write or connection.advanced_at <= request.sent_at:
+                connection.latency.observe(elapsed)
         if request.__class__ is Put:
             self._open_puts.pop(request.counter, None)
             if request.order_key:

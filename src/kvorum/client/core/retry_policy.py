@@ -7,18 +7,20 @@
 - Any other put with an unknown outcome is resent only to the same process of the same node, which
   recognizes the put id and applies the put once.
 
-``session.py`` carries out the decisions, and ``routing.py`` chooses the nodes.
+A response is not overdue while a slow link explains the delay (``transfers.py``). ``session.py``
+carries out the decisions, and ``routing.py`` chooses the nodes.
 """
 
 from __future__ import annotations
 
-from collections import deque
 from enum import Enum
 from typing import Any, Final
 
 from kvorum.client.core.node_connection import NodeConnection
+from kvorum.client.core.repeat_budget import RepeatBudget
 from kvorum.client.core.routing import Routes
 from kvorum.client.core.slow_nodes import BACKLOG_MIN, HEDGE_AFTER_US
+from kvorum.client.core.transfers import longest_wait_us
 from kvorum.client.ops.requests import RETRY_ATTEMPT_TIMEOUT_US, Get, Put, Request
 from kvorum.errors import EXPIRED, NOT_OWNER, OVERLOADED, QUORUM_NOT_MET, TOO_MANY_IN_FLIGHT
 from kvorum.wire.put_deadlines import time_to_start
@@ -34,10 +36,8 @@ LIFETIME_MIN_US: Final = 100_000
 LIFETIME_MAX_US: Final = 5_000_000
 IDLE_LIFETIME_MAX_US: Final = 1_000_000  # The limit if the client's own backlog is short.
 LIFETIME_US_PER_BYTE: Final = 1  # Allows for a node's work on a large value, even on a fast link.
-# All nodes are slow under overload, and sending every overdue request to a second node would
-# prolong the overload. So only this many are hedged at a time, and the others are checked again
-# after a pause that grows with the number of open requests.
-HEDGED_REQUESTS_MAX: Final = 64
+# If the budget has no room for a repeat, the request is checked again after a pause that grows with
+# the number of open requests.
 HEDGE_RECHECK_US: Final = 10_000
 HEDGE_RECHECK_PER_REQUEST_US: Final = 20
 
@@ -85,26 +85,27 @@ def attempt_lifetime(put: Put[Any], connection: NodeConnection, now: int) -> int
         needed += len(put.value) * LIFETIME_US_PER_BYTE
         lifetime = min(max(max(needed, put.hedge_delay_us), LIFETIME_MIN_US), LIFETIME_MAX_US)
         if upload_us:
-            lifetime = max(lifetime, min(LIFETIME_MIN_US + upload_us, _longest_wait(put, now)))
+            lifetime = max(lifetime, min(LIFETIME_MIN_US + upload_us, longest_wait_us(put, now)))
     if put.failures.shed:
         lifetime <<= min(put.failures.shed, 10)
     return min(lifetime, time_to_start(put.deadline - now))
 
 
-def _longest_wait(request: Request[Any], since: int) -> int:
-    """Return how long an attempt may take, so that there is still time to try another node."""
-    return (request.deadline - since) * 7 // 8
-
-
 class RetryPolicy:
     """The retry decisions of one session."""
 
-    def __init__(self, routes: Routes, open_requests: dict[int, Request[Any]], seed: int) -> None:
+    def __init__(
+        self,
+        routes: Routes,
+        open_requests: dict[int, Request[Any]],
+        budget: RepeatBudget,
+        seed: int,
+    ) -> None:
         """``seed`` differs between clients, so that they do not resend at the same moments."""
         self._routes = routes
         self._open = open_requests
         self._seed = seed
-        self._hedged: deque[Request[Any]] = deque()
+        self._budget = budget
 
     def decide(
         self, request: Request[Any], connection: NodeConnection, setback: Setback, now: int
@@ -177,8 +178,11 @@ class RetryPolicy:
                 return request.state_until
             if is_get and routes.own_writes.connection_for(request, now) is connection:
                 return request.state_until
-            if routes.slow.on_late(request, connection, now):
-                return now if is_get else request.state_until
+            if self._budget.has_room(now) and routes.slow.on_late(request, connection, now):
+                if not is_get:
+                    return request.state_until
+                self._budget.on_repeat(request)
+                return now
             return min(now + HEDGE_AFTER_US, request.state_until)
         if not request.repeatable:
             return request.deadline
@@ -201,12 +205,9 @@ class RetryPolicy:
             and not self._has_alternative(request, connection, now)
         ):
             return now + RETRY_ATTEMPT_TIMEOUT_US
-        hedged = self._hedged
-        while hedged and (hedged[0].done or hedged[0].sent_at + RETRY_ATTEMPT_TIMEOUT_US <= now):
-            hedged.popleft()
-        if len(hedged) >= HEDGED_REQUESTS_MAX:
+        if not self._budget.has_room(now):
             return now + HEDGE_RECHECK_US + len(self._open) * HEDGE_RECHECK_PER_REQUEST_US
-        hedged.append(request)
+        self._budget.on_repeat(request)
         if request.__class__ is Get and routes.can_hedge(request):
             # A late response is not measured, so the node would otherwise seem fast.
             routes.slow.on_delay(connection, request.sent_at, now)

@@ -37,6 +37,7 @@ from kvorum.client.core.retry_policy import (
 )
 from kvorum.client.core.send_window import SendWindow
 from kvorum.client.core.slow_nodes import BACKLOG_MIN, DELAY_MIN_US, HEDGE_AFTER_US
+from kvorum.client.core.transfers import Transfers
 from kvorum.client.core.upload_meter import SMALL_BYTES
 from kvorum.client.net.addresses import Address
 from kvorum.client.ops.request_state import SENT, UNROUTED, State
@@ -87,7 +88,7 @@ from kvorum.wire.framing import (
     FrameInvalid,
 )
 from kvorum.wire.messages import STOPPING, ControlRefused, Reject, TopologyNews, Welcome
-from kvorum.wire.messages.retries import Contention
+from kvorum.wire.messages.retries import Contention, Progress
 from kvorum.wire.put_deadlines import corrected_offset
 
 REQUEST_TIMEOUT_US: Final = 10_000_000
@@ -98,8 +99,9 @@ RECHECK_US: Final = 100_000
 # A queued request with this much time left is sent, however slow the recent responses were.
 TIME_NEEDED_MAX_US: Final = 500_000
 NOT_SENT_IN_TIME: Final = (
-    "this client makes requests faster than the cluster serves them, so the request could not be "
-    "sent within its timeout; nothing was written. Make fewer requests, or raise timeout_seconds"
+    "this client makes requests faster than the cluster or the network serves them, so the request "
+    "could not be sent within its timeout; nothing was written. Make fewer requests, or raise "
+    "timeout_seconds"
 )
 
 
@@ -120,7 +122,10 @@ class ClientSession(PendingRequests):
         self.client_id = client_id
         self._last_sequence = 0
         self._last_counter = 0
-        self._policy = RetryPolicy(self.routes, self._open, int.from_bytes(client_id[:3], "big"))
+        self._transfers = Transfers()
+        self._policy = RetryPolicy(
+            self.routes, self._open, self._transfers.budget, int.from_bytes(client_id[:3], "big")
+        )
         self.tables = TableNames(self)
         self.updates = TopologyUpdates(self)
 
@@ -266,10 +271,46 @@ class ClientSession(PendingRequests):
             self._open_wanted()
         if connection is None:
             self._wait(request)
+        elif isinstance(request, Put) and self._holds_upload(request, connection):
+            return
         elif connection.member in self.routes.remote_members or self.routes.undecided:
             self._send_or_hold(request, connection)
         else:
             self._send(request, connection)
+
+    def _holds_upload(self, put: Put[Any], connection: NodeConnection) -> bool:
+        """Queue or fail a put for which the link has no room. Return False if it can be sent."""
+        window, now = self._window, self.io.now
+        if not window.counts_bytes_of(put):
+            return False
+        if not window.admit_upload(put, connection, self.routes.connections, now):
+            put.state = State.AWAITING_LINK
+            self._schedule_check(put, put.deadline)
+            self.wake_by(now + RECHECK_US)
+            return True
+        if not window.has_uploads or self._transfers.advanced_at <= put.submitted_at:
+            return False
+        # The put has waited for a slow link.
+        upload = connection.upload
+        if put.waits_for_link:
+            self._renew_timeout(put, now)
+        elif put.deadline - now < min(
+            2 * upload.expected_us(upload.backlog + len(put.value)), now - put.submitted_at
+        ):
+            self.fail_request(put, Overloaded(NOT_SENT_IN_TIME))
+        return put.done
+
+    def _renew_timeout(self, request: Request[Any], since: int) -> None:
+        request.deadline = max(request.deadline, since + (request.timeout or self._request_timeout))
+
+    def _send_uploads(self) -> None:
+        """Send the large puts that have waited for the link, as far as it has room now."""
+        while self._window.has_uploads:
+            put = self._window.next_upload()
+            self.dispatch(put)
+            if put.state is State.AWAITING_LINK:
+                return
+            self._window.remove_upload(put)
 
     def _keep_order(self, put: Put[Any]) -> bool:
         """Send or block a write behind an earlier one. Return False if it can be routed freely."""
@@ -294,6 +335,8 @@ class ClientSession(PendingRequests):
     def _send_ready(self) -> None:
         """Send the writes that are no longer blocked, and the queued requests that have room."""
         now = self.io.now
+        if self._window.has_uploads:
+            self._send_uploads()
         while self._order.has_unblocked:
             put = self._order.take_unblocked()
             if put.state is State.BLOCKED:
@@ -330,6 +373,8 @@ class ClientSession(PendingRequests):
                 self._wait_for_probe(request, connection, now)
                 return
         request.sent_at = now
+        if request.in_doubt and self._await_earlier_attempt(request, connection):
+            return
         if isinstance(request, Put):
             self._prepare_attempt(request, connection)
         number = connection.next_number()
@@ -356,6 +401,7 @@ class ClientSession(PendingRequests):
         request.number = number
         request.state = SENT
         connection.on_sent(request, len(frame))
+        self._transfers.budget.carried_bytes += len(frame)
         connection.awaiting_since = connection.awaiting_since or now
         wait = RETRY_ATTEMPT_TIMEOUT_US if request.failures.tried else FIRST_ATTEMPT_TIMEOUT_US
         if connection.latency.mean > LATENCY_FLOOR_US:
@@ -373,6 +419,19 @@ class ClientSession(PendingRequests):
         if connection.tls is not None:
             frame = connection.tls.encrypt(frame)
         self.io.send(connection.channel, frame)
+
+    def _await_earlier_attempt(self, request: Request[Any], connection: NodeConnection) -> bool:
+        """Return to an unanswered attempt on this connection instead of sending another copy."""
+        number = request.failures.numbers.get(connection, 0)
+        if connection.in_flight.get(number) is not request:
+            return False
+        if self._transfers.may_repeat_on_same_node(request):
+            return False
+        request.connection, request.number, request.state = connection, number, SENT
+        request.upload_bytes = request.upload_end = 0
+        request.state_until = min(self.io.now + RETRY_ATTEMPT_TIMEOUT_US, request.deadline)
+        self._schedule_check(request, request.state_until)
+        return True
 
     def _prepare_attempt(self, put: Put[Any], connection: NodeConnection) -> None:
         """Decide whether a put may move after this attempt, and give the attempt its deadline."""
@@ -418,9 +477,10 @@ class ClientSession(PendingRequests):
         connection = self._channels.get(channel)
         if connection is None:
             return
+        size = len(data)
         if connection.tls is not None:
             data = self._decrypt(connection, connection.tls, data)
-            if not data:
+            if not data and not connection.ready:
                 return
         connection.last_received_at = self.io.now
         connection.awaiting_since = 0
@@ -435,7 +495,12 @@ class ClientSession(PendingRequests):
             )
             self._close_spare(connection)
         try:
-            for payload in connection.reader.feed(data):
+            payloads = connection.reader.feed(data)
+            # Without data, the bytes were a part of a TLS record.
+            is_partial = connection.reader.is_partial or not data
+            if is_partial or connection.download.pieces:
+                self._transfers.on_read(connection, size, len(payloads), is_partial, self.io.now)
+            for payload in payloads:
                 if connection.ready:
                     self._on_response(connection, payload)
                 else:
@@ -478,6 +543,7 @@ class ClientSession(PendingRequests):
                 and not request.done
             ):
                 result = request.read(payload, None)
+                self._transfers.on_response(len(payload))
                 coordinator = coordinator_of(payload)
                 self._note_quorum(request, connection, payload)
                 if connection.hedged_since:
@@ -515,13 +581,8 @@ class ClientSession(PendingRequests):
             return
         if kind == CONTROL:
             message = decode_answer(payload)
-            if isinstance(message, TopologyNews):
-                self.updates.note_epoch(message.epoch)
-                return
-            if isinstance(message, Contention):
-                for sent in connection.in_flight.values():
-                    if sent is not None:
-                        sent.met_congestion = True
+            if isinstance(message, TopologyNews | Progress | Contention):
+                self._on_notice(connection, message)
                 return
             number = getattr(message, "request", 0)
         elif len(payload) < FAILURE_HEAD_BYTES:
@@ -541,7 +602,11 @@ class ClientSession(PendingRequests):
             connection.clock_offset = corrected_offset(
                 connection.clock_offset, payload, self.io.now
             )
+        self._transfers.on_response(len(payload))
         if request is None or request.done:
+            wasted = len(payload) + (0 if request is None else request.frame_bytes)
+            if wasted > SMALL_BYTES:
+                self._transfers.budget.on_wasted(wasted, self.io.now)
             del connection.in_flight[number]
             return
         is_late = request.connection is not connection or request.number != number
@@ -550,6 +615,8 @@ class ClientSession(PendingRequests):
             self._on_failed_attempt(request, connection, payload, message, is_late)
             return
         result = request.read(payload, message)
+        if is_late and request.frame_bytes > SMALL_BYTES:
+            self._transfers.budget.on_wasted(request.frame_bytes, self.io.now)
         if is_late and isinstance(request, Put):
             del connection.in_flight[number]
             request.result = result
@@ -565,6 +632,17 @@ class ClientSession(PendingRequests):
             # A topology update may cause this connection to be closed.
             self.updates.learn_from(message)
         request.finish(result)
+
+    def _on_notice(self, connection: NodeConnection, notice: ClientAnswer) -> None:
+        """Handle a message that is not a response."""
+        if isinstance(notice, TopologyNews):
+            self.updates.note_epoch(notice.epoch)
+        elif isinstance(notice, Progress):
+            self._transfers.on_progress(connection, notice.bytes_per_second, self.io.now)
+        else:
+            for sent in connection.in_flight.values():
+                if sent is not None:
+                    sent.met_congestion = True
 
     def _on_reject(self, connection: NodeConnection, payload: bytes) -> None:
         reply = decode_reply(payload)
@@ -751,6 +829,7 @@ class ClientSession(PendingRequests):
             # The late response is still accepted if no other node responds first.
             request.in_doubt = True
             failures.timed_out.append(connection)
+            failures.numbers[connection] = request.number
         self._park(request, State.PAUSED, at)
         if request.is_pinned:
             connection.wanted = True
@@ -882,6 +961,8 @@ class ClientSession(PendingRequests):
     # Timers.
 
     def _check_request(self, request: Request[Any], now: int) -> None:
+        if request.waits_for_link and request.deadline <= now:
+            self._extend_for_link(request, now)
         if request.done:
             self._forget(request)
         elif request.state is State.SETTLING and (
@@ -896,17 +977,36 @@ class ClientSession(PendingRequests):
                 self._resume(request, now)
         else:
             connection = request.connection
+            until = self._transfers.explained_until(request, connection, now)
+            if now < until:
+                self._schedule_check(request, min(until, request.deadline))
+                return
             if request.state_until <= now:
                 self._note_silence(request, connection, now)
             self._retry(request, connection, Setback.LATE)
 
+    def _extend_for_link(self, request: Request[Any], now: int) -> None:
+        """Count a request's timeout from the last progress of the transfer that it waits for."""
+        connection = request.connection
+        if request.state is State.AWAITING_LINK or request.state is State.BLOCKED:
+            self._renew_timeout(request, self._transfers.advanced_at)
+        elif connection is not None and self._transfers.is_advancing(request, connection, now):
+            self._renew_timeout(request, connection.last_received_at)
+
     def _on_deadline(self, request: Request[Any]) -> None:
-        if request.state is State.QUEUED:
+        if request.state is State.QUEUED or request.state is State.AWAITING_LINK:
             self.fail_request(request, Overloaded(NOT_SENT_IN_TIME))
             return
         connection = request.connection
         seconds = (request.deadline - request.submitted_at) // 1000 / 1000
-        if connection is not None:
+        if connection is not None and self._transfers.is_advancing(
+            request, connection, self.io.now
+        ):
+            text = (
+                f"the link to {connection.address} was still transferring data after "
+                f"{seconds:g} s; raise timeout_seconds, or transfer less data at once"
+            )
+        elif connection is not None:
             self._note_silence(request, connection, self.io.now)
             text = f"no answer from {connection.address} within {seconds:g} s"
             if request.failures.late_refusal and not request.is_write:

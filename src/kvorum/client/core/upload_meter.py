@@ -36,6 +36,9 @@ class UploadMeter:
         """The number of bytes that were sent, but are not known to have arrived."""
         return self.sent - self._arrived
 
+    def is_pending(self, position: int) -> bool:
+        return position > self._arrived
+
     def on_arrived(self, position: int) -> None:
         """Record that the bytes up to this value of ``sent`` are no longer on their way."""
         if position > self._arrived:

@@ -52,9 +52,11 @@ from kvorum.wire.messages import (
     TopologyAnswer,
     TopologyQuery,
 )
+from kvorum.wire.messages.backup import CopyQuery, HashesQuery
 from kvorum.wire.messages.backup_log import FramesQuery, LogQuery
-from kvorum.wire.messages.changes import WaitAnswer, WaitQuery
+from kvorum.wire.messages.changes import ChangesQuery, WaitAnswer, WaitQuery
 from kvorum.wire.messages.hot_keys import TopAnswer, TopQuery
+from kvorum.wire.messages.listing import KeysQuery
 from kvorum.wire.messages.membership_changes import (
     JoinAnswer,
     JoinQuery,
@@ -125,6 +127,10 @@ class ControlRequest(Request[Answer]):
         elif isinstance(query, LogQuery | FramesQuery):
             # These wait for Raft or for the background budget. A repetition would only add load.
             self.hedge_delay_us = LONG_POLL_HEDGE_DELAY_US
+        # The node chooses the size of a page, so the caller's timeout cannot allow for it.
+        self.waits_for_link = isinstance(
+            query, ChangesQuery | CopyQuery | FramesQuery | HashesQuery | KeysQuery | LogQuery
+        )
         self.query = query
         self.response_type = answer_type
 

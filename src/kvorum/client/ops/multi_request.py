@@ -36,6 +36,10 @@ WINDOW: Final = 256  # The maximum number of requests in flight.
 BATCHES_PER_WINDOW: Final = 16
 # The maximum bytes of the requests in flight and their expected responses.
 WINDOW_BYTES: Final = 8 << 20
+# The limit shrinks by the size of each response that took longer than ``RESPONSE_TARGET_US``, so
+# that the client's other requests do not wait behind a long download. Faster responses restore it.
+WINDOW_BYTES_MIN: Final = 128 << 10
+RESPONSE_TARGET_US: Final = 1_000_000
 # The assumed size of a get's response, until responses have arrived.
 ASSUMED_RESPONSE_BYTES: Final = 512 << 10
 # The initial upper limit of the random pause after a conflict, in microseconds. The limit doubles
@@ -203,6 +207,7 @@ class Pipeline(Generic[T]):
         # The keys that have an unfinished ``set``, which is a put that first reads the key.
         self._replaced: set[tuple[bytes, bytes]] = set()
         self._answer_bytes = ASSUMED_RESPONSE_BYTES
+        self._window_bytes = WINDOW_BYTES
 
     def refill(self, now: int = 0, stops_if_throttled: bool = False) -> Iterator[list[Request[T]]]:
         """Yield batches of requests to submit, until the window is full.
@@ -225,7 +230,7 @@ class Pipeline(Generic[T]):
         while (
             not self._exhausted
             and len(self._open) < window
-            and size + self._gets * self._answer_bytes < WINDOW_BYTES
+            and size + self._gets * self._answer_bytes < self._window_bytes
         ):
             candidate = self._next or next(self._source, None)
             self._next = None
@@ -244,6 +249,7 @@ class Pipeline(Generic[T]):
                 self._results.append(candidate)
                 continue
             request: Request[Any] = candidate
+            request.waits_for_link = True
             self._gets += isinstance(request, Get)
             self._open[len(self._results)] = request
             self._results.append(None)
@@ -276,11 +282,18 @@ class Pipeline(Generic[T]):
                     if error is None:
                         self._answer_bytes -= self._answer_bytes >> 2
                         self._answer_bytes = max(self._answer_bytes, request.answer_bytes)
+                        self._adapt_window(request.answer_bytes, now - request.sent_at)
             else:
                 size += request.size
         if is_congested:
             self._congestion.on_congestion(self._window, last_sent_at, now)
         return size
+
+    def _adapt_window(self, size: int, elapsed_us: int) -> None:
+        if elapsed_us > RESPONSE_TARGET_US:
+            self._window_bytes = max(self._window_bytes - size, WINDOW_BYTES_MIN)
+        elif self._window_bytes < WINDOW_BYTES:
+            self._window_bytes = min(self._window_bytes + size, WINDOW_BYTES)
 
     @property
     def finished(self) -> bool:

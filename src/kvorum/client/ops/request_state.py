@@ -30,6 +30,8 @@ class State(Enum):
     SETTLING = 7
     # Has a result or an error.
     DONE = 8
+    # A large put that waits for earlier uploads (``client/core/send_window.py``).
+    AWAITING_LINK = 9
 
 
 # These states are used for every request, and a global name is faster than an enum's attribute.

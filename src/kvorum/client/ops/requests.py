@@ -111,13 +111,15 @@ class FailedAttempts:
     """The connections and errors of the failed attempts of one request."""
 
     __slots__ = (
-        "doubt_reason", "late_refusal", "refusal", "refused_at", "shed", "timed_out", "tried",
-        "unanswered",
+        "doubt_reason", "late_refusal", "numbers", "refusal", "refused_at", "shed", "timed_out",
+        "tried", "unanswered",
     )  # fmt: skip
 
     def __init__(self) -> None:
         self.tried: list[NodeConnection] = []  # The connections that the request has left.
         self.timed_out: list[NodeConnection] = []  # Those of them that may still respond.
+        # The request number of the last overdue attempt on each connection.
+        self.numbers: dict[NodeConnection, int] = {}
         # The last refusal, which is reported if no other node serves the request.
         self.refusal: KvorumError | None = None
         self.refused_at = 0
@@ -144,7 +146,7 @@ class Request(Generic[T]):
         "hedge_delay_us", "in_doubt", "is_write", "met_congestion", "number", "on_done",
         "partition_key", "repeatable", "result", "sent_at", "sequence", "state", "state_until",
         "submitted_at", "table", "table_id", "table_retried", "target", "timeout", "to_owner",
-        "upload_bytes", "upload_end",
+        "upload_bytes", "upload_end", "waits_for_link",
     )  # fmt: skip
 
     def __init__(self, table: str, partition_key: bytes, repeatable: bool = True) -> None:
@@ -158,6 +160,9 @@ class Request(Generic[T]):
         self.table_retried = False
         self.target = 0  # The only member that can serve the request, or 0 for any member.
         self.timeout = 0  # 0 selects the session's timeout.
+        # Whether the timeout is extended while a slow transfer advances. This suits the parts of a
+        # bulk call or a backup, whose number and size the caller has not chosen.
+        self.waits_for_link = False
         # The minimum time before the request is also sent to a second node. If the first node has
         # sent nothing at all since the request went out, the client waits only an eighth of this
         # time.

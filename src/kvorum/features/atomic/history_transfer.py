@@ -40,6 +40,7 @@ from kvorum.wire.messages.log_history import HistoryExtent, HistoryQuery, Histor
 # Pages share the control connection with the failure detector, so few of them may be in flight.
 QUERIES_MAX: Final = 4
 QUERY_TIMEOUT_US: Final = 10_000_000
+TIMEOUT_EXTENSIONS: Final = 30  # Lets the largest entry cross a link of one megabit per second.
 
 
 class _Transfer:
@@ -147,7 +148,9 @@ class HistoryTransfers(Task):
             if core.env.reaches(member) and core.peer_features.handles(member, HistoryQuery):
                 query = HistoryQuery(0, transfer.log.partition, extent_of(transfer.log))
                 on_result = partial(self._on_response, transfer, member, query.extent)
-                if core.queries.ask(member, query, HistoryResponse, QUERY_TIMEOUT_US, on_result):
+                if core.queries.ask(
+                    member, query, HistoryResponse, QUERY_TIMEOUT_US, on_result, TIMEOUT_EXTENSIONS
+                ):
                     self._query_count += 1
                     return True
         return False

@@ -10,6 +10,7 @@ In a restore, a client writes the records (``run_writer.py``). Restored values k
 expiry times, so a wrong clock cannot extend their life.
 """
 
+import zlib
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final
@@ -144,6 +145,10 @@ class BackupReader(Task, Feature):
                     has_hints = core.hints.may_hold_any(number)
                     (answer.with_hints if has_hints else answer.without_hints).append(number)
             answer.catalog = self._catalog() if query.wants_catalog else None
+            # Only the hashes of empty leaves can be compressed. In a small cluster, they would be
+            # most of a backup's traffic.
+            if query.accepts_compressed and 4 * hashes.count(0) > 3 * len(hashes):
+                answer.hashes, answer.is_compressed = zlib.compress(hashes, 1), True
         return answer
 
     def _is_draining(self, backup: bytes) -> bool:

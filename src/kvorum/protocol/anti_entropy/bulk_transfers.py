@@ -1,55 +1,140 @@
-"""Paces the Merkle diffs through which this node receives many records, as in a refill or a join.
+"""Paces the Merkle diffs through which this node receives records, so that each arrives only once.
 
-The diffs with different peers start at different partitions, but a fast diff eventually reaches the
-keys that a slow one is fetching. Both peers would then send the same records. A diff therefore
-*claims* the key range that it is fetching in bulk, and other diffs wait until the claim has moved
-on. A claim expires, so a peer that has stopped responding delays the other diffs only briefly.
+**Claims.** Diffs with different peers can reach the same keys, and both peers would then send the
+same records. A diff therefore *claims* the key range in which this node expects records, and other
+diffs wait until the claim has moved on. A claim expires unless the peer's data keeps arriving, so a
+peer that has stopped responding delays the other diffs only briefly.
 
-Peers can also send records faster than the storage engine stores them. A diff that is fetching in
-bulk waits for the flush, because the write buffer would otherwise fill up and refuse clients' puts.
+**Other transfers.** On a slow link, Raft entries, hints and new writes can be on their way for a
+long time, and a diff would find all of them missing. Diffs wait while such data is arriving. This
+wait has a budget, so that a link that is always busy cannot stop anti-entropy.
 
-Both rules only delay queries. Every diff still compares every leaf with its own peer.
+**Flushes.** Peers can send records faster than the storage engine stores them. A diff that is
+fetching in bulk waits for the flush, because the write buffer would otherwise fill up and refuse
+clients' puts.
+
+These rules only delay queries. Every diff still compares every leaf with its own peer.
 """
 
-from typing import Final, NamedTuple
+from collections.abc import Iterable
+from dataclasses import dataclass
+from enum import Enum
+from typing import Final
 
+from kvorum.protocol.anti_entropy.region_inflow import InflowNotices
 from kvorum.protocol.shared_state import SharedState
+from kvorum.wire.progress import PAUSE_MAX_US, pause_allowed_us
 
-# A claim expires after this time. It is longer than a peer may work on one query.
+# The claim of a bulk transfer lasts longer than a peer may work on one query.
 CLAIM_US: Final = 2_000_000
+# Any other claim lasts just long enough for the first records to begin arriving.
+SHORT_CLAIM_US: Final = 250_000
+# The records of one query are awaited for at most this long. Progress is measured for a whole
+# connection, so other traffic could otherwise keep a lost query alive forever.
+TRANSFER_US_MAX: Final = 300_000_000
 WAIT_US: Final = 5_000  # How long a waiting diff pauses before it checks again.
+# Diffs wait for other transfers for up to a minute at once, and for a tenth of the time overall.
+YIELD_US_MAX: Final = 60_000_000
+YIELD_SHARE: Final = 10
 
 
-class _Claim(NamedTuple):
+class Initiator(Enum):
+    """The node that runs a diff. Both nodes of a pair can run one at the same time."""
+
+    THIS_NODE = 0
+    PEER = 1
+
+
+@dataclass(slots=True)
+class _Claim:
     """A range of engine keys that one diff is fetching."""
 
     start: bytes
     end: bytes
+    began_at: int
     expires_at: int
+    is_arriving: bool  # Whether the peer's data is known to arrive slowly.
 
 
 class BulkTransfers:
-    """The key ranges that this node is fetching in bulk, with at most one range for each peer."""
+    """The key ranges that this node is fetching, with at most one range for each diff."""
 
     def __init__(self, shared: SharedState) -> None:
         self._env = shared.env
+        self._ring = shared.ring
+        self.inflow = InflowNotices(shared)
         self._buffer = shared.store.buffer
-        self._claims: dict[int, _Claim] = {}
+        self._claims: dict[tuple[int, Initiator], _Claim] = {}
+        # Until these times, data that no diff has asked for is arriving from this region (False)
+        # and from others (True).
+        self._unclaimed_until = {False: 0, True: 0}
+        self._arriving_until: dict[int, int] = {}  # The same time for all data of each member.
+        self._yield_until = 0  # The end of the wait that has been charged to the budget.
+        self._budget_full_at = 0
 
-    def claim(self, member: int, start: bytes, end: bytes) -> None:
-        """Record that ``member`` has been asked for the keys from ``start`` to ``end``."""
-        self._claims[member] = _Claim(start, end, self._env.now + CLAIM_US)
-
-    def release(self, member: int) -> None:
-        self._claims.pop(member, None)
-
-    def is_claimed(self, start: bytes, end: bytes) -> bool:
-        """Return whether any key from ``start`` to ``end`` is being fetched."""
+    def claim(
+        self, member: int, initiator: Initiator, start: bytes, end: bytes, is_bulk: bool = False
+    ) -> None:
+        """Record that ``member`` has been asked for keys from ``start`` to ``end``."""
         now = self._env.now
-        return any(
-            claim.start < end and start < claim.end and now < claim.expires_at
-            for claim in self._claims.values()
+        expires_at = now + (CLAIM_US if is_bulk else SHORT_CLAIM_US)
+        is_slow = now < self._arriving_until.get(member, 0)
+        if is_slow:
+            expires_at += SHORT_CLAIM_US  # The query itself has to pass the link's queue.
+        self._claims[member, initiator] = _Claim(start, end, now, expires_at, is_slow)
+
+    def release(self, member: int, initiator: Initiator) -> None:
+        claim, now = self._claims.pop((member, initiator), None), self._env.now
+        if claim is not None and claim.is_arriving and now < claim.expires_at:
+            # Pause briefly, to see whether other data of the member was hidden behind the claim.
+            self._note_unclaimed(member, now + min((now - claim.began_at) // 16, SHORT_CLAIM_US))
+
+    def _note_unclaimed(self, member: int, until: int) -> None:
+        is_remote = self._ring.is_remote(member)
+        self._unclaimed_until[is_remote] = max(self._unclaimed_until[is_remote], until)
+
+    def on_arriving(self, member: int, bytes_per_second: int) -> None:
+        """Record that a slow transfer of a member's batches has advanced."""
+        now = self._env.now
+        until, is_claimed = now + pause_allowed_us(bytes_per_second), False
+        self._arriving_until[member] = until
+        for initiator in Initiator:
+            claim = self._claims.get((member, initiator))
+            if claim is not None and now < min(
+                claim.expires_at + PAUSE_MAX_US, claim.began_at + TRANSFER_US_MAX
+            ):
+                claim.expires_at = max(claim.expires_at, until)
+                claim.is_arriving = is_claimed = True
+        if not is_claimed:
+            self._note_unclaimed(member, until)
+
+    def must_wait(self, member: int, start: bytes, end: bytes, leaves: Iterable[int]) -> bool:
+        """Return whether keys that a diff with ``member`` wants to compare may be on their way.
+
+        The keys are those from ``start`` to ``end`` in the given Merkle leaves.
+        """
+        now = self._env.now
+        is_remote = self._ring.is_remote(member)
+        for (sender, _), claim in self._claims.items():
+            if not is_remote and self._ring.is_remote(sender):
+                continue  # Repairs within a region are cheap, and make remote ones unnecessary.
+            # Two nodes that query each other at the same moment must not wait for each other.
+            is_in_force = now < claim.expires_at and (sender != member or claim.is_arriving)
+            if is_in_force and claim.start < end and start < claim.end:
+                return True
+        is_arriving = now < self._unclaimed_until[is_remote] or (
+            is_remote and self.inflow.is_expected(leaves)
         )
+        return is_arriving and self._may_yield(now)
+
+    def _may_yield(self, now: int) -> bool:
+        """Charge a wait for other transfers to the budget, or return False if that is used up."""
+        if now >= self._yield_until:
+            if self._budget_full_at - now >= YIELD_US_MAX * (YIELD_SHARE - 1):
+                return False
+            self._yield_until = now + WAIT_US
+            self._budget_full_at = max(self._budget_full_at, now) + WAIT_US * YIELD_SHARE
+        return True
 
     @property
     def is_flush_behind(self) -> bool:

@@ -43,7 +43,7 @@ from typing import Final, TypeAlias, TypeVar
 
 from kvorum.model.key_hashing import SORT_KEY_OFFSET, SPACE_RECORDS, table_id_of
 from kvorum.model.merkle import LEAVES, MerkleTrees, entry_hash, leaf_of, leaf_start, spans_of
-from kvorum.protocol.anti_entropy.bulk_transfers import WAIT_US, BulkTransfers
+from kvorum.protocol.anti_entropy.bulk_transfers import WAIT_US, BulkTransfers, Initiator
 from kvorum.protocol.anti_entropy.missed_writes import MissedWrites
 from kvorum.protocol.anti_entropy.repair_batch import RepairBatch
 from kvorum.protocol.background_scheduler import (
@@ -493,7 +493,7 @@ class MerkleDiff:
             reader.env.counters.exchange_leaves += len(leaves)
             if leaves:
                 yield from self._repair_leaves(sorted(leaves))
-                reader.transfers.release(self.member)
+                reader.transfers.release(self.member, Initiator.THIS_NODE)
         self._reach(LEAVES)
 
     def _repair_missed(self, missed_here: list[bytes], blocks: list[int]) -> Work[bool]:
@@ -518,12 +518,13 @@ class MerkleDiff:
             hashes.append(entry_hash(key, stored) if stored else 0)
             return 0
 
-        yield from self._wait_for_turn(keys[0], keys[-1], BULK_RECORDS_MIN.is_reached_by(len(keys)))
+        is_bulk = BULK_RECORDS_MIN.is_reached_by(len(keys))
+        yield from self._wait_for_turn(keys[0], keys[-1] + b"\0", [*map(leaf_of, keys)], is_bulk)
         keys = yield from reader.visit_keys(keys, lambda: self._allowance, add_hash)
         self._bulk_records_max = len(keys)
         query = MissedKeysQuery(self.number, keys, pack_hashes(hashes))
         response = yield from self._query(query, RecordsResponse, QUERY_COST)
-        reader.transfers.release(self.member)
+        reader.transfers.release(self.member, Initiator.THIS_NODE)
         if response.end <= keys[0]:
             raise InvalidDiffResponse
         self.repaired += response.sent
@@ -629,7 +630,7 @@ class MerkleDiff:
                 continue
             queried = leaves[:leaves_max]
             limit = min(leaf_start(queried[-1] + 1), ranges[-1][1])
-            yield from self._wait_for_turn(start, limit, is_bulk)
+            yield from self._wait_for_turn(start, limit, queried, is_bulk)
             rows, end, cost = yield from self._read_keys(spans_of(queried, 0), start, limit)
             if end < leaf_start(leaves[0] + 1) and start > leaf_start(leaves[0]):
                 large_leaf = leaves[0]
@@ -686,20 +687,21 @@ class MerkleDiff:
         while not self._reader.prefetch(spans, start, end):
             yield self._allowance
 
-    def _wait_for_turn(self, start: bytes, end: bytes, is_bulk: bool) -> Work[None]:
+    def _wait_for_turn(
+        self, start: bytes, end: bytes, leaves: list[int], is_bulk: bool
+    ) -> Work[None]:
         """Wait until this diff may query a range of keys (see ``bulk_transfers.py``)."""
         env, transfers = self._reader.env, self._reader.transfers
-        transfers.release(self.member)
-        while (claimed := transfers.is_claimed(start, end)) or (
+        transfers.release(self.member, Initiator.THIS_NODE)
+        while (claimed := transfers.must_wait(self.member, start, end, leaves)) or (
             is_bulk and transfers.is_flush_behind
         ):
             if claimed:
-                # Another diff is making progress, because its claim would otherwise expire.
+                # Another transfer is making progress, because the wait would otherwise end.
                 self.progress_at = env.now
             self.pause_until = env.now + WAIT_US
             yield 1
-        if is_bulk:
-            transfers.claim(self.member, start, end)
+        transfers.claim(self.member, Initiator.THIS_NODE, start, end, is_bulk)
 
     def _affordable_records(self) -> int:
         """Return how many records the background budget allows the peer to send for one query."""

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvorum.protocol.anti_entropy.comparison import Comparison
 from kvorum.protocol.anti_entropy.lag_monitor import LagMonitor, monitor_of
-from kvorum.protocol.anti_entropy.region_stream import RegionStream
+from kvorum.protocol.anti_entropy.region_stream import CONFIRMATION_TIMEOUT_US, RegionStream
 from kvorum.protocol.hints.hint_store import Hints
 from kvorum.protocol.replicas.catch_up import CatchUp
 from kvorum.protocol.replicas.partition_state import Partitions, ReplicaRole
@@ -199,8 +199,21 @@ class ReplicationLag:
         # to report.
         if stream is None:
             return TargetProgress(target.region, 0, 0, finished)
-        stream.expire(now)
+        if stream.in_flight_for(now) >= CONFIRMATION_TIMEOUT_US:
+            stream.expire(now - self._transfer_us(target.region))
         return TargetProgress(target.region, stream.missed, stream.in_flight_for(now), finished)
+
+    def _transfer_us(self, region: str) -> int:
+        """Return the age of the oldest batch that is still crossing a slow link to a region."""
+        env = self._shared.env
+        links = [
+            by_member[member.id]
+            for member in self._shared.ring.topology.members
+            for by_member in (env.links, env.large_links)
+            if member.region == region and member.id in by_member
+        ]
+        ages = [env.now - link.in_flight[0].sent_at for link in links if link.is_advancing(env.now)]
+        return max(ages, default=0)
 
     # The steps that verify that another region has all acknowledged writes.
 

@@ -6,7 +6,7 @@ The writes themselves are sent by ``protocol/requests/cross_region_write.py``.
 from typing import Final
 
 # If the other region has not confirmed a write within this time, the write counts as missed, and
-# anti-entropy must deliver it.
+# anti-entropy must deliver it. The time in which the write crosses a slow link is added.
 CONFIRMATION_TIMEOUT_US: Final = 10_000_000
 
 

@@ -11,6 +11,7 @@ from functools import partial
 from typing import Final
 
 from kvorum.model.merkle import LEAVES, entry_hash, hash_of_empty, leaf_of, spans_of
+from kvorum.protocol.anti_entropy.bulk_transfers import Initiator
 from kvorum.protocol.anti_entropy.merkle_diff import (
     BLOCKS_MAX,
     BULK_LEAVES_ACCEPTED_MAX,
@@ -85,7 +86,11 @@ class AntiEntropyResponder:
     def is_serving(self, member: int) -> bool:
         """Return whether a peer is currently comparing its Merkle trees with this node's."""
         asked_at = self._active_at.get(member)
-        return asked_at is not None and self.reader.env.now - asked_at < PEER_DIFF_ACTIVE_US
+        if asked_at is None:
+            return False
+        env = self.reader.env
+        is_transferring = member in self._open and env.now < env.links[member].congested_until
+        return is_transferring or env.now - asked_at < PEER_DIFF_ACTIVE_US
 
     def forget(self, member: int) -> None:
         """Discard a peer's query, for example because its connection has closed."""
@@ -95,6 +100,7 @@ class AntiEntropyResponder:
         self._active_at.pop(member, None)
 
     def _abandon_work(self, member: int) -> None:
+        self.reader.transfers.release(member, Initiator.PEER)
         if member == self._member:
             self._work = None
 
@@ -106,7 +112,10 @@ class AntiEntropyResponder:
         self._allowance = allowance
         while self._work is not None or self._waiting:
             if self._work is None:
-                self._member = next(iter(self._waiting))
+                ready = [member for member in self._waiting if not self._must_wait(member)]
+                if not ready:
+                    return 0
+                self._member = ready[0]
                 del self._waiting[self._member]
                 self._work = self._process(self._open[self._member])
             try:
@@ -118,6 +127,31 @@ class AntiEntropyResponder:
                 # Send no response. The peer's Merkle tree comparison will time out.
                 return QUERY_COST
         return 0
+
+    @property
+    def has_waiting_queries(self) -> bool:
+        return bool(self._waiting)
+
+    def _must_wait(self, member: int) -> bool:
+        """Return whether a member's query offers records that may already be on their way here."""
+        query = self._open[member]
+        if not isinstance(query, RecordsQuery | MissedKeysQuery) or not any(query.hashes):
+            return False
+        keys = [*filter(is_record_key, query.keys)]
+        transfers = self.reader.transfers
+        return bool(keys) and transfers.must_wait(member, *_range_of(keys), map(leaf_of, keys))
+
+    def _seal(
+        self,
+        member: int,
+        query: RecordsQuery | MissedKeysQuery,
+        response: RecordsResponse,
+        batch: RepairBatch,
+    ) -> None:
+        """Claim the keys that a response asks for, and send it after the batch's records."""
+        if response.wanted:
+            self.reader.transfers.claim(member, Initiator.PEER, *_range_of(response.wanted))
+        batch.seal(partial(self._finish, member, query, response, batch))
 
     def _process(self, query: DiffQuery) -> Work[None]:
         """Process a query, yielding the cost of each step."""
@@ -195,7 +229,7 @@ class AntiEntropyResponder:
         end = keys[-1] + b"\0" if keys else b""
         hashes = pack_hashes([*differing.values()])
         response = RecordsResponse(query.number, end, [*differing, *lacking], 0, 0, hashes)
-        batch.seal(partial(self._finish, member, query, response, batch))
+        self._seal(member, query, response, batch)
         yield QUERY_COST
 
     def _compare_leaves(self, query: LeavesQuery) -> int:
@@ -287,7 +321,7 @@ class AntiEntropyResponder:
             # failure, so that the peer does not consider the partition synced.
             batch.failed += 1
         response = RecordsResponse(query.number, end, wanted, 0, 0, pack_hashes(hashes))
-        batch.seal(partial(self._finish, member, query, response, batch))
+        self._seal(member, query, response, batch)
         yield cost or 1
 
     def _lacks(self, key: bytes, leaves: set[int]) -> bool:
@@ -309,6 +343,10 @@ class AntiEntropyResponder:
             self.reader.env.send(member, response)
             if BULK_RECORDS_MIN.is_reached_by(batch.sent) and not query.keys:
                 self._on_refilling(member)
+
+
+def _range_of(keys: list[bytes]) -> tuple[bytes, bytes]:
+    return min(keys), max(keys) + b"\0"
 
 
 def _differing(

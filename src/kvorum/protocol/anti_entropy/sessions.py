@@ -31,8 +31,10 @@ from typing import Final
 
 from kvorum.model.merkle import spans_of
 from kvorum.overrides import override
+from kvorum.protocol.anti_entropy.bulk_transfers import TRANSFER_US_MAX, WAIT_US
 from kvorum.protocol.anti_entropy.comparison import Comparison
 from kvorum.protocol.anti_entropy.merkle_diff import MerkleDiff, ReplicaReader
+from kvorum.protocol.anti_entropy.region_inflow import NOTICE_INTERVAL_US
 from kvorum.protocol.anti_entropy.region_lag import ReplicationLag
 from kvorum.protocol.anti_entropy.responder import AntiEntropyResponder
 from kvorum.protocol.background_scheduler import BackgroundScheduler, Task
@@ -52,6 +54,7 @@ from kvorum.wire.messages.anti_entropy import (
     LeavesQuery,
     MissedKeysQuery,
     RecordsQuery,
+    RegionInflow,
     SubrangesQuery,
 )
 
@@ -181,6 +184,9 @@ class AntiEntropySession:
         if self._due_at < 0 or time < self._due_at:
             self.schedule(time)
 
+    def schedule_now(self) -> None:
+        self.schedule_by(self._anti_entropy.env.now)
+
     def on_timer(self) -> None:
         """Start the next anti-entropy round, unless that round has been rescheduled."""
         if 0 <= self._due_at <= self._anti_entropy.env.now:
@@ -213,6 +219,8 @@ class AntiEntropy(Task):
             shared, records, partitions, generations, background, self._sync_peers
         )
         self.missed = self._reader.missed
+        self._transfers = self._reader.transfers
+        self._recheck_at = 0  # When the queries that wait for a transfer are examined again.
         self._interval_us = shared.config.exchange_interval_ms * 1000
         self._number = first_request_number(shared.env)
         self._ready: deque[MerkleDiff] = deque()  # The diffs that are ready to run their next step.
@@ -382,6 +390,12 @@ class AntiEntropy(Task):
             self._abandon_diff(session)
             self._responder.forget(member)
 
+    def on_arriving(self, member: int, bytes_per_second: int) -> None:
+        """Called while a slow transfer of a member's batches to this node advances."""
+        self._transfers.on_arriving(member, bytes_per_second)
+        if self._shared.ring.is_remote(member):
+            self._transfers.inflow.announce(self.sessions)
+
     def on_due(self, session: AntiEntropySession) -> None:
         """Start an anti-entropy round, unless a Merkle diff is still running.
 
@@ -393,8 +407,12 @@ class AntiEntropy(Task):
         diff = session.diff
         if diff is not None:
             timeout = DIFF_TIMEOUT_US << min(session.failures, TIMEOUT_DOUBLINGS_MAX)
-            if env.now - diff.progress_at < timeout:
-                session.schedule(diff.progress_at + timeout)
+            # The query's records may still be crossing a slow link.
+            congested_until = env.links[session.member].congested_until
+            transfer_us = min(congested_until - diff.progress_at, TRANSFER_US_MAX)
+            expires_at = diff.progress_at + max(timeout, transfer_us)
+            if env.now < expires_at:
+                session.schedule(expires_at)
                 return
             self._abandon_diff(session)
         member = session.member
@@ -440,6 +458,10 @@ class AntiEntropy(Task):
         match message:
             case AntiEntropyDigest():
                 self._on_digest(session, message)
+            case RegionInflow():
+                self._transfers.inflow.on_notice(member)
+                # Fetch the records soon. If no further notice comes, all have arrived by then.
+                self.timers.at(self.env.now + NOTICE_INTERVAL_US, session.schedule_now)
             case CompleteReplicas():
                 session.peer_completeness = message
             case (
@@ -623,6 +645,9 @@ class AntiEntropy(Task):
         cost = self._responder.work_for(allowance)
         if cost:
             return cost
+        if self._responder.has_waiting_queries and self._recheck_at <= self.env.now:
+            self._recheck_at = self.env.now + WAIT_US
+            self.timers.at(self._recheck_at, self._wake)
         while self._ready:
             diff = self._ready.popleft()
             session = self.sessions.get(diff.member)

@@ -55,6 +55,7 @@ from kvorum.wire.messages import (
     Reject,
     TopologyNews,
 )
+from kvorum.wire.messages.retries import Progress
 from kvorum.wire.put_deadlines import time_to_start
 
 if TYPE_CHECKING:
@@ -248,6 +249,18 @@ class InboundSession(ConnectionSession):
                 self._handle_hello(payloads[0])
                 if not connection.closed and len(payloads) > 1:
                     self.handle_frames(payloads[1:])
+
+    @override
+    def on_progress(self, bytes_per_second: int) -> None:
+        hello, connection = self._hello, self.connection
+        if hello is None:
+            return
+        if hello.wants_progress and not connection.paused:
+            connection.send(encode(Progress(0, bytes_per_second)))
+        if self.is_member:
+            self.node.on_transfer(hello.member, bytes_per_second)
+        if self._role == _BATCHES:
+            self.node.anti_entropy.on_arriving(hello.member, bytes_per_second)
 
     def _handle_requests(self, payloads: list[bytes]) -> None:
         """Start the client's requests whose turn it is, as far as its unread output allows."""

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from kvorum.overrides import override
 from kvorum.protocol.connections.session import ConnectionSession, SessionConnection
 from kvorum.wire.codec import decode_control, decode_reply, encode
-from kvorum.wire.framing import BATCH_RESPONSE, REJECT, SYNC_ACK, FrameInvalid
+from kvorum.wire.framing import BATCH_RESPONSE, CONTROL, REJECT, SYNC_ACK, FrameInvalid
 from kvorum.wire.messages import (
     GIVEN_UP,
     ROLE_CONTROL,
@@ -20,6 +20,7 @@ from kvorum.wire.messages import (
     Reject,
     Welcome,
 )
+from kvorum.wire.messages.retries import Progress
 
 if TYPE_CHECKING:
     from kvorum.protocol.connections.peer_connector import Connector
@@ -90,6 +91,21 @@ class OutboundSession(ConnectionSession):
         self.connection.end()
 
     @override
+    def on_progress(self, bytes_per_second: int) -> None:
+        self._connector.was_held_up = False
+        self.node.on_transfer(self.target, bytes_per_second)
+
+    def _handle_progress(self, payload: bytes) -> None:
+        """Handle a control message on a connection where only ``Progress`` is allowed."""
+        message = decode_control(payload)
+        if not isinstance(message, Progress):
+            raise FrameInvalid(
+                f"another node sent {type(message).__name__} on a {self.role} connection; check "
+                "that all nodes run compatible kvorum versions"
+            )
+        self.on_progress(message.bytes_per_second)
+
+    @override
     def on_closed(self) -> None:
         self._connector.on_closed(self.connection)
         self.on_lost()
@@ -126,6 +142,12 @@ class LinkSession(OutboundSession):
             self.node.on_large_open(self.target)
 
     @override
+    def on_progress(self, bytes_per_second: int) -> None:
+        super().on_progress(bytes_per_second)
+        if self.is_welcomed:
+            self._link.on_progress(bytes_per_second, self.node.env.now)
+
+    @override
     def on_frames(self, payloads: list[bytes]) -> None:
         link = self._link
         now = self.node.env.now
@@ -135,6 +157,8 @@ class LinkSession(OutboundSession):
                 link.on_responses(payload, now)
             elif kind == SYNC_ACK:
                 link.on_sync_ack(payload, now)
+            elif kind == CONTROL:
+                self._handle_progress(payload)
             else:
                 raise FrameInvalid(
                     f"another node sent an invalid message (unexpected frame of kind {kind} "
@@ -189,6 +213,11 @@ class ForwardSession(OutboundSession):
         node.forwarder.on_open(self.target, welcome.steady - node.handshakes.steady)
 
     @override
+    def on_progress(self, bytes_per_second: int) -> None:
+        super().on_progress(bytes_per_second)
+        self.node.forwarder.on_progress(self.target, bytes_per_second)
+
+    @override
     def on_frames(self, payloads: list[bytes]) -> None:
         forwarder = self.node.forwarder
         for payload in payloads:
@@ -197,6 +226,9 @@ class ForwardSession(OutboundSession):
                 forwarder.on_closed(self.target, begun=False)
                 self.connection.abort()
                 return
+            if payload[0] == CONTROL:
+                self._handle_progress(payload)
+                continue
             if len(payload) < RESPONSE_BYTES_MIN:
                 raise FrameInvalid("the response to a forwarded request is truncated")
             forwarder.on_response(payload)

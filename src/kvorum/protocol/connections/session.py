@@ -22,6 +22,7 @@ from mypy_extensions import mypyc_attr
 
 from kvorum.protocol.environment import ClientChannel
 from kvorum.wire.framing import FrameReader
+from kvorum.wire.progress import TransferWatch
 
 if TYPE_CHECKING:
     from kvorum.protocol.node import Node
@@ -107,14 +108,32 @@ class SessionConnection(ClientChannel):
 class ConnectionSession(ABC):
     """The base class of inbound and outbound sessions."""
 
-    __slots__ = ("connection", "node", "reader")
+    __slots__ = ("_watch", "connection", "node", "reader")
 
     def __init__(self, node: "Node", connection: SessionConnection) -> None:
         self.node = node
         self.connection = connection
-        # Splits the incoming bytes into frames. The server or the simulator feeds bytes to this
-        # reader, and passes the resulting frames to ``handle_frames``.
+        # Splits the incoming bytes into frames. The server or the simulator calls
+        # ``read_frames``, and passes the resulting frames to ``handle_frames``.
         self.reader = FrameReader()
+        self._watch = TransferWatch()
+
+    def read_frames(self, data: bytes) -> list[bytes]:
+        """Return the frames that these bytes complete. Raises ``FrameInvalid``."""
+        payloads = self.reader.feed(data)
+        is_partial = self.reader.is_partial
+        if (is_partial or self._watch.pieces) and data:
+            self.note_read(len(data), len(payloads), is_partial)
+        return payloads
+
+    def note_read(self, size: int, frames: int, is_partial: bool) -> None:
+        """Watch for a slow transfer, with the arguments of ``TransferWatch.on_read``."""
+        rate = self._watch.on_read(size, frames, is_partial, self.node.env.now)
+        if rate and not self.connection.closed:
+            self.on_progress(rate)
+
+    def on_progress(self, bytes_per_second: int) -> None:
+        """Called regularly while a slow transfer on this connection advances."""
 
     @abstractmethod
     def begin(self) -> None:

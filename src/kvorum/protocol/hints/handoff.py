@@ -275,7 +275,8 @@ class Handoff(Task):
             return allowance
         cost = 0
         for key in ready:
-            if recipient.bytes >= size or cost >= allowance:
+            is_backed_up = recipient.bytes > 0 and link.is_backed_up(now)
+            if recipient.bytes >= size or cost >= allowance or is_backed_up:
                 break
             spent = self._send(owner, recipient, key)
             if not spent:

@@ -7,6 +7,7 @@ later. The outcome of each write is recorded in order to compute the replication
 (``protocol/anti_entropy/region_stream.py``).
 """
 
+from functools import partial
 from typing import Final
 
 from mypy_extensions import mypyc_attr
@@ -15,7 +16,15 @@ from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.record_sender import LOST, RecordSender
 from kvorum.protocol.requests.replica_set import RemoteReplica
-from kvorum.wire.batch_client import OK, OP_CROSS_REGION_PUT, STALE_GENERATION, pack_put
+from kvorum.wire.batch_client import (
+    LARGE_BATCH_BYTES,
+    OK,
+    OP_CROSS_REGION_PUT,
+    STALE_GENERATION,
+    Link,
+    pack_put,
+)
+from kvorum.wire.progress import PAUSE_MAX_US
 
 # Maximum number of owners in another region that are tried for one write.
 OWNERS_TRIED_MAX: Final = 3
@@ -78,10 +87,8 @@ class CrossRegionWrite(RecordSender):
     @override
     def send(self, copy: bytes, generation: int) -> bool:
         """Send the record to the current owner. Return whether the record could be queued."""
-        env = self._shared.env
         self.copy, self._generation = copy, generation
-        links = env.large_links if len(copy) > env.large_bytes else env.links
-        link = links.get(self.peer)
+        link = self._link()
         if link is None:
             return False  # The owner has left the cluster.
         self.wants_disk = not self._shared.peer_features.volatile.get(self.peer, False)
@@ -128,8 +135,24 @@ class CrossRegionWrite(RecordSender):
 
     @override
     def on_unresponsive(self, peer: int) -> None:
-        if peer == self.peer:
+        if peer != self.peer:
+            return
+        link = self._link()
+        if link is not None and link.unanswered_bytes >= LARGE_BATCH_BYTES:
+            # On a full link, a transfer can take seconds to get its first packets through. Sending
+            # all its records to another owner would fill the link further.
+            check = partial(self._leave_if_unresponsive, link)
+            self._shared.timers.at(self._shared.env.now + PAUSE_MAX_US, check)
+        else:
             self.end(LOST)
+
+    def _leave_if_unresponsive(self, link: Link) -> None:
+        if link.peer == self.peer and not link.alive:
+            self.end(LOST)
+
+    def _link(self) -> Link | None:
+        env = self._shared.env
+        return (env.large_links if len(self.copy) > env.large_bytes else env.links).get(self.peer)
 
 
 def replicate_to_regions(

@@ -281,13 +281,18 @@ class FrameConnection(Connection):
     def process_input(self, data: bytes) -> None:
         session = self.session
         try:
-            session.handle_frames(session.reader.feed(data))
+            session.handle_frames(session.read_frames(data))
         except (FrameInvalid, MessageInvalid) as error:
             session.on_invalid(str(error), data)
         except AssertionError:
             raise  # A broken invariant must stop the whole node.
         except Exception as error:
             self.on_fault(error)
+
+    def on_partial_record(self) -> None:
+        """Called when bytes have arrived that TLS cannot decrypt yet."""
+        self.driver.begin()
+        self.session.note_read(0, 0, True)  # The bytes are counted when they have been decrypted.
 
     @override
     def on_closed(self) -> None:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from kvorum.client.net.tls import PlaintextPeer, TlsFailed, TlsStream
 from kvorum.overrides import override
 from kvorum.server.logging_setup import log_traceback
+from kvorum.server.net.connection import FrameConnection
 from kvorum.server.tls.certificates import is_signed_by
 from kvorum.server.tls.peer_trust import PROOF_PROTOCOL, split_proofs
 from kvorum.wire.codec import encode
@@ -125,6 +126,8 @@ class TlsTransport(asyncio.Transport):
             return
         if plain:
             self._inner.data_received(plain)
+        elif isinstance(inner := cast(object, self._inner), FrameConnection):
+            inner.on_partial_record()
         if self._stream.ended:
             self.eof_received()
 

@@ -105,6 +105,8 @@ class Plan:
     clients: int = 0
     keys: int = 1
     value_bytes: int = 0
+    # The bandwidth that all output of one host shares, in bits per second, or 0 for no limit.
+    bandwidth: int = 0
     duration: int = 0  # How long the workload runs and faults are injected.
     client_timeout: int = 20 * SECOND
     timer_slack: int = 0  # How late timers fire, as they would on a busy machine.

@@ -53,6 +53,8 @@ class Bottleneck:
         if buffer not in self._turns:
             self._turns.append(buffer)
         size = self._packet_bytes
+        if data and buffer.packets:
+            data = buffer.packets.pop() + data
         buffer.packets.extend(data[at : at + size] for at in range(0, len(data) or 1, size))
         if was_idle:
             self._fill_queue()

@@ -68,7 +68,7 @@ class SimulatedConnection(SessionConnection, Receiver):
     def take_in(self, data: bytes) -> None:
         session = self.session
         try:
-            payloads = session.reader.feed(data)
+            payloads = session.read_frames(data)
             for payload in payloads:
                 self.note(payload)
             session.handle_frames(payloads)

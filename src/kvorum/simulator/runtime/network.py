@@ -244,6 +244,7 @@ class Network:
         self.schedule = schedule
         self._plan = plan
         self._paths: dict[tuple[int, int], Path] = {}
+        self._uplinks: dict[int, Bottleneck] = {}
         # The function that accepts connections on each host.
         self._listeners: dict[int, Callable[[End], None]] = {}
         self._down: dict[int, None] = {}  # The hosts that have no power.
@@ -260,6 +261,9 @@ class Network:
             path = self._paths[host, target] = Path(
                 random, base, plan.jitter, plan.steady, plan.distance(host, target)
             )
+            if plan.bandwidth:
+                uplink = Bottleneck(self.schedule, plan.bandwidth)
+                path.bottleneck = self._uplinks.setdefault(host, uplink)
         return path
 
     def route_through(

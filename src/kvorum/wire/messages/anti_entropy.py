@@ -155,6 +155,10 @@ class SubrangesResponse(AntiEntropyMessage, tag=58):
     differing: list[int]  # Indexes of the subranges that differ.
 
 
+class RegionInflow(AntiEntropyMessage, tag=421):
+    """Tells a node of the same region that records from another region are slowly arriving."""
+
+
 AnyAntiEntropyMessage = (
     AntiEntropyDigest
     | CompleteReplicas
@@ -167,4 +171,5 @@ AnyAntiEntropyMessage = (
     | RecordsResponse
     | SubrangesQuery
     | SubrangesResponse
+    | RegionInflow
 )

@@ -41,6 +41,7 @@ class HashesQuery(Message, tag=94):
     wants_catalog: bool = False
     # A continuous backup reports this to every node after it has saved a log file.
     restorable: RestorablePeriod | None = None
+    accepts_compressed: bool = False
 
 
 class RestorableNews(Message, tag=224):
@@ -76,6 +77,7 @@ class HashesAnswer(Message, tag=95):
     with_hints: list[int] = []
     without_hints: list[int] = []
     catalog: NodeCatalog | None = None
+    is_compressed: bool = False  # Whether ``hashes`` is compressed with zlib.
 
 
 class CopyQuery(Message, tag=96):

@@ -1,4 +1,4 @@
-"""Messages that make retries safe, and that slow down bulk calls."""
+"""Messages that make retries safe or needless, and that slow down bulk calls."""
 
 from kvorum.wire.messages import Message
 
@@ -28,4 +28,14 @@ class Contention(Message, tag=253):
     request: int  # Always 0, because this message is not a response.
 
 
-RetryMessage = PutIdQuery | PutIdResponse | Contention
+class Progress(Message, tag=420):
+    """Node to the client or node that opened the connection: a frame is still arriving.
+
+    It is sent only if the ``Hello`` has asked for it (see ``wire/progress.py``).
+    """
+
+    request: int  # Always 0, because this message is not a response.
+    bytes_per_second: int
+
+
+RetryMessage = PutIdQuery | PutIdResponse | Contention | Progress

@@ -7,7 +7,14 @@ from kvorum.model.merkle import leaf_start
 from kvorum.model.records.record import first_record
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.protocol.anti_entropy.bulk_transfers import CLAIM_US, BulkTransfers
+from kvorum.protocol.anti_entropy.bulk_transfers import (
+    CLAIM_US,
+    TRANSFER_US_MAX,
+    WAIT_US,
+    YIELD_US_MAX,
+    BulkTransfers,
+    Initiator,
+)
 from kvorum.protocol.anti_entropy.merkle_diff import BULK_LEAVES_SENT_MAX, KEYS_MAX
 from kvorum.protocol.anti_entropy.responder import AntiEntropyResponder, DiffQuery
 from kvorum.storage.flush import drain
@@ -159,13 +166,36 @@ def test_routine_diff_is_abandoned_when_the_peer_fetches_in_bulk(
 def test_claim_covers_overlapping_ranges_until_it_is_released_or_expires() -> None:
     harness = OneNode()
     transfers = BulkTransfers(harness.node)
-    transfers.claim(2, b"c", b"e")
-    assert transfers.is_claimed(b"a", b"d")
-    assert transfers.is_claimed(b"d", b"z")
-    assert not transfers.is_claimed(b"a", b"c")
-    assert not transfers.is_claimed(b"e", b"z")
-    transfers.release(2)
-    assert not transfers.is_claimed(b"a", b"z")
-    transfers.claim(2, b"c", b"e")
+    transfers.claim(2, Initiator.THIS_NODE, b"c", b"e", is_bulk=True)
+    assert transfers.must_wait(3, b"a", b"d", ())
+    assert transfers.must_wait(3, b"d", b"z", ())
+    assert not transfers.must_wait(3, b"a", b"c", ())
+    assert not transfers.must_wait(3, b"e", b"z", ())
+    transfers.release(2, Initiator.THIS_NODE)
+    assert not transfers.must_wait(3, b"a", b"z", ())
+    transfers.claim(2, Initiator.THIS_NODE, b"c", b"e", is_bulk=True)
     harness.advance(CLAIM_US)
-    assert not transfers.is_claimed(b"a", b"z")
+    assert not transfers.must_wait(3, b"a", b"z", ())
+
+
+def test_claim_lasts_while_its_records_arrive_but_not_forever() -> None:
+    node = OneNode().node
+    transfers, began = BulkTransfers(node), node.env.now
+    transfers.claim(2, Initiator.PEER, b"c", b"e")
+    for node.env.now in range(began, began + TRANSFER_US_MAX, CLAIM_US):
+        assert transfers.must_wait(3, b"a", b"z", ())
+        assert not transfers.must_wait(3, b"e", b"z", ())
+        transfers.on_arriving(2, 100_000)
+    node.env.now += CLAIM_US
+    transfers.on_arriving(2, 100_000)
+    assert transfers.must_wait(3, b"e", b"z", ()), "the data now counts as another transfer"
+
+
+def test_link_that_is_always_busy_delays_diffs_for_a_limited_time() -> None:
+    node = OneNode().node
+    transfers, began, waits = BulkTransfers(node), node.env.now, []
+    for node.env.now in range(began, began + 2 * YIELD_US_MAX, WAIT_US):
+        transfers.on_arriving(2, 100_000)
+        waits.append(transfers.must_wait(3, b"a", b"z", ()))
+    assert all(waits[: len(waits) // 2])
+    assert sum(waits) / len(waits) < 0.56

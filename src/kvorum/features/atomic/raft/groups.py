@@ -659,7 +659,10 @@ class RaftGroups:
         if leader_id in (NO_LEADER_ID, self.me):
             return leader_id
         link = self.env.links.get(leader_id)
-        return leader_id if link is not None and link.alive and not link.silent else NO_LEADER_ID
+        if link is None or not link.alive:
+            return NO_LEADER_ID
+        # A full link delays responses, and an election would void the entries on their way.
+        return NO_LEADER_ID if link.silent and self.env.now >= link.congested_until else leader_id
 
     def _active_leader(self, log: RaftLog) -> int:
         """Return the member id of the leader if it may still be active, or else ``NO_LEADER_ID``.

@@ -7,7 +7,8 @@ leader. It first appends a no-op entry. Once that entry is committed, all earlie
 committed too.
 
 **Replication (section 5.3).** The leader sends each new entry to all replicas at once. A follower
-accepts entries only if they continue its own log.
+accepts entries only if they continue its own log. After a failure, the leader therefore *probes*
+the follower with an empty request before it sends many bytes, which might be rejected.
 
 **Commit (section 5.4.2).** An entry of the leader's own term is committed when a majority of the
 owners has it on disk. While the partition moves, a majority of its future or former owners must
@@ -23,6 +24,7 @@ the fastest owners that make a majority, and to the others only if one of them i
 
 from abc import ABC, abstractmethod
 from collections import deque
+from enum import Enum
 from typing import TYPE_CHECKING, Final
 
 from kvorum.features.atomic.raft.append_entries import (
@@ -74,11 +76,24 @@ HEARTBEAT_ALL_AFTER_US: Final = 10_000
 FASTER_BY_US: Final = 1_000
 # The longest pause between two attempts to reach a follower that accepts nothing.
 RETRY_PAUSE_MAX_US: Final = 100_000
+# A follower that has just connected refuses entries until its own handshake has finished. Retry
+# without a pause for this long, or else anti-entropy would send the same records first.
+EAGER_RETRY_US: Final = 100_000
 # If most replicas have lost their disks, the new leader skips this many log indexes. New records
 # then have higher indexes than any records that survived.
 DATA_LOSS_INDEX_GAP: Final = 1 << 32
 # A follower that has not confirmed a check is sent no further checks for this long.
 CHECK_PAUSE_US: Final = 100_000
+# A smaller request is sent without a probe, because that saves a round trip.
+PROBED_BYTES_MIN: Final = 4096
+
+
+class Flow(Enum):
+    """Whether a follower can be expected to accept the next entries."""
+
+    REPLICATING = 0
+    UNCERTAIN = 1  # The last request has failed.
+    PROBING = 2  # An empty request is on its way.
 
 
 class PendingRequest(ABC):
@@ -110,6 +125,7 @@ class FollowerProgress:
         "bit",
         "checks_from",
         "commit_index",
+        "flow",
         "is_learner",
         "is_voting",
         "link",
@@ -135,6 +151,7 @@ class FollowerProgress:
         # Incremented whenever entries must be sent again, so that responses to earlier requests can
         # be ignored.
         self.attempt = 0
+        self.flow = Flow.REPLICATING
         # Whether the last request to this follower failed. If so, nothing more is sent to the
         # follower until ``retry_at``.
         self.paused = False
@@ -148,9 +165,14 @@ class FollowerProgress:
         self.is_learner = False
         self.checks_from = 0  # The time from which the follower may be sent checks.
 
+    def is_retry_due(self, now: int) -> bool:
+        link = self.link
+        return self.retry_at <= now or (link.connected and now - link.opened_at < EAGER_RETRY_US)
+
     def pause(self, now: int) -> None:
         """Schedule a retry. The longer this follower has been failing, the longer the delay."""
         self.paused = True
+        self.flow = Flow.UNCERTAIN
         self.paused_at = self.paused_at or now
         self.retry_at = now + min((now - self.paused_at) >> 1, RETRY_PAUSE_MAX_US)
 
@@ -202,6 +224,7 @@ class _AppendResponseHandler(ReplyHandler):
         if self._checks is not None:
             for check in self._checks:
                 self._leader.checks.close(check)
+        self._on_accepted()
         if self.wants_disk:
             if self._checks is not None or self._leader.confirmed_read_seq < self._leader.read_seq:
                 self._leader.advance_commit_index()
@@ -226,6 +249,7 @@ class _AppendResponseHandler(ReplyHandler):
                 follower.attempt += 1
                 follower.match_index = min(follower.match_index, retry_after)
                 follower.next_index = retry_after + 1
+                follower.flow = Flow.UNCERTAIN
                 self._leader.send_entries([follower])
         elif reason in (READS_DIFFER, READS_UNCHECKED):
             self._retry_later()
@@ -233,6 +257,12 @@ class _AppendResponseHandler(ReplyHandler):
         else:
             follower.is_voting = False
             follower.commit_index = max(follower.commit_index, self._commit_index)
+            self._on_accepted()
+
+    def _on_accepted(self) -> None:
+        follower = self._follower
+        if follower.flow is not Flow.REPLICATING and self._attempt == follower.attempt:
+            follower.flow = Flow.REPLICATING
 
     @override
     def on_refusal(self, peer: int, status: int, payload: bytes) -> None:
@@ -517,6 +547,13 @@ class RaftLeader:
                     # owner with an intact copy can become the leader.
                     groups.step_down(log)
                     return
+            if len(operation) >= PROBED_BYTES_MIN and follower.flow is not Flow.REPLICATING:
+                follower.flow, operation_first = Flow.PROBING, -1
+                # The response must not confirm the checks of entries that the probe leaves out.
+                checks = list(reads or ()) if compares else None
+                operation, last_index = self._build_append_entries(
+                    first, oldest, checks, is_probe=True
+                )
             link = follower.link
             if link.connected and link.send_op(
                 operation, _AppendResponseHandler(self, follower, last_index, checks)
@@ -529,13 +566,13 @@ class RaftLeader:
                 self.pause(follower)
 
     def _build_append_entries(
-        self, first: int, oldest: int, checks: list[Check] | None
+        self, first: int, oldest: int, checks: list[Check] | None, is_probe: bool = False
     ) -> tuple[bytes, int]:
         """Return an AppendEntries operation that starts at index ``first``, and its last index.
 
         ``oldest`` is the lowest index that this follower can be sent. The operation is empty if an
         entry cannot be read. The entries' open checks are added to ``checks``. If that is None, the
-        operation ends before the first entry that has an open check.
+        operation ends before the first entry that has an open check. A probe has no entries.
         """
         log = self.log
         entries: list[bytes] = []
@@ -545,6 +582,8 @@ class RaftLeader:
         if checks is None and self.checks.of_entries:
             end = self.checks.last_confirmed(first, end)
         limit = log.compacted_index if is_compacted else end
+        if is_probe:
+            limit = first - 1
         while first + len(entries) <= limit and not APPEND_BYTES_MAX.is_reached_by(size):
             entry = log.entry_at(first + len(entries))
             if not entry:
@@ -665,12 +704,18 @@ class RaftLeader:
         due = [
             follower
             for follower in self.followers
-            if (follower.retry_at <= now if follower.paused else follower.next_index <= last)
+            if (follower.is_retry_due(now) if follower.paused else follower.next_index <= last)
         ]
-        self.send_entries(due)
+        self.send_entries([follower for follower in due if self._may_send_more(follower, now)])
         # Followers that are waiting for a retry do not count as remaining work. Sending to them
         # resumes when they reconnect, or at the next periodic check of the Raft logs.
         return has_checks or len(self.pending) > 0 or any(not follower.paused for follower in due)
+
+    def _may_send_more(self, follower: FollowerProgress, now: int) -> bool:
+        if follower.flow is Flow.PROBING:
+            return False
+        # Unless a request is waiting, a follower catches up only as fast as its link allows.
+        return len(self.pending) > 0 or follower.paused or not follower.link.is_backed_up(now)
 
     @property
     def has_no_retries(self) -> bool:

@@ -1,0 +1,49 @@
+"""Keeps the nodes of a region from fetching the same records over a slow link between regions.
+
+Each node sees only its own transfers. While records from another region are slowly arriving, a node
+therefore tells its peers in its own region. They postpone their repairs with other regions in the
+partitions of which this node is the first owner, and get the records from this node instead.
+"""
+
+from collections.abc import Iterable
+from typing import Final
+
+from kvorum.protocol.shared_state import SharedState
+from kvorum.wire.messages.anti_entropy import RegionInflow
+from kvorum.wire.progress import PAUSE_MAX_US
+
+NOTICE_INTERVAL_US: Final = 500_000
+# How long a notice is valid. This leaves time for the last records to spread within the region.
+NOTICE_US: Final = PAUSE_MAX_US
+
+
+class InflowNotices:
+    """The notices that this node sends and has received."""
+
+    def __init__(self, shared: SharedState) -> None:
+        self._shared = shared
+        self._next_notice_at = 0
+        self._valid_until: dict[int, int] = {}  # By sender.
+
+    def announce(self, peers: Iterable[int]) -> None:
+        """Tell those of ``peers`` that are in this region that records are arriving."""
+        shared = self._shared
+        if shared.env.now < self._next_notice_at:
+            return
+        self._next_notice_at = shared.env.now + NOTICE_INTERVAL_US
+        for peer in peers:
+            # Compatibility with 2fed12b: its nodes do not know this message.
+            if not shared.ring.is_remote(peer) and shared.peer_features.handles(peer, RegionInflow):
+                shared.env.send(peer, RegionInflow())
+
+    def on_notice(self, member: int) -> None:
+        self._valid_until[member] = self._shared.env.now + NOTICE_US
+
+    def is_expected(self, leaves: Iterable[int]) -> bool:
+        """Return whether the first owner of any of these Merkle leaves is receiving records."""
+        ring, now = self._shared.ring, self._shared.env.now
+        receivers = {member for member, until in self._valid_until.items() if now < until}
+        return bool(receivers) and any(
+            not receivers.isdisjoint(ring.owners(partition)[:1])
+            for partition in {leaf >> ring.shift for leaf in leaves}
+        )

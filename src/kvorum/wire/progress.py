@@ -1,0 +1,56 @@
+"""Recognizes a transfer that is slow but advancing, so that nobody mistakes it for a failure.
+
+Only the receiver can tell a slow link from a dead node, because it sees the pieces of a frame
+arrive. A receiver of responses uses that knowledge itself. A receiver of requests passes it to the
+sender in a ``Progress`` message. Either way, the waiting side then allows for a pause before it
+repeats a request or gives up the connection (``pause_allowed_us``).
+"""
+
+from typing import Final
+
+REPORT_INTERVAL_US: Final = 20_000
+# Fewer pieces are no evidence of a slow link, because the sender may just have been interrupted.
+PIECES_MIN: Final = 3
+# If whole frames arrive in reads of this size, the receiver is the bottleneck, and not the link.
+FULL_READ_BYTES: Final = 32 << 10
+# A full link drops packets, and TCP then pauses a connection. The pause may last as long as this
+# many bytes would take, within the bounds below. A fast link thus hardly delays a failover.
+PAUSE_BYTES: Final = 2 << 20
+PAUSE_MIN_US: Final = 100_000
+PAUSE_MAX_US: Final = 3_000_000
+
+
+def pause_allowed_us(bytes_per_second: int) -> int:
+    """Return how long a transfer at this rate still counts as advancing after its last bytes."""
+    pause = PAUSE_BYTES * 1_000_000 // max(bytes_per_second, 1)
+    return min(max(pause, PAUSE_MIN_US), PAUSE_MAX_US)
+
+
+class TransferWatch:
+    """Watches the input of one connection for as long as every read ends inside a frame."""
+
+    __slots__ = ("_began_at", "_bytes", "_reported_at", "pieces")
+
+    def __init__(self) -> None:
+        self.pieces = 0  # The number of such reads in a row.
+        self._began_at = 0
+        self._reported_at = 0
+        self._bytes = 0
+
+    def on_read(self, size: int, frames: int, is_partial: bool, now: int) -> int:
+        """Record a read that completed ``frames`` frames.
+
+        Return the rate in bytes per second if it is time to report progress, and otherwise 0.
+        """
+        if not is_partial or (frames and size >= FULL_READ_BYTES):
+            self.pieces = 0
+            return 0
+        if not self.pieces:
+            self._began_at = self._reported_at = now
+            self._bytes = 0
+        self.pieces += 1
+        self._bytes += size
+        if self.pieces < PIECES_MIN or now - self._reported_at < REPORT_INTERVAL_US:
+            return 0
+        self._reported_at = now
+        return max(self._bytes * 1_000_000 // (now - self._began_at), 1)
