@@ -1,0 +1,1 @@
+"""Measures what crosses a link with limited bandwidth."""

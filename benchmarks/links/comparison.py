@@ -1,0 +1,61 @@
+"""Runs the slow-link scenarios for this source and a baseline, and reports their medians."""
+
+import json
+import os
+import subprocess
+import sys
+from itertools import product
+from pathlib import Path
+from statistics import median
+from typing import Any, NamedTuple
+
+from rich.console import Console
+
+from benchmarks.harness.results import ROOT, append, show
+from benchmarks.links.scenarios import SCENARIOS
+from scripts import compiled
+
+
+class Plan(NamedTuple):
+    mbits: tuple[float, ...] = (1, 20, 1000)
+    scenarios: tuple[str, ...] = tuple(SCENARIOS)
+    rounds: int = 3
+    baseline: Path | None = None  # A directory with another kvorum package.
+    is_compiled: bool = False
+
+
+def measure(source: Path, scenario: str, mbit: float) -> Any:
+    """Run one scenario in its own network namespaces, with the kvorum package in ``source``."""
+    command = ["unshare", "--net", sys.executable, "-m", "benchmarks.links.scenarios"]
+    environment = os.environ | {"PYTHONPATH": str(source.resolve())}
+    return json.loads(
+        subprocess.check_output([*command, scenario, str(mbit)], cwd=ROOT, env=environment)
+    )
+
+
+def run(plan: Plan, console: Console, results: Path) -> None:
+    sources = {"compiled": compiled.folder()} if plan.is_compiled else {"pure": compiled.SOURCE}
+    if plan.baseline is not None:
+        sources["baseline"] = plan.baseline
+    rows = []
+    for scenario, mbit in product(plan.scenarios, plan.mbits):
+        rounds: dict[str, list[Any]] = {build: [] for build in sources}
+        for _, build in product(range(plan.rounds), sources):
+            result = measure(sources[build], scenario, mbit)
+            rounds[build].append(result)
+            if result["error"]:
+                text = f"{scenario} at {mbit:g} Mbit/s, {build}: {result['error']}"
+                console.print(text, markup=False)
+        rows += [
+            {
+                "scenario": scenario,
+                "mbit": mbit,
+                "build": build,
+                "carried_per_needed": median(one["carried_per_needed"] for one in measured),
+                "time_per_needed": median(one["time_per_needed"] for one in measured),
+                "failed_rounds": sum(bool(one["error"]) for one in measured),
+            }
+            for build, measured in rounds.items()
+        ]
+    show("Bytes and time on a slow link, relative to one copy of the data", rows, console)
+    append("slow-link", rows, results)
