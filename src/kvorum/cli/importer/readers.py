@@ -28,9 +28,8 @@ HEAD_BYTES: Final = 512
 LINE_MAX: Final = 2 << 30
 CELL_MAX: Final = 1 << 30  # The longest CSV cell, which fits the largest value in any encoding.
 READ_CHARACTERS: Final = 1 << 20
-LINE_OVERHEAD: Final = (
-    16  # Added for each line of a document, because short lines take more memory.
-)
+# Added for each line of a document, because short lines take more memory.
+LINE_OVERHEAD: Final = 16
 SPLIT_ADVICE: Final = "Check that this is the right file, and write each record on its own line"
 GZIP: Final = b"\x1f\x8b"
 _WORKBOOK: Final = "a spreadsheet workbook. Save the sheet as CSV UTF-8, and import that file"

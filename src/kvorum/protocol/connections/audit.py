@@ -17,7 +17,7 @@ from kvorum.model.users import AccessLevel, Caller
 from kvorum.protocol.environment import ClientChannel, Environment
 from kvorum.wire.client_frames import REQUEST_NUMBER_OFFSET, failure_code, unpack_request_number
 from kvorum.wire.codec import decode_control
-from kvorum.wire.framing import CONTROL, LENGTH_BYTES, REFUSED, UNKNOWN
+from kvorum.wire.framing import CONTROL, GET_OK, LENGTH_BYTES, PUT_OK, REFUSED, UNKNOWN
 from kvorum.wire.messages import ControlRefused
 from kvorum.wire.messages.backup import CopyQuery, HashesQuery, RestoreQuery
 from kvorum.wire.messages.backup_log import FramesQuery, LogQuery
@@ -125,8 +125,10 @@ class Audit:
             if response[0] == CONTROL:
                 response = decode_control(response)
                 number = getattr(response, "request", 0)
-            else:
+            elif response[0] in (GET_OK, PUT_OK, REFUSED, UNKNOWN):
                 number = unpack_request_number(response, REQUEST_NUMBER_OFFSET)[0]
+            else:
+                continue  # A frame of the handshake has no request number.
             if number in changes:
                 changes.pop(number).on_response(response)
         if not changes:
