@@ -131,6 +131,7 @@ groups:
         expr: >-
           predict_linear(kvorum_disk_available_bytes[6h], 24 * 3600) < 0
           or kvorum_disk_available_bytes < 2 * 1024 * 1024 * 1024
+          or predict_linear(kvorum_disk_available_bytes[6h], 24 * 3600) < predict_linear(kvorum_disk_reserve_bytes[6h], 24 * 3600)
           or kvorum_disk_free_bytes < 1024 * 1024 * 1024
         for: 30m
         labels: {severity: warning}
@@ -138,6 +139,15 @@ groups:
           summary: "The disk of {{ $labels.instance }} will be full within a day or is nearly full"
           action: "Add disk space or nodes, or drop unused tables. A node with a full disk refuses writes."
           runbook: docs/operate/alerts.md#kvorumdiskfillsup
+
+      - alert: KvorumMoveLacksSpace
+        expr: kvorum_partitions_paused > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has no disk space for {{ $value }} incoming partitions"
+          action: "Start any dead node, add a node to this node's zone, enlarge its disk or delete data."
+          runbook: docs/operate/alerts.md#kvorummovelacksspace
 
       - alert: KvorumBackupOld
         expr: time() - max(kvorum_backup_due_seconds > 0) > 0

@@ -90,6 +90,7 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
 
     # The size at which the write buffer is flushed to the storage engine.
     flush_bytes: int = 64 << 20
+    disk_reserve_bytes: int = 0
 
     # The storage engine.
     engine: str = ""
@@ -253,6 +254,10 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
             "Number of changed keys that the node remembers, per partition, for each change "
             "feed consumer. If more keys change, the node finds them by scanning the partition."
         ),
+        "disk_reserve_bytes": (
+            "Disk space that new data may not use. With 0, it follows from the size of the disk, "
+            "and includes the space for RocksDB's compactions."
+        ),
         "flush_bytes": (
             "Amount of buffered writes that triggers a flush to the storage engine. The "
             "effective value is at most half of overlay_bytes_max."
@@ -320,6 +325,7 @@ _MAY_BE_ZERO: Final = (
     "replace_after_s",
     "refills_per_day_max",
     "forget_after_s",
+    "disk_reserve_bytes",
     "stop_drain_ms",
 )
 

@@ -25,6 +25,7 @@ MAY_BE_ZERO = (
     "missed_keys_bytes_max",
     "replace_after_s",
     "forget_after_s",
+    "disk_reserve_bytes",
     "stop_drain_ms",
 )
 

@@ -84,7 +84,9 @@ def _outage_seen_by(
     for report in reports:
         reached.update(peer.member for peer in report.peers if peer.connected and not peer.silent)
     available = reached - {
-        answer.member for answer in answers.values() if not answer.writable or answer.sync_hung
+        answer.member
+        for answer in answers.values()
+        if not (answer.writable or answer.uses_reserve) or answer.sync_hung
     }
 
     entries = entries_of(topology, primary)

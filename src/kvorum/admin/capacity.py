@@ -61,7 +61,11 @@ def _usage_text(loads: dict[str, NodeLoad]) -> str:
 def _advice(sizing: Sizing, loads: dict[str, NodeLoad]) -> str:
     change = counted(abs(sizing.needed - sizing.nodes), "node")
     if sizing.needed > sizing.nodes:
-        return f"add {change}{', or enlarge the disks' if sizing.reason is Reason.DISK else ''}"
+        if sizing.reason is not Reason.DISK:
+            return f"add {change}"
+        is_below_target = fmean(load.disk for load in loads.values()) <= DISK_TARGET
+        purpose = ", to have room for the data of a failed node" if is_below_target else ""
+        return f"add {change}, or enlarge the disks{purpose}"
     if sizing.needed < sizing.nodes:
         return f"{change} could leave, if this is the peak load"
     if sizing.reason is Reason.OVERLOADED:

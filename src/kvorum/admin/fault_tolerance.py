@@ -40,13 +40,18 @@ def is_atomic(table: TableDescription | TableSettings) -> bool:
 
 
 def margin_of(
-    topology: Topology, tables: Tables, up: Container[int], has_outage: bool = False
+    topology: Topology,
+    tables: Tables,
+    up: Container[int],
+    has_outage: bool = False,
+    readable: Container[int] = (),
 ) -> Margin:
     """Return the fault tolerance, given that the members in ``up`` respond and accept writes.
 
     Each region is evaluated separately. A region without any such member is left out, because it
     may still be working behind a network partition. ``has_outage`` says that atomic tables are
     known to be unavailable (``availability.py``), which can happen although enough nodes are up.
+    ``readable`` has the members that serve reads, such as those with a full disk.
     """
     tables = list(tables)
     # Atomic tables depend on the nodes of the primary region only.
@@ -54,14 +59,14 @@ def margin_of(
     others = [table for table in tables if not is_atomic(table)]
     margins = {
         region_name(region): _margin_within(
-            view, tables if region == primary else others, up, has_outage
+            view, tables if region == primary else others, up, has_outage, readable
         )
         for region, view in zip(topology.regions, views_of(topology), strict=True)
-        if any(member.id in up for member in view.members)
+        if any(member.id in up or member.id in readable for member in view.members)
     }
     if len(margins) < 2:
         return next(iter(margins.values()), None) or _margin_within(
-            topology, tables, up, has_outage
+            topology, tables, up, has_outage, readable
         )
     warnings = [
         f"Region {region}: {margin.text}" for region, margin in margins.items() if margin.text
@@ -74,6 +79,7 @@ def _margin_within(
     tables: list[TableDescription | TableSettings],
     up: Container[int],
     has_outage: bool,
+    readable: Container[int],
 ) -> Margin:
     """Return the fault tolerance of a topology with a single region."""
     members = topology.members
@@ -82,6 +88,10 @@ def _margin_within(
     everywhere = len(members) <= copies
     lacking = max(topology.n - len(topology.staying), 0)
     if current_impact := _impact_text(tables, copies, owners, nodes, everywhere):
+        if not tables_without_quorum(topology, tables, readable):
+            reads = "other than of atomic tables " if has_outage else ""
+            writes = "some writes" if nodes else "writes"
+            current_impact = f"{writes} are refused, but reads {reads}continue"
         return Margin(f"{current_impact[0].upper()}{current_impact[1:]}.", lacking)
     next_impact = _impact_text(tables, copies, owners - 1, nodes - 1, everywhere)
     is_degraded = nodes < len(members)

@@ -94,7 +94,11 @@ class Api:
         if self._node.stopping:
             return "the node is stopping"
         status = summary_of(self._node.driver.node)
-        if not status.writable:
+        node = self._node.driver.node
+        region = tuple(member.id for member in node.ring.view.members)
+        # If most nodes are full, they must stay in the load balancer for reads and deletes.
+        is_needed = status.uses_reserve and node.space.lacks_quorum(region, len(region) // 2 + 1)
+        if not status.writable and not is_needed:
             return f"the node refuses writes: {status.unwritable_reason}"
         if status.peers and not any(peer.connected for peer in status.peers):
             return "the node is not connected to any other node"

@@ -54,6 +54,8 @@ def disk_use_without(topology: Topology, statuses: Statuses, name: str) -> dict[
         knows_space = status.disk_free_bytes or not (status.writable or status.volatile)
         if incoming > 0 and knows_space:
             capacity = max(status.used_bytes + status.disk_free_bytes, 1)
+            if status.engine == "rocksdb":
+                capacity = (capacity + 1) // 2  # The other half is reserved for compactions.
             use[node] = (_stored_bytes(status) + incoming * replica_bytes) / capacity
     return use
 

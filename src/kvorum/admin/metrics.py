@@ -50,6 +50,8 @@ GAUGES: Final = (
         "1 if the node accepts writes; 0 if its disk is full or has failed, or if the node "
         "refuses requests because its region was declared lost in a failover",
     ),
+    Gauge("disk_reserve_bytes", "disk_reserve_bytes", "disk space that new data may not use"),
+    Gauge("partitions_paused", "partitions_paused", "incoming partitions that wait for disk space"),
     Gauge("clean_start", "clean_start", "1 if the node's last shutdown was clean"),
     Gauge(
         "start_count",

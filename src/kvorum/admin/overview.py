@@ -19,6 +19,7 @@ from kvorum.admin.status import (
     commands_of,
     faults_of,
     problems_of,
+    readable_members,
     states_of,
 )
 from kvorum.client.inspection_results import Statuses, answers_in
@@ -182,7 +183,7 @@ def overview_document(
     return Overview(
         at_us=wall,
         topology_epoch=topology.epoch,
-        margin=margin_of(topology, tables, up, bool(outages)),
+        margin=margin_of(topology, tables, up, bool(outages), readable_members(statuses)),
         moves=ShownMoves(**msgspec.structs.asdict(moves), text=moves_text(moves)),
         regions=regions,
         regions_text=connectivity_text(regions),

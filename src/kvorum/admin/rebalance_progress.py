@@ -152,6 +152,7 @@ class Moves(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     seconds: int  # The estimated remaining time.
     # Dead members without which the transfers cannot finish, because another owner has lost data.
     irreplaceable: tuple[str, ...]
+    paused: tuple[str, ...]  # Members whose incoming transfers wait for disk space.
 
 
 def moves_of(topology: Topology, statuses: Statuses) -> Moves:
@@ -193,6 +194,7 @@ def moves_of(topology: Topology, statuses: Statuses) -> Moves:
         sum(len(entry.keepers) for entry in topology.partitions),
         round(seconds_to_move(remaining, statuses)),
         tuple(sorted({name for answer in answers.values() for name in answer.irreplaceable})),
+        tuple(name for name, answer in answers.items() if answer.partitions_paused),
     )
 
 
@@ -209,6 +211,8 @@ def moves_text(moves: Moves) -> str:
     if moves.coming:
         replicas = counted(moves.coming, "partition replica")
         outlook = f"{rough_duration_text(moves.seconds)} left"
+        if moves.paused:
+            outlook = f"waiting for disk space on {', '.join(moves.paused)}"
         if moves.irreplaceable:
             outlook = f"waiting until you start or force-remove {', '.join(moves.irreplaceable)}"
         parts.append(f"{moves.filled:,} of {replicas} transferred, {outlook}")

@@ -62,6 +62,8 @@ def check_restart(topology: Topology, statuses: Statuses, tables: Tables) -> Res
             ]
             if status.certificate_problem:
                 obstacles.append(certificate_text(status))
+            if status.uses_reserve:
+                obstacles.append(f"refuses writes: {status.unwritable_reason}")
             reasons += [f"node {name} {obstacle}" for obstacle in obstacles]
     reasons += _topology_obstacles(topology, statuses)
     reasons += _redundancy_obstacles(topology, tables)
@@ -80,8 +82,8 @@ def temporary_obstacles(topology: Topology, statuses: Statuses) -> list[str]:
     """Return the reasons why an unattended restart should wait.
 
     Unlike ``check_restart``, this accepts the conditions that can last for hours or forever: moving
-    partitions, which tolerate a stopped node, dead members whose replicas have been re-created, and
-    quorums that can never spare a node.
+    partitions, which tolerate a stopped node, dead members whose replicas have been re-created,
+    quorums that can never spare a node, and full disks, which may need a restart to be enlarged.
     """
     answers = answers_in(statuses)
     unreachable = [name for name in statuses if name not in answers]
@@ -119,7 +121,7 @@ def _epoch_obstacles(topology: Topology, status: StatusAnswer) -> Iterator[str]:
 
 
 def _node_obstacles(status: StatusAnswer) -> Iterator[str]:
-    if not status.writable:
+    if not status.writable and not status.uses_reserve:
         yield f"refuses writes: {status.unwritable_reason}"
     if status.sync_hung:
         yield hung_disk_text(status)

@@ -17,7 +17,13 @@ from kvorum.admin.rebalance_progress import (
     partitions_catching_up,
     unresponsive_regions,
 )
-from kvorum.admin.region_status import STARTUP_GRACE_US, Region, cut_off_peers, regions_of
+from kvorum.admin.region_status import (
+    STARTUP_GRACE_US,
+    Region,
+    cut_off_peers,
+    is_fenced,
+    regions_of,
+)
 from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.errors import KvorumError, NotAllowed
 from kvorum.http.openapi_schemas import No, Yes, documented, either
@@ -97,6 +103,12 @@ def faults_of(answer: StatusAnswer | KvorumError, absent: Container[str] = ()) -
     faults = []
     if not answer.writable:
         faults.append(f"refuses writes: {answer.unwritable_reason}")
+    if answer.partitions_paused:
+        faults.append(
+            f"has paused the transfer of {counted(answer.partitions_paused, 'partition')}, because "
+            "its disk is nearly full; start any dead node, add a node to this node's zone, enlarge "
+            "its disk or delete data"
+        )
     if answer.sync_hung:
         faults.append(hung_disk_text(answer))
     if answer.certificate_problem:
@@ -313,6 +325,11 @@ def available_members(topology: Topology, states: Mapping[str, NodeState]) -> li
     """Return the ids of the members that respond and accept writes."""
     unavailable = ("no answer", "takes no writes")
     return [member.id for member in topology.members if states.get(member.name) not in unavailable]
+
+
+def readable_members(statuses: Statuses) -> list[int]:
+    """Return the ids of the members that serve reads, even if they refuse writes."""
+    return [answer.member for answer in answers_in(statuses).values() if not is_fenced(answer)]
 
 
 def _state(answer: StatusAnswer | KvorumError, absent: list[str], is_new: bool) -> NodeState:

@@ -100,7 +100,9 @@ def request_restart(
     # remains on a failed machine would block all restarts.
     if holder != name and holder in answers:
         return [f"node {holder} is stopping"]
-    is_broken = name in answers and (not answers[name].writable or answers[name].sync_hung > 0)
+    is_broken = name in answers and (
+        not (answers[name].writable or answers[name].uses_reserve) or answers[name].sync_hung > 0
+    )
     can_wait = len(topology.members) >= MEMBERS_MIN and not is_broken
     if not is_cut_off(name, statuses):
         obstacles = temporary_obstacles(topology, statuses)

@@ -63,6 +63,8 @@ KEY_LEASE: Final = b"\x00lease"  # The highest timestamp that the hybrid clock m
 # (``storage/wal_records.py``) about reaped data and about skipped Raft entries.
 KEY_NOTE_REAPED: Final = b"\x00note-reaped"
 KEY_NOTE_SKIPPED: Final = b"\x00note-skipped"
+# The sizes of the engine and of its records when disk space was shortest (u64 each).
+KEY_PEAK: Final = b"\x00peak"
 # The ``RollbackState`` (msgpack), once the node has found that its disk was rolled back.
 KEY_ROLLBACK: Final = b"\x00rollback"
 KEY_SCRUB: Final = b"\x00scrub"  # The Merkle leaf at which the scrub continues (u32).

@@ -304,9 +304,13 @@ class Environment(ABC):
         """Return the CPU time of the node's thread in microseconds, or -1 if it is not measured."""
         return -1
 
+    def free_disk_space(self) -> int | None:
+        """Return the free bytes on the data directory's disk, or None if they are unknown."""
+        return None
+
     def resources(self) -> tuple[int, int]:
         """Return the process's memory use and the free disk space in bytes, or 0 where unknown."""
-        return 0, 0
+        return 0, self.free_disk_space() or 0
 
     def run_in_thread(self, job: Callable[[], Any], then: Callable[[Any], None]) -> None:
         """Run a long computation, and pass its result to ``then`` on the event loop.

@@ -16,6 +16,7 @@ from kvorum.model.records.hybrid_clock import HybridClock
 from kvorum.model.tables import TableRegistry, default_table
 from kvorum.protocol.broadcast_queue import BroadcastQueue
 from kvorum.protocol.caller_policy import CallerPolicy
+from kvorum.protocol.disk_space import DiskSpace
 from kvorum.protocol.durability_queue import DurabilityQueue
 from kvorum.protocol.environment import Environment
 from kvorum.protocol.feature import (
@@ -77,6 +78,7 @@ class SharedState:
         self.members = MemberStatusTable(self.peer_ids, env.now)
         # The features that each member supports. Only the handshake code modifies them.
         self.peer_features = PeerFeatures()
+        self.space = DiskSpace(env, store, ring, config, me, self.peer_features)
         self.broadcasts = BroadcastQueue(self.members, config.gossip_bytes_max)
         self.timers = Timers()
         self.shared_limits = SharedLimits(env)

@@ -112,12 +112,15 @@ class ServerEnvironment(Environment):
         return time.thread_time_ns() // 1000
 
     @override
-    def resources(self) -> tuple[int, int]:
-        free = 0  # The free space is unknown, which status reports express as 0.
+    def free_disk_space(self) -> int | None:
         if self._data_path:
             with contextlib.suppress(OSError):
-                free = free_disk_bytes(self._data_path)
-        return resident_memory_bytes(), free
+                return free_disk_bytes(self._data_path)
+        return None
+
+    @override
+    def resources(self) -> tuple[int, int]:
+        return resident_memory_bytes(), self.free_disk_space() or 0
 
     @override
     def run_in_thread(self, job: Callable[[], Any], then: Callable[[Any], None]) -> None:

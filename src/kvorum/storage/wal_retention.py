@@ -55,6 +55,7 @@ class WalRetention:
         self._files = files
         self.readers = readers or Readers()
         self.bytes_max = RETAINED_WAL_BYTES.value
+        self.reserved_bytes = 0  # The free space that ``space.py`` keeps in reserve.
         self._sizes = {number: files.size(retained_name(number)) for number in self._on_disk()}
         for name in self.take_surplus():
             files.remove(name)
@@ -93,8 +94,9 @@ class WalRetention:
         """Give up the segments that are not needed or do not fit. The caller removes the files."""
         if not self._sizes:
             return []
+        free_min = max(FREE_BYTES_MIN, self.reserved_bytes)
         try:
-            excess = max(self.size - self.bytes_max, FREE_BYTES_MIN - self._files.free_space())
+            excess = max(self.size - self.bytes_max, free_min - self._files.free_space())
         except OSError:
             excess = self.size  # The disk might be full.
         RETAINED_WAL_BYTES.note(self.size > self.bytes_max)

@@ -12,14 +12,10 @@ appends and syncs.)
 ``KVORUM_POWER_CUTS`` sets how many times the whole cluster loses power.
 """
 
-import fcntl
 import os
-import subprocess
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from shutil import copyfile
-from struct import Struct
 from tempfile import mkdtemp
 from typing import Final
 
@@ -28,6 +24,7 @@ import pytest
 from kvorum.model.quorum import DurabilityName
 from tests.support.processes.broken_node import break_nodes
 from tests.support.processes.cluster import RunningCluster, running_cluster
+from tests.support.processes.ext4 import Disk
 from tests.support.processes.writers import Writers
 from tests.support.requirements import requires
 from tests.support.waiting import wait_until
@@ -37,51 +34,11 @@ pytestmark = requires("loop-mounts")
 CONFIG = {"flush_bytes": 100_000}  # A small limit makes the nodes flush their write buffers often.
 # Repair is disabled, so that a restarted node has only the data from its own disk.
 WITHOUT_REPAIR = ("disable_repair", "skip_catch_up")
-IMAGE_BYTES: Final = 64 << 20
-GO_DOWN: Final = 0x8004587D  # FS_IOC_GOINGDOWN
-WITHOUT_FLUSHING: Final = 2
 ACKNOWLEDGED_WRITES: Final = (
     100  # The number of acknowledged writes to wait for before a power loss.
 )
 # How many times the whole cluster loses power.
 POWER_CUTS: Final = int(os.environ.get("KVORUM_POWER_CUTS", "1"))
-
-
-class Disk:
-    """An ext4 file system in an image file, which can simulate a power loss."""
-
-    def __init__(self, image: Path, folder: Path) -> None:
-        self._image = image
-        self._folder = folder
-        with image.open("wb") as file:
-            file.truncate(IMAGE_BYTES)
-        subprocess.run(["mkfs.ext4", "-q", "-m", "0", str(image)], check=True)
-
-    def mount(self) -> None:
-        command = ["mount", "-o", "loop", str(self._image), str(self._folder)]
-        subprocess.run(command, check=True)
-
-    def unmount(self) -> None:
-        subprocess.run(["umount", str(self._folder)], check=True)
-
-    def lose_power(self) -> None:
-        descriptor = os.open(self._folder, os.O_RDONLY)
-        try:
-            fcntl.ioctl(descriptor, GO_DOWN, Struct("<I").pack(WITHOUT_FLUSHING))
-        finally:
-            os.close(descriptor)
-
-    def remount(self) -> None:
-        """Mount a copy of the image after a power loss.
-
-        A process in another mount namespace may keep the shut-down file system alive. Mounting the
-        same image file would then return that file system again.
-        """
-        self.unmount()
-        copy = self._image.with_name(f"{self._image.name}+")
-        copyfile(self._image, copy)
-        copy.replace(self._image)
-        self.mount()
 
 
 @contextmanager

@@ -112,6 +112,7 @@ class FakeCluster:
             "leaving": [],
             "awaited": [],
             "irreplaceable": [],
+            "paused": [],
             "coming": 31 if self._unstable else 0,
             "filled": 0,
             "missing": 0,

@@ -33,6 +33,7 @@ NONE = 0
 NON_GAUGE_FIELDS = (
     "backup_missing_regions", "copy_awaits", "restorable", "load", "forget_obstacles",
     "irreplaceable", "damage",
+    "uses_reserve",
     "limits_reached",
     "request", "member", "name", "software", "protocol_version", "cluster_id", "store_id",
     "engine", "volatile", "unwritable_reason", "peers", "counters", "operations",

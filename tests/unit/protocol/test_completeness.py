@@ -42,6 +42,7 @@ FROM_MEMBERS = {
     "HistoryQuery", "HistoryResponse", "HistoryOffer", "HistoryOfferResponse",
     "StampQuery", "Stamp", "ForgetQuery", "ForgetResponse",
     "LoadQuery", "LoadResponse",
+    "SpaceNotice",
     "SlownessNotice", "LagProbe", "LagReport", "LocalCandidatesQuery", "LocalCandidates",
     "ControlRefused",  # Received by a node that sent a request on behalf of one of its clients.
 }  # fmt: skip

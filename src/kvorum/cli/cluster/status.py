@@ -34,6 +34,7 @@ from kvorum.admin.status import (
     commands_of,
     coverage_of,
     problems_of,
+    readable_members,
     slow_members,
     states_of,
     status_document,
@@ -144,7 +145,13 @@ def _show_status(nodes: str, counters: bool, members: bool) -> None:
     documents = [table_document(table, topology) for table in tables]
     states = states_of(topology, statuses)
     outages = atomic_outages(topology, statuses, tables)
-    margin = margin_of(topology, tables, available_members(topology, states), bool(outages))
+    margin = margin_of(
+        topology,
+        tables,
+        available_members(topology, states),
+        bool(outages),
+        readable_members(statuses),
+    )
     extra_fields = {
         "tables": documents,
         "margin": to_builtins(margin),

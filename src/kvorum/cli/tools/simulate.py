@@ -21,6 +21,7 @@ from kvorum.simulator.plans.generate_follow import draw_follow
 from kvorum.simulator.plans.generate_forgetting import draw_forgetting
 from kvorum.simulator.plans.generate_listings import draw_listings
 from kvorum.simulator.plans.generate_multi_region import draw_regions
+from kvorum.simulator.plans.generate_space import draw_space
 from kvorum.simulator.plans.plan import Plan
 from kvorum.simulator.plans.plan_file import PlanInvalid, read_plan, write_plan
 from kvorum.simulator.plans.shrink import Shrinker
@@ -40,6 +41,7 @@ from kvorum.simulator.run import (
     run_regions,
     run_seed,
     run_seeds,
+    run_space,
 )
 from kvorum.thresholds import THRESHOLDS
 
@@ -106,6 +108,7 @@ Forgetting = Annotated[
     "--forgetting",
     "Keep nodes down for so long that the cluster forgets them (see the setting forget_after_s).",
 ]
+Space = Annotated[bool, "--space", "Use small disks, which clients or repairs would fill."]
 Listings = Annotated[
     bool,
     "--listings",
@@ -122,6 +125,7 @@ VARIANTS = {
     " --dynamodb": (draw_dynamodb, run_dynamodb),
     " --feeds": (draw_feeds, run_feeds),
     " --forgetting": (draw_forgetting, run_forgetting),
+    " --space": (draw_space, run_space),
     " --listings": (draw_listings, run_listings),
 }
 
@@ -173,6 +177,7 @@ def simulate(
     continuous: Continuous = False,
     dynamodb: DynamoDb = False,
     forgetting: Forgetting = False,
+    space: Space = False,
 ) -> None:
     """Run simulated clusters with injected faults, and check that all guarantees hold.
 
@@ -188,6 +193,7 @@ def simulate(
             "--feeds": feeds,
             "--follow": follow,
             "--forgetting": forgetting,
+            "--space": space,
             "--listings": listings,
             "--regions": regions,
         },

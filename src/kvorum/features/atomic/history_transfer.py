@@ -138,6 +138,10 @@ class HistoryTransfers(Task):
         return RECORD_SENT
 
     def _can_store(self, transfer: _Transfer) -> bool:
+        space = self._core.space
+        space.refresh()
+        if space.is_critical or space.pauses(transfer.log.partition):
+            return False
         return self._is_current(transfer) and transfer.log.is_readable and self._core.store.writable
 
     def _ask_next_source(self, transfer: _Transfer) -> bool:

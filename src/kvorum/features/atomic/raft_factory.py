@@ -60,6 +60,7 @@ def create_raft_groups(
         peer_features=core.peer_features,
         clocks=core.clocks,
         sync_watch=core.sync_watch,
+        space=core.space,
         on_leader=on_leader,
         on_leader_known_to=on_leader_known_to,
     )

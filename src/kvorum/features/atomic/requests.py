@@ -39,6 +39,7 @@ from kvorum.features.atomic.dynamodb_storage import (
     unlock_due_at,
 )
 from kvorum.features.atomic.forgotten_puts import may_have_forgotten
+from kvorum.features.atomic.full_disks import is_housekeeping
 from kvorum.features.atomic.key_turns import KeyTurns, Unprepared
 from kvorum.features.atomic.leader_scan import CorruptRecord, scan_on_leader, scan_routing_key
 from kvorum.features.atomic.mutations import (
@@ -687,8 +688,12 @@ class AtomicRequests(TableKind):
         table = self._table(put.table_id)
         if table is None:
             raise NotWritten(BAD_REQUEST, "the table has been dropped")
-        if not self._core.store.writable or self.groups.primary_region.missing_majority(
-            request.partition
+        space = self._core.space
+        space.refresh()
+        if (
+            not self._core.store.writable
+            or space.sits_out(request.partition)
+            or self.groups.primary_region.missing_majority(request.partition)
         ):
             # Step down, so that another owner with free disk space and a reachable majority can
             # take over. This node starts no election until it has both again.
@@ -705,8 +710,9 @@ class AtomicRequests(TableKind):
         if function is not None:
             self.fences.check(put, leader)
             value, request.record = self._call(function, request.key, put, record, dot, index)
-            request.may_be_written = True
             written = lww_record(value)
+            self._check_space(request.partition, table, put, written)
+            request.may_be_written = True
             self._append(leader, request.key, put.partition_key, written, put.put_id, 0, record)
             leader.wait_for_commit(request, True)
             return
@@ -715,8 +721,9 @@ class AtomicRequests(TableKind):
         value = next_value(put, record, dot, index, expiry, table.max_record_bytes - HEAD_BYTES)
         request.record = record
         if value:
-            request.may_be_written = True
             record = request.record = lww_record(value)
+            self._check_space(request.partition, table, put, record)
+            request.may_be_written = True
             self._append(
                 leader,
                 request.key,
@@ -730,6 +737,16 @@ class AtomicRequests(TableKind):
             leader.wait_for_commit(request, True)
         else:
             leader.wait_for_commit(request, False, leader.check_of(request.key))
+
+    def _check_space(
+        self, partition: int, table: TableSettings, put: PutRequest, record: bytes
+    ) -> None:
+        """Raise ``NotWritten`` if a record is new data for which no majority has room."""
+        space = self._core.space
+        if space.full_members and is_alive(record) and not is_housekeeping(table, put):
+            owners = self.groups.ring.owners(partition)
+            if space.lacks_quorum(owners, len(owners) // 2 + 1):
+                raise NotWritten(OVERLOADED, f"{space.refusal_text(owners)}; nothing was written")
 
     def _append(
         self,

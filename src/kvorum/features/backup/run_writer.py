@@ -158,6 +158,7 @@ class RunWriter(Task, Feature):
         lacks_disk = core.store.volatile or replicas.volatile & replicas.owner_mask
         if (
             replicas.sets
+            or core.space.full_members
             or replicas.alive() != replicas.owner_mask
             or (lacks_disk and table.durability != Durability.NONE)
         ):

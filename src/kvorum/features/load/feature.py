@@ -131,6 +131,7 @@ class LoadMonitor(Feature):
             self._disk_use(),
             *self._sampler.rates(),
             self._core.env.now < self._overloaded_until,
+            any(map(self._core.space.pauses, self._core.partitions.awaiting)),
         )
 
     def _disk_use(self) -> int:
@@ -146,4 +147,5 @@ class LoadMonitor(Feature):
         if not free_bytes and not store.refusal:
             return 0  # The free space is unknown.
         data_bytes = engine.used_bytes - engine.reusable_bytes
-        return FULL * data_bytes // max(engine.used_bytes + free_bytes, 1)
+        needed = data_bytes + self._core.space.meter.compaction_reserve
+        return FULL * needed // max(engine.used_bytes + engine.temporary_bytes + free_bytes, 1)

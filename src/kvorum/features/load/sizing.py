@@ -17,6 +17,8 @@ from kvorum.wire.messages import NodeLoad
 
 FULL: Final = 1_000
 DISK_TARGET: Final = 600
+# The limit once a dead node has been replaced. It is below the use at which transfers pause.
+DISK_AFTER_FAILURE: Final = 800
 # A region shrinks only if the remaining nodes stay below this share of their targets, so that a
 # small rise of the load does not undo the step.
 SHRINK_LIMIT: Final = 850
@@ -65,6 +67,13 @@ def size_region(
     """
     nodes = sum(member.id not in down for member in view.members)
     known = [load for load in loads.values() if load is not None]
+    zones = {member.zone for member in view.members if member.id not in down}
+    step = view.n if len(zones) == view.n else 1
+    if any(load.lacks_space for load in known):
+        # Holding the size until the moves have finished would hold it forever.
+        needed = _size_for(_disk_demand(nodes, known, view.n, step), FULL, step)
+        if needed > nodes:
+            return Sizing(nodes, needed, Reason.DISK)
     # A dead member that has been replaced owns nothing, although it stays in the topology.
     if down and any(owner in down for entry in view.partitions for owner in entry.owners):
         return Sizing(nodes, nodes, Reason.MEMBER_DOWN)
@@ -74,8 +83,7 @@ def size_region(
         return Sizing(nodes, nodes, Reason.REBALANCING)
     if not known or not all(load.is_steady for load in known):
         return Sizing(nodes, nodes, Reason.MEASURING)
-    zones = {member.zone for member in view.members if member.id not in down}
-    return _size_by_load(nodes, known, view.n, view.n if len(zones) == view.n else 1)
+    return _size_by_load(nodes, known, view.n, step)
 
 
 def is_rebalancing(view: Topology, down: Collection[int]) -> bool:
@@ -89,18 +97,28 @@ def is_rebalancing(view: Topology, down: Collection[int]) -> bool:
     return any(member.state or member.id not in owners for member in running)
 
 
-def _size_by_load(nodes: int, loads: list[NodeLoad], fewest: int, step: int) -> Sizing:
-    def size_for(demand: int, limit: int) -> int:
-        return -(-demand // (limit * step)) * step
+def _size_for(demand: int, limit: int, step: int) -> int:
+    return -(-demand // (limit * step)) * step
 
+
+def _disk_demand(nodes: int, loads: list[NodeLoad], replicas: int, step: int) -> int:
+    """Return the thousandths of nodes that the data needs, both now and after one failure."""
+    demand = sum(FULL * load.disk // DISK_TARGET for load in loads) * nodes // len(loads)
+    if demand <= FULL * replicas:
+        return demand  # Any node can hold all data.
+    # If each zone stores all data, a dead node's share stays in its zone, so each needs a spare.
+    return max(demand, demand * DISK_TARGET // DISK_AFTER_FAILURE + FULL * step)
+
+
+def _size_by_load(nodes: int, loads: list[NodeLoad], fewest: int, step: int) -> Sizing:
     # A demand is the number of nodes that would be exactly at their target, in thousandths.
     cpu = sum(FULL * load.busy // load.busy_target for load in loads) * nodes // len(loads)
-    disk = sum(FULL * load.disk // DISK_TARGET for load in loads) * nodes // len(loads)
+    disk = _disk_demand(nodes, loads, fewest, step)
     # The requests for a hot key stay on its owners, so further nodes can take only the others.
     requests = max(sum(load.requests for load in loads), 1)
     hot_share = FULL * sum(load.hot_requests for load in loads) // requests
     divisible = cpu * (FULL - hot_share) // FULL
-    if (larger := size_for(max(divisible, disk), FULL)) > nodes:
+    if (larger := _size_for(max(divisible, disk), FULL, step)) > nodes:
         return Sizing(nodes, larger, Reason.DISK if disk > divisible else Reason.CPU)
     is_any_busy = any(load.busy > load.busy_target for load in loads)
     if is_any_busy and hot_share >= HOT_SHARE_MIN:
@@ -111,5 +129,5 @@ def _size_by_load(nodes: int, loads: list[NodeLoad], fewest: int, step: int) -> 
     reason = Reason.DISK if disk > cpu else Reason.CPU
     if is_any_busy or any(load.disk > DISK_TARGET for load in loads):
         return Sizing(nodes, nodes, reason)
-    smaller = max(size_for(max(cpu, disk), SHRINK_LIMIT), fewest)
+    smaller = max(_size_for(max(cpu, disk), SHRINK_LIMIT, step), fewest)
     return Sizing(nodes, min(smaller, nodes), reason)

@@ -45,9 +45,15 @@ NEXT_ROUND_PAUSE_US: Final = 50_000
 class Targets:
     """The owners that each partition should finally have, given the live and dead members."""
 
-    def __init__(self, topology: Topology, dead: tuple[int, ...]) -> None:
-        """Compute the target owners. This reads only the arguments, so it can run in any thread."""
-        self.inputs = (without_disks(topology), dead)
+    def __init__(
+        self, topology: Topology, dead: tuple[int, ...], full: tuple[int, ...] = ()
+    ) -> None:
+        """Compute the target owners. This reads only the arguments, so it can run in any thread.
+
+        ``full`` has the members that lack the disk space for further partitions.
+        """
+        self.inputs = (without_disks(topology), dead, full)
+        self._full = full
         # Why the computed placement is invalid, or None if it is valid. No partitions are moved
         # while the placement is invalid.
         self.refused: PlanInvalid | None = None
@@ -60,11 +66,22 @@ class Targets:
             if not is_at_target(entry, self.placed[number])
         ]
 
+    def _expected_owners(self, entry: PartitionEntry) -> tuple[int, ...]:
+        """Return the owners from which to plan, which disregard a transfer that lacks space.
+
+        Otherwise a node that returns or joins would relieve full nodes only through moves that also
+        wait for those nodes.
+        """
+        is_paused = any(
+            node in self._full and node not in entry.owners for node in entry.next_owners
+        )
+        return entry.owners if is_paused else entry.next_owners or entry.owners
+
     def _place(self, topology: Topology, dead: tuple[int, ...]) -> list[PartitionPlacement]:
         """Return the target placement of one region's partitions."""
         entries = entries_with_fallbacks(topology)
         present = [
-            PartitionPlacement(entry.next_owners or entry.owners, entry.fallbacks or ())
+            PartitionPlacement(self._expected_owners(entry), entry.fallbacks or ())
             for entry in entries
         ]
         copies = [(*entry.owners, *entry.others, *entry.keepers) for entry in entries]
@@ -98,8 +115,8 @@ class Planner:
         self._changes_max = max(CHANGES_PER_EPOCH_MIN, core.ring.partitions >> CHANGES_SHIFT)
         self._targets: Targets | None = None
         # The inputs of the placement computation that was started last: all members, and the ids of
-        # the dead ones.
-        self._wanted: tuple[tuple[Member, ...], tuple[int, ...]] = ((), ())
+        # the dead and of the full ones.
+        self._wanted: tuple[tuple[Member, ...], tuple[int, ...], tuple[int, ...]] = ((), (), ())
         # The partitions that might not have their final owners yet. Each examined partition goes to
         # the end of the queue.
         self._queue: OrderedDict[int, None] = OrderedDict()
@@ -114,7 +131,11 @@ class Planner:
     def is_done(self) -> bool:
         """Whether all partitions have reached their targets for the current members."""
         targets = self._targets
-        present = (without_disks(self._core.ring.topology), self._controller.find_dead())
+        present = (
+            without_disks(self._core.ring.topology),
+            self._controller.find_dead(),
+            self._find_full(),
+        )
         return targets is not None and targets.inputs == present and not self._queue
 
     def on_topology(self, changed: list[int]) -> None:
@@ -175,11 +196,16 @@ class Planner:
 
     def _has_targets(self, topology: Topology, dead: tuple[int, ...]) -> bool:
         """Return whether the target placement is ready. If not, start computing the placement."""
-        wanted = (without_disks(topology), dead)
+        full = self._find_full()
+        wanted = (without_disks(topology), dead, full)
         if self._wanted != wanted:
             self._wanted = wanted
-            self._core.env.run_in_thread(partial(Targets, topology, dead), self._on_targets)
+            self._core.env.run_in_thread(partial(Targets, topology, dead, full), self._on_targets)
         return self._targets is not None and self._targets.inputs == wanted
+
+    def _find_full(self) -> tuple[int, ...]:
+        reports = self._controller.reports
+        return tuple(sorted(member for member, report in reports.items() if report.lacks_space))
 
     def _on_targets(self, targets: Targets) -> None:
         if targets.inputs != self._wanted:

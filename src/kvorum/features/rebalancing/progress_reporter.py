@@ -138,7 +138,14 @@ class ProgressReporter:
     def report_of(self, ready: list[int], nearly: list[tuple[int, int]]) -> Word:
         """Return a report of this progress, which also describes the node's disk."""
         controller, incomplete = self._controller, self.incomplete_partitions()
-        return Word(controller.stored, ready, nearly, controller.paxos.disk, incomplete)
+        return Word(
+            controller.stored,
+            ready,
+            nearly,
+            controller.paxos.disk,
+            incomplete,
+            self._core.space.is_low,
+        )
 
     def incomplete_partitions(self) -> list[int]:
         """Return the moving partitions of which this owner may have lost acknowledged writes."""

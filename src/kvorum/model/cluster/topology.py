@@ -239,6 +239,7 @@ class Word(msgspec.Struct, array_like=True, gc=False):
     # The moving partitions that the member owns, but for which it may have lost acknowledged writes
     # and has not caught up since, for example because its disk was replaced.
     incomplete: list[int] = []
+    lacks_space: bool = False  # Whether transfers to the member wait for disk space.
 
 
 class _Document(msgspec.Struct, forbid_unknown_fields=True):

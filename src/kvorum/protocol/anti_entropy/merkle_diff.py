@@ -164,6 +164,10 @@ class ReplicaReader:
             return False
         return self.partitions.synced[self.partition_of(first)] >= 0
 
+    def is_paused(self, leaf: int) -> bool:
+        """Return whether this node has no room to fetch the records of a leaf's partition."""
+        return self.shared.space.pauses(self.partition_of(leaf))
+
     def can_compare(self, spans: list[tuple[int, int]]) -> bool:
         """Return whether all partitions that these leaf ranges touch can be compared now."""
         synced = self.partitions.synced
@@ -466,7 +470,7 @@ class MerkleDiff:
             while blocks and len(queried) < BLOCKS_MAX and blocks[-1] > last:
                 last = block = blocks.pop()
                 first = block << shift
-                if reader.is_known(first, first + (1 << shift)):
+                if reader.is_known(first, first + (1 << shift)) and not reader.is_paused(first):
                     queried.append(block)
                     hashes.append(reader.trees.hash_of(first, first + (1 << shift)))
                 else:
@@ -622,6 +626,10 @@ class MerkleDiff:
             if start >= leaf_start(LEAVES):
                 return
             del leaves[: bisect_left(leaves, leaf_of(start + b"\0\0"))]
+            if reader.shared.space.is_low:
+                for leaf in filter(reader.is_paused, leaves):
+                    self._mark_uncertain(leaf)
+                leaves[:] = [leaf for leaf in leaves if not reader.is_paused(leaf)]
             if not leaves:
                 return
             self._reach(leaves[0])

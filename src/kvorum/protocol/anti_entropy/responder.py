@@ -326,7 +326,12 @@ class AntiEntropyResponder:
 
     def _lacks(self, key: bytes, leaves: set[int]) -> bool:
         """Return whether this node should request a key that only the peer has."""
-        return is_record_key(key) and leaf_of(key) in leaves and not self.reader.is_dropped(key)
+        return (
+            is_record_key(key)
+            and leaf_of(key) in leaves
+            and not self.reader.is_dropped(key)
+            and not self.reader.shared.space.fetches_itself(self.reader.partition_of(leaf_of(key)))
+        )
 
     def _finish(
         self,

@@ -569,6 +569,8 @@ class AntiEntropy(Task):
         if not thorough and (self._responder.is_serving(session.member) or self._defers(session)):
             session.schedule_by(env.now + self._interval_us)
             return
+        for partition in list(filter(self._shared.space.pauses, session.uncompared)):
+            del session.uncompared[partition]  # Its transfer compares it when there is room.
         self._number += 1
         spans, session.compared = session.spans, session.partitions
         if session.first_owned_only and not thorough:

@@ -13,6 +13,8 @@ from kvorum.model.key_hashing import (
     partition_of_key,
     table_id_of,
 )
+from kvorum.model.records.liveness import is_live
+from kvorum.model.records.merge import merge
 from kvorum.model.records.record import RecordInvalid
 from kvorum.model.records.stored_record import (
     NO_LOCAL_DOT,
@@ -35,6 +37,7 @@ from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.requests.range_chunks import ChunkReader, is_equal
 from kvorum.protocol.shared_state import SharedState
 from kvorum.storage.engine import EngineFailed, StorageError
+from kvorum.storage.write_buffer import FlushTooSlow
 from kvorum.wire.batch_client import (
     HINT_BYTES,
     LATER,
@@ -66,6 +69,22 @@ RETRY_LATER: Final = StorageError("the batch is deferred")
 POSTPONED_READ_US: Final = 20_000
 
 
+def _adds_data(stored: bytes | None, copy: bytes) -> bool:
+    """Return whether a received record is neither a delete nor already known."""
+    try:
+        offset = checked_record_offset(copy)
+    except RecordInvalid:
+        return False  # The caller refuses the record as malformed.
+    if not is_live(copy, offset, 0):
+        return False
+    if not stored:
+        return True
+    # Even a value of the same size takes new space in an engine that compacts.
+    held = record_of(stored)
+    merged = merge(held, copy[offset:])
+    return merged != held and len(merged) >= len(held)
+
+
 class ReplicaHandler(BatchHandler):
     """Serves this node's replicas to other coordinators, and to this node's own gets."""
 
@@ -84,6 +103,7 @@ class ReplicaHandler(BatchHandler):
         "_ring",
         "_shared",
         "_shift",
+        "_space",
         "_writable",
         "behind",
         "chunks",
@@ -130,11 +150,15 @@ class ReplicaHandler(BatchHandler):
         self._refusal: StorageError | None = None
         self._ring = shared.ring
         self._shift = shared.ring.shift
+        self._space = shared.space
 
     @override
     def begin(self) -> None:
         """Prepare for a batch by checking once whether the store accepts writes."""
+        self._space.refresh()
         self._refusal = self._buffer.refusal
+        if isinstance(self._refusal, FlushTooSlow) and self._space.meter.has_shrunk_buffer:
+            self._refusal = RETRY_LATER  # A small buffer is flushed quickly.
         if not self._refusal and self._env.faults.hit("replica.answer_later"):
             self._refusal = RETRY_LATER
 
@@ -151,6 +175,8 @@ class ReplicaHandler(BatchHandler):
     def on_put(self, key: bytes, copy: bytes, epoch: int, generation: int) -> int:
         """Store or merge a record, and return the response status."""
         partition = partition_of_key(key, self._shift)
+        if self._space.meter.has_shrunk_buffer and self._refusal is None:
+            self.begin()  # The rest of a large batch may not fit.
         if (
             self._refusal is not None
             or not is_in_record_space(key)
@@ -161,6 +187,8 @@ class ReplicaHandler(BatchHandler):
             return self._refuse(key, generation, epoch)
         counters = self._env.counters
         stored = self._records.get(key)
+        if self._space.is_critical and _adds_data(stored, copy):
+            return self._refuse_for_space()
         if stored:
             successor = plain_successor(stored, copy) or longer_successor(stored, copy)
             if successor is not None:
@@ -212,6 +240,8 @@ class ReplicaHandler(BatchHandler):
         key range, they are stored without merging.
         """
         rows = unpack_run(body)
+        if self._space.meter.has_shrunk_buffer and self._refusal is None:
+            self.begin()
         status = self._check_run(rows, epoch, generation)
         if status != OK:
             return status
@@ -220,6 +250,12 @@ class ReplicaHandler(BatchHandler):
         if not rows:
             return OK
         first = rows[0][0]
+        if self._space.pauses(self._ring.partition_of_engine_key(first)):
+            return self._refuse_for_space()
+        if self._space.is_full:
+            # Check each record, so that deletes are stored even if the others do not fit.
+            statuses = [self.on_put(key, copy, epoch, generation) for key, copy in rows]
+            return OK if all(each == OK for each in statuses) else self._refuse_for_space()
         if self._generations.recently_reaped_near(first) or self._holds_any(first, rows[-1][0]):
             for key, copy in rows:
                 if not self._merger.merge_received(key, copy):
@@ -295,6 +331,8 @@ class ReplicaHandler(BatchHandler):
             or table_id_of(key) in self._dropped
         ):
             return self._refuse(key, generation, epoch, True)
+        if self._space.is_full and _adds_data(None, body[HINT_BYTES:]):
+            return self._refuse_for_space()
         owner, w, disks = unpack_hint(body, 0)
         status = self._hints.keep_hint(key, owner, w, disks, body[HINT_BYTES:])
         if status != OK:
@@ -312,11 +350,18 @@ class ReplicaHandler(BatchHandler):
         if self._refusal:
             self.payload = str(self._refusal).encode()
             return UNWRITABLE
+        if self._space.sits_out(partition):
+            return self._refuse_for_space()
         handler = self._shared.batch_handlers.get(OP_APPEND_ENTRIES)
         if handler is None:
             return MALFORMED
         status, self.payload = handler(partition, epoch, body)
         return status
+
+    def _refuse_for_space(self) -> int:
+        self._env.counters.replica_refusals += 1
+        self.payload = self._space.refusal_text().encode()
+        return UNWRITABLE
 
     def _refuse(self, key: bytes, generation: int, epoch: int, as_fallback: bool = False) -> int:
         """Determine why an operation cannot be served. Set ``payload`` and return the status."""
@@ -389,6 +434,7 @@ class ReplicaHandler(BatchHandler):
         if (
             self._writable[self._ring.partition_of_engine_key(key)] == generation
             and not self._buffer.refusal
+            and not (self._space.is_critical and _adds_data(self._records.get(key), copy))
             and table_id_of(key) not in self._dropped
         ):
             self._merger.merge_received(key, copy)

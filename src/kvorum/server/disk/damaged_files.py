@@ -19,8 +19,8 @@ ASIDE_FOLDER: Final = "damaged"
 MEMBERS_FILE: Final = "members.json"
 _STAYING: Final = (LOCK_FILE, DAMAGE_FILE, MEMBERS_FILE)
 # A refill needs up to this many times the size of the old files, because it also fills the
-# write-ahead log and needs room for compaction.
-ROOM_FACTOR: Final = 2
+# write-ahead log and must leave room for compaction and for the reserve (``storage/space.py``).
+ROOM_FACTOR: Final = 3
 
 
 def set_aside(folders: Sequence[Path], label: str) -> None:

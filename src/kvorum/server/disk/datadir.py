@@ -18,6 +18,7 @@ from kvorum.model.cluster.topology import Member, Topology, encode_topology
 from kvorum.operating_system import has_file_open, sync_directory
 from kvorum.protocol.replicas.record_summary import update_summary
 from kvorum.server.crash_marker import CrashMarker
+from kvorum.server.disk.ballast import release_for_start
 from kvorum.server.disk.engine_registry import (
     BUILT_IN,
     VOLATILE,
@@ -200,6 +201,7 @@ def open_data(
     check_engine_options(data, name)  # Validate the choice of engine before any files are created.
     assert data is not None
     try:
+        release_for_start(data / STORE_FOLDER)
         folder = DiskFolder(str(data / STORE_FOLDER))
         folder.lock()
     except OSError as error:

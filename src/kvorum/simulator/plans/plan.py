@@ -102,6 +102,7 @@ class Plan:
     # and knowing that the cluster is new.
     started_by_hand: bool = False
     disk_delay: int = 5_000
+    disk_bytes: int = 0  # The size of each disk, or 0 for no limit (``checks/disk_space.py``).
     clients: int = 0
     keys: int = 1
     value_bytes: int = 0

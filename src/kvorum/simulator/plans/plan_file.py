@@ -35,7 +35,7 @@ POSITIVE_FIELDS: Final = (
 )  # fmt: skip
 NON_NEGATIVE_FIELDS: Final = (
     "seed", "jitter", "clients", "value_bytes", "duration", "timer_slack", "gather",
-    "message_cost", "unit_cost", "users",
+    "message_cost", "unit_cost", "users", "disk_bytes",
 )  # fmt: skip
 
 

@@ -8,4 +8,6 @@ from kvorum.simulator.plans.plan import Plan
 
 def with_variations(plan: Plan) -> Plan:
     """Return the plan as it runs for its seed."""
+    if plan.disk_bytes:
+        return plan  # Such a plan sets its limits in proportion to its disks.
     return with_bad_disk(with_wrong_clock(with_small_thresholds(plan)))

@@ -106,7 +106,10 @@ class SimulatedFile(LogFile):
 class Disk(FileSystem):
     """A simulated directory. Set ``free_bytes`` or the ``fail_*`` flags to inject errors."""
 
-    def __init__(self, free_bytes: int = 1 << 40) -> None:
+    def __init__(self, free_bytes: int = 1 << 40, capacity: int = 0) -> None:
+        self.capacity = capacity  # The limit for the files and the engine together, unless it is 0.
+        self.engine_bytes = 0
+        self.has_run_out = False  # Whether a write has exceeded the capacity.
         self.free_bytes = free_bytes
         self.fail_sync = False
         self.fail_append = False
@@ -120,8 +123,19 @@ class Disk(FileSystem):
         self._forgotten = 0
         self._as_of: SyncSnapshot | None = None
 
+    def check_capacity(self, wanted: int) -> bool:
+        """Return whether more bytes fit beside the stored data, and remember if they do not."""
+        fits = not self.capacity or wanted <= self._unused_capacity()
+        self.has_run_out |= not fits
+        return fits
+
+    def _unused_capacity(self) -> int:
+        files = sum(len(content.bytes) for content in self._names.values())
+        return max(self.capacity - self.engine_bytes - files, 0)
+
     def take_space(self, wanted: int) -> int:
-        granted = min(wanted, max(self.free_bytes, 0))
+        self.check_capacity(wanted)
+        granted = min(wanted, max(self.free_space(), 0))
         self.free_bytes -= granted
         return granted
 
@@ -179,7 +193,7 @@ class Disk(FileSystem):
 
     @override
     def free_space(self) -> int:
-        return self.free_bytes
+        return min(self.free_bytes, self._unused_capacity()) if self.capacity else self.free_bytes
 
     @override
     def names(self) -> list[str]:
@@ -291,7 +305,7 @@ class Disk(FileSystem):
         If ``image`` is true, the copy is an image of the whole disk, and keeps the inode numbers.
         """
         inode_offset = 0 if image else 1_000_000
-        clone = Disk(self.free_bytes)
+        clone = Disk(self.free_bytes, self.capacity)
         clone.folder_number = self.folder_number + inode_offset
         clone._next_number = self._next_number + inode_offset
         for name in self.names():

@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING
 
 from kvorum.model.keyspace import BEYOND_HINTS, SPACE_LOG, SPACE_RECORDS
 from kvorum.overrides import override
-from kvorum.storage.engine import SCAN_BYTES, EngineDamaged, EngineFull, Ranges, Rows
+from kvorum.storage.engine import SCAN_BYTES, EngineDamaged, EngineFull, EngineStats, Ranges, Rows
 from kvorum.storage.engines.memory import DurableMemoryEngine
 
 if TYPE_CHECKING:
@@ -84,4 +84,19 @@ class SimulatedEngine(DurableMemoryEngine):
                 self.wrong_rows.pop(key, None)
                 if key in self.records:
                     self.replaced_rows[key] = self.records[key]
+        disk = self._machine.disk
+        # Like a real engine, this one writes the new records before it frees the old ones.
+        if disk.capacity and not disk.check_capacity(sum(len(k) + len(v) for k, v in puts)):
+            raise EngineFull("No space left on device")
         super().commit(drops, deletes, puts)
+        if disk.capacity:
+            disk.engine_bytes = sum(map(len, self.records)) + sum(map(len, self.records.values()))
+
+    @override
+    def stats(self) -> EngineStats:
+        disk = self._machine.disk
+        return (
+            EngineStats(len(self.records), disk.engine_bytes, 0)
+            if disk.capacity
+            else super().stats()
+        )

@@ -76,7 +76,7 @@ class Machine:
         self.name, self.region = own.name, own.region
         self.volatile = volatile
         self.random = world.schedule.random_for(f"machine/{member}")
-        self.disk = Disk()
+        self.disk = Disk(capacity=world.plan.disk_bytes)
         self.engine: MemoryEngine = SimulatedEngine(self)
         self.faults = SimulatedFaults(self)
         self.process: Process | None = None
@@ -328,7 +328,7 @@ class Machine:
     def wipe(self) -> None:
         """Replace the disk with an empty one. The node must be down."""
         assert self.process is None
-        self.disk = Disk()
+        self.disk = Disk(capacity=self.disk.capacity)
         self.has_damaged_files = False
         self.repair = SimulatedRepair(self)
         self.may_lack_synced_writes = False

@@ -85,6 +85,12 @@ class SimulatedEnvironment(Environment):
         return machine.world.schedule.random_for(f"machine/{machine.member}/{part}")
 
     @override
+    def free_disk_space(self) -> int | None:
+        # Without a size, the fault ``full_disk`` strikes unannounced, as a disk quota does.
+        machine = self._process.machine
+        return machine.disk.free_space() if machine.world.plan.disk_bytes else None
+
+    @override
     def entropy(self, size: int) -> bytes:
         return self._process.machine.draw(size)
 

@@ -1,15 +1,31 @@
 """Keeps a compaction, which rewrites an engine's data, from filling the disk."""
 
+import os
+import shutil
+from contextlib import suppress
 from typing import Final
 
 from kvorum.operating_system import free_disk_bytes
 from kvorum.storage.engine import EngineFull
 
 SPARE_BYTES: Final = 256 << 20  # This much is left for the write-ahead log and for flushes.
+SPARE_DIVISOR: Final = 128  # On a small disk, only this fraction of it is left.
+BLOCK_BYTES: Final = 512  # The unit of `st_blocks`.
 
 
 def require_space(folder: str, size: int) -> None:
     """Raise `EngineFull` unless ``size`` more bytes can be spared. Can also raise `OSError`."""
-    free, needed = free_disk_bytes(folder), size + SPARE_BYTES
+    spare = min(SPARE_BYTES, shutil.disk_usage(folder).total // SPARE_DIVISOR)
+    free, needed = free_disk_bytes(folder), size + spare
     if free < needed:
         raise EngineFull(f"it needs {needed:,} bytes of free disk space, but has only {free:,}")
+
+
+def allocated_bytes(folder: str, suffix: str) -> int:
+    """Return the disk space of some files, which a compaction may be removing. Raises `OSError`."""
+    size = 0
+    with suppress(FileNotFoundError), os.scandir(folder) as files:
+        for file in files:
+            with suppress(FileNotFoundError):
+                size += file.stat().st_blocks * BLOCK_BYTES if file.name.endswith(suffix) else 0
+    return size

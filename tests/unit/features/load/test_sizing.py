@@ -44,6 +44,9 @@ def statuses_with(topology, loads):
         ([replace(IDLE, disk=700)] * 3, 1, 4, "disk", "enlarge the disks"),
         ([replace(IDLE, disk=300)] * 6, 3, 6, "disk", "no change"),
         ([replace(IDLE, disk=700)] + [IDLE] * 5, 1, 6, "disk", "only on a"),
+        ([replace(IDLE, disk=510)] * 6, 3, 9, "disk", "a failed node"),
+        ([replace(IDLE, disk=510)] * 6, 1, 6, "disk", "no change"),
+        ([replace(IDLE, disk=590)] * 3, 3, 3, "disk", "no change"),
         ([BUSY] + [IDLE] * 5, 1, 6, "cpu", "only on a"),
         ([replace(IDLE, is_overloaded=True)] + [IDLE] * 5, 1, 6, "overloaded", "on a;"),
         ([replace(BUSY, is_overloaded=True)] * 3, 1, 5, "cpu", "add 2 nodes"),
@@ -72,16 +75,27 @@ def test_unreachable_region_does_not_hold_the_others():
     assert (us.load_ratio, us.reason) == (1, "member_down")
 
 
+@pytest.mark.parametrize(
+    ("disk", "lacks_space", "needed"), [(510, True, 9), (510, False, 5), (10, True, 5)]
+)
+def test_repair_asks_for_nodes_only_if_its_data_lacks_space(disk, lacks_space, needed):
+    loads = dict.fromkeys(range(1, 6), replace(IDLE, disk=disk, lacks_space=lacks_space))
+    assert size_region(zoned(6, 3), {6}, loads).needed == needed
+
+
 def test_sample_of_a_large_region_is_extrapolated():
     assert size_region(zoned(20, 1), (), {1: BUSY, 2: BUSY}) == Sizing(20, 30, "cpu")
 
 
 @pytest.mark.parametrize("zones", [1, 3, 4])
-def test_constant_load_never_causes_oscillation(zones):
+@pytest.mark.parametrize("use", ["busy", "disk"])
+def test_constant_load_never_causes_oscillation(zones, use):
     topologies = {nodes: zoned(nodes, zones) for nodes in range(3, 19)}
 
     def step(nodes, total):
-        return size_region(topologies[nodes], (), {1: replace(IDLE, busy=total // nodes)}).needed
+        return size_region(
+            topologies[nodes], (), {1: replace(IDLE, **{use: total // nodes})}
+        ).needed
 
     for total in range(50, 9_000, 100):
         for nodes in topologies:

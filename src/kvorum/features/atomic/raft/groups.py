@@ -71,6 +71,7 @@ from kvorum.model.cluster.ring import Ring
 from kvorum.model.keyspace import SPACE_RAFT_STATE
 from kvorum.model.records.record import RecordInvalid
 from kvorum.protocol.clock_monitor import PeerClocks
+from kvorum.protocol.disk_space import DiskSpace
 from kvorum.protocol.durability_queue import DurabilityQueue
 from kvorum.protocol.environment import Environment
 from kvorum.protocol.members.handshake import Handshakes
@@ -149,6 +150,7 @@ class RaftGroups:
         "_random",
         "_remote_logs",
         "_reported_terms",
+        "_space",
         "_started_at",
         "_store",
         "_stored_states",
@@ -191,6 +193,7 @@ class RaftGroups:
         peer_features: PeerFeatures,
         clocks: PeerClocks,
         sync_watch: SyncWatch,
+        space: DiskSpace,
         on_leader: Callable[[RaftLog], None],
         on_leader_known_to: Callable[[RaftLog, int], None],
     ) -> None:
@@ -221,6 +224,7 @@ class RaftGroups:
         self._awaited_witnesses = awaited_witnesses  # See ``Rollbacks.awaited``.
         self._clocks = clocks
         self._sync_watch = sync_watch
+        self._space = space
         self._on_leader = on_leader
         self._on_leader_known_to = on_leader_known_to
         # The keys are the members with which this process has completed a handshake.
@@ -504,6 +508,7 @@ class RaftGroups:
             (
                 self._store.buffer.has_storage_fault
                 or self._sync_watch.hung_us > 0
+                or self._space.sits_out(partition)
                 or self._awaits_witness(partition)
                 or self._awaits_repair(partition)
             )
@@ -612,6 +617,7 @@ class RaftGroups:
             or self._sync_watch.hung_us
             or self._clocks.is_waiting
             or self._awaits_repair(partition)
+            or self._space.sits_out(partition)
         ):
             return
         self.step_down(log)

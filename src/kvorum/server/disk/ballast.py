@@ -1,0 +1,88 @@
+"""A file that holds disk space for the time when another program has filled the volume.
+
+The reserve of ``storage/space.py`` is merely free space, which any program can take. The node then
+gives up half of its ballast. It keeps the other half for its next start, because a program that is
+still writing would take that too. The file grows with the store, so small clusters have none.
+"""
+
+import os
+from contextlib import suppress
+from pathlib import Path
+from threading import Thread
+from typing import Final
+
+import structlog
+
+from kvorum.operating_system import free_disk_bytes
+from kvorum.storage.space import RESERVE_DIVISOR, SMALL_RESERVE_BYTES, SpaceMeter
+
+BALLAST_FILE: Final = "ballast"
+BYTES_MIN: Final = 4 << 20
+BYTES_MAX: Final = 1 << 30
+STORE_DIVISOR: Final = 8  # The ballast is at most this fraction of the store.
+STEP_BYTES: Final = 1 << 20  # Its size is a multiple of this.
+
+
+def release_for_start(folder: Path) -> None:
+    """Remove the ballast if the disk has too little free space for a start. Raises ``OSError``."""
+    file = folder / BALLAST_FILE
+    with suppress(FileNotFoundError, NotADirectoryError):
+        if free_disk_bytes(folder) < max(file.stat().st_size, SMALL_RESERVE_BYTES) // 2:
+            file.unlink()
+
+
+class Ballast:
+    """The ballast file of a running node. Call ``check`` about once a second."""
+
+    def __init__(self, folder: Path, meter: SpaceMeter) -> None:
+        self._file = folder / BALLAST_FILE
+        self._meter = meter
+        self._thread: Thread | None = None
+        self._is_halved = False
+        self._last_error = ""
+
+    def check(self) -> None:
+        """Resize the file if necessary. That happens in a thread, because it can block."""
+        if self._thread is not None and self._thread.is_alive():
+            return
+        try:
+            size = self._file.stat().st_size if self._file.exists() else 0
+            wanted = self._next_size(size, free_disk_bytes(self._file.parent))
+        except OSError as error:
+            self._report(error)
+            return
+        if wanted != size:
+            self._thread = Thread(target=self._resize, args=(wanted,), daemon=True)
+            self._thread.start()
+
+    def _next_size(self, size: int, free: int) -> int:
+        meter = self._meter
+        if size and free < meter.reserve // 8 and not self._is_halved:
+            self._is_halved = True
+            structlog.get_logger("kvorum").warning("ballast_released", bytes=size - size // 2)
+            return size // 2
+        wanted = min(meter.stored // STORE_DIVISOR, meter.capacity // RESERVE_DIVISOR, BYTES_MAX)
+        wanted = wanted - wanted % STEP_BYTES if wanted >= BYTES_MIN else 0
+        if min(free, meter.room) - max(wanted - size, 0) < 2 * meter.reserve:
+            return size
+        self._is_halved = False
+        # The store's size varies with each flush, which should not shrink the file.
+        return size if wanted <= size <= 2 * wanted else wanted
+
+    def _resize(self, size: int) -> None:
+        try:
+            with self._file.open("ab") as file:
+                if size < file.tell():
+                    file.truncate(size)
+                elif hasattr(os, "posix_fallocate"):
+                    os.posix_fallocate(file.fileno(), 0, size)
+                else:
+                    while file.tell() < size:
+                        file.write(bytes(min(STEP_BYTES, size - file.tell())))
+        except OSError as error:
+            self._report(error)
+
+    def _report(self, error: OSError) -> None:
+        if str(error) != self._last_error:
+            self._last_error = str(error)
+            structlog.get_logger("kvorum").warning("ballast_failed", reason=str(error))

@@ -1,0 +1,193 @@
+"""Measures how much room a store has left, so that the node stops growing before its disk is full.
+
+Every remedy for a full disk needs writes: a delete stores a tombstone, a new node needs a vote, and
+a restart flushes the log. The store therefore keeps a **reserve**. ``protocol/disk_space.py``
+decides which writes may use it.
+
+The **room** is the space that new records could use once the write buffer has been flushed. Limits
+are shares of the **capacity**, which is the size of the store's files plus the free space. Other
+files do not count, so a small store works on a large disk that is nearly full.
+"""
+
+from collections.abc import Callable
+from enum import IntEnum
+from struct import Struct
+from typing import Final
+
+from kvorum.model.keyspace import KEY_PEAK
+from kvorum.storage.engine import EngineFailed, EngineStats
+from kvorum.storage.wal import WriteAheadLog
+from kvorum.storage.write_buffer import WriteBuffer
+
+RESERVE_DIVISOR: Final = 32
+RESERVE_BYTES_MAX: Final = 2 << 30
+# A small disk reserves this much, unless that is more than a quarter of it.
+SMALL_RESERVE_BYTES: Final = 16 << 20
+RESERVE_BYTES_MIN: Final = 1 << 20
+MOVE_MARGIN_DIVISOR: Final = 10  # Moves leave this fraction of the capacity to clients.
+# The room is measured again after this fraction of the reserve has been written. A level ends only
+# when there is that much more room than at its threshold.
+STEP_DIVISOR: Final = 16
+# A buffered byte can take three on the disk during its flush: one in the log, two in the engine.
+FLUSH_SPACE_FACTOR: Final = 3
+# A flush is at most this fraction of the capacity, so that it fits into half of the ballast.
+FLUSH_DIVISOR: Final = 128
+
+_peak_format: Final = Struct("<QQ")
+
+
+class SpaceLevel(IntEnum):
+    """How short of space a store is. The values are sent to other nodes."""
+
+    AMPLE = 0
+    LOW = 1  # Incoming partitions wait.
+    FULL = 2  # Only the reserve is left, so clients may not add data.
+    CRITICAL = 3  # Half of the reserve is used, so other replicas may not add data either.
+
+
+def default_reserve(capacity: int) -> int:
+    small = max(min(SMALL_RESERVE_BYTES, capacity // 4), RESERVE_BYTES_MIN)
+    return min(max(capacity // RESERVE_DIVISOR, small), RESERVE_BYTES_MAX)
+
+
+class SpaceMeter:
+    """The space of one store as last measured. It also fits the write buffer into that space."""
+
+    def __init__(
+        self, buffer: WriteBuffer, free_space: Callable[[], int | None], reserve_bytes: int = 0
+    ) -> None:
+        """``free_space`` returns None if it is unknown. ``reserve_bytes`` is 0 for the default."""
+        self._buffer = buffer
+        self._free_space = free_space
+        self._fixed_reserve = reserve_bytes
+        self._freeze_bytes_max = buffer.freeze_bytes
+        self._limit_bytes_max = buffer.limit_bytes
+        self.level = SpaceLevel.AMPLE
+        self.capacity = 0
+        self.stored = 0  # The size of the engine and the write-ahead log.
+        self.room = 0
+        self.reserve = 0  # It stays 0 for as long as nothing could be measured.
+        self.compaction_reserve = 0  # Space for the engine's compactions, which is not room.
+        self.has_shrunk_buffer = False
+        self._engine = EngineStats(0, 0, 0)
+        self._used_before_flush = 0  # The size of the engine soon after the last flush.
+        self._flushed_segments = -1  # Their number when ``_engine`` was read.
+        self._measured_bytes = 0
+        self._measured_segment = 0
+        # The sizes of the engine and of its records when space was shortest.
+        self._peak_engine = 0
+        self._peak_data = 0
+        peak = buffer.get(KEY_PEAK)
+        if peak and len(peak) == _peak_format.size:
+            self._peak_engine, self._peak_data = _peak_format.unpack(peak)
+        self._fragmented = 0  # Free space inside the engine that has proved too small for records.
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the write buffer has changed so much that the level may have changed."""
+        log = self._buffer.log
+        if log is None or not self.reserve:
+            return False
+        change = self._buffer.bytes - self._measured_bytes
+        return (
+            log.number != self._measured_segment or not 0 <= change < self.reserve // STEP_DIVISOR
+        )
+
+    def measure(self, data_bytes: int | None) -> None:
+        """Update the level. ``data_bytes`` is the size of all records, or None if it is unknown."""
+        buffer, log = self._buffer, self._buffer.log
+        if log is None:
+            return
+        self._measured_bytes, self._measured_segment = buffer.bytes, log.number
+        free = self._free_space()
+        if free is None:
+            return
+        flushed_segments = log.number - (buffer.frozen is not None)
+        level = self._assess(log, free, data_bytes)
+        # The statistics of some engines are expensive, so old ones may show that space is ample.
+        if level != SpaceLevel.AMPLE or flushed_segments != self._flushed_segments:
+            self._read_engine(free + log.size_on_disk(), data_bytes)
+            if flushed_segments != self._flushed_segments:
+                self._flushed_segments = flushed_segments
+                self._used_before_flush = self._engine.used_bytes
+            level = self._assess(log, free, data_bytes)
+        self.level = level
+        self._update_peak(data_bytes)
+        self._fit_buffer(free + log.size_on_disk() - log.retention.size)
+        log.retention.reserved_bytes = self.reserve + self.compaction_reserve
+
+    def _assess(self, log: WriteAheadLog, free: int, data_bytes: int | None) -> SpaceLevel:
+        engine, log_bytes = self._engine, log.size_on_disk()
+        outside = free + log_bytes + engine.temporary_bytes  # All space outside the engine's data.
+        self.stored = engine.used_bytes + log_bytes
+        self.capacity = engine.used_bytes + outside
+        reserve = self.reserve = self._fixed_reserve or default_reserve(self.capacity)
+        self.compaction_reserve = 0 if self._fixed_reserve else engine.compaction_bytes
+        inside = self._free_inside(data_bytes)
+        self._fragmented = min(self._fragmented, inside) if outside < reserve else 0
+        needed = self._buffer.bytes + self.compaction_reserve
+        frozen = self._buffer.frozen
+        if frozen is not None:
+            # The part that a running flush has stored must not count twice.
+            needed -= min(max(engine.used_bytes - self._used_before_flush, 0), frozen.bytes)
+        self.room = outside + inside - self._fragmented - needed
+        if outside < reserve // 8:
+            return SpaceLevel.CRITICAL  # The log cannot use the space inside the engine.
+        for level, threshold in (
+            (SpaceLevel.CRITICAL, reserve // 2),
+            (SpaceLevel.FULL, reserve),
+            (SpaceLevel.LOW, reserve + self.capacity // MOVE_MARGIN_DIVISOR),
+        ):
+            if self.room < threshold + (reserve // STEP_DIVISOR if self.level >= level else 0):
+                return level
+        return SpaceLevel.AMPLE
+
+    def _free_inside(self, data_bytes: int | None) -> int:
+        """Return the space for new records inside the engine's files.
+
+        An engine reports only pages that are entirely free, and deleting half of all small records
+        frees almost none. The decline of the data since its peak covers that case.
+        """
+        engine = self._engine
+        if data_bytes is None or engine.compaction_bytes:
+            return engine.reusable_bytes
+        returned = max(self._peak_engine - engine.used_bytes, 0)
+        return max(engine.reusable_bytes, self._peak_data - data_bytes - returned)
+
+    def _read_engine(self, outside: int, data_bytes: int | None) -> None:
+        engine, used_before = self._buffer.engine, self._engine.used_bytes
+        if engine.capabilities.remote:
+            return  # Only the log is on this disk.
+        try:
+            self._engine = engine.stats()
+        except EngineFailed:
+            return  # The store reports the failure, and the last statistics are the best estimate.
+        outside += self._engine.temporary_bytes
+        is_growing = 0 < used_before < self._engine.used_bytes
+        if is_growing and self.level < SpaceLevel.FULL and 4 * outside < 3 * self.reserve:
+            # New data takes the reserve instead of the free space inside the engine.
+            self._fragmented = self._free_inside(data_bytes)
+
+    def _update_peak(self, data_bytes: int | None) -> None:
+        used, step = self._engine.used_bytes, self.reserve // STEP_DIVISOR
+        if data_bytes is None or self._engine.compaction_bytes or self._buffer.refusal:
+            return
+        data_bytes = min(data_bytes, used)  # Buffered records have not taken their space yet.
+        is_higher = self.level != SpaceLevel.AMPLE and data_bytes > self._peak_data + step
+        if is_higher or used < self._peak_engine - self.reserve:
+            self._peak_engine, self._peak_data = used, data_bytes
+            self._buffer.put(KEY_PEAK, _peak_format.pack(used, data_bytes))
+
+    def _fit_buffer(self, free: int) -> None:
+        """Shrink the write buffer as the disk fills, so that it can always be flushed."""
+        buffer = self._buffer
+        beside_compaction = free + self._engine.temporary_bytes - self.compaction_reserve
+        usable = min(free, max(beside_compaction, self.reserve))
+        limit = min(max(usable // FLUSH_SPACE_FACTOR, self.reserve // 8), self._limit_bytes_max)
+        buffer.freeze_bytes = min(self.capacity // FLUSH_DIVISOR + 1, self._freeze_bytes_max)
+        if limit < self._limit_bytes_max:
+            buffer.freeze_bytes = min(limit // 4 + 1, buffer.freeze_bytes)
+        # A lower limit waits for the flush of the writes that the old one has admitted.
+        if limit > min(buffer.limit_bytes, buffer.bytes):
+            buffer.limit_bytes = limit
+        self.has_shrunk_buffer = limit < self._limit_bytes_max

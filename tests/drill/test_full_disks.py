@@ -1,0 +1,143 @@
+"""Three nodes fill their ext4 disks and restart. Each remedy that status names then works."""
+
+import os
+import shutil
+import time
+from contextlib import ExitStack, contextmanager, suppress
+from itertools import count
+from random import Random
+
+import pytest
+
+from kvorum.client.net.addresses import Address
+from kvorum.errors import KvorumError
+from tests.support.command_line import kvorum
+from tests.support.mentions import assert_mentions
+from tests.support.processes.cluster import running_cluster
+from tests.support.processes.ext4 import Disk
+from tests.support.processes.ports import free_port_range
+from tests.support.requirements import requires
+from tests.support.waiting import wait_for
+
+pytestmark = [requires("loop-mounts"), pytest.mark.long]
+
+DISK_BYTES = 128 << 20
+VALUE_BYTES = 40_000
+RESTART_SECONDS = 30
+TIMEOUT_SECONDS = 120
+
+
+@contextmanager
+def on_ext4(engine, images, size=DISK_BYTES):
+    with ExitStack() as mounts:
+
+        def mount_disks(cluster):
+            for name in "abc":
+                cluster.data_dir(name).mkdir(parents=True, exist_ok=True)
+                disk = Disk(images / name, cluster.data_dir(name), size)
+                disk.mount()
+                mounts.callback((images / name).unlink)
+                mounts.callback(disk.unmount)
+                mounts.callback(cluster.kill, name)
+
+        config = {"max_clock_skew_ms": 2000}  # Expired values are kept for this long.
+        with (
+            running_cluster(3, engine, config, partitions=32, prepare=mount_disks) as cluster,
+            mounts,
+        ):
+            yield cluster
+
+
+def value_of(key):
+    return Random(key).randbytes(VALUE_BYTES)
+
+
+def write(client, table, keys):
+    """Return the keys if they were acknowledged."""
+    with suppress(KvorumError):
+        client.table(table).put_many({key: value_of(key) for key in keys})
+        return keys
+    return []
+
+
+def batch(name, size=20):
+    return [f"{name} {number}" for number in range(size)]
+
+
+def fill(cluster):
+    """Write until most nodes are full, and return the acknowledged keys."""
+    keys, deadline = [], time.monotonic() + TIMEOUT_SECONDS
+    with cluster.connect(timeout_seconds=2) as client:
+        for number in count(time.time_ns()):
+            keys += (written := write(client, "logs", batch(number)))
+            if not written and sum(client.status(name).uses_reserve for name in "abc") > 1:
+                break
+            assert time.monotonic() < deadline, "the nodes never report full disks"
+    return keys
+
+
+def assert_stored(client, table, keys):
+    assert keys
+    for key, found in zip(keys, client.table(table).get_many(keys), strict=True):
+        assert {*found.values} == {value_of(key)}
+
+
+def assert_writes_resume(client):
+    def have_room():
+        return all(client.status(name).writable for name in "abc")
+
+    for name in "vwxyz":  # Together, these take more than the room at which a node stops.
+        wait_for("room on all nodes", have_room, TIMEOUT_SECONDS)
+        wait_for("writes", lambda name=name: write(client, "default", batch(name)), TIMEOUT_SECONDS)
+        assert_stored(client, "default", batch(name))
+
+
+@pytest.mark.parametrize("remedy", ["delete keys", "let them expire", "drop a table", "add nodes"])
+@pytest.mark.parametrize("engine", ["lmdb", "rocksdb"])
+def test_full_cluster_restarts_and_recovers(engine, remedy, tmp_path):
+    with on_ext4(engine, tmp_path) as cluster, cluster.connect(timeout_seconds=30) as client:
+        began = time.monotonic()
+        kept = [key for name in "klmnopqrst" for key in write(client, "default", batch(name))]
+        # No value may expire before the disks are full, however slow the machine is.
+        fill_seconds = (time.monotonic() - began) * DISK_BYTES / (len(kept) * VALUE_BYTES)
+        ttl_seconds = round(3 * fill_seconds) + RESTART_SECONDS if "expire" in remedy else 0
+        client.create_table("logs", ttl_seconds=ttl_seconds)
+        logs = fill(cluster)
+        assert cluster.processes["a"].stop() == 0
+        cluster.kill("b")
+        cluster.kill("c")
+        cluster.start_again(*"abc")
+        logs += fill(cluster)
+        status = kvorum("status", "--nodes", ",".join(cluster.addresses))
+        assert_mentions(status.out + status.err, "disk full", remedy, "reads continue")
+        if remedy == "delete keys":
+            for _ in range(len(logs) // 3):
+                client.table("logs").delete(logs.pop())
+        elif remedy == "let them expire":
+            time.sleep(max(began + ttl_seconds - time.monotonic(), 0))
+        elif remedy == "drop a table":
+            client.drop_table("logs")
+        elif remedy == "add nodes":
+            for name in "de":
+                cluster.add_node(name, Address("127.0.0.1", free_port_range(1)))
+        assert_writes_resume(client)
+        assert_stored(client, "default", kept)
+        if remedy in ("delete keys", "add nodes"):
+            assert_stored(client, "logs", logs)
+
+
+def test_ballast_lets_a_table_be_dropped_after_another_program_has_filled_the_disks(tmp_path):
+    with on_ext4("lmdb", tmp_path, 2 * DISK_BYTES) as cluster, cluster.connect() as client:
+        client.create_table("logs")
+        kept = write(client, "default", batch("kept"))
+        fill(cluster)
+        for name in "abc":
+            free = shutil.disk_usage(cluster.data_dir(name)).free
+            with (cluster.data_dir(name) / "other").open("wb") as file, suppress(OSError):
+                os.posix_fallocate(file.fileno(), 0, free)
+        wait_for(
+            "ballast", lambda: all(client.status(name).disk_free_bytes > 1 << 20 for name in "abc")
+        )
+        client.drop_table("logs")
+        assert_writes_resume(client)
+        assert_stored(client, "default", kept)

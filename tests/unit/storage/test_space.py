@@ -1,0 +1,133 @@
+"""How much room a store has, with each kind of engine."""
+
+from random import Random
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from kvorum.model.keyspace import KEY_PEAK
+from kvorum.server.disk import ballast
+from kvorum.server.disk.space_reclaimer import SpaceReclaimer
+from kvorum.simulator.runtime.disk import Disk
+from kvorum.storage.engine import EngineStats
+from kvorum.storage.engines.memory import DurableMemoryEngine
+from kvorum.storage.flush import drain
+from kvorum.storage.space import SpaceMeter
+from tests.support.fakes.stores import store_on
+
+MB = 1 << 20
+
+
+class Volume(DurableMemoryEngine):
+    """An engine and a disk whose sizes the test sets, in MiB."""
+
+    def __init__(self):
+        super().__init__()
+        self.buffer = store_on(Disk(), self, Random(1).randbytes).buffer
+        self.restart()
+
+    def restart(self, reserve=0):
+        self.meter = SpaceMeter(self.buffer, lambda: self.free, reserve * MB)
+
+    def stats(self):
+        return self.sizes
+
+    def level(self, used, free, reusable=0, compaction=0, temporary=0, data=None):
+        self.free = free * MB
+        self.sizes = EngineStats(0, used * MB, 0, reusable * MB, compaction * MB, temporary * MB)
+        self.buffer.flush_requested = True
+        assert drain(self.buffer)
+        self.meter.measure(data and data * MB)
+        return self.meter.level.name
+
+
+@pytest.mark.parametrize(
+    ("sizes", "level"),
+    [
+        ({"used": 8600, "free": 1400}, "AMPLE"),
+        ({"used": 9600, "free": 400}, "LOW"),
+        ({"used": 9700, "free": 300}, "FULL"),
+        ({"used": 9900, "free": 100}, "CRITICAL"),
+        ({"used": 1, "free": 20}, "AMPLE"),
+        ({"used": 9700, "free": 300, "reusable": 2000}, "AMPLE"),
+        ({"used": 9990, "free": 10, "reusable": 2000}, "CRITICAL"),
+        ({"used": 4900, "free": 5100, "compaction": 4900}, "FULL"),
+        ({"used": 4000, "free": 2500, "compaction": 4000, "temporary": 3500}, "AMPLE"),
+    ],
+)
+def test_level_follows_the_room_for_new_records(sizes, level):
+    assert Volume().level(**sizes) == level
+
+
+def test_configured_reserve_replaces_the_space_for_compactions():
+    volume = Volume()
+    volume.restart(reserve=100)
+    assert volume.level(7000, 3000, compaction=7000) == "AMPLE"
+
+
+def test_level_does_not_flap_at_its_threshold():
+    volume = Volume()
+    levels = [volume.level(10_000 - free, free) for free in (315, 310, 315, 340)]
+    assert levels == ["LOW", "FULL", "FULL", "LOW"]
+
+
+@given(st.integers(0, 1 << 22), st.integers(1, 1 << 12))
+def test_store_that_accepts_new_data_can_flush_its_largest_buffer(used, free):
+    volume = Volume()
+    if volume.level(used, free) in ("AMPLE", "LOW"):
+        assert volume.buffer.freeze_bytes < volume.buffer.limit_bytes < volume.free // 2
+
+
+def test_deletes_that_free_no_whole_page_make_room_even_after_a_restart():
+    volume = Volume()
+    assert volume.level(9700, 300, data=6000) == "FULL"
+    assert volume.buffer.get(KEY_PEAK) == bytes.fromhex("0000405e02000000 0000007701000000")
+    volume.restart()
+    assert volume.level(9700, 300, data=4000) == "AMPLE"
+    # A compaction returns that space, which must not count again when other files take it.
+    assert volume.level(6500, 200, data=4000) == "FULL"
+
+
+def test_free_pages_stop_counting_if_the_engine_grows_into_the_reserve():
+    volume = Volume()
+    assert volume.level(9700, 300, reusable=2000) == "AMPLE"
+    assert volume.level(9800, 200, reusable=2000) == "FULL"
+    assert volume.level(9800, 200, reusable=4000) == "AMPLE"
+
+
+def test_measurement_is_outdated_after_a_flush_has_emptied_the_buffer():
+    volume = Volume()
+    volume.level(1, 100)
+    volume.buffer.put(b"\x01key", b"value")
+    assert not volume.meter.is_outdated
+    assert drain(volume.buffer)
+    assert volume.meter.is_outdated
+
+
+def test_shortage_causes_one_compaction_and_another_after_a_small_removal():
+    volume, requests = Volume(), []
+    volume.level(4900, 5100, compaction=4900)
+    reclaimer = SpaceReclaimer(volume.buffer, lambda: requests.append(data))
+    for data in [4900] * 4 + [4800] * 4:
+        reclaimer.check(data * MB, volume.meter)
+        assert drain(volume.buffer)
+    assert requests == [4900, 4800]
+
+
+def test_ballast_grows_with_the_store_and_is_released_in_two_halves(tmp_path, monkeypatch):
+    volume, file = Volume(), tmp_path / ballast.BALLAST_FILE
+    monkeypatch.setattr(ballast, "free_disk_bytes", lambda _: volume.free)
+    keeper = ballast.Ballast(tmp_path, volume.meter)
+
+    def size_at(used, free):
+        volume.level(used, free)
+        keeper.check()
+        if keeper._thread is not None:
+            keeper._thread.join()
+        return file.stat().st_size // MB if file.exists() else 0
+
+    assert size_at(30, 100_000) == 0
+    assert [size_at(64, free) for free in (1000, 0, 0, 1000, 0)] == [8, 4, 4, 8, 4]
+    ballast.release_for_start(tmp_path)
+    assert size_at(64, 4) == 0
