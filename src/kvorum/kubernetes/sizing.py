@@ -10,6 +10,7 @@ from http import HTTPStatus
 from typing import Final
 
 from kvorum.kubernetes.api import Api, ApiError, Object, annotations_of, version_of
+from kvorum.kubernetes.stateful_set import ordinal_of, pods_of
 
 # The chart renders the first two annotations, and the Job writes the third.
 INITIAL: Final = "kvorum/initial-replicas"
@@ -50,6 +51,11 @@ def apply_replicas(api: Api, name: str, value: int, *, is_autoscaled: bool, by_h
             # would be wrong instead, because a rollback runs no Job.
             previous = annotations.get(APPLIED, previous)
         size = _intended_size(item) if is_autoscaled or previous == str(value) else value
+        is_first_apply = not by_helm and APPLIED not in annotations
+        if is_first_apply and item["spec"]["replicas"] == 1 and len(pods := pods_of(api, name)) > 1:
+            # Compatibility with data of 2fed12b: kubectl has reset the size that its chart had
+            # rendered. The other pods still exist, because they must hand over their data.
+            size = max(value, ordinal_of(pods[-1]["metadata"]["name"]) + 1)
         record = {APPLIED: previous if is_autoscaled else str(value)}
         metadata = {"annotations": _without_applied_size(annotations) | record}
         spec = {"replicas": size}
