@@ -15,6 +15,7 @@ MYPY_VERSION: Final = "2.4.1"
 #   ``allow_interpreted_subclasses``. Otherwise, creating or passing an instance raises a TypeError.
 # - These modules must not define types that msgspec encodes or decodes, apart from enumerations,
 #   because compiled classes lose their class keywords and the details of their annotations.
+# - An exception class must have no methods or properties, because calling one crashes the process.
 # - Long loops in worker threads must stay out, because compiled loops hold the GIL and so stall the
 #   event loop.
 COMPILED: Final = {

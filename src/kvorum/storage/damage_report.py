@@ -9,12 +9,21 @@ from typing import Final
 
 import msgspec
 
+from kvorum.storage.engine import EngineDamaged
 from kvorum.storage.filesystem import FileSystem
+from kvorum.storage.identity import DirectoryDamaged
+from kvorum.storage.wal_replay import WalCorrupt, WalTooNew
 
 DAMAGE_FILE: Final = "damage.json"
 FORMAT: Final = 1
 DAY_SECONDS: Final = 86_400
 REASON_LENGTH_MAX: Final = 500
+
+
+def is_damage(error: Exception) -> bool:
+    """Return whether a failure to open a store proves that its files are damaged."""
+    kinds = (EngineDamaged, DirectoryDamaged, WalCorrupt)
+    return isinstance(error, kinds) and not isinstance(error, WalTooNew)
 
 
 class RepairStage(Enum):

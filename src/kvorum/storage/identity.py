@@ -24,7 +24,6 @@ from zlib import crc32
 
 import msgspec
 
-from kvorum.overrides import override
 from kvorum.storage.engine import StorageError
 from kvorum.storage.filesystem import FileSystem
 from kvorum.storage.wal_replay import segment_number
@@ -61,11 +60,6 @@ class DirectoryRefused(StorageError):
 
 class DirectoryDamaged(DirectoryRefused):
     """The files of the data directory do not fit together, or one of them is corrupt."""
-
-    @property
-    @override
-    def is_damage(self) -> bool:
-        return True
 
 
 class Identity(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -29,7 +29,6 @@ from struct import Struct
 from typing import Final, NamedTuple
 from zlib import crc32
 
-from kvorum.overrides import override
 from kvorum.storage.engine import RECOVERY_ADVICE, StorageError
 from kvorum.storage.filesystem import FileSystem
 
@@ -59,19 +58,9 @@ Apply = Callable[[int, bytes, bytes], None]
 class WalCorrupt(StorageError):
     """The WAL is damaged, and the lost part may contain acknowledged writes."""
 
-    @property
-    @override
-    def is_damage(self) -> bool:
-        return True
-
 
 class WalTooNew(WalCorrupt):
     """A later release has written the WAL."""
-
-    @property
-    @override
-    def is_damage(self) -> bool:
-        return False
 
 
 class Segment(NamedTuple):

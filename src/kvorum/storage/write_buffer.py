@@ -45,6 +45,7 @@ from kvorum.storage.engine import (
     SCAN_BYTES,
     Commit,
     Engine,
+    EngineDamaged,
     EngineFailed,
     EngineFull,
     Ranges,
@@ -627,7 +628,7 @@ class WriteBuffer:
 
     def on_engine_error(self, error: Exception) -> None:
         """Report an error of the engine if it proves damage."""
-        if isinstance(error, StorageError) and error.is_damage and not self.engine.away:
+        if isinstance(error, EngineDamaged) and not self.engine.away:
             self.report_damage(str(error))
 
     def has_log_from(self, key: bytes) -> bool:

@@ -147,6 +147,7 @@ def _values_in(topology, member, data):
     except KvorumError as error:
         return str(error)
     try:
+        opened.engine.check_structure(b"", b"\xff")
         rows = opened.store.scan(SPACE_RECORDS, b"\xff", 1 << 30, False, 1 << 30)
     except StorageError as error:
         return str(error)

@@ -5,6 +5,7 @@ from pathlib import Path
 from random import Random
 
 from kvorum.storage.engines import lmdb_file_check
+from kvorum.storage.engines.lmdb_page_check import PageWalk
 
 PAGE_BYTES = 4096
 KINDS = {"flip": 8, "zero": 3, "truncate": 2, "delete": 2, "replace": 2}
@@ -79,9 +80,7 @@ def _used_offset(file, content, random):
         meta = lmdb_file_check.read_meta(descriptor)
         if random.random() < 0.05:
             return meta.transaction % 2 * meta.page_bytes + random.randrange(16, 152)
-        pages = [root for root in (meta.root, meta.free_root) if root != lmdb_file_check.NO_PAGE]
-        for page in pages:
-            pages += lmdb_file_check._check_page(descriptor, page, meta)
+        pages = list(PageWalk(descriptor, meta).pages())
         # The first pages are the roots, on which the most rows depend.
         number = random.choice(pages[:3] if random.random() < 0.15 else pages)
         _, _, nodes = lmdb_file_check.read_page(descriptor, number, meta)

@@ -5,6 +5,7 @@ from zlib import crc32
 import pytest
 
 from kvorum.simulator.runtime.disk import Disk
+from kvorum.storage.damage_report import is_damage
 from kvorum.storage.wal import WriteAheadLog
 from kvorum.storage.wal_replay import (
     DELETE,
@@ -244,13 +245,13 @@ def test_segment_with_a_newer_format_is_rejected() -> None:
     files.write(segment_name(1), bytes(content))
     with pytest.raises(WalCorrupt) as flipped:
         open_log(files)
-    assert flipped.value.is_damage, "the checksum still fits the known format"
+    assert is_damage(flipped.value), "the checksum still fits the known format"
     crc_at = SEGMENT_HEADER_BYTES - 4
     content[crc_at:SEGMENT_HEADER_BYTES] = crc32(content[:crc_at]).to_bytes(4, "little")
     files.write(segment_name(1), bytes(content))
     with pytest.raises(WalCorrupt, match=r"log format 9; .* reads up to 1") as newer:
         open_log(files)
-    assert not newer.value.is_damage
+    assert not is_damage(newer.value)
 
 
 def test_last_segment_with_unwritten_header_is_ignored() -> None:

@@ -39,7 +39,7 @@ from kvorum.protocol.replicas.record_summary import is_complete, load_summary, s
 from kvorum.protocol.replicas.scanner import ROWS_MAX, Scanner
 from kvorum.protocol.replicas.table_stats import EncodedTableStats
 from kvorum.protocol.shared_state import SharedState
-from kvorum.storage.engine import EngineFailed
+from kvorum.storage.engine import EngineFailed, Ranges
 from kvorum.storage.summary import Summary
 
 # Maximum number of Merkle tree leaves that are recomputed in one step. In a small store, most
@@ -98,6 +98,8 @@ class Scrub(Task):
         self._scrub_until = self._scrub_at  # The leaf at which the scrub pauses next.
         self._scanner = Scanner(store)
         self._other_rows = Scanner(store)
+        # If the runtime sets this to a list, it collects the key ranges that have been read.
+        self.scrubbed: Ranges | None = None
         self._doubts: deque[_Doubt] = deque()
         self._has_refined_bitmaps = False
         self.trees: MerkleTrees = records.trees
@@ -285,6 +287,8 @@ class Scrub(Task):
             self.check_quarantine()
             scanner.stop()
             return scanner.cost
+        if not self._doubts:
+            self._note_scrubbed(start if first else b"", scanner.at)
         wrong = trees.add_scanned(rows, scanner.at)
         reached = LEAVES if scanner.at >= SPACE_HINTS else self._leaf
         if first <= self._verified_to < reached:
@@ -314,11 +318,19 @@ class Scrub(Task):
             return 0
         if not scanner.prefetch():
             return allowance
+        start = scanner.at
         try:
             scanner.read(min(ROWS_MAX, allowance // RECORD_READ + 1))
         except EngineFailed:
             scanner.stop()
+        self._note_scrubbed(start, scanner.at)
         return scanner.cost
+
+    def _note_scrubbed(self, lo: bytes, hi: bytes) -> None:
+        if self.scrubbed is not None:
+            if self.scrubbed and self.scrubbed[-1][0] <= lo <= self.scrubbed[-1][1] <= hi:
+                lo = self.scrubbed.pop()[0]
+            self.scrubbed.append((lo, hi))
 
     def _on_wrong_leaves(self, first: int, end: int) -> None:
         """Repeat the work that relied on a range of leaves, of which some were wrong."""

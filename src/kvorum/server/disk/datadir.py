@@ -31,7 +31,7 @@ from kvorum.server.disk.filesystem import (
     DiskFolder,
     make_folder,
 )
-from kvorum.storage.damage_report import DAMAGE_FILE, RepairStage, read_damage_report
+from kvorum.storage.damage_report import DAMAGE_FILE, RepairStage, is_damage, read_damage_report
 from kvorum.storage.engine import RECOVERY_ADVICE, Engine, EngineFailed, StorageError
 from kvorum.storage.engines.error_classification import is_transient_at_start
 from kvorum.storage.engines.memory import MemoryEngine
@@ -227,7 +227,7 @@ def open_data(
             engine.close()
         crash_marker.end()
         with contextlib.closing(folder):
-            if isinstance(error, StorageError) and error.is_damage:
+            if is_damage(error):
                 raise _damage_error(data, folder, topology, member, error) from error
         if isinstance(error, KvorumError):
             raise
@@ -235,7 +235,7 @@ def open_data(
 
 
 def _damage_error(
-    data: Path, folder: DiskFolder, topology: Topology, member: Member, error: StorageError
+    data: Path, folder: DiskFolder, topology: Topology, member: Member, error: Exception
 ) -> KvorumError:
     """Return ``DataDamaged`` only if the directory provably belongs to this node."""
     try:

@@ -64,6 +64,7 @@ class FlushThreads:
         # Callbacks that the threads pass to the event loop.
         self._results: SimpleQueue[Job] = SimpleQueue()
         self._flushing = False
+        self._is_compacting = False
         self._compaction_requested = Event()
         # Whether maintenance has failed for good. A flush that is already queued must not run then.
         self._has_failed = False
@@ -98,6 +99,10 @@ class FlushThreads:
         """Tell the engine that a large share of its data has been removed."""
         self._compaction_requested.set()
         self._flushes.put(self._trim)
+
+    def request_check(self, lo: bytes, hi: bytes) -> None:
+        """Have the engine check its structure in a range of keys."""
+        self._flushes.put(partial(self._check_structure, lo, hi))
 
     def _begin_flush(self) -> None:
         frozen = self._buffer.flushable
@@ -229,6 +234,16 @@ class FlushThreads:
             self._has_failed = True
             self._report(partial(self._fail, failure))
 
+    def _check_structure(self, lo: bytes, hi: bytes) -> None:
+        if self._stopping.is_set():
+            return
+        try:
+            self._buffer.engine.check_structure(lo, hi)
+        except EngineFailed as error:  # The next scrub makes up for a transient failure.
+            self._report(partial(self._buffer.on_engine_error, error))
+        if self._is_compacting:
+            self._trim()  # This job has interrupted the compaction.
+
     def _compact(self) -> None:
         """Run steps of a compaction until another job is waiting. It continues after each flush."""
         while not self._stopping.is_set():
@@ -237,7 +252,7 @@ class FlushThreads:
                 self._compaction_requested.clear()
             began = monotonic()
             try:
-                has_more = self._buffer.engine.compact(is_requested)
+                has_more = self._is_compacting = self._buffer.engine.compact(is_requested)
             except EngineFull as error:
                 structlog.get_logger("kvorum").warning("compaction_failed", reason=str(error))
                 raise

@@ -23,6 +23,7 @@ from kvorum.simulator.runtime.disk import Disk
 from kvorum.simulator.runtime.engine import SimulatedEngine
 from kvorum.simulator.runtime.fault_points import SimulatedFaults
 from kvorum.simulator.runtime.process import Process
+from kvorum.storage.damage_report import is_damage
 from kvorum.storage.engine import EngineDamaged, StorageError
 from kvorum.storage.engines.memory import MemoryEngine
 from kvorum.storage.store import open_store
@@ -216,7 +217,7 @@ class Machine:
             world.schedule.after(START_RETRY_US, self.start)
             return
         except StorageError as error:
-            if error.is_damage:
+            if is_damage(error):
                 self._on_damaged_start(error)
                 return
             world.fail(f"no start: {self.name}: {error}")

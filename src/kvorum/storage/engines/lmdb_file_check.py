@@ -1,6 +1,6 @@
 """Checks LMDB's data file before it is mapped into memory.
 
-The file's length is always checked, and its pages are checked if damage is suspected.
+The file's length is always checked. ``lmdb_page_check.py`` checks its pages.
 
 LMDB lists free pages in a separate tree that its API does not expose. The value of each record in
 that tree is a list of page numbers.
@@ -9,6 +9,7 @@ The layouts are those of LMDB 0.9 on 64-bit little-endian machines, as described
 """
 
 import os
+from collections.abc import Iterator
 from struct import Struct
 from struct import error as struct_error
 from typing import Final, NamedTuple
@@ -19,8 +20,8 @@ PAGE_HEADER_BYTES: Final = 16
 NUMBER_BYTES: Final = 8
 NO_PAGE: Final = (1 << 64) - 1
 _META_MAGIC: Final = 0xBEEFC0DE
-BRANCH, _LEAF, _OVERFLOW = 1, 2, 4  # Page flags.
-IN_OVERFLOW_PAGES, _IS_TREE = 1, 2  # Node flags, which say how the node's value is stored.
+BRANCH, LEAF, OVERFLOW = 1, 2, 4  # Page flags.
+IN_OVERFLOW_PAGES, IS_TREE = 1, 2  # Node flags, which say how the node's value is stored.
 
 # Meta page: page header, magic, version, page size, root of the free-page tree, root of the main
 # tree, last page, transaction id.
@@ -28,7 +29,6 @@ _meta = Struct("<16xII16xI36xQ40xQQQ")
 _page = Struct("<Q2xHHxx")  # Page header: page number, flags, end of the node offset list.
 # The fields that are equal in both meta pages: version, address, page size, flags of both trees.
 _settings = Struct("<20xIQ8xIH46xH")
-_free_end = Struct("<14xH")  # Page header: the offset at which the nodes begin.
 TREE = Struct("<40xQ")  # Database record: root page number.
 # Node header: the value size and flags, or a child page number in three parts; then the key size.
 NODE = Struct("<HHHH")
@@ -69,16 +69,15 @@ def read_page(file: int, number: int, meta: Meta) -> tuple[bytes, int, memoryvie
 
     Raises `ValueError` or `struct.error` if the page is damaged.
     """
-    page = _read(file, number * meta.page_bytes, meta.page_bytes)
+    page = read_exactly(file, number * meta.page_bytes, meta.page_bytes)
     stored_number, flags, end = _page.unpack_from(page)
-    if stored_number != number or flags & (BRANCH | _LEAF) not in (BRANCH, _LEAF):
+    if stored_number != number or flags & (BRANCH | LEAF) not in (BRANCH, LEAF):
         raise ValueError("it is not a B-tree page")
     return page, flags, memoryview(page)[PAGE_HEADER_BYTES:end].cast("H")
 
 
-def _count_free(file: int, meta: Meta, first: int) -> int:
-    """Return the number of free pages whose page number is at least ``first``."""
-    free_count = 0
+def free_pages(file: int, meta: Meta) -> Iterator[int]:
+    """Yield the numbers of the free pages."""
     unvisited = [meta.free_root] if meta.free_root != NO_PAGE else []
     while unvisited:
         number = unvisited.pop()
@@ -94,90 +93,14 @@ def _count_free(file: int, meta: Meta, first: int) -> int:
                 offset = overflow * meta.page_bytes + PAGE_HEADER_BYTES
             else:
                 offset += number * meta.page_bytes
-            (count,) = NUMBER.unpack(_read(file, offset, NUMBER_BYTES))
-            numbers = _read(file, offset + NUMBER_BYTES, count * NUMBER_BYTES)
-            free_count += sum(free_page >= first for free_page in memoryview(numbers).cast("Q"))
-    return free_count
+            (count,) = NUMBER.unpack(read_exactly(file, offset, NUMBER_BYTES))
+            if (count + 1) * NUMBER_BYTES > low | middle << 16:
+                raise ValueError("a list of free pages is longer than its record")
+            numbers = read_exactly(file, offset + NUMBER_BYTES, count * NUMBER_BYTES)
+            yield from memoryview(numbers).cast("Q")
 
 
-def check_pages(path: str) -> None:
-    """Raise `EngineDamaged` if any page that contains records or leads to them is damaged.
-
-    LMDB trusts the offsets and lengths in its pages, so a wrong one kills the process with SIGSEGV
-    or SIGBUS, as does a page that the disk cannot read. This function reads every such page without
-    mapping the file.
-    """
-    if not os.path.exists(path):
-        return
-    file = os.open(path, os.O_RDONLY)
-    try:
-        meta = read_meta(file)
-        if meta is None:
-            # A meta page is damaged. `check_and_fix_length` reports that when the engine is opened.
-            return
-        unvisited = [root for root in (meta.root, meta.free_root) if root != NO_PAGE]
-        free_tree = {meta.free_root}
-        seen = bytearray(meta.last_page + 1)
-        while unvisited:
-            number = unvisited.pop()
-            try:
-                if seen[number]:
-                    raise ValueError("it is referenced twice")
-                seen[number] = True
-                children = _check_page(file, number, meta, number not in free_tree)
-                unvisited += children
-                if number in free_tree:
-                    free_tree.update(children)
-            except (struct_error, ValueError, TypeError, IndexError, EngineDamaged) as error:
-                raise EngineDamaged(
-                    f"page {number} of {path} is damaged: {error}. {RECOVERY_ADVICE}"
-                ) from error
-            except OSError as error:
-                # Leave the original error's text out of the message. Errors are classified by their
-                # text, so including it would make this corruption look like a transient disk
-                # problem.
-                raise EngineDamaged(
-                    f"page {number} of {path} cannot be read. {RECOVERY_ADVICE}"
-                ) from error
-    finally:
-        os.close(file)
-
-
-def _check_page(file: int, number: int, meta: Meta, is_bytewise: bool = False) -> list[int]:
-    """Check a page and return its children. Raises `ValueError` or `struct.error` if damaged."""
-    page, flags, nodes = read_page(file, number, meta)
-    end = PAGE_HEADER_BYTES + nodes.nbytes
-    if flags not in (BRANCH, _LEAF) or _free_end.unpack_from(page)[0] != min(nodes):
-        raise ValueError("its header does not match its contents")
-    children: list[int] = []
-    previous = b""
-    for index, node_offset in enumerate(nodes):
-        low, middle, high, key_bytes = NODE.unpack_from(page, node_offset)
-        value = node_offset + NODE.size + key_bytes
-        key = page[node_offset + NODE.size : value]
-        size = low | middle << 16
-        if node_offset < end or value > len(page) or (is_bytewise and index and key <= previous):
-            raise ValueError("a key is out of bounds or out of order")
-        previous = key
-        if flags & BRANCH:
-            children.append(size | high << 32)
-        elif high not in (0, IN_OVERFLOW_PAGES, _IS_TREE):
-            raise ValueError("a value has unknown flags")
-        elif high & IN_OVERFLOW_PAGES:
-            (overflow,) = NUMBER.unpack_from(page, value)
-            if not 0 < overflow <= meta.last_page:
-                raise ValueError("a value refers to a page that does not exist")
-            _read(file, overflow * meta.page_bytes, PAGE_HEADER_BYTES + size)
-        elif value + size > len(page):
-            raise ValueError("a value extends past the end of the page")
-        elif high & _IS_TREE:
-            (root,) = TREE.unpack_from(page, value)
-            if root != NO_PAGE:
-                children.append(root)
-    return children
-
-
-def _read(file: int, offset: int, size: int) -> bytes:
+def read_exactly(file: int, offset: int, size: int) -> bytes:
     data = os.pread(file, size, offset)
     if len(data) != size:
         raise EngineDamaged(f"LMDB's data file ends before byte {offset + size}")
@@ -210,7 +133,7 @@ def check_and_fix_length(path: str, read_only: bool = False) -> None:
         present = size // meta.page_bytes
         missing = meta.last_page + 1 - present
         try:
-            free = _count_free(file, meta, present)
+            free = sum(number >= present for number in free_pages(file, meta))
         except (struct_error, ValueError, IndexError, EngineDamaged):
             # Assume that none of the missing pages is free, because the list of free pages is
             # damaged or is itself in the missing part of the file.
