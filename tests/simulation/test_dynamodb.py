@@ -1,5 +1,6 @@
 """The DynamoDB API under faults, and mistakes that its checkers must catch."""
 
+from contextlib import suppress
 from dataclasses import replace
 from random import Random
 
@@ -11,7 +12,7 @@ from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork,
 from kvorum.simulator.plans.plan_file import read_plan, write_plan
 from kvorum.simulator.run import Run, run_plan
 from kvorum.simulator.workloads.dynamodb_calls import INDEXED, TABLES, appending
-from kvorum.simulator.workloads.dynamodb_sdk import Sdk
+from kvorum.simulator.workloads.dynamodb_sdk import CallFailed, Sdk
 from kvorum.simulator.workloads.dynamodb_tokens import EXPIRING
 from tests.simulation.mistakes import dynamodb as mistakes
 from tests.support.mistake_plans import assert_checker_catches
@@ -134,6 +135,33 @@ def test_many_transactions_on_few_items_all_commit() -> None:
     before = run.world.counts["dynamodb ok"]
     run.world.schedule.run_until(run.world.schedule.now + 3 * SECOND)
     assert run.world.counts["dynamodb ok"] - before == 24
+
+
+@pytest.mark.long
+def test_transactions_keep_committing_when_their_queue_outlasts_the_time_to_wait() -> None:
+    def commits(clients: int) -> int:
+        run = Run(replace(calm_plan(1, []), delay=8_000, jitter=2_000, disk_delay=30_000))
+        world, random = run.world, Random(1)
+        world.start()
+        world.schedule.run_until(SECOND)
+        run._make_tables()
+
+        async def order(sdk: Sdk) -> None:
+            while True:
+                keys = random.sample(range(10), 5)
+                items = [{"Update": appending(f"{TABLES[0]}/{key}", 1)} for key in keys]
+                with suppress(CallFailed):
+                    await sdk.call("TransactWriteItems", TransactItems=items)
+
+        for _ in range(clients):
+            sdk = Sdk(world, world.add_client(True))
+            sdk.start(order(sdk))
+        world.schedule.run_until(world.schedule.now + 5 * SECOND)
+        before = world.counts["dynamodb ok"]
+        world.schedule.run_until(world.schedule.now + 15 * SECOND)
+        return world.counts["dynamodb ok"] - before
+
+    assert 3 * commits(24) >= commits(2) > 0
 
 
 def test_plan_file_repeats_the_run() -> None:

@@ -4,6 +4,7 @@ from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.runtime import ApiRuntime
 from kvorum.dynamodb.stalls import StallDetector
 from kvorum.dynamodb.store.catalog import Catalog
+from kvorum.dynamodb.store.contended_items import ContendedItems
 from kvorum.dynamodb.store.index_maintenance import StorageKey
 from kvorum.dynamodb.store.item_queue import ItemQueue
 from kvorum.dynamodb.tables.backfill_schedule import BackfillSchedule
@@ -18,6 +19,7 @@ class ApiState:
         self.catalog = Catalog(runtime.node)
         self.backfills = BackfillSchedule()
         self.call_limit = CallLimit(runtime.node)
+        self.contended = ContendedItems()
         self.stalls = StallDetector(runtime)
         # The updates of contended items, by the id of the table and the key of the item.
         self.item_queues: dict[tuple[bytes, StorageKey], ItemQueue] = {}

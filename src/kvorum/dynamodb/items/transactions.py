@@ -106,6 +106,7 @@ def transact_write_items(call: ApiCall) -> Steps[bytes]:
     name = digest(token.encode()) if token is not None else call.next_put_id()
     table = yield from call.api.catalog.catalog_table_id(call)
     wait, requested_at = ContentionWait(call), call.env.wall
+    keys = [(write.table.id, *write.storage_key) for write in writes]
     for attempt in range(ATTEMPTS_MAX):
         decision = digest(name, b"%d" % attempt)
         state = yield from _read_commit_record(call, table, decision)
@@ -123,13 +124,15 @@ def transact_write_items(call: ApiCall) -> Steps[bytes]:
         ]
         gives_way = False
         try:
-            if attempt:
+            if attempt or call.api.contended.may_deadlock(keys, call.env.now):
                 yield from lock_in_order(call, pending, wait)
             else:
                 gives_way = yield from run_writes(call, pending, wait)
         except Failure:
             yield from _conclude(call, pending, table, decision, False, ABORTED)
             raise
+        if gives_way:
+            call.api.contended.add(keys, call.env.now)
         failures = [one.answer if isinstance(one.answer, Failure) else None for one in pending]
         proposal = ABORTED if any(failures) else COMMITTED + contents
         if (yield from _conclude(call, pending, table, decision, gives_way, proposal)):

@@ -51,11 +51,12 @@ class ContentionWait:
     It is half of the request timeout, which leaves the other half for the writes themselves.
     """
 
-    __slots__ = ("_call", "_deadline", "_pauses")
+    __slots__ = ("_call", "_deadline", "_last_deadline", "_pauses")
 
     def __init__(self, call: ApiCall) -> None:
         self._call = call
         self._deadline = call.env.now + call.node.config.request_timeout_ms * 1000 // 2
+        self._last_deadline = 2 * self._deadline - call.env.now
         self._pauses = 0
 
     @property
@@ -63,8 +64,12 @@ class ContentionWait:
         return self._call.env.now >= self._deadline or self._pauses >= PAUSES_MAX
 
     def on_progress(self) -> None:
-        """Begin with short pauses again, because other calls may now be waiting for this one."""
-        self._pauses = 0
+        """Shorten the pauses and allow the whole request timeout, because the call has got a lock.
+
+        In a long queue, every transaction gets its first lock late. If it then gave up at the next
+        one, none would commit.
+        """
+        self._pauses, self._deadline = 0, self._last_deadline
 
     def pause(self) -> Steps[None]:
         self._pauses += 1
@@ -191,12 +196,12 @@ def lock_in_order(call: ApiCall, locks: list[PendingWrite], wait: ContentionWait
     remaining = sorted(locks, key=_lock_order, reverse=True)
     while remaining and not wait.is_over:
         pending = remaining.pop()
-        wait.on_progress()
         yield from run_writes(call, [pending], wait)
         answer = pending.answer
         # After a failed condition, the other items are still needed for the cancellation reasons.
         if isinstance(answer, Failure) and (answer.name == CONFLICT or answer.status >= 500):
             return
+        wait.on_progress()
     # Without time to wait, there can be no lasting deadlock either.
     yield from run_writes(call, remaining, wait)
 
