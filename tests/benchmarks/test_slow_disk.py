@@ -1,16 +1,20 @@
 """The benchmark of slow disks still works. Its other phases take too long for a test."""
 
+import json
+import subprocess
+import sys
 from pathlib import Path
 
-from rich.console import Console
-
-from benchmarks.slow_disk import comparison
+from benchmarks.harness.results import ROOT
 from tests.support.requirements import requires
 
 
-@requires("loop-mounts", "compiler", "fuse")
+@requires("loop-mounts", "namespaces", "compiler", "fuse")
 def test_restart_is_measured_on_the_slow_volume(tmp_path: Path) -> None:
-    plan = comparison.Plan(records=500, phases=("restart",))
-    rows = comparison.run(plan, Console(quiet=True), tmp_path)
+    # The mounts are private, because a namespace that another test creates would keep them in use.
+    command = ["unshare", "--mount", sys.executable, "-m", "benchmarks", "slow-disk"]
+    options = ["--records=500", "--phases=restart", f"--results={tmp_path}"]
+    subprocess.run([*command, *options], check=True, cwd=ROOT)
+    rows = map(json.loads, (tmp_path / "slow-disk.jsonl").read_text().splitlines())
     figures = {row["name"]: row["current"] for row in rows}
     assert figures["first answer after a clean stop: requests to one disk"] > 0
