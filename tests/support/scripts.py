@@ -7,6 +7,7 @@ ms, so the traces are the same on every machine. The commands are:
     cluster a b c  n=3 r=2 w=2 durability=one   Create the cluster. This must come first.
                    [hints=200]         Limit each node's hints to this many bytes.
                    [forget=20]         Replace dead nodes after 2 s, and forget them after 20 s.
+                   [disks=9000000]     Give each disk this many bytes.
                    [away=c]            Do not start these nodes yet.
                    [regions=eu,us]     Put a in the first region, b in the second, and so on.
                    [joins=us]          New nodes join this region, which does not exist yet.
@@ -41,6 +42,7 @@ ms, so the traces are the same on every machine. The commands are:
     full a | rot a k                   Fill the disk, or corrupt the stored record of k.
     flush a | hide a k                 Flush the memtable, or make the engine deny that k exists.
     busy                               Leave nodes no budget for checking their reads locally.
+    resize a 900000                    Change the size of a disk, in a cluster with "disks".
     slow a 20                          Make the disk this many times as slow.
     narrow a b 1000                    Limit the link from a to b to this many kbit/s.
     skew a 8s                          Set the node's wall clock ahead.
@@ -255,6 +257,7 @@ class Stage:
             members=len(words),
             n=n,
             partitions=8,
+            disk_bytes=int(options.get("disks", "0")),
             volatile=(),
             tables=tables,
             config=config,
@@ -594,6 +597,9 @@ class Stage:
 
     def _do_full(self, words: list[str], options: dict[str, str]) -> None:
         self.world.machines[self._member(words[0])].disk.free_bytes = 0
+
+    def _do_resize(self, words: list[str], options: dict[str, str]) -> None:
+        self.world.machines[self._member(words[0])].disk.capacity = int(words[1])
 
     def _do_rot(self, words: list[str], options: dict[str, str]) -> None:
         """Restart the node cleanly to flush the record to the engine, then flip one of its bits."""

@@ -28,6 +28,7 @@ from kvorum.model.records.record import Value, split_values
 from kvorum.model.records.stored_record import partition_key_of, record_of
 from kvorum.model.records.version_vector import make_dot
 from kvorum.protocol.replicas.reap_generations import number_of, raised_by
+from kvorum.storage.space import SpaceLevel
 from kvorum.storage.wal_records import Logged, decode_frames
 from kvorum.wire.batch_client import (
     HEAD_BYTES,
@@ -96,6 +97,7 @@ from kvorum.wire.messages.consumers import (
     LocalCandidates,
     LocalCandidatesQuery,
 )
+from kvorum.wire.messages.disk_space import SpaceNotice
 from kvorum.wire.messages.dynamodb import DescriptionQuery, DescriptionResponse
 from kvorum.wire.messages.gossip import (
     GossipMessage,
@@ -283,6 +285,7 @@ class TraceFormatter:
                 or self._lag(message)
                 or _candidates(message)
                 or _backup(message)
+                or _space(message)
                 or _forgetting(message, self.host)
             )
             lines = [line] if line else []
@@ -564,6 +567,13 @@ def _stored_changes(message: Control) -> str:
     if isinstance(message, HistoryOfferResponse):
         return f"HistoryOfferResponse: {'needed' if message.is_needed else 'not needed'}"
     return type(message).__name__ if isinstance(message, HistoryQuery | HistoryOffer) else ""
+
+
+def _space(message: Control) -> str:
+    """Return the line for a notice about disk space, or an empty string for any other message."""
+    if isinstance(message, SpaceNotice):
+        return f"SpaceNotice: {SpaceLevel(message.level).name.lower()}"
+    return ""
 
 
 def _election(message: Control) -> str:
