@@ -41,6 +41,16 @@ class Program:
             if self._is_compiled(base) and not self._allows_subclasses(base)
         ]
 
+    def compiled_exception_methods(self) -> list[str]:
+        """Return the methods of compiled exception classes, other than constructors."""
+        return [
+            f"{name}.{node.name}"
+            for name, definition in self._classes.items()
+            if self._is_compiled(name) and self._is_exception(name)
+            for node in definition.body
+            if isinstance(node, ast.FunctionDef) and node.name != "__init__"
+        ]
+
     def compiled_msgspec_types(self) -> list[str]:
         """Return the compiled classes that msgspec handles, directly or as the type of a field."""
         pending = [name for name in self._classes if "msgspec.Struct" in self._ancestors(name)]
@@ -75,7 +85,10 @@ class Program:
     def _allows_subclasses(self, name: str) -> bool:
         decorators = " ".join(map(ast.unparse, self._classes[name].decorator_list))
         # mypyc does not restrict the subclasses of exceptions.
-        return "allow_interpreted_subclasses=True" in decorators or any(
+        return "allow_interpreted_subclasses=True" in decorators or self._is_exception(name)
+
+    def _is_exception(self, name: str) -> bool:
+        return any(
             base not in self._classes and base.endswith(("Error", "Exception"))
             for base in self._ancestors(name)
         )

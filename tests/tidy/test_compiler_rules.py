@@ -63,3 +63,9 @@ def test_forbidden_subclass_is_detected(subclass):
 def test_compiled_type_for_msgspec_is_detected(compiled, interpreted):
     program = planted(compiled, f"import msgspec\nfrom fast import A\n{interpreted}")
     assert program.compiled_msgspec_types() == ["fast.A"]
+
+
+def test_no_compiled_exception_has_a_method(program):
+    assert not program.compiled_exception_methods(), "use isinstance or a function"
+    faulty = planted("class A(ValueError):\n    def b(self): ...", "")
+    assert faulty.compiled_exception_methods() == ["fast.A.b"]

@@ -24,6 +24,7 @@ MAY_BE_ZERO = (
     *HINT_BYTES,
     "missed_keys_bytes_max",
     "replace_after_s",
+    "refills_per_day_max",
     "forget_after_s",
     "disk_reserve_bytes",
     "stop_drain_ms",

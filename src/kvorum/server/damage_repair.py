@@ -29,6 +29,7 @@ from kvorum.model.cluster.topology import (
 from kvorum.protocol.inspection.status import summary_of
 from kvorum.protocol.members.refills import RefillSurvey, Verdict, is_only_owner, is_refilled
 from kvorum.protocol.node import Node
+from kvorum.server.disk.ballast import release_for_start
 from kvorum.server.disk.damaged_files import (
     MEMBERS_FILE,
     delete_set_aside,
@@ -173,6 +174,7 @@ class DamageRepair:
 
     def _restart(self, reason: str, engine: str, is_stopping: bool) -> NoReturn:
         try:
+            release_for_start(self._data / STORE_FOLDER)
             with self._folder() as folder:
                 report = read_damage_report(folder).found(reason, int(time.time()), engine)
                 write_damage_report(folder, report)

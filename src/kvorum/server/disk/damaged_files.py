@@ -11,13 +11,14 @@ from pathlib import Path
 from typing import Final
 
 from kvorum.operating_system import free_disk_bytes, sync_directory
+from kvorum.server.disk.ballast import BALLAST_FILE
 from kvorum.server.disk.filesystem import LOCK_FILE, make_folder
 from kvorum.storage.damage_report import DAMAGE_FILE
 
 ASIDE_FOLDER: Final = "damaged"
 # The newest topology, which tells a node whose engine is unreadable whom to ask for a refill.
 MEMBERS_FILE: Final = "members.json"
-_STAYING: Final = (LOCK_FILE, DAMAGE_FILE, MEMBERS_FILE)
+_STAYING: Final = (LOCK_FILE, BALLAST_FILE, DAMAGE_FILE, MEMBERS_FILE)
 # A refill needs up to this many times the size of the old files, because it also fills the
 # write-ahead log and must leave room for compaction and for the reserve (``storage/space.py``).
 ROOM_FACTOR: Final = 3

@@ -104,11 +104,14 @@ class OpenedData:
         )
         return True
 
-    def check_engine(self) -> None:
-        """Report damage if the engine's main file was deleted, or overwritten by an older copy."""
+    def check_engine(self) -> bool:
+        """Report damage if the engine's main file was deleted, or overwritten by an older copy.
+
+        Return False if the engine has failed with an error, which damage may have caused.
+        """
         buffer, kind = self.store.buffer, self.engine.capabilities
         if not kind.file or self.store.closed or self.store.failed or buffer.damage:
-            return
+            return True
         folder = engine_folder(Path(self.path).parent, self.store.identity.engine)
         try:
             if not (folder / kind.file).exists() and folder.exists():
@@ -116,9 +119,10 @@ class OpenedData:
             before, self._flushed = self._flushed, flushed_up_to(self.engine)
         except (EngineFailed, OSError) as error:
             buffer.on_engine_error(error)
-            return
+            return False
         if self._flushed < before:
             buffer.report_damage("the storage engine has lost writes that were flushed to it")
+        return True
 
     def close(self, last_clock: int, checkpoint: bytes = b"") -> bool:
         """Close the store and the engine. Returns True if the shutdown was recorded as clean."""

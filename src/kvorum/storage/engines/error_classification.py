@@ -32,7 +32,8 @@ _SYSTEM: Final = {
 }  # fmt: skip
 _FULL: Final = frozenset(("ENOSPC", "EDQUOT", "SQLITE_FULL", "DBNoSpaceError"))
 _DAMAGE: Final = frozenset((
-    "CorruptedError", "PageNotFoundError", "InvalidError", "BadTxnError", "PageFullError",  # LMDB
+    "CorruptedError", "PageNotFoundError", "InvalidError", "BadTxnError", "BadDbiError",  # LMDB
+    "PageFullError", "CursorFullError",
     "SQLITE_CORRUPT", "SQLITE_NOTADB", "SQLITE_FORMAT", "SQLITE_IOERR_SHORT_READ",
     "SQLITE_READONLY_DBMOVED",
     "Corruption",  # RocksDB
