@@ -181,8 +181,8 @@ class TableKind(ABC):
     def prefetch_scan(self, payload: bytes, wait: Wait) -> None:
         """Prefetch the records for a get with the flag ``LEADER_SCAN``."""
 
-    def prefetch_entries(self, body: bytes, wait: Wait) -> None:
-        """Prefetch the records that an ``OP_APPEND_ENTRIES`` reads."""
+    def prefetch_entries(self, partition: int, body: bytes, wait: Wait) -> None:
+        """Prefetch the log and the records that an ``OP_APPEND_ENTRIES`` reads."""
 
     def repair(self, key: bytes) -> None:
         """Called when a record in this kind of table is damaged and must be rewritten."""

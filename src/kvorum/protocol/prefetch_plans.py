@@ -81,7 +81,7 @@ def _prefetch_body(core: Core, op: int, key: bytes, body: bytes, wait: Wait) -> 
         _prefetch_run(core, [key for key, _ in unpack_run(body)], wait)
     elif op == batches.OP_APPEND_ENTRIES:
         for kind in core.kinds.values():
-            kind.prefetch_entries(body, wait)
+            kind.prefetch_entries(core.ring.partition_of_engine_key(key), body, wait)
 
 
 def _prefetch_run(core: Core, keys: list[bytes], wait: Wait) -> None:

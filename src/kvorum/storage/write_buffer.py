@@ -530,6 +530,8 @@ class WriteBuffer:
             if rows is not None:
                 return rows
         self._unchecked_reads += 1
+        if not self._unchecked_reads % DISK_CHECK_READS:
+            self._check_disk()
         try:
             if len(runs) == 1:
                 return self.engine.scan(runs[0][0], runs[0][1], limit, reverse, most_bytes)

@@ -286,3 +286,11 @@ def test_transient_read_error_does_not_quarantine_the_record(why: str) -> None:
     assert buffer.get(b"key") == b"entry"
     assert buffer.unavailable_reason is None
     assert buffer.quarantined() == []
+
+
+def test_scans_check_for_disk_waits_within_one_iteration() -> None:
+    buffer, checks = WriteBuffer(DurableMemoryEngine()), []
+    buffer.watch_disk_waits(int, lambda: checks.append(True))
+    for _ in range(16):
+        buffer.scan(b"a", b"b", 1)
+    assert checks

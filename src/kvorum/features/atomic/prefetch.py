@@ -48,6 +48,31 @@ def _prefetch_live(
         core.replica.chunks.prefetch_table(table_id, start, end, wait)
 
 
+def prefetch_replay(
+    core: Core, groups: RaftGroups, partition: int, body: bytes, wait: Wait
+) -> None:
+    """Prefetch a follower's log, and the records of its entries that an AppendEntries commits.
+
+    After a restart, one batch of heartbeats opens and reapplies hundreds of logs.
+    """
+    commit_index = decode_append_entries(body)[3]
+
+    def fetch_records() -> None:
+        if (log := groups.find(partition)) is not None:
+            for _, changes in log.unapplied[: max(commit_index - log.applied_index, 0)]:
+                for key, _ in changes:
+                    core.store.buffer.prefetch(key, wait, core.env.now)
+
+    def on_log_read() -> None:
+        fetch_records()
+        wait.finish_one()
+
+    if groups.prefetch(partition, Wait(on_log_read)):
+        fetch_records()
+    else:
+        wait.pending += 1
+
+
 def prefetch_entries(core: Core, body: bytes, wait: Wait) -> None:
     """Prefetch the records that a follower compares and replaces for an AppendEntries."""
     flags, entries = decode_append_entries(body)[-2:]

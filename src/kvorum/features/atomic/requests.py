@@ -337,7 +337,8 @@ class AtomicRequests(TableKind):
         prefetch.prefetch_scan(self._core, self.groups, payload, wait)
 
     @override
-    def prefetch_entries(self, body: bytes, wait: Wait) -> None:
+    def prefetch_entries(self, partition: int, body: bytes, wait: Wait) -> None:
+        prefetch.prefetch_replay(self._core, self.groups, partition, body, wait)
         prefetch.prefetch_entries(self._core, body, wait)
 
     # Routing.

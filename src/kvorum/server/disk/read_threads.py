@@ -1,6 +1,6 @@
 """The threads that read for ``storage/prefetch.py``, and the detection of waits for the disk.
 
-Threads are started on demand, so a node whose records are all in memory has none.
+Threads are started on demand, so a node whose records are all in memory has at most one.
 """
 
 from collections import deque
@@ -9,12 +9,17 @@ from functools import partial
 from queue import SimpleQueue
 from threading import Thread
 from time import monotonic_ns
+from typing import Final
 
 from kvorum.counters import Counters
+from kvorum.model.keyspace import SPACE_DUE, SPACE_LOG
 from kvorum.operating_system import disk_reads
 from kvorum.server.disk.flush_threads import CallLoop, Job
-from kvorum.storage.prefetch import FAILED, OnRead, Prefetcher
+from kvorum.storage.prefetch import FAILED, OnRead, Prefetcher, Wait
+from kvorum.storage.scan_window import Scan
 from kvorum.storage.write_buffer import WriteBuffer
+
+PROBE: Final = Scan([(SPACE_LOG, SPACE_DUE)], 16, False, 16 << 10)
 
 
 class ReadThreads:
@@ -35,6 +40,10 @@ class ReadThreads:
         if self._threads_max:
             buffer.prefetcher = self._prefetcher
             buffer.watch_disk_waits(monotonic_ns, self._check_event_loop)
+            if buffer.start_count > 1:
+                # Find out now whether the cache is cold, because a peer's first batch can open
+                # hundreds of Raft logs.
+                self._prefetcher.fetch_scan(PROBE, Wait(lambda: None))
 
     def _check_event_loop(self) -> None:
         """Make the store cold if the event loop has read from the disk since the last check."""

@@ -81,6 +81,7 @@ from kvorum.protocol.replicas.partition_state import WRITABLE_STATES, Partitions
 from kvorum.protocol.requests.replica_set import ReplicaSets
 from kvorum.protocol.sync_watch import SyncWatch
 from kvorum.protocol.timers import Timers
+from kvorum.storage.prefetch import Wait
 from kvorum.storage.store import Store
 from kvorum.thresholds import RAFT_LOG_BYTES
 from kvorum.wire.batch_client import LATER, MALFORMED, NOT_READY, OK, RECORD
@@ -314,6 +315,11 @@ class RaftGroups:
             log.is_voting = self.primary_region.is_here and self._partitions.get(partition).complete
         self.active_logs[partition] = None
         return log
+
+    def prefetch(self, partition: int, wait: Wait | None) -> bool:
+        """Return whether ``open`` can do without the disk. If not, threads read the log."""
+        state = self._stored_states.get(partition)
+        return state is None or prefetch_log(self._store, partition, state, wait)
 
     def may_have_unapplied(self, table_id: bytes) -> list[int]:
         """Return the partitions whose logs may have changes of a table that the store lacks.
@@ -1011,7 +1017,7 @@ class RaftGroups:
                 unopened += 1
                 if unopened > PREFETCHED_LOGS:
                     return min(count, index)
-                if not prefetch_log(self._store, partition, self._stored_states[partition]):
+                if not self.prefetch(partition, None):
                     count = min(count, index)
         return count
 

@@ -60,6 +60,7 @@ from kvorum.model.keyspace import SPACE_RAFT_STATE
 from kvorum.model.records.record import NO_PUT_ID
 from kvorum.model.records.stored_record import record_offset
 from kvorum.storage.engine import EngineFailed
+from kvorum.storage.prefetch import Wait
 from kvorum.storage.store import Store
 from kvorum.thresholds import RAFT_LOG_BYTES, SAVE_AFTER_ENTRIES, TRACKED_TABLES_MAX
 
@@ -130,11 +131,11 @@ def is_stored_as_voting(state: bytes) -> bool:
     return len(state) >= _state.size and _state.unpack_from(state)[5] != 0
 
 
-def prefetch_log(store: Store, partition: int, state: bytes) -> bool:
+def prefetch_log(store: Store, partition: int, state: bytes, wait: Wait | None) -> bool:
     """Like ``prefetch_entries``, for opening a log that has this encoded persistent state."""
     compacted_index = int.from_bytes(state[8:16], "little")
-    has_oldest = not compacted_index or prefetch_entries(store, partition, 0, 1)
-    return prefetch_entries(store, partition, compacted_index + 1) and has_oldest
+    has_oldest = not compacted_index or prefetch_entries(store, partition, 0, wait, count=1)
+    return prefetch_entries(store, partition, compacted_index + 1, wait) and has_oldest
 
 
 def stored_history(state: bytes) -> LogHistory:
@@ -312,7 +313,8 @@ class RaftLog:
             int.from_bytes(first[0][0][-8:], "big") if first else self.compacted_index + 1
         )
         low, high = self._key(self.compacted_index + 1), self._key((1 << 64) - 1)
-        prefetch_entries(self._store, self.partition, self.last_index + 1)
+        if self.applied_index > self.compacted_index:  # Otherwise the log is probably short.
+            prefetch_entries(self._store, self.partition, self.last_index + 1)
         while entries := self._store.scan(low, high, SCAN_ENTRIES):
             if len(entries) == SCAN_ENTRIES:
                 prefetch_entries(self._store, self.partition, self.last_index + len(entries) + 1)

@@ -10,6 +10,7 @@ from kvorum.model.records.record import lww_record
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.protocol.replicas.reap_generations import make_generation
 from kvorum.storage.engines.memory import DurableMemoryEngine
+from kvorum.storage.prefetch import Wait
 from kvorum.wire.messages.raft import RaftTerms
 from tests.support.fakes.cold_disk import ColdDisk
 from tests.support.fakes.recording import OneNode
@@ -48,14 +49,35 @@ def test_non_voting_log_learns_a_reported_term_at_once() -> None:
     assert groups.loaded(0).term == LATER_TERM
 
 
-def test_records_of_several_entries_are_read_together(monkeypatch: pytest.MonkeyPatch) -> None:
-    harness, groups, _ = restarted()
+@pytest.mark.parametrize("is_prefetched", [False, True])
+def test_records_of_several_entries_are_read_together(
+    monkeypatch: pytest.MonkeyPatch, is_prefetched: bool
+) -> None:
+    harness, groups, disk = restarted()
     harness.connect().node.peer_features.volatile |= dict.fromkeys(harness.others, False)
     keys = [harness.key(b"alice") + sort_key for sort_key in (b"1", b"2", b"3")]
     stored = encode_stored_record(NO_LOCAL_DOT, b"alice", lww_record(value(dot(1, 1))))
     entries = [encode_entry(TERM, harness.env.wall, records=[(key, stored)]) for key in keys]
     partition, read = harness.ring.partition_of_engine_key(keys[0]), []
     monkeypatch.setattr(DurableMemoryEngine, "read_ahead", lambda engine, keys: read.append(keys))
-    body = encode_append_entries(TERM, 0, 0, 3, 0, IN_SYNC | LOG_START, entries)
-    groups.on_append_entries(partition, harness.ring.partition_epoch(partition), body)
-    assert read == [keys]
+    epoch = harness.ring.partition_epoch(partition)
+    body = encode_append_entries(TERM, 0, 0, 0, 0, IN_SYNC | LOG_START, entries)
+    groups.on_append_entries(partition, epoch, body)
+    commit, wait = encode_append_entries(TERM, 3, TERM, 3, 0, IN_SYNC, []), Wait(lambda: None)
+    if is_prefetched:
+        harness.node.feature(AtomicTables).requests.prefetch_entries(partition, commit, wait)
+        assert wait.pending == len(keys)
+        while disk.reads:
+            disk.finish()
+    groups.on_append_entries(partition, epoch, commit)
+    assert groups.loaded(partition).applied_index == len(keys)
+    assert read == ([] if is_prefetched else [keys])
+
+
+def test_heartbeat_waits_until_a_thread_has_read_its_log() -> None:
+    harness, groups, disk = restarted()
+    wait, heartbeat = Wait(lambda: None), encode_append_entries(TERM, 0, 0, 0, 0, IN_SYNC, [])
+    harness.node.feature(AtomicTables).requests.prefetch_entries(0, heartbeat, wait)
+    assert (wait.pending, groups.is_loaded(0)) == (1, False)
+    disk.finish()
+    assert not wait.pending
