@@ -16,6 +16,6 @@ def test_restart_is_measured_on_the_slow_volume(tmp_path: Path) -> None:
     options = ["--records=500", "--phases=restart", f"--results={tmp_path}"]
     subprocess.run([*command, *options], check=True, cwd=ROOT)
     rows = map(json.loads, (tmp_path / "slow-disk.jsonl").read_text().splitlines())
-    seconds, requests = (row["current"] for row in rows if row["name"].startswith("first answer"))
+    seconds, requests = (row["current"] for row in rows if row["name"].split()[0] == "first")
     assert seconds > 0
     assert requests > 0

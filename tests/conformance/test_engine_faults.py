@@ -360,7 +360,11 @@ def test_io_errors_never_cause_a_wrong_value_or_a_falsely_acknowledged_commit(
         assert child.stdout.readline() == "ready\n"
         for failing, request, expected in (
             # LMDB maps its file into memory, so failing read calls do not affect it.
-            (READS, "read", "right" if name == "lmdb" else "EngineFailed"),
+            (
+                READS,
+                "read",
+                {"lmdb": "right", "rocksdb": "EngineDamaged"}.get(name, "EngineFailed"),
+            ),
             (0, "read", "right"),
             (WRITES, "commit", "EngineFailed right"),
             (SYNCS, "commit", "EngineFailed right"),

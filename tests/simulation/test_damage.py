@@ -275,3 +275,10 @@ def test_one_lost_disk_beside_a_replica_that_is_only_behind_keeps_the_stored_cha
     assert lab.accounts.add("k").value == b"1001"
     changes = lab.cluster.client(intact).table("accounts").changes("all", timeout_seconds=3)
     assert [change.value for change in changes] == [b"1", b"1000", b"1001"]
+
+
+def test_first_commit_of_a_log_is_quick_while_a_check_is_open(under_load):
+    with Cluster() as cluster:
+        client = cluster.client()
+        client.create_table("accounts", resolution="atomic")
+        assert client.table("accounts").add("k").value == b"1"

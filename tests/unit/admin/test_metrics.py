@@ -32,7 +32,7 @@ NONE = 0
 # Status fields that have no gauge of their own: names, ids, texts, labels and lists.
 NON_GAUGE_FIELDS = (
     "backup_missing_regions", "copy_awaits", "restorable", "load", "forget_obstacles",
-    "irreplaceable", "damage",
+    "irreplaceable", "damage", "certificate_problem", "cluster_file_id",
     "uses_reserve",
     "limits_reached",
     "request", "member", "name", "software", "protocol_version", "cluster_id", "store_id",

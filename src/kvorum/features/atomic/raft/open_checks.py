@@ -54,6 +54,8 @@ class OpenChecks:
     def between(self, first: int, last: int) -> list[Check]:
         """Return the checks of the entries from ``first`` to ``last``."""
         checks = self.of_entries
+        if last - first >= len(checks):  # A log's first commit spans about 2**50 indexes.
+            return [check for check in checks.values() if first <= check.index <= last]
         return [checks[index] for index in range(first, last + 1) if index in checks]
 
     def last_confirmed(self, first: int, last: int) -> int:
