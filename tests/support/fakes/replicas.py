@@ -53,6 +53,7 @@ class OneStore:
     def __init__(self, tape: list[int]) -> None:
         self._tape = tape
         self.buffer = self
+        self.freeze_bytes = self.limit_bytes = 0
         self.start_count = 2
         self.nonce = bytes(8)
         self.writable = True

@@ -102,7 +102,7 @@ def test_listing_has_the_writes_and_deletes_that_one_owner_has_missed(
         if key in before:
             records.write(key, stored, before[key])
         else:
-            node_of(cluster, "c").store.delete(key)
+            records.forget(key, stored)
     if variant == "small pages":
         monkeypatch.setattr("kvorum.client.listing.PAGE_KEYS", 3)
         monkeypatch.setattr(record_pages, "OTHER_BYTES_MAX", 20)
@@ -183,8 +183,8 @@ def test_scan_does_not_count_if_the_partition_moves_away_meanwhile(cluster, monk
 
     def move_after_a_chunk(scans, scan, pending, records):
         cost = read_chunk(scans, scan, pending, 4)
-        for key in records_on(cluster, "a"):
-            node.store.delete(key)
+        for key, stored in records_on(cluster, "a").items():
+            node.records.forget(key, stored)
         node.partitions.owned[:] = [-1] * node.ring.partitions
         return cost
 
