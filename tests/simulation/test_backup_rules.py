@@ -113,11 +113,9 @@ def write_only_in_raft_logs(scene):
 
 def record_damaged_on_the_preferred_owner(scene):
     scene.put(scene.owners[0], "key/intact")
-    key = scene.put(scene.owners[0], "key/damaged")
-    preferred = min(scene.owners, key=lambda member: member % 3)
-    scene.damage(key, preferred)
-    # A get sets this one record aside. If a scan met it first, the node would refill itself.
-    assert scene.world.machines[preferred].process.node.store.get(key) == b""
+    # With a sort key, the node could not verify the row's key, and would refill itself.
+    key = scene.put(scene.owners[0], "key")
+    scene.damage(key, min(scene.owners, key=lambda member: member % 3))
     # Count the copies of all owners, of which the response to the put has named only two.
     history = scene.world.history
     for member in scene.owners:

@@ -378,12 +378,14 @@ def _object_of(message: type[msgspec.Struct], name: str) -> Any:
 Peer: Any = _object_of(PeerStatus, "Peer")
 Operation: Any = _object_of(OperationStatus, "Operation")
 FarRegion: Any = _object_of(RegionStatus, "FarRegion")
+Damage: Any = _object_of(DamageStatus, "Damage")
 _JSON_TYPES: Final = {
     "cluster_id": str,
     "store_id": str,
     "peers": list[Peer],
     "operations": list[Operation],
     "regions": list[FarRegion],
+    "damage": list[Damage],
 }
 # This struct is built at run time from the fields of the wire message, so its static type is Any.
 SpeakingNode: Any = msgspec.defstruct(
@@ -464,4 +466,5 @@ def _node_document(
         Operation(*msgspec.structs.astuple(operation)) for operation in answer.operations
     ]
     values["regions"] = [_region_document(region) for region in answer.regions]
+    values["damage"] = [Damage(*msgspec.structs.astuple(damage)) for damage in answer.damage]
     return SpeakingNode(*identity, True, problems_of(answer, cut_off), **values)

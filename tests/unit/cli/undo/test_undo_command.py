@@ -193,7 +193,8 @@ def test_refused_key_fails_the_command_but_not_the_other_keys(client, incident):
 def test_memory_does_not_grow_with_the_changed_data(client, incident, monkeypatch):
     table = client.table("default")
     keys, size = [str(key) for key in range(200)], 50_000
-    table.put_many([(key, b"x" * size) for key in keys])
+    # With w=3, no replica gets the values so late that they end up in one large log file.
+    table.put_many([(key, b"x" * size) for key in keys], w=3)
     with incident.period():
         table.delete_many(keys)
     monkeypatch.setattr(reverter, "BATCH_BYTES", 4 * size)
