@@ -196,6 +196,8 @@ class DynamoNode(HttpNode):
         """Advance time by ``seconds``, and let a round of background work finish in each second."""
         for _ in range(seconds):
             self.pass_time(1_000_000)
+            # The core's timers do not fire here, so it would take these seconds for a freeze.
+            self.one.node.requests.duplicates.note_running()
             self.run_for(0.001)
             while self.api.maintenance._is_in_round:
                 self.run_for(0.001)
