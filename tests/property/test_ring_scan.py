@@ -10,7 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum.dynamodb.api_call import ApiCall, Steps
+from kvorum.dynamodb.api_call import ApiCall
+from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.store.table_scan import ring_segment_start, walk_ring
 from kvorum.features.atomic.occupancy import Occupancy
 from kvorum.model.key_hashing import MAX_PARTITIONS, SPACE_RECORDS, partition_range

@@ -24,7 +24,7 @@ ALLOWED = {
     "protocol/clock_monitor.py": "compares the clocks",
     "protocol/members/failure_detector.py": "reports the clock to peers",
     "protocol/members/handshake.py": "reports the clock to peers",
-    "dynamodb/api_call.py": "detects that the machine was suspended",
+    "dynamodb/node_call.py": "detects that the machine was suspended",
     "dynamodb/stalls.py": "detects that the machine was suspended",
     "server/damage_repair.py": "dates refills, without peers",
     "server/tls/certificates.py": "OpenSSL checks certificates by this clock",

@@ -24,7 +24,7 @@ COMPILED: Final = {
     " repeat_budget retry_policy routing send_window session slow_nodes transfers upload_meter",
     "client/net": "sockets",
     "client/ops": "bulk_window multi_request request_state requests",
-    "dynamodb": "api_call leader_functions runtime stalls",
+    "dynamodb": "api_call leader_functions node_call node_responses runtime stalls",
     "dynamodb/expressions": "conditions document_paths placeholders updates",
     "dynamodb/items": "operations",
     "dynamodb/schema": "numbers",

@@ -1,164 +1,57 @@
 """Runs one DynamoDB API call, from the request body to the response.
 
-An operation is a generator. It sends requests to the local node, waits for their responses with
-``yield from``, and returns the body of the response. Operations therefore read like sequential
-code, although they never block the event loop. If an operation raises ``Failure``, the client
-receives that failure as an error response.
+An operation is a generator. It sends requests to the local node (``node_call.py``), waits for their
+responses with ``yield from``, and returns the body of the response. Operations therefore read like
+sequential code, although they never block the event loop. If an operation raises ``Failure``, the
+client receives that failure as an error response.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar
 
-import msgspec
-from xxhash import xxh3_128_digest
-
+from kvorum.dynamodb.api_state import ApiState
 from kvorum.dynamodb.audit import logged_parameters
 from kvorum.dynamodb.errors import Failure
-from kvorum.dynamodb.runtime import NO_CLIENT, ApiClient, ApiRuntime
-from kvorum.dynamodb.runtime import Steps as Steps
-from kvorum.dynamodb.schema.attribute_values import QUOTES_MAX
-from kvorum.errors import BAD_CONTEXT, CONFLICT, OVERLOADED, THROTTLED, UNKNOWN_TABLE
-from kvorum.model.key_hashing import blake2b
-from kvorum.model.rate_limits import WORK
-from kvorum.model.records.record import Value
+from kvorum.dynamodb.node_call import NodeCall
+from kvorum.dynamodb.runtime import NO_CLIENT, ApiClient, Steps
 from kvorum.model.users import MONITOR, AccessLevel
 from kvorum.overrides import override
 from kvorum.protocol.connections.audit import AuditedChange
-from kvorum.protocol.connections.authorization import Caller
-from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.internal_errors import contain
 from kvorum.protocol.request_handlers import RequiredRight
 from kvorum.protocol.requests.call_limit import OVERLOADED_TEXT
-from kvorum.protocol.tables.rate_limiter import keys_in, table_in
-from kvorum.wire.client_frames import (
-    CHANGE,
-    DEFAULT,
-    FAILURE_HEAD_BYTES,
-    GET_OK_HEAD_BYTES,
-    LEADER_SCAN,
-    REQUEST_NUMBER_OFFSET,
-    RESENT,
-    TOMBSTONE,
-    failure_code,
-    get_frame,
-    put_frame,
-    refused_frame,
-    unpack_get_ok,
-    unpack_request_number,
-)
-from kvorum.wire.codec import decode_control, encode
-from kvorum.wire.framing import CONTROL, GET_OK, LENGTH_BYTES, REFUSED
-from kvorum.wire.messages import ControlRefused
-
-if TYPE_CHECKING:
-    from kvorum.dynamodb.api_state import ApiState
 
 T = TypeVar("T")
 Operation: TypeAlias = Callable[["ApiCall"], Steps[bytes]]
-# A request to the local node: a function that builds the frame for a given request number.
-NodeRequest: TypeAlias = Callable[[int], bytes]
-
-PUT_ID_BYTES: Final = 16
 CLOCK_POLL_SECONDS: Final = 0.02
-# Processing more bytes than this without yielding would delay the event loop.
-LARGE_WORK_BYTES: Final = 1 << 20
 # Access rights refer to a DynamoDB table by its name with this prefix.
 RIGHTS_PREFIX: Final = "dynamodb."
-# Maximum number of requests that a call sends to the node before it yields to the event loop.
-REQUESTS_PER_YIELD: Final = 32
-# A stricter limit on the number of requests between two yields to the event loop. It applies at the
-# start of a call, and for as long as the call's responses are large.
-LARGE_REQUESTS_PER_YIELD: Final = 3
 WEIGHED_BYTES: Final = 256 << 10  # How much of a body is searched to estimate the call's cost.
-SMALL_WORK_BYTES: Final = LARGE_WORK_BYTES // LARGE_REQUESTS_PER_YIELD
-# A conservative estimate of a node's throughput, used to convert elapsed time into bytes.
-BYTES_PER_SECOND: Final = 300 << 20
-RESOURCE_NOT_FOUND: Final = "ResourceNotFoundException"
-TABLE_NOT_KNOWN_YET: Final = "A node has not received the definition of the table yet. Try again"
 INTERNAL_ERROR_MESSAGE: Final = (
     "The request failed because of an internal error. See the node's log for details"
 )
 
 
-class ApiCall(ClientChannel):
-    """One API call in progress, which the node treats as one of its clients.
+class ApiCall(NodeCall):
+    """Admits a call, runs its operation with the caller's rights, and responds to the client."""
 
-    The call's operation builds requests with ``get_request``, ``scan_request`` and
-    ``change_request``, and sends them to the local node with ``send_all`` or one of its variants.
-    """
-
-    __slots__ = (
-        "_admitted",
-        "_arrived",
-        "_arrived_wall",
-        "_call_id", "_change", "_cleanups", "_counted_at",
-        "_has_work_limit",
-        "_is_uninterruptible",
-        "_number",
-        "_operation",
-        "_requests_per_yield",
-        "_requests_sent",
-        "_responses",
-        "_responses_pending",
-        "_runtime",
-        "_steps",
-        "_work_bytes",
-        "_writes",
-        "api",
-        "body",
-        "client",
-        "env",
-        "is_batch",
-        "is_retry",
-        "node",
-    )  # fmt: skip
+    __slots__ = ("_change", "_cleanups", "_is_uninterruptible", "_operation", "_steps", "api")
 
     def __init__(
         self,
-        api: "ApiState",
+        api: ApiState,
         operation: Operation,
         client: ApiClient = NO_CLIENT,
         body: bytes = b"",
     ) -> None:
-        super().__init__()
+        super().__init__(api.runtime, client, body, api.stalls.possible_wait())
         self.api = api
-        self.client = client
-        self.body = body
-        runtime: ApiRuntime = api.runtime
-        self._runtime = runtime
-        self.node = runtime.node
-        self.env = env = runtime.node.env
         self._operation = operation
-        self.is_retry = client.is_retry()
         self._is_uninterruptible = False
-        # The earliest time at which the request may have arrived, by the monotonic clock.
-        # ``_arrived_wall`` is the same moment by the wall clock.
-        waited: int = api.stalls.possible_wait()
-        self._arrived = env.now - waited
-        self._arrived_wall = env.system_wall - waited
+        self._change: AuditedChange | None = None
         self._steps: Steps[bytes] | None = None
         self._cleanups: list[Steps[Any]] = []
-        self._number = 0  # The number of the last request to the node.
-        # A batch can leave items unprocessed, so a table's rate limit admits each item separately.
-        self.is_batch = False
-        # The tables, or the items of a batch, for which a rate limit has admitted this call.
-        self._admitted: dict[object, None] = {}
-        self._has_work_limit = False
-        self._change: AuditedChange | None = None
-        self._call_id = b""
-        self._writes = 0
-        self._responses: dict[int, Any] = {}
-        self._responses_pending = 0
-        self._requests_per_yield = LARGE_REQUESTS_PER_YIELD
-        # Number of requests sent since the call last yielded to the event loop.
-        self._requests_sent = 0
-        self._counted_at = env.now  # The event loop iteration in which the last of them was sent.
-        # Bytes processed since the call last yielded to the event loop. Time spent on slow work is
-        # converted to bytes and added.
-        self._work_bytes = 0
-
-    # Running the operation.
 
     def begin(self, steps: Steps[bytes] | None = None) -> None:
         """Start the operation, or ``steps``, which prepare the call and then run the operation."""
@@ -192,11 +85,8 @@ class ApiCall(ClientChannel):
             raise Failure("ThrottlingException", OVERLOADED_TEXT.capitalize())
         return (yield from (self._operation(self) if steps is None else steps))
 
+    @override
     def check(self, level: AccessLevel, table: str) -> None:
-        """Raise ``Failure`` unless the caller has the access ``level`` on a table.
-
-        ``table`` can also be ``MONITOR``, for the right to monitor the cluster.
-        """
         if self.caller is None:
             return
         access = self._runtime.access()
@@ -208,40 +98,12 @@ class ApiCall(ClientChannel):
             what, parameters = self._operation.__name__, logged_parameters(self.body)
             self._change = access.audit.begin(self.caller, what, name, parameters)
 
+    @override
     def may_list(self, table: str) -> bool:
-        """Return whether the caller may learn that a table exists."""
         caller = self.caller
         return caller is None or self.node.caller_policy.may_list(caller, RIGHTS_PREFIX + table)
 
-    def set_caller(self, caller: Caller) -> None:
-        """Apply a user's rights and limit on work to the call."""
-        self.caller = caller
-        self._has_work_limit = self.node.tables.users.limit(caller.user, WORK) > 0
-
-    def charge(self, records: int, size: int = 0) -> None:
-        """Count records and bytes that were read or written against the caller's limit on work."""
-        if self._has_work_limit and self.is_rate_limited and self.caller is not None:
-            self.node.limits.count_work(self.caller.user, records, size)
-
-    @property
-    def is_in_debt(self) -> bool:
-        """Whether the caller has exceeded its limit on work, so that a page should end."""
-        if not self._has_work_limit or self.caller is None:
-            return False
-        return self.node.limits.wait_us(self.caller.user, WORK) > 0
-
     @override
-    def continues_call(self, payload: bytes) -> bool:
-        return self._admission_of(payload) in self._admitted
-
-    @override
-    def on_admitted(self, payload: bytes) -> None:
-        self._admitted[self._admission_of(payload)] = None
-
-    def _admission_of(self, payload: bytes) -> object:
-        table = table_in(payload)
-        return (table, keys_in(payload)) if self.is_batch and table else table
-
     def _run_next_step(self) -> None:
         if self._steps is None:
             self._responses.clear()
@@ -285,178 +147,15 @@ class ApiCall(ClientChannel):
         self.outlive_connection()
         self._cleanups.append(self.unthrottled(cleanup))
 
-    def unthrottled(self, work: Steps[T]) -> Steps[T]:
-        """Run maintenance, or the cleanup after an admitted call, regardless of rate limits."""
-        was_limited, self.is_rate_limited = self.is_rate_limited, False
-        try:
-            return (yield from work)
-        finally:
-            self.is_rate_limited = was_limited
-
+    @override
     def outlive_connection(self) -> None:
-        """Run the operation to completion even if the client disconnects.
-
-        An operation calls this before a change of several steps, which would otherwise leave locks
-        or index entries behind.
-        """
         if not self._is_uninterruptible:
             self._is_uninterruptible = True
             self.api.uninterruptible_calls += 1
 
-    @property
-    def age(self) -> int:
-        """Microseconds since the request arrived, including time when the machine was suspended."""
-        env = self.env
-        return max(env.now - self._arrived, env.system_wall - self._arrived_wall)
-
-    def count_work(self, size: int) -> Steps[None]:
-        """Count processed bytes, and yield to the event loop if there have been many."""
-        self._work_bytes += size
-        if self._work_bytes > LARGE_WORK_BYTES:
-            yield from self.pause(0)
-
     @override
-    def reports_own_keys(self) -> bool:
-        return True
-
-    @override
-    def send(self, frame: bytes) -> None:
-        """Receive a response from the node."""
-        payload = frame[LENGTH_BYTES:]
-        if payload[0] == CONTROL:
-            message = decode_control(payload)
-            self._on_response(getattr(message, "request", 0), message)
-        else:
-            self._work_bytes += len(frame)
-            self.charge(0, len(frame))
-            number = unpack_request_number(payload, REQUEST_NUMBER_OFFSET)[0]
-            if payload[0] == REFUSED and self._denies_existing_table(payload):
-                payload = refused_frame(number, OVERLOADED, TABLE_NOT_KNOWN_YET)[LENGTH_BYTES:]
-            self._on_response(number, payload)
-
-    def _denies_existing_table(self, refusal: bytes) -> bool:
-        """Return whether another node does not know a table that exists according to this node.
-
-        The table may be new, or that node may have lost its disk. "Not found" would tell a write
-        that an index was deleted and needs no entry.
-        """
-        # Text as a code: only the refusal's text names the table.
-        return failure_code(refusal) == UNKNOWN_TABLE and any(
-            table.id.hex().encode() in refusal for table in self.node.registry.tables()
-        )
-
-    def _on_response(self, number: int, response: Any) -> None:
-        self._responses[number] = response
-        self._responses_pending -= 1
-        if not self._responses_pending:
-            self.resume()
-
-    def _send_and_wait(self, requests: Sequence[NodeRequest]) -> Steps[list[Any]]:
-        """Send requests to the node, wait for all responses, and return them in request order."""
-        if self.env.now != self._counted_at and self._work_bytes <= SMALL_WORK_BYTES:
-            # Waiting for the previous responses has let other work run, just as a pause does.
-            self._requests_sent = 0
-        if len(requests) == 1:  # Fast path for the common case.
-            if self._should_yield:
-                yield from self.pause(0)
-            self._responses_pending = 1
-            self._number = number = self._number + 1
-            self._send(requests[0](number))
-            yield
-            return [self._responses.pop(number)]
-        if not requests:
-            return []
-        numbers = range(self._number + 1, self._number + 1 + len(requests))
-        self._number += len(requests)
-        self._responses_pending = len(requests)
-        for number, request in zip(numbers, requests, strict=True):
-            if self._should_yield:
-                # Let other work run. The responses to the requests that were already sent can also
-                # arrive during this pause.
-                yield from self.pause(0)
-            self._send(request(number))
-            # Count a share of the call's body as work, because even a small request to the node may
-            # involve a large item from that body.
-            self._work_bytes += len(self.body) // len(requests)
-        yield
-        answers, self._responses = self._responses, {}
-        return [answers[number] for number in numbers]
-
-    @property
-    def _should_yield(self) -> bool:
-        """Whether this call has caused so much work that it should yield to the event loop."""
-        return (
-            self._work_bytes > SMALL_WORK_BYTES or self._requests_sent >= self._requests_per_yield
-        )
-
-    def _send(self, frame: bytes) -> None:
-        self._requests_sent += 1
-        self.charge(1)
-        self._counted_at = self.env.now
-        begun = self._runtime.stopwatch()
-        self.node.submit(self, frame[LENGTH_BYTES:])
-        # A small request can take long if it touches a large item, so the elapsed time also counts
-        # as work.
-        self._work_bytes += len(frame) + int((self._runtime.stopwatch() - begun) * BYTES_PER_SECOND)
-
-    def pause(self, seconds: float) -> Steps[None]:
-        """Yield to the event loop for ``seconds``, so that other requests can run."""
-        self._runtime.call_later(seconds, self._continue)
-        yield
-        self._requests_per_yield = (
-            LARGE_REQUESTS_PER_YIELD if self._work_bytes > SMALL_WORK_BYTES else REQUESTS_PER_YIELD
-        )
-        self._requests_sent = self._work_bytes = 0
-
-    def resume(self) -> None:
-        """Continue the operation after the node's current work, which must not be re-entered."""
-        self._runtime.defer(self._continue)
-
-    def _continue(self) -> None:
-        self._run_next_step()
-
-    def wait_for(self, start: Callable[[Callable[[T], None]], None]) -> Steps[T]:
-        """Call ``start`` with a callback, and return the value that the callback receives."""
-        results: list[T] = []
-
-        def on_done(result: T) -> None:
-            results.append(result)
-            self.resume()
-
-        start(on_done)
-        yield
-        return results[0]
-
-    def compute(self, content: bytes, work: Callable[[], T], times: int = 1) -> Steps[T]:
-        """Return the result of the pure function ``work``, using a thread if ``content`` is large.
-
-        ``times`` is the number of passes that ``work`` makes over ``content``. A ``Failure`` that
-        ``work`` raises is passed on.
-        """
-        size = times * len(content)
-        if size <= LARGE_WORK_BYTES:
-            size = max(size, times * content.count(b'"') * (LARGE_WORK_BYTES // QUOTES_MAX))
-        if size > LARGE_WORK_BYTES:
-            return (yield from self.in_thread(work))
-        yield from self.count_work(size)
-        return work()
-
-    def in_thread(self, work: Callable[[], T]) -> Steps[T]:
-        """Run the pure function ``work`` in a thread, and return its result.
-
-        A ``Failure`` that ``work`` raises is passed on.
-        """
-        outcome: tuple[T, Exception | None] = yield from self.wait_for(
-            partial(self._runtime.in_thread, partial(_result_or_error, work))
-        )
-        result, error = outcome
-        if error is None:
-            return result
-        if isinstance(error, Failure):
-            raise error
-        # Wrap the error in a RuntimeError, because an AssertionError would stop the node. Stopping
-        # is unnecessary, since a pure function cannot have corrupted the node's state.
-        raise RuntimeError("a computation in a worker thread failed") from error
+    def run_in_background(self, operation: Callable[[NodeCall], Steps[bytes]]) -> None:
+        ApiCall(self.api, operation).begin()
 
     def on_disconnect(self) -> None:
         """Stop the operation, unless it has called ``outlive_connection``."""
@@ -492,178 +191,7 @@ class ApiCall(ClientChannel):
         if was_first and queue:
             queue[0].resume()
 
-    # Requests that an operation can send to the node.
-
-    def send_all(self, requests: Sequence[NodeRequest]) -> Steps[list[bytes | None]]:
-        """Send requests to the node and return the resulting values, with None for a missing value.
-
-        Raises ``Failure`` if any request is refused.
-        """
-        payloads = yield from self._send_and_wait(requests)
-        return [value_of(payload) for payload in payloads]
-
-    def send_all_with_contexts(
-        self, requests: Sequence[NodeRequest]
-    ) -> Steps[tuple[list[bytes], list[bytes | None]]]:
-        """Like ``send_all``, but return each value with the context that identifies its version."""
-        payloads = yield from self._send_and_wait(requests)
-        values = [value_of(payload) for payload in payloads]
-        return [context_of(payload) for payload in payloads], values
-
-    def try_send_all(self, requests: Sequence[NodeRequest]) -> Steps[list[bytes | Failure | None]]:
-        """Like ``send_all``, but return each ``Failure`` instead of raising it."""
-        payloads = yield from self._send_and_wait(requests)
-        results: list[bytes | Failure | None] = []
-        for payload in payloads:
-            if self._work_bytes > LARGE_WORK_BYTES:
-                yield from self.pause(0)
-            self._work_bytes += len(payload)
-            try:
-                results.append(value_of(payload))
-            except Failure as failure:
-                results.append(failure)
-        return results
-
-    def get_request(self, table: bytes, key: tuple[bytes, bytes]) -> NodeRequest:
-        """Build a request that reads one value."""
-        partition_key, sort_key = key
-        return lambda number: get_frame(number, 0, table, partition_key, sort_key, 0, DEFAULT)
-
-    def scan_request(
-        self, table: bytes, start: bytes, end: bytes, reverse: bool, wanted: int = DEFAULT
-    ) -> NodeRequest:
-        """Build a request that reads the next records of one partition, in a storage key range."""
-        return lambda number: get_frame(number, LEADER_SCAN, table, start, end, reverse, wanted)
-
-    def change_request(
-        self,
-        table: bytes,
-        key: tuple[bytes, bytes],
-        function: bytes,
-        argument: bytes,
-        put_id: bytes = b"",
-        age: int = 0,
-        description_version: int = 0,
-    ) -> NodeRequest:
-        """Build a request that makes the key's Raft leader apply a registered function to a value.
-
-        With a ``put_id`` from ``next_put_id``, the change is applied once, no matter how often the
-        client retries its call. Without such an id, the change must be idempotent.
-
-        Leaders remember put ids for a limited time, and reject puts that are too old to be
-        recognized. A change that must happen only once therefore has to pass the ``age`` of its
-        call.
-        """
-        put_id = put_id or self.new_put_id()
-        sent = self.node.handshakes.steady - age
-        partition_key, sort_key = key
-        return lambda number: put_frame(
-            number,
-            TOMBSTONE | CHANGE,
-            table,
-            partition_key,
-            sort_key,
-            b"",
-            argument,
-            function,
-            put_id[:8],
-            int.from_bytes(put_id[8:], "little"),
-            sent,
-            description_version,
-            0,
-            DEFAULT,
-            DEFAULT,
-            0,
-            RESENT if self.is_retry else 0,
-        )
-
-    def new_put_id(self) -> bytes:
-        """Return a random deduplication id (put id), for a write that is safe to repeat."""
-        return self.env.entropy(PUT_ID_BYTES)
-
-    def next_put_id(self) -> bytes:
-        """Return a deduplication id (put id) that stays the same if the client retries this call.
-
-        The id depends on how many ids the call has requested before. Use it only for writes that
-        every attempt makes. Do not use it for writes that depend on other clients, such as removing
-        their locks.
-        """
-        call_id = self.client.invocation_id()
-        if not call_id:
-            return self.new_put_id()
-        self._writes += 1
-        if self._writes == 1:
-            hashing = blake2b(call_id, digest_size=PUT_ID_BYTES)
-            # Hash the body too, so that two different requests get different ids even if the SDK
-            # sent the same invocation id for both.
-            hashing.update(xxh3_128_digest(self.body))
-            self._call_id = hashing.digest()
-            return self._call_id
-        return blake2b(self._call_id, digest_size=PUT_ID_BYTES, key=b"%d" % self._writes).digest()
-
-    def send_control(self, message: Any) -> Steps[Any]:
-        """Send a control message to the node and return the response.
-
-        Raises ``Failure`` if refused.
-        """
-
-        def build_frame(number: int) -> bytes:
-            message.request = number
-            return encode(message)
-
-        (response,) = yield from self._send_and_wait([build_frame])
-        if isinstance(response, ControlRefused):
-            raise failure_for_code(response.code, response.text)
-        if isinstance(response, bytes):  # The request was throttled, or its outcome is unknown.
-            text = response[FAILURE_HEAD_BYTES:].decode("utf-8", "replace")
-            raise failure_for_code(failure_code(response), text)
-        return response
-
 
 def _without_result(steps: Steps[Any]) -> Steps[bytes]:
     yield from steps
     return b""
-
-
-def _result_or_error(work: Callable[[], Any]) -> tuple[Any, Exception | None]:
-    try:
-        return work(), None
-    except Exception as error:
-        return None, error
-
-
-def value_of(payload: bytes) -> bytes | None:
-    """Return the value in a response from the node. Raises ``Failure`` for an error response."""
-    if payload[0] == GET_OK:
-        _, _, count, _, _, replicas, context = unpack_get_ok(payload, 0)
-        if not count:
-            return None
-        value = Value(payload[GET_OK_HEAD_BYTES + 2 * replicas + context :])
-        return None if value.tombstone else value.data
-    text = payload[FAILURE_HEAD_BYTES:].partition(b"\0")[0]
-    if payload[0] == REFUSED:
-        # These codes mean that the request was rejected by the function that the Raft leader ran on
-        # the item.
-        if failure_code(payload) in (CONFLICT, BAD_CONTEXT):
-            name, message, fields = msgspec.json.decode(text)
-            raise Failure(name, message, **fields)
-        raise failure_for_code(failure_code(payload), text.decode("utf-8", "replace"))
-    raise Failure("InternalServerError", text.decode("utf-8", "replace"))
-
-
-def context_of(payload: bytes) -> bytes:
-    """Return the context in the response to a get."""
-    _, _, _, _, _, replicas, context = unpack_get_ok(payload, 0)
-    start = GET_OK_HEAD_BYTES + 2 * replicas
-    return payload[start : start + context]
-
-
-def failure_for_code(code: int, text: str) -> Failure:
-    """Translate an error code of the node into the corresponding DynamoDB error."""
-    if code == UNKNOWN_TABLE:
-        return Failure(RESOURCE_NOT_FOUND, "Requested resource not found")
-    if code == THROTTLED:
-        return Failure("ThrottlingException", "Rate of requests exceeds the allowed throughput.")
-    if code == OVERLOADED:
-        return Failure("ServiceUnavailable", text)
-    return Failure("InternalServerError", text)

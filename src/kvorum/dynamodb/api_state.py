@@ -1,6 +1,6 @@
 """The state that the DynamoDB calls of one port share, which operations reach as ``call.api``."""
 
-from kvorum.dynamodb.api_call import ApiCall
+from kvorum.dynamodb.node_call import NodeCall
 from kvorum.dynamodb.runtime import ApiRuntime
 from kvorum.dynamodb.stalls import StallDetector
 from kvorum.dynamodb.store.catalog import Catalog
@@ -27,4 +27,4 @@ class ApiState:
         self.uninterruptible_calls = 0
         # The API calls that must run one at a time (see ``ApiCall.run_exclusively``). The first is
         # running, and the others are waiting.
-        self.exclusive_calls: list[ApiCall] = []
+        self.exclusive_calls: list[NodeCall] = []

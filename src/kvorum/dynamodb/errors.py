@@ -6,6 +6,7 @@ from kvorum.overrides import override
 
 CONFLICT: Final = "TransactionConflictException"
 THROTTLED: Final = "ThrottlingException"
+RESOURCE_NOT_FOUND: Final = "ResourceNotFoundException"
 _CORAL: Final = "com.amazon.coral."
 _PREFIXES: Final = {
     "ValidationException": _CORAL + "validate#",

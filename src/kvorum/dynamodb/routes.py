@@ -2,11 +2,12 @@
 
 from typing import Final
 
-from kvorum.dynamodb.api_call import ApiCall, Operation, Steps
+from kvorum.dynamodb.api_call import ApiCall, Operation
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.items import batch, operations, query, transactions
 from kvorum.dynamodb.leader_functions import encode
 from kvorum.dynamodb.partiql import execute
+from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.streams import operations as streams
 from kvorum.dynamodb.tables import operations as tables
 from kvorum.dynamodb.tables import tags, unsupported

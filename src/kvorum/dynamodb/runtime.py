@@ -6,7 +6,7 @@ interfaces with an event loop, a thread and HTTP, and the simulator does so on v
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar
 
 import msgspec
 from mypy_extensions import mypyc_attr, trait
@@ -15,9 +15,6 @@ from kvorum.dynamodb.errors import Failure
 from kvorum.overrides import override
 from kvorum.protocol.connections.authorization import Access
 from kvorum.protocol.node import Node
-
-if TYPE_CHECKING:
-    from kvorum.dynamodb.api_call import ApiCall
 
 T = TypeVar("T")
 Steps: TypeAlias = Generator[None, None, T]
@@ -68,8 +65,13 @@ class ApiClient:
     def on_failure(self, failure: Failure) -> None:
         """Receive the error response."""
 
-    def send_parts(self, call: "ApiCall", parts: list[bytes]) -> Steps[bytes]:
-        """Accept a large response in parts, and return what ``on_success`` should receive."""
+    def send_parts(
+        self, parts: list[bytes], count_work: Callable[[int], Steps[None]]
+    ) -> Steps[bytes]:
+        """Accept a large response in parts, and return what ``on_success`` should receive.
+
+        ``count_work`` takes a number of processed bytes, and may yield to the event loop.
+        """
         yield from ()
         return b"".join(parts)
 

@@ -13,11 +13,12 @@ from uuid import UUID
 import msgspec
 from msgspec.structs import replace
 
-from kvorum.dynamodb.api_call import ApiCall, Operation, Steps
+from kvorum.dynamodb.api_call import ApiCall, Operation
 from kvorum.dynamodb.errors import Failure, invalid
 from kvorum.dynamodb.items.operations import check_write, write_of
 from kvorum.dynamodb.key_reports import report_writes
 from kvorum.dynamodb.leader_functions import ITEM_CHANGED, TOUCH_ITEM, encode
+from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.schema.key_encoding import digest
 from kvorum.dynamodb.schema.request_types import DeleteItem, PutItem, StreamSpecification
 from kvorum.dynamodb.schema.request_validation import decode
@@ -29,7 +30,6 @@ from kvorum.dynamodb.store.catalog import (
     not_found,
 )
 from kvorum.dynamodb.store.fences import raise_fences
-from kvorum.dynamodb.store.log_reader import log_ends
 from kvorum.dynamodb.store.pending_write import ItemWrite
 from kvorum.dynamodb.store.writes import write_all
 from kvorum.dynamodb.tables.backfill import fill_if_small
@@ -299,7 +299,8 @@ def finish_restore(call: ApiCall) -> Steps[bytes]:
         specification = decode(
             StreamSpecification, encode({"StreamEnabled": True, "StreamViewType": streams[-1].view})
         )
-        record = with_stream(call, record, specification, (yield from log_ends(call)))
+        ends = yield from call.api.catalog.log_ends(call)
+        record = with_stream(call, record, specification, ends)
     yield from check_name_reusable(call, record.name)
     yield from catalog.replace(call, record.name, None, record)
     return b"{}"

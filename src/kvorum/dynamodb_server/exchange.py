@@ -2,6 +2,7 @@
 
 import re
 import zlib
+from collections.abc import Callable
 from functools import partial
 from hashlib import sha256
 from typing import TYPE_CHECKING, Final
@@ -9,8 +10,9 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from kvorum.counters import DynamoCounts
-from kvorum.dynamodb.api_call import LARGE_WORK_BYTES, ApiCall, Operation
+from kvorum.dynamodb.api_call import ApiCall, Operation
 from kvorum.dynamodb.errors import Failure
+from kvorum.dynamodb.node_call import LARGE_WORK_BYTES
 from kvorum.dynamodb.runtime import DEFAULT_REGION, ApiClient, Steps
 from kvorum.dynamodb_server.sigv4 import signature_of
 from kvorum.errors import Overloaded
@@ -139,13 +141,15 @@ class DynamoExchange(HttpExchange, ApiClient):
             self.connection.on_fault(error)
 
     @override
-    def send_parts(self, call: ApiCall, parts: list[bytes]) -> Steps[bytes]:
+    def send_parts(
+        self, parts: list[bytes], count_work: Callable[[int], Steps[None]]
+    ) -> Steps[bytes]:
         """Write a large response in parts, yielding to the event loop in between."""
         size = checksum = 0
         for part in parts:
             size += len(part)
             checksum = zlib.crc32(part, checksum)
-            yield from call.count_work(len(part))
+            yield from count_work(len(part))
         if self.version_1_0 or self._api.closing:
             self.close = True
         connection = self.connection
@@ -161,7 +165,7 @@ class DynamoExchange(HttpExchange, ApiClient):
         )
         for part in parts:
             connection.write(part)
-            yield from call.count_work(len(part))
+            yield from count_work(len(part))
         self._end("ok")
         self.done = True
         if not connection.advancing:

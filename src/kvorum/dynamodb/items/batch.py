@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
-from kvorum.dynamodb.api_call import LARGE_WORK_BYTES, ApiCall, Steps
+from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.errors import CONFLICT, THROTTLED, Failure, invalid
 from kvorum.dynamodb.items.operations import (
     ReadProjection,
@@ -24,6 +24,8 @@ from kvorum.dynamodb.items.operations import (
 )
 from kvorum.dynamodb.key_reports import report_reads, report_writes
 from kvorum.dynamodb.leader_functions import encode
+from kvorum.dynamodb.node_call import LARGE_WORK_BYTES
+from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.schema.attribute_values import Item, checked_item
 from kvorum.dynamodb.schema.key_encoding import MISMATCH
 from kvorum.dynamodb.schema.request_types import (
@@ -90,7 +92,8 @@ def batch_get_item(call: ApiCall) -> Steps[bytes]:
     others = {"UnprocessedKeys": unprocessed} | _capacity(request.return_consumed_capacity, units)
     if size <= LARGE_WORK_BYTES:
         return encode({"Responses": items_by_table} | others)
-    return (yield from call.client.send_parts(call, _parts_of(items_by_table, others)))
+    parts = _parts_of(items_by_table, others)
+    return (yield from call.client.send_parts(parts, call.count_work))
 
 
 def _check_some_done(failures: list[Failure], count: int) -> None:

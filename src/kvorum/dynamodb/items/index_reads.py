@@ -12,10 +12,11 @@ Raft log supplies the entries that were added. A Scan spans many partitions, and
 from functools import partial
 from typing import NamedTuple
 
-from kvorum.dynamodb.api_call import ApiCall, NodeRequest
+from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.items.page_builder import PageBuilder
 from kvorum.dynamodb.leader_functions import RELEASE_ENTRY, decode_entry, encode, json_of
+from kvorum.dynamodb.node_call import NodeRequest
 from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.schema.attribute_values import QUOTES_MAX
 from kvorum.dynamodb.schema.item_json import attributes_in

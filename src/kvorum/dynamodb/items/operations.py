@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
-from kvorum.dynamodb.api_call import ApiCall, Steps
+from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.errors import Failure, invalid, invalid_parameter, malformed, with_error_count
 from kvorum.dynamodb.expressions import legacy_parameters
 from kvorum.dynamodb.expressions.document_paths import Projection, parse_projection
@@ -33,6 +33,7 @@ from kvorum.dynamodb.leader_functions import (
     json_of,
     update_of,
 )
+from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.schema import request_types
 from kvorum.dynamodb.schema.attribute_values import ITEM_BYTES_MAX, Item, checked_item, size_of
 from kvorum.dynamodb.schema.request_types import Projected, Shape

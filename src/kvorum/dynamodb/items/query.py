@@ -4,7 +4,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from kvorum.dynamodb.api_call import ApiCall, Steps
+from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.errors import Failure, invalid, invalid_parameter, malformed, with_error_count
 from kvorum.dynamodb.expressions import legacy_parameters
 from kvorum.dynamodb.expressions.conditions import Condition, parse_condition
@@ -27,6 +27,7 @@ from kvorum.dynamodb.items.pagination import (
     storage_key_of_start,
 )
 from kvorum.dynamodb.key_reports import report_page
+from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.schema import request_types
 from kvorum.dynamodb.schema.attribute_values import Item
 from kvorum.dynamodb.schema.key_encoding import HASH_BYTES_MAX, KeySchema, too_long

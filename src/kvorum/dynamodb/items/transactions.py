@@ -23,8 +23,8 @@ from typing import Any, Final
 
 import msgspec
 
-from kvorum.dynamodb.api_call import RESOURCE_NOT_FOUND, ApiCall, NodeRequest, Steps
-from kvorum.dynamodb.errors import CONFLICT, EmptyKeyValue, Failure, invalid
+from kvorum.dynamodb.api_call import ApiCall
+from kvorum.dynamodb.errors import CONFLICT, RESOURCE_NOT_FOUND, EmptyKeyValue, Failure, invalid
 from kvorum.dynamodb.expressions.document_paths import Projection
 from kvorum.dynamodb.items.operations import (
     WriteExpressions,
@@ -44,6 +44,8 @@ from kvorum.dynamodb.leader_functions import (
     encode,
     encode_in_order,
 )
+from kvorum.dynamodb.node_call import NodeRequest
+from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.schema import request_types
 from kvorum.dynamodb.schema.attribute_values import checked_item, size_of
 from kvorum.dynamodb.schema.key_encoding import digest

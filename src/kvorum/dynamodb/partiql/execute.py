@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import msgspec
 
-from kvorum.dynamodb.api_call import ApiCall, Operation, Steps
+from kvorum.dynamodb.api_call import ApiCall, Operation
 from kvorum.dynamodb.errors import Failure, invalid
 from kvorum.dynamodb.expressions.parser import OperatorCall as Test
 from kvorum.dynamodb.items import operations as items
@@ -17,6 +17,7 @@ from kvorum.dynamodb.items.batch import DUPLICATES
 from kvorum.dynamodb.leader_functions import encode, encode_in_order
 from kvorum.dynamodb.partiql.parser import parse_statement
 from kvorum.dynamodb.partiql.translate import Expressions, Statement
+from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.schema.attribute_values import Item
 from kvorum.dynamodb.schema.comparisons import sort_key
 from kvorum.dynamodb.schema.key_encoding import KeySchema

@@ -11,8 +11,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-from kvorum.dynamodb.api_call import ApiCall, NodeRequest
 from kvorum.dynamodb.errors import Failure
+from kvorum.dynamodb.node_call import NodeCall, NodeRequest
 from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.store.index_maintenance import StorageKey
 from kvorum.features.atomic.feature import AtomicTables
@@ -31,7 +31,7 @@ class BulkRead:
 
     def __init__(
         self,
-        call: ApiCall,
+        call: NodeCall,
         table: bytes,
         reads: list[tuple[bytes, bytes]],
         leader_request: Callable[[int], NodeRequest],
@@ -100,7 +100,7 @@ class BulkRead:
 
 
 def bulk_get(
-    call: ApiCall, table: bytes, keys: Sequence[StorageKey], from_leaders: bool = False
+    call: NodeCall, table: bytes, keys: Sequence[StorageKey], from_leaders: bool = False
 ) -> BulkRead:
     """Prepare to read the values of keys."""
     engine_key = call.node.requests.locator.engine_key
@@ -109,7 +109,7 @@ def bulk_get(
 
 
 def scan_all(
-    call: ApiCall, table: bytes, ranges: list[tuple[bytes, bytes]], from_leaders: bool = False
+    call: NodeCall, table: bytes, ranges: list[tuple[bytes, bytes]], from_leaders: bool = False
 ) -> Steps[list[bytes]]:
     """Return an encoded ``LeaderScanResult`` for the start of each range of records or of a log."""
     scans = BulkRead(

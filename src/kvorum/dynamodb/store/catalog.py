@@ -19,16 +19,17 @@ tries to confirm that one in the background. No guarantee depends on the age of 
   Its readers consult the catalog before they deliver new records.
 """
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from datetime import UTC, datetime
 from functools import partial
 from typing import Final
 
 import msgspec
 
-from kvorum.dynamodb.api_call import RESOURCE_NOT_FOUND, ApiCall, Steps
-from kvorum.dynamodb.errors import Failure, invalid
+from kvorum.dynamodb.errors import RESOURCE_NOT_FOUND, Failure, invalid
 from kvorum.dynamodb.leader_functions import CHANGE_TABLE, TABLE_CHANGED
+from kvorum.dynamodb.node_call import NodeCall
+from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.schema.attribute_values import Item
 from kvorum.dynamodb.schema.key_encoding import KeyAttribute, KeySchema
 from kvorum.dynamodb.schema.request_validation import table_named
@@ -40,7 +41,7 @@ from kvorum.dynamodb.store.lineage import (
     may_have_lost_writes,
     may_have_lost_writes_since,
 )
-from kvorum.dynamodb.store.log_reader import log_ends
+from kvorum.dynamodb.store.log_reader import read_log_ends
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.model.records.causal_context import context_clock
 from kvorum.model.tables import TableSettings
@@ -332,7 +333,7 @@ class Catalog:
 
     def find(
         self,
-        call: ApiCall,
+        call: NodeCall,
         name: str,
         level: AccessLevel,
         index_name: str | None = None,
@@ -363,14 +364,14 @@ class Catalog:
                 return cached
             if not cached.is_confirmed and not self._last.has_older_members:
                 cached.read_at = self._node.env.now
-                ApiCall(call.api, partial(self._confirm, name)).begin()
+                call.run_in_background(partial(self._confirm, name))
                 return cached
         table, outage = yield from self._load(call, name)
         if outage is not None and not table.has(index_name, stream):
             raise outage
         return table
 
-    def renew(self, call: ApiCall, outdated: DynamoTable, version: int) -> Steps[DynamoTable]:
+    def renew(self, call: NodeCall, outdated: DynamoTable, version: int) -> Steps[DynamoTable]:
         """Open a table again, because a leader demands ``version``. Raises ``Failure``."""
         table = self._open.get(outdated.name)
         if table is None or table.version < version:
@@ -383,7 +384,7 @@ class Catalog:
         table.version = max(table.version, version)
         return table
 
-    def _load(self, call: ApiCall, name: str) -> Steps[tuple[DynamoTable, Failure | None]]:
+    def _load(self, call: NodeCall, name: str) -> Steps[tuple[DynamoTable, Failure | None]]:
         record, outage = yield from self._read_or_recall(call, name)
         if record is None:
             self.forget(name)
@@ -392,13 +393,13 @@ class Catalog:
         table.is_confirmed = outage is None
         return table, outage
 
-    def _confirm(self, name: str, call: ApiCall) -> Steps[bytes]:
+    def _confirm(self, name: str, call: NodeCall) -> Steps[bytes]:
         """Stop using an unconfirmed description if the catalog can be read again."""
         yield from self._read(call, name)
         self.forget(name)
         return b""
 
-    def last_known(self, call: ApiCall, name: str) -> Steps[TableRecord]:
+    def last_known(self, call: NodeCall, name: str) -> Steps[TableRecord]:
         """Return a description even if the catalog is unavailable. Raises ``Failure``."""
         call.check(AccessLevel.READ, name)
         record, _ = yield from self._read_or_recall(call, name)
@@ -407,7 +408,7 @@ class Catalog:
         return record
 
     def _read_or_recall(
-        self, call: ApiCall, name: str
+        self, call: NodeCall, name: str
     ) -> Steps[tuple[TableRecord | None, Failure | None]]:
         """Return the current description, or the last known one with the catalog's failure."""
         try:
@@ -437,7 +438,7 @@ class Catalog:
     def _engine_key(self, catalog_id: bytes, name: str) -> bytes:
         return self._node.requests.locator.engine_key(catalog_id, DESCRIPTIONS_KEY, name.encode())
 
-    def open(self, call: ApiCall, record: TableRecord) -> Steps[DynamoTable]:
+    def open(self, call: NodeCall, record: TableRecord) -> Steps[DynamoTable]:
         """Open a table, and create its storage tables if they do not exist yet."""
         read_at = self._node.env.now
         table_id = yield from self._ensure_storage_table(call, record.stored_in)
@@ -457,7 +458,7 @@ class Catalog:
         """Remove a table from the cache, so that its description is read again on next use."""
         self._open.pop(name, None)
 
-    def _ensure_storage_table(self, call: ApiCall, name: str) -> Steps[bytes]:
+    def _ensure_storage_table(self, call: NodeCall, name: str) -> Steps[bytes]:
         settings = self._node.registry.by_name(name)
         if settings is None:
             # A restore fills a temporary table and then renames it. Do not create a table under the
@@ -474,11 +475,17 @@ class Catalog:
             settings = response.tables[0]
         return settings.id
 
-    def catalog_table_id(self, call: ApiCall) -> Steps[bytes]:
+    def catalog_table_id(self, call: NodeCall) -> Steps[bytes]:
         """Return the id of the catalog table, creating the table if necessary."""
         return (yield from self._ensure_storage_table(call, CATALOG))
 
-    def _catalog_table(self, call: ApiCall) -> Steps[TableSettings | None]:
+    def log_ends(self, call: NodeCall, partitions: Sequence[int] = ()) -> Steps[list[int]]:
+        """Return the next log index of each given partition, or of all partitions by default."""
+        table = yield from self.catalog_table_id(call)
+        partitions = partitions or range(self._node.ring.partitions)
+        return (yield from read_log_ends(call, table, partitions))
+
+    def _catalog_table(self, call: NodeCall) -> Steps[TableSettings | None]:
         """Return the catalog table, if any. A node with an empty disk first asks its peers."""
         node = self._node
 
@@ -496,7 +503,7 @@ class Catalog:
         return settings
 
     def read(
-        self, call: ApiCall, name: str, level: AccessLevel
+        self, call: NodeCall, name: str, level: AccessLevel
     ) -> Steps[tuple[bytes | None, TableRecord | None]]:
         """Return a table's description, both encoded and decoded, or two Nones if missing.
 
@@ -506,7 +513,7 @@ class Catalog:
         call.check(level, name)
         return (yield from self._read(call, name))
 
-    def _read(self, call: ApiCall, name: str) -> Steps[tuple[bytes | None, TableRecord | None]]:
+    def _read(self, call: NodeCall, name: str) -> Steps[tuple[bytes | None, TableRecord | None]]:
         settings = yield from self._catalog_table(call)
         if settings is None:
             return None, None
@@ -568,14 +575,14 @@ class Catalog:
         )
 
     def _adopt_streams(
-        self, call: ApiCall, stored: bytes, record: TableRecord, cluster: str
+        self, call: NodeCall, stored: bytes, record: TableRecord, cluster: str
     ) -> Steps[None]:
         """Record this cluster's id in a table's streams, before anything is written to the table.
 
         The stream of a restored table restarts at the current ends of the Raft logs, because its
         earlier changes are in the logs of another cluster.
         """
-        ends = yield from log_ends(call)
+        ends = yield from self.log_ends(call)
         streams = []
         for stream in record.streams:
             if stream.belongs_to(cluster, ends):
@@ -587,7 +594,7 @@ class Catalog:
 
     def replace(
         self,
-        call: ApiCall,
+        call: NodeCall,
         name: str,
         expected: bytes | None,
         record: TableRecord | None,
@@ -624,7 +631,7 @@ class Catalog:
 
     def update(
         self,
-        call: ApiCall,
+        call: NodeCall,
         name: str,
         level: AccessLevel,
         changed: Callable[[TableRecord], TableRecord],
@@ -658,19 +665,19 @@ class Catalog:
                 if failure.name != TABLE_CHANGED or attempts == UPDATE_ATTEMPTS:
                     raise
 
-    def drop(self, call: ApiCall, record: TableRecord) -> Steps[None]:
+    def drop(self, call: NodeCall, record: TableRecord) -> Steps[None]:
         """Drop the native tables that store a DynamoDB table's items and index entries."""
         self._open.pop(record.name, None)
         for name in (record.stored_in, *[record.entries_in(index) for index in record.indexes]):
             yield from self.drop_table(call, name)
 
-    def drop_table(self, call: ApiCall, name: str) -> Steps[None]:
+    def drop_table(self, call: NodeCall, name: str) -> Steps[None]:
         """Drop a storage table if it exists."""
         settings = self._node.registry.by_name(name)
         if settings is not None:
             yield from call.send_control(TableDrop(0, settings.name, settings.id))
 
-    def records(self, call: ApiCall, after: str, count: int) -> Steps[list[TableRecord]]:
+    def records(self, call: NodeCall, after: str, count: int) -> Steps[list[TableRecord]]:
         """Return up to ``count`` table descriptions in name order, starting after ``after``.
 
         Tables that the caller may not see are skipped.

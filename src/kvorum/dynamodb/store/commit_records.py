@@ -4,8 +4,10 @@ from collections.abc import Sequence
 
 import msgspec
 
-from kvorum.dynamodb.api_call import ApiCall, NodeRequest, Steps
+from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.leader_functions import DECIDE, UNLOCK_ITEM
+from kvorum.dynamodb.node_call import NodeRequest
+from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.store.index_maintenance import StorageKey
 from kvorum.model.dynamodb_locks import ABORTED, commit_record_key, is_committed, lock_of, unlocked
 from kvorum.thresholds import TRANSACTION_TIMEOUT_US

@@ -5,9 +5,11 @@ from typing import Final
 
 import msgspec
 
-from kvorum.dynamodb.api_call import ApiCall, NodeRequest, Steps
+from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.leader_functions import CHANGE_TABLE, TABLE_CHANGED
+from kvorum.dynamodb.node_call import NodeRequest
+from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.store.bulk_reads import bulk_get
 from kvorum.dynamodb.store.catalog import TableRecord
 from kvorum.dynamodb.store.index_maintenance import StorageKey

@@ -13,9 +13,10 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
-from kvorum.dynamodb.api_call import NodeRequest, Steps
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.leader_functions import PREDICTED_BYTES_MAX, decode_item, update_item
+from kvorum.dynamodb.node_call import NodeRequest
+from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.schema.attribute_values import Item
 from kvorum.dynamodb.store.pending_write import PendingWrite
 from kvorum.dynamodb.store.work_estimate import is_long_work

@@ -4,8 +4,9 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from kvorum.dynamodb.api_call import ApiCall, NodeRequest, Steps
 from kvorum.dynamodb.errors import Failure
+from kvorum.dynamodb.node_call import NodeCall, NodeRequest
+from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.store.bulk_reads import scan_all
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.log_survey import LogSurvey
@@ -30,7 +31,7 @@ Span = tuple[int, int, int]
 class LogEntryReader:
     """Reads the Raft entries that change one storage table."""
 
-    def __init__(self, call: ApiCall, table: bytes, at_once: int = FEW_LOGS) -> None:
+    def __init__(self, call: NodeCall, table: bytes, at_once: int = FEW_LOGS) -> None:
         self._call = call
         self._table = table
         self.at_once = at_once  # Number of logs that the caller should read in parallel next.
@@ -113,10 +114,8 @@ def log_request(table: bytes, partition: int, first: int, end: int, owner: int =
     return lambda number: get_frame(number, LEADER_SCAN, table, low, high, owner, DEFAULT)
 
 
-def log_ends(call: ApiCall, partitions: Sequence[int] = ()) -> Steps[list[int]]:
-    """Return the next log index of each given partition, or of all partitions by default."""
-    table = yield from call.api.catalog.catalog_table_id(call)
-    partitions = partitions or range(call.node.ring.partitions)
+def read_log_ends(call: NodeCall, table: bytes, partitions: Sequence[int]) -> Steps[list[int]]:
+    """Return the next log index of each partition. ``table`` can be any atomic table."""
     ends: list[int] = []
     while partitions:
         batch, partitions = partitions[:ENDS_AT_ONCE], partitions[ENDS_AT_ONCE:]
@@ -129,7 +128,7 @@ def log_ends(call: ApiCall, partitions: Sequence[int] = ()) -> Steps[list[int]]:
     return ends
 
 
-def survey_logs(call: ApiCall, table: bytes, first: int, positions: list[int]) -> Steps[LogSurvey]:
+def survey_logs(call: NodeCall, table: bytes, first: int, positions: list[int]) -> Steps[LogSurvey]:
     """Find out which of the logs from ``first`` on may have changes at or after ``positions``."""
     surveys = call.node.feature(AtomicTables).log_surveys
     survey: LogSurvey = yield from call.wait_for(partial(surveys.survey, table, first, positions))

@@ -4,7 +4,6 @@ from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
 
-from kvorum.dynamodb.api_call import ApiCall, NodeRequest
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.leader_functions import (
     CHECK_ITEM,
@@ -17,6 +16,7 @@ from kvorum.dynamodb.leader_functions import (
     WRITE_INDEXED,
     encode,
 )
+from kvorum.dynamodb.node_call import NodeCall, NodeRequest
 from kvorum.dynamodb.schema.attribute_values import Item
 from kvorum.dynamodb.store.catalog import DynamoTable, SecondaryIndex
 from kvorum.dynamodb.store.index_maintenance import (
@@ -61,7 +61,7 @@ class PendingWrite:
     )  # fmt: skip
 
     def __init__(
-        self, call: ApiCall, write: ItemWrite, put_id: bytes, lock: tuple[bytes, int] | None = None
+        self, call: NodeCall, write: ItemWrite, put_id: bytes, lock: tuple[bytes, int] | None = None
     ) -> None:
         self.call = call
         self.write = write

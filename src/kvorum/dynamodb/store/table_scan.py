@@ -6,7 +6,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from kvorum.dynamodb.api_call import ApiCall, Steps
+from kvorum.dynamodb.api_call import ApiCall
+from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.store.bulk_reads import scan_all
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.occupancy import Occupancy

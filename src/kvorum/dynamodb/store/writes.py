@@ -8,8 +8,8 @@ So is a write that the leader refuses because its description of the table is ou
 from functools import partial
 from typing import Final
 
-from kvorum.dynamodb.api_call import RESOURCE_NOT_FOUND, ApiCall, NodeRequest, Steps
-from kvorum.dynamodb.errors import CONFLICT, THROTTLED, Failure
+from kvorum.dynamodb.api_call import ApiCall
+from kvorum.dynamodb.errors import CONFLICT, RESOURCE_NOT_FOUND, THROTTLED, Failure
 from kvorum.dynamodb.leader_functions import (
     LONG_WORK,
     NO_OUTCOME,
@@ -22,6 +22,8 @@ from kvorum.dynamodb.leader_functions import (
     outcome_of,
     tokens_of,
 )
+from kvorum.dynamodb.node_call import NodeRequest
+from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.store.commit_records import read_decisions, unlock_request
 from kvorum.dynamodb.store.index_types import ENTRIES_MISSING
 from kvorum.dynamodb.store.item_queue import ItemQueue

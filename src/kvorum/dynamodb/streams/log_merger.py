@@ -12,8 +12,9 @@ from heapq import merge
 from operator import attrgetter
 from typing import Final
 
-from kvorum.dynamodb.api_call import RESOURCE_NOT_FOUND, ApiCall, Steps
-from kvorum.dynamodb.errors import Failure
+from kvorum.dynamodb.api_call import ApiCall
+from kvorum.dynamodb.errors import RESOURCE_NOT_FOUND, Failure
+from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.store.catalog import DynamoTable, StreamRecord
 from kvorum.dynamodb.store.commit_records import unlock
 from kvorum.dynamodb.store.log_reader import (
@@ -21,7 +22,6 @@ from kvorum.dynamodb.store.log_reader import (
     RESPONSE_BYTES_MAX,
     LogEntryReader,
     end_of,
-    log_ends,
     start_of,
     survey_logs,
 )
@@ -297,7 +297,8 @@ class LogMerger:
         Otherwise writes to other tables, which share the Raft logs, could keep the request reading.
         """
         if logs:
-            ends = yield from log_ends(self._call, [log.partition for log in logs])
+            partitions = [log.partition for log in logs]
+            ends = yield from self._call.api.catalog.log_ends(self._call, partitions)
             for log, end in zip(logs, ends, strict=True):
                 log.bound = min(log.end, end)
                 log.has_more = log.next_index < log.bound
@@ -348,7 +349,8 @@ class LogMerger:
         for log in self.logs:
             log.next_index = log.first + log.passed
             log.entries.clear()
-        ends = yield from log_ends(self._call, [log.partition for log in self.logs])
+        partitions = [log.partition for log in self.logs]
+        ends = yield from self._call.api.catalog.log_ends(self._call, partitions)
         spans = {log: min(end, log.end) for log, end in zip(self.logs, ends, strict=True)}
         for log in self.logs:
             if log.partition == partition:

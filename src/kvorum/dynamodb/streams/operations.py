@@ -15,9 +15,10 @@ import msgspec
 from msgspec import Meta
 from msgspec.structs import replace
 
-from kvorum.dynamodb.api_call import RESOURCE_NOT_FOUND, ApiCall, Operation, Steps
-from kvorum.dynamodb.errors import Failure, invalid
+from kvorum.dynamodb.api_call import ApiCall, Operation
+from kvorum.dynamodb.errors import RESOURCE_NOT_FOUND, Failure, invalid
 from kvorum.dynamodb.leader_functions import encode
+from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.schema.request_types import Name, Shape
 from kvorum.dynamodb.schema.request_validation import decode, table_named
 from kvorum.dynamodb.store.catalog import DynamoTable, StreamRecord, TableRecord

@@ -17,9 +17,10 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from kvorum.dynamodb.api_call import ApiCall, Steps
+from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.leader_functions import CHANGE_TABLE, SET_EXPIRY, TABLE_CHANGED, encode
+from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.store.catalog import StreamRecord
 from kvorum.dynamodb.store.log_reader import LogEntryReader, end_of
 from kvorum.dynamodb.streams.records import value_in

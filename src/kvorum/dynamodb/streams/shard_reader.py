@@ -17,9 +17,10 @@ from typing import Final
 
 from msgspec import Raw
 
-from kvorum.dynamodb.api_call import ApiCall, Steps
+from kvorum.dynamodb.api_call import ApiCall
+from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.store.catalog import DynamoTable, StreamRecord
-from kvorum.dynamodb.store.log_reader import FEW_LOGS, LOG_INDEX_MAX, RESPONSE_BYTES_MAX, log_ends
+from kvorum.dynamodb.store.log_reader import FEW_LOGS, LOG_INDEX_MAX, RESPONSE_BYTES_MAX
 from kvorum.dynamodb.streams.log_merger import LogMerger, PartitionLogCursor, trimmed
 from kvorum.dynamodb.streams.records import (
     FIRST_RUN,
@@ -429,7 +430,7 @@ class ShardReader:
             yield from self._consume_as_new_page(last, entries)
         # The search has run out of time, so jump to the ends of the logs.
         if any(log.has_more and not log.is_blocked for log in self._logs.logs):
-            ends = yield from log_ends(self._call, self._order.partitions)
+            ends = yield from self._call.api.catalog.log_ends(self._call, self._order.partitions)
             for log, end in zip(self._logs.logs, ends, strict=True):
                 log.go_to(max(log.passed, min(end, log.end) - log.first))
             yield from self.join_order()

@@ -21,9 +21,10 @@ from typing import Final
 
 import msgspec
 
-from kvorum.dynamodb.api_call import ApiCall, Steps
+from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.errors import CONFLICT, THROTTLED, Failure
 from kvorum.dynamodb.leader_functions import TOUCH_ITEM, decode_item, tokens_of
+from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.store.catalog import (
     DESCRIPTION_CACHE_US,
     DynamoTable,

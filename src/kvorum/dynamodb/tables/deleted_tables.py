@@ -9,9 +9,10 @@ from typing import Final
 
 import msgspec
 
-from kvorum.dynamodb.api_call import ApiCall, Steps
+from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.leader_functions import REPLACE_ITEM, SET_EXPIRY, encode
+from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.store.catalog import (
     CATALOG,
     NAME_PREFIX_LENGTH,
@@ -20,7 +21,6 @@ from kvorum.dynamodb.store.catalog import (
     TableRecord,
 )
 from kvorum.dynamodb.store.fences import remove_fences
-from kvorum.dynamodb.store.log_reader import log_ends
 from kvorum.dynamodb.streams.shard_order import expire_orders
 from kvorum.dynamodb.tables.stream_specification import STREAM_RETENTION_SECONDS, readable_streams
 from kvorum.model.dynamodb_names import StorageName, parse_storage_name
@@ -80,7 +80,7 @@ def check_name_reusable(call: ApiCall, name: str) -> Steps[None]:
     ):
         return
     try:
-        yield from log_ends(call)
+        yield from call.api.catalog.log_ends(call)
     except Failure as failure:
         raise Failure(
             "ServiceUnavailable",
@@ -95,7 +95,7 @@ def _retain_stream(
     """Store a stream's description for a day. A stream that is still enabled ends now."""
     if not stream.ended:
         ended = call.env.wall / 1_000_000
-        ends = yield from log_ends(call)
+        ends = yield from call.api.catalog.log_ends(call)
         stream = msgspec.structs.replace(stream, ended=ended, ends=ends)
     table = yield from call.api.catalog.catalog_table_id(call)
     key = _storage_key(record.name, stream.label)

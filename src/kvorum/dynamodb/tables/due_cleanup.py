@@ -13,10 +13,12 @@ safe to repeat, and its rows stay until it has succeeded.
 from collections.abc import Callable
 from functools import partial
 
-from kvorum.dynamodb.api_call import RESOURCE_NOT_FOUND, ApiCall, NodeRequest, Steps
+from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.api_state import ApiState
-from kvorum.dynamodb.errors import Failure
+from kvorum.dynamodb.errors import RESOURCE_NOT_FOUND, Failure
 from kvorum.dynamodb.leader_functions import RELEASE_ENTRY, decode_entry, encode, json_of, tokens_of
+from kvorum.dynamodb.node_call import NodeRequest
+from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.schema.item_json import attributes_in
 from kvorum.dynamodb.store.bulk_reads import bulk_get
 from kvorum.dynamodb.store.catalog import DynamoTable, SecondaryIndex

@@ -9,7 +9,7 @@ claims.
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from kvorum.dynamodb.api_call import REQUESTS_PER_YIELD, ApiCall, NodeRequest, Steps
+from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.leader_functions import (
     CLAIM_ENTRY,
@@ -19,6 +19,8 @@ from kvorum.dynamodb.leader_functions import (
     encode,
     tokens_of,
 )
+from kvorum.dynamodb.node_call import REQUESTS_PER_YIELD, NodeRequest
+from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.schema.attribute_values import Item
 from kvorum.dynamodb.store.catalog import DynamoTable, SecondaryIndex
 from kvorum.dynamodb.store.index_maintenance import (

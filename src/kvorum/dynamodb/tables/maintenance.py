@@ -9,9 +9,10 @@ takes over a table whose work has not advanced between two polls.
 from collections.abc import Callable
 from typing import Final
 
-from kvorum.dynamodb.api_call import RESOURCE_NOT_FOUND, ApiCall, Steps
+from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.api_state import ApiState
-from kvorum.dynamodb.errors import Failure
+from kvorum.dynamodb.errors import RESOURCE_NOT_FOUND, Failure
+from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.store.lineage import Lineage
 from kvorum.dynamodb.tables import backfill
 from kvorum.dynamodb.tables.deleted_tables import list_deleted_tables

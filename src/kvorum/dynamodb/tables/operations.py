@@ -9,9 +9,10 @@ from uuid import UUID
 
 import msgspec
 
-from kvorum.dynamodb.api_call import ApiCall, Steps
+from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.errors import Failure, invalid, invalid_parameter
 from kvorum.dynamodb.leader_functions import TABLE_CHANGED, encode
+from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.schema import request_types
 from kvorum.dynamodb.schema.request_types import (
     CreateTable,
@@ -21,7 +22,6 @@ from kvorum.dynamodb.schema.request_types import (
 )
 from kvorum.dynamodb.schema.request_validation import decode, refuse, table_named, validation_error
 from kvorum.dynamodb.store.catalog import UPDATE_ATTEMPTS, IndexRecord, TableRecord, not_found
-from kvorum.dynamodb.store.log_reader import log_ends
 from kvorum.dynamodb.streams.shard_order import expire_orders
 from kvorum.dynamodb.tables import deleted_tables
 from kvorum.dynamodb.tables.backfill import fill_if_small
@@ -297,9 +297,8 @@ def create_table(call: ApiCall) -> Steps[bytes]:
         )
         record = _with_settings(initial, request, initial.created, is_new=True)
         if request.stream_specification is not None and request.stream_specification.stream_enabled:
-            record = with_stream(
-                call, record, request.stream_specification, (yield from log_ends(call))
-            )
+            ends = yield from call.api.catalog.log_ends(call)
+            record = with_stream(call, record, request.stream_specification, ends)
         try:
             record.version = yield from catalog.replace(call, name, None, record)
         except Failure as failure:
@@ -375,7 +374,9 @@ def update_table(call: ApiCall) -> Steps[bytes]:
     check_updates(request.global_secondary_index_updates or [])
     if request.stream_specification is not None and request.provisioned_throughput is not None:
         raise invalid_parameter("You cannot modify stream status while updating table IOPS")
-    ends = (yield from log_ends(call)) if request.stream_specification is not None else []
+    ends: list[int] = []
+    if request.stream_specification is not None:
+        ends = yield from call.api.catalog.log_ends(call)
 
     def changed(record: TableRecord) -> TableRecord:
         if request.billing_mode is not None or request.provisioned_throughput is not None:

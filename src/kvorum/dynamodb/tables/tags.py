@@ -6,9 +6,10 @@ from typing import Final
 
 import msgspec
 
-from kvorum.dynamodb.api_call import ApiCall, Steps
+from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.errors import Failure, invalid
 from kvorum.dynamodb.leader_functions import encode
+from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.schema import request_types
 from kvorum.dynamodb.schema.request_validation import decode
 from kvorum.dynamodb.store.catalog import TableRecord

@@ -13,9 +13,10 @@ from typing import Any, Final
 
 import msgspec
 
-from kvorum.dynamodb.api_call import RESOURCE_NOT_FOUND, ApiCall, Operation, Steps
-from kvorum.dynamodb.errors import Failure, invalid
+from kvorum.dynamodb.api_call import ApiCall, Operation
+from kvorum.dynamodb.errors import RESOURCE_NOT_FOUND, Failure, invalid
 from kvorum.dynamodb.leader_functions import encode
+from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.schema import request_types
 from kvorum.dynamodb.schema.request_validation import decode
 from kvorum.dynamodb.store.catalog import TableRecord, not_found

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
-from kvorum.dynamodb import api_call, leader_functions, routes
+from kvorum.dynamodb import leader_functions, node_call, routes
 from kvorum.dynamodb.items import batch
 from kvorum.model.rate_limits import REQUESTS
 from kvorum.wire.messages import TableSet
@@ -167,7 +167,7 @@ def test_building_a_response_in_chunks_keeps_its_body_and_checksum_correct(
     body = json.dumps({"RequestItems": {"tab": keys}, "ReturnConsumedCapacity": "TOTAL"}).encode()
     unchunked = node.call("BatchGetItem", body)
     monkeypatch.setattr(batch, "LARGE_WORK_BYTES", 0)
-    monkeypatch.setattr(api_call, "LARGE_WORK_BYTES", 0)
+    monkeypatch.setattr(node_call, "LARGE_WORK_BYTES", 0)
     client = node.sent("BatchGetItem", body)
     # This request is served while the batch is still in progress.
     assert node.call("DescribeEndpoints", b"{}").status == 200

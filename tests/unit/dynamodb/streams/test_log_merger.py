@@ -8,7 +8,8 @@ from typing import Any, cast
 import msgspec
 import pytest
 
-from kvorum.dynamodb.api_call import ApiCall, Steps
+from kvorum.dynamodb.api_call import ApiCall
+from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.store.log_reader import FEW_LOGS, LOGS_AT_ONCE, LogEntryReader, Span
 from kvorum.dynamodb.streams.records import parse_sequence_number
 from kvorum.features.atomic.feature import AtomicTables
@@ -205,7 +206,7 @@ def test_consumer_misses_no_records_when_clock_jumps(
 def test_resuming_from_sequence_number_misses_no_concurrent_writes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("kvorum.dynamodb.api_call.REQUESTS_PER_YIELD", 1)
+    monkeypatch.setattr("kvorum.dynamodb.node_call.REQUESTS_PER_YIELD", 1)
     table = StreamedTable()
     node, random = table.node, Random(3)
     (shard,) = table.shards

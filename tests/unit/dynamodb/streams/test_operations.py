@@ -5,9 +5,10 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
-from kvorum.dynamodb.api_call import ApiCall, Steps
+from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.items.operations import write_of
+from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.schema.request_types import PutItem
 from kvorum.dynamodb.store.catalog import CATALOG, Catalog, TableRecord
 from kvorum.dynamodb.store.writes import write_one

@@ -7,8 +7,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from kvorum.dynamodb.api_call import ApiCall, Steps
+from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.leader_functions import DELETE_ITEM, REPLACE_ITEM, decode_entry, encode
+from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.store import catalog
 from kvorum.dynamodb.store.catalog import DESCRIPTIONS_KEY, TableRecord
 from kvorum.dynamodb.store.index_maintenance import (

@@ -6,8 +6,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvorum.dynamodb.api_call import RESOURCE_NOT_FOUND, ApiCall
-from kvorum.dynamodb.errors import Failure
+from kvorum.dynamodb.api_call import ApiCall
+from kvorum.dynamodb.errors import RESOURCE_NOT_FOUND, Failure
 from kvorum.dynamodb.items import index_reads, transactions
 from kvorum.dynamodb.leader_functions import (
     CLAIM_ENTRY,
