@@ -13,6 +13,7 @@ from kvorum.cli.framework.help import argument_text, paragraphs_of
 from kvorum.cli.framework.parser import Parameter, parameters_of
 from kvorum.cli.framework.registry import NAMES, Command
 from kvorum.counters import MEANINGS
+from kvorum.model.table_options import FIXED_AT_CREATION, OPTIONS
 
 FOLDER: Final = Path(__file__).resolve().parent.parent / "docs" / "reference"
 GENERATED_NOTICE: Final = "<!-- Made by scripts/reference.py; do not edit. -->\n"
@@ -162,7 +163,30 @@ def settings_page() -> str:
             default = getattr(defaults, name)
             parts.append(f"- `{name}` ({default or 'not set':{'_' if default else ''}}): {meaning}")
         parts[-1] += "\n"
-    return "\n".join(parts)
+    return "\n".join([*parts, TABLE_SETTINGS_HEAD, *map(_table_setting, OPTIONS), ""])
+
+
+TABLE_SETTINGS_HEAD: Final = """\
+## Table settings
+
+These belong to each table, and are set with `kvorum table` or [from Python](python.md#tables).
+A new table inherits them from the table `default`.
+"""
+
+
+def _table_setting(name: str) -> str:
+    option = OPTIONS[name]
+    values = [] if option.default is None else [str(option.default)]
+    values += [f"{value} for a {resolution}" for resolution, value in option.initial.items()]
+    defaults = f" ({', '.join(values)})" if values else ""
+    sentences = [option.description]
+    if name in FIXED_AT_CREATION:
+        sentences.append("Fixed at creation.")
+    if not option.is_inherited:
+        sentences.append("Not inherited.")
+    if excluded := ["atomic"] if option.is_fixed_for_atomic else list(option.unsupported):
+        sentences.append(f"Not for {' or '.join(excluded)} tables.")
+    return f"- `{name}`{defaults}: {' '.join(sentences)}"
 
 
 METRICS_HEAD: Final = """\

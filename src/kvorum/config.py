@@ -1,7 +1,7 @@
 """The settings of a node, with their defaults, descriptions and validation.
 
 This module only validates values. The command line reads them from files and environment variables.
-Table settings are in ``model/tables.py``, and cluster settings are in the topology.
+Table settings are in ``model/table_options.py``, and cluster settings are in the topology.
 
 ``docs/reference/settings.md`` is generated from ``SECTIONS``.
 """

@@ -29,7 +29,7 @@ from kvorum.errors import (
     KvorumError,
     TooLarge,
 )
-from kvorum.model.tables import LONGEST_TTL_SECONDS
+from kvorum.model.table_options import LONGEST_TTL_SECONDS
 
 DEFAULT_TABLE: Final = "django_cache"
 CONNECT_OPTIONS: Final = ("timeout_seconds", "secure", "zone", "region", "tracing")

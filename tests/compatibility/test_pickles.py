@@ -16,5 +16,6 @@ def test_results_pickled_by_an_earlier_release_can_be_loaded():
     assert (results["record"].key, results["record"].found.value) == (b"x", b"y")
     assert (results["change"].key, results["change"].value) == (b"x", b"y")
     assert results["table"].resolution == "atomic"
+    assert results["table"].extra_options == {}
     assert [member.name for member in results["topology"].members] == ["a", "b", "c"]
     assert results["status"].name == "a"

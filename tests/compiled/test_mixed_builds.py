@@ -19,7 +19,7 @@ from kvorum.build_info import is_pure
 from kvorum.client.ops.control_requests import ControlRequest, make_top_request
 from kvorum.storage.wal_records import decode_frames
 from kvorum.testing import Cluster
-from kvorum.wire.messages import BulkPut, BulkTaken
+from kvorum.wire.messages import BulkPut, BulkTaken, OptionsRestore, TableAnswer
 from kvorum.wire.messages.activity import ActivityAnswer, ActivityQuery
 from kvorum.wire.messages.backup_log import FramesAnswer, FramesQuery, LogAnswer, LogQuery, LogState
 from kvorum.wire.messages.dynamodb import DynamoQuery
@@ -140,6 +140,8 @@ def administer(client, node):
     assert client.status(node).name == node
     assert client.learn_topology().n == 3
     assert client.set_table(f"{node}-set", ttl_seconds=60).options["ttl_seconds"] == 60
+    restore = ControlRequest(OptionsRestore(0, f"{node}-set", {"tier": "cold"}), TableAnswer)
+    assert client.runtime.run(restore).tables[0].extra[0].value == "cold"
     client.drop_table(f"{node}-set")
     assert any(copy.values for copy in client.local_get_many(f"{node}-lww", KEYS, node=node))
     assert not client.list_aside(node)

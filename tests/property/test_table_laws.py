@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvorum.model.quorum import Resolution
-from kvorum.model.tables import TableRegistry, TableSettings
+from kvorum.model.tables import ExtraOption, TableRegistry, TableSettings
 
 versions = st.builds(
     TableSettings,
@@ -17,6 +17,15 @@ versions = st.builds(
     resolution=st.sampled_from(Resolution),
     version=st.tuples(st.integers(0, 3), st.integers(1, 2)),
     dropped=st.booleans(),
+    extra=st.lists(
+        st.builds(
+            ExtraOption,
+            name=st.sampled_from(["tier", "weight"]),
+            value=st.sampled_from([None, 2, "cold"]),
+            version=st.tuples(st.integers(0, 3), st.integers(1, 2)),
+        ),
+        max_size=2,
+    ).map(tuple),
 )
 update_lists = st.lists(versions, max_size=12)
 

@@ -7,7 +7,7 @@ import pytest
 
 from kvorum.config import MEANINGS, NodeConfig, check_config
 from kvorum.errors import SettingsInvalid
-from kvorum.model.tables import MAX_RECORD_BYTES
+from kvorum.model.table_options import MAX_RECORD_BYTES
 from kvorum.wire.batch_client import RESPONSE_BYTES_MAX
 
 hints = get_type_hints(NodeConfig)

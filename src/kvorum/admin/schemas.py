@@ -11,7 +11,8 @@ from kvorum.http.errors import HttpProblem, error_headers
 from kvorum.http.exchange import HttpResponse
 from kvorum.http.headers import Headers, may_be_json
 from kvorum.http.openapi_schemas import Yes, documented
-from kvorum.model.tables import LONGEST_TTL_SECONDS, TABLE_NAME
+from kvorum.model.table_options import LONGEST_TTL_SECONDS
+from kvorum.model.tables import TABLE_NAME
 from kvorum.text_encoding import as_utf8
 
 JSON: Final = "application/json"

@@ -25,10 +25,10 @@ class Catalog:
     def add(self, member: int, catalog: NodeCatalog) -> None:
         self.members.add(member)
         self.stored.update(catalog.stored)
-        descriptions = describe_tables(TableAnswer(0, catalog.tables, limits=catalog.limits))
-        for settings, description in zip(catalog.tables, descriptions, strict=True):
-            if self._registry.merge(settings):
-                self._descriptions[settings.id] = description
+        changed = {table.id for table in catalog.tables if self._registry.merge(table)}
+        merged = [table for table in self._registry.tables() if table.id in changed]
+        for description in describe_tables(TableAnswer(0, merged, limits=catalog.limits)):
+            self._descriptions[description.table_id] = description
 
     @property
     def tables(self) -> list[TableDescription]:
@@ -39,7 +39,7 @@ class Catalog:
     def saved_tables(self) -> list[BackupTable]:
         """The tables in the form of a manifest."""
         return [
-            {"name": table.name, "id": table.table_id.hex(), **table.options}
+            {"name": table.name, "id": table.table_id.hex(), **table.options, **table.extra_options}
             for table in self.tables
         ]
 

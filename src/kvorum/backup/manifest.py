@@ -23,6 +23,7 @@ AFTER_THINNING: Final = {FORMAT_UNCOMPRESSED: 2, FORMAT: FORMAT_THINNED}
 
 
 # The ``name`` of a table, its ``id`` in hexadecimal, and the settings that ``create_table`` takes.
+# Extra options are listed only if they differ from their defaults, and may be unknown.
 BackupTable = dict[str, Any]
 
 

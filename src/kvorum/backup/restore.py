@@ -25,7 +25,7 @@ from kvorum.backup.repository import Backup
 from kvorum.backup.state import BackupState
 from kvorum.backup.trigger_state import with_new_table_ids
 from kvorum.backup.users import RestoredUsers, restore_users
-from kvorum.client.inspection_results import TableDescription, answers_in
+from kvorum.client.inspection_results import TableDescription, answers_in, describe_tables
 from kvorum.client.ops.control_requests import ControlRequest, make_create_table
 from kvorum.client.sync_client import Client
 from kvorum.errors import CommandFailed, NotAllowed, SettingsInvalid
@@ -34,9 +34,10 @@ from kvorum.model.cluster.topology import Member, Topology
 from kvorum.model.dynamodb_names import is_storage_name, parse_storage_name
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET
 from kvorum.model.records.liveness import is_live
-from kvorum.model.tables import DEFAULT_TABLE, FIXED_FOR_ATOMIC, TABLE_NAME, TableOptions
+from kvorum.model.table_options import BASIC_OPTIONS, FIXED_FOR_ATOMIC, TableOptions
+from kvorum.model.tables import DEFAULT_TABLE, TABLE_NAME
 from kvorum.retry import ProgressTimeout
-from kvorum.wire.messages import TableAnswer, TableSet
+from kvorum.wire.messages import OptionsRestore, TableAnswer, TableSet
 from kvorum.wire.messages.backup import HashesAnswer, HashesQuery
 from kvorum.wire.messages.dynamodb import DynamoQuery
 
@@ -109,7 +110,7 @@ class Restore:
             if name == DEFAULT_TABLE:
                 changes: dict[str, Any] = {**self._options(table)}
                 del changes["resolution"]  # A table's conflict resolution mode cannot be changed.
-                client.set_table(DEFAULT_TABLE, **changes)
+                self._set_extra_options(client.set_table(DEFAULT_TABLE, **changes), table)
                 targets[table["id"]] = DEFAULT_TABLE
                 continue
             # Two tables can have the same name if they were created on both sides of a network
@@ -242,23 +243,30 @@ class Restore:
     def _create(self, table: BackupTable, name: str) -> str:
         """Create a table with the settings from the backup, and return its temporary name."""
         temporary_name = self._temporary_name(name)
-        self._create_table(temporary_name, self._options(table))
+        self._set_extra_options(self._create_table(temporary_name, self._options(table)), table)
         return temporary_name
 
-    def _create_table(self, name: str, options: TableOptions) -> None:
+    def _create_table(self, name: str, options: TableOptions) -> TableDescription:
         request = make_create_table(name, options)
         # An earlier attempt may have created the table on a node that is unreachable now. With two
         # tables of one name, the restore could fill one and give the final name to the other.
         request.query.id_from_name = True
-        self._client.runtime.run(request)
+        return describe_tables(self._client.runtime.run(request))[0]
+
+    def _set_extra_options(self, table: TableDescription, saved: BackupTable) -> None:
+        """Give a table the extra options from the backup, instead of any that it has inherited."""
+        extra = {name: saved[name] for name in saved if name not in ("name", "id", *BASIC_OPTIONS)}
+        if extra != table.extra_options:
+            request = OptionsRestore(0, table.name, extra)
+            self._client.runtime.run(ControlRequest(request, TableAnswer))
 
     def _options(self, table: BackupTable) -> TableOptions:
-        """Return the settings of a table, adjusted to what this cluster supports."""
+        """Return the basic options of a table, adjusted to what this cluster supports."""
         old = Quorums(table["r"], table["w"], self._backup.manifest.n)
         new = old.for_replicas(self._client.topology.n)
         if (old.r, old.w) != (new.r, new.w) and table["resolution"] != "atomic":
             self.changed_quorums[table["name"]] = old, new
-        options = {name: table[name] for name in table if name not in ("name", "id")}
+        options = {name: table[name] for name in table if name in BASIC_OPTIONS}
         options |= {"r": new.r, "w": new.w}
         if self._is_volatile:
             options["durability"] = "none"

@@ -24,7 +24,8 @@ from kvorum.errors import (
     QuorumNotMet,
     UnknownTable,
 )
-from kvorum.model.tables import CONSUMERS, LEGACY_CONSUMERS, TableOptions
+from kvorum.model.table_options import TableOptions
+from kvorum.model.tables import CONSUMERS, LEGACY_CONSUMERS
 from kvorum.overrides import override
 
 if TYPE_CHECKING:

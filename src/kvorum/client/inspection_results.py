@@ -1,7 +1,7 @@
 """The results of the client's inspection calls: table descriptions and one node's records."""
 
 from dataclasses import dataclass, field
-from typing import cast
+from typing import TYPE_CHECKING, cast
 
 from kvorum.client.results import Sibling, sibling_of
 from kvorum.errors import KvorumError
@@ -13,7 +13,14 @@ from kvorum.model.records.record import (
     record_digest,
     split_values,
 )
-from kvorum.model.tables import OPTION_TYPES, TableOptions, options_of
+from kvorum.model.table_options import (
+    BASIC_OPTIONS,
+    EXTRA_OPTIONS,
+    OPTIONS,
+    OptionValue,
+    TableOptions,
+)
+from kvorum.model.tables import extra_options_of, option_of
 from kvorum.model.users import limits_by_table
 from kvorum.wire.codec import MessageInvalid
 from kvorum.wire.messages import LocalAnswer, StatusAnswer, TableAnswer
@@ -101,6 +108,8 @@ class TableDescription:
     - ``records``, ``record_bytes``: the number of records and their total size before replication,
       or None if the responding node does not know them.
     - ``about``: whether those two figures are estimates.
+    - ``extra_options``: any further settings that differ from their defaults, including those of
+      newer releases. Each setting that this release knows is also an attribute.
     """
 
     name: str
@@ -119,11 +128,23 @@ class TableDescription:
     records: int | None = field(default=None, compare=False)
     record_bytes: int | None = field(default=None, compare=False)
     about: bool = field(default=True, compare=False)
+    extra_options: dict[str, OptionValue] = field(default_factory=dict, hash=False)
 
     @property
     def options(self) -> TableOptions:
         """The settings as keyword arguments: ``client.create_table("copy", **table.options)``."""
-        return cast(TableOptions, {name: getattr(self, name) for name in OPTION_TYPES})
+        # Extra options with their defaults are omitted, because older nodes would refuse them.
+        names = [name for name in OPTIONS if name in BASIC_OPTIONS or name in self.extra_options]
+        return cast(TableOptions, {name: getattr(self, name) for name in names})
+
+    if not TYPE_CHECKING:  # Otherwise, type checkers would accept every misspelled attribute.
+
+        def __getattr__(self, name: str) -> object:
+            if name == "extra_options":  # The object was pickled by an earlier release.
+                return {}
+            if name in EXTRA_OPTIONS:
+                return self.extra_options.get(name, OPTIONS[name].default)
+            return object.__getattribute__(self, name)
 
 
 def describe_tables(answer: TableAnswer) -> list[TableDescription]:
@@ -135,7 +156,8 @@ def describe_tables(answer: TableAnswer) -> list[TableDescription]:
         TableDescription(
             table.name,
             table.id,
-            **options_of(table),
+            **{name: option_of(table, name) for name in BASIC_OPTIONS},
+            extra_options=extra_options_of(table),
             unreached=unreached,
             conflict=table.name in conflicts,
             limits=limits.get(table.id, {}),

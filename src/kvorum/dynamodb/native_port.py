@@ -19,10 +19,10 @@ from kvorum.errors import BadRequest, UnknownTable
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.raft.entry import changed_table_of, records_of
 from kvorum.model.dynamodb_names import PREFIX, is_storage_name, parse_storage_name
-from kvorum.model.quorum import Resolution
 from kvorum.model.records.record import HEAD_BYTES, Value
 from kvorum.model.records.stored_record import record_of
-from kvorum.model.tables import TableSettings
+from kvorum.model.table_options import FIXED_FOR_ATOMIC
+from kvorum.model.tables import TableSettings, is_dynamodb_storage, options_of
 from kvorum.overrides import override
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature
@@ -101,9 +101,8 @@ class NativePort(Feature):
         self.calls.answer(client, query)
 
     def _storage_table(self, name: str) -> TableSettings | None:
-        settings = self._registry.by_name(name) if is_storage_name(name) else None
-        is_atomic = settings is not None and settings.resolution == Resolution.ATOMIC
-        return settings if is_atomic else None
+        settings = self._registry.by_name(name)
+        return settings if settings is not None and is_dynamodb_storage(settings) else None
 
     def _means_dynamodb_table(self, name: str) -> bool:
         """Return whether a name like ``dynamodb.carts`` refers to a DynamoDB table."""
@@ -142,9 +141,8 @@ class NativePort(Feature):
         if settings is not None:
             changed = [
                 option
-                for option in ("ttl_seconds", "max_record_bytes", "max_siblings")
-                if request.options.get(option, getattr(settings, option))
-                != getattr(settings, option)
+                for option, value in options_of(settings).items()
+                if option not in FIXED_FOR_ATOMIC and request.options.get(option, value) != value
             ]
             if request.new_name or changed:
                 raise BadRequest(

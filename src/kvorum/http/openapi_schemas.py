@@ -8,7 +8,7 @@ from msgspec import UNSET, Meta, UnsetType
 
 from kvorum.client.results import LEVEL_NAMES
 from kvorum.model.rate_limits import Limits
-from kvorum.model.tables import OPTION_TYPES
+from kvorum.model.table_options import OPTION_TYPES, OptionValue
 
 if TYPE_CHECKING:
     from kvorum.client.inspection_results import TableDescription
@@ -71,6 +71,8 @@ def table_type(size: Any, *default: Any) -> Any:
             ("records", size, *default),
             ("record_bytes", size, *default),
             ("about", bool, True),  # Whether the reported sizes of the table are approximate.
+            # The extra options that differ from their defaults, including unknown ones.
+            ("extra_options", dict[str, OptionValue] | msgspec.UnsetType, msgspec.UNSET),
         ],
         namespace={"__doc__": "A table with its settings."},
         module=__name__,
@@ -89,13 +91,14 @@ def table_fields(
     return dict(
         name=table.name,
         id=table.table_id.hex(),
-        **table.options,
+        **{name: getattr(table, name) for name in OPTION_TYPES},
         limits=table.limits,
         conflict=table.conflict,
         unreached=[*map(name_of, table.unreached)],
         records=unknown if table.records is None else table.records,
         record_bytes=unknown if table.record_bytes is None else table.record_bytes,
         about=table.about,
+        extra_options=table.extra_options or msgspec.UNSET,
     )
 
 

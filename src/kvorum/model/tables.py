@@ -1,8 +1,7 @@
 """Table settings, and the rule by which all members merge them.
 
-``TableSettings`` is the form that nodes store. ``TableOptions`` is the form in which users request
-settings in Python, on the command line, over HTTP and on the wire. It includes the bounds and the
-description of each setting. All other handling of settings is derived from these two classes.
+``TableSettings`` is the form that nodes store. ``table_options.py`` declares the options that
+users can choose.
 
 A table consists of a name, a random id that is hashed into every key, and versioned settings.
 Settings spread through handshakes and gossip, and a node adopts any newer version that it receives.
@@ -14,6 +13,10 @@ state, so it is commutative, associative and idempotent. States are compared by:
    faulty node changes it anyway, the cluster converges on the resolution that loses no write.
 3. The version (hybrid clock timestamp, member id), and finally the encoded bytes.
 
+Each extra option (one that is not in ``BASIC_OPTIONS``) is a register of its own, in which the
+higher version wins. A node stores and merges it without needing to know its meaning. Nodes of 0.2.0
+discard extra options, but their changes cannot reset one, because an absent option always loses.
+
 If both sides of a network partition create a table with the same name, both ids are kept, and are
 reported as a conflict until an operator drops one. The table ``default`` always exists and has a
 fixed id.
@@ -21,22 +24,26 @@ fixed id.
 
 import re
 from collections.abc import Callable, Container, Iterable, Mapping
-from datetime import timedelta
-from typing import Annotated, Any, Final, TypedDict, get_args, get_type_hints
+from typing import Any, Final
 
 import msgspec
-from msgspec import Meta
 
-from kvorum.config import RECORD_BYTES
 from kvorum.errors import BadRequest
 from kvorum.model.consumers import INTERNAL_PREFIX, consumer_of
+from kvorum.model.dynamodb_names import is_storage_name
 from kvorum.model.key_hashing import TABLE_ID_BYTES, blake2b
 from kvorum.model.quorum import (
     Durability,
-    DurabilityName,
     RequestSettings,
     Resolution,
-    ResolutionName,
+)
+from kvorum.model.table_options import (
+    BASIC_OPTIONS,
+    MAX_RECORD_BYTES,
+    MAX_SIBLINGS,
+    OPTIONS,
+    OptionValue,
+    checked_options,
 )
 
 DEFAULT_TABLE: Final = "default"
@@ -50,29 +57,22 @@ DEAD_LETTERS: Final = "kvorum.dead-letters"  # The changes that triggers have fa
 # Clients create these tables on first use, for which the right to write to them is enough.
 CREATED_ON_FIRST_USE: Final = (CONSUMERS, LEGACY_CONSUMERS, LOCKS, LEASES, DEAD_LETTERS)
 
-MAX_SIBLINGS: Final = 100
-MAX_ELEMENTS: Final = 1000  # The default ``max_siblings`` of a new set or map table.
-MAX_RECORD_BYTES: Final = RECORD_BYTES
-LONGEST_TTL_SECONDS: Final = 100 * 366 * 86_400
-SIBLINGS_MAX: Final = 10_000
-QUORUM_MAX: Final = 254
-
 VERSION_BYTES: Final = 8
 
-# The settings that cannot be chosen for an atomic table.
-FIXED_FOR_ATOMIC: Final = ("r", "w", "durability", "sloppy")
-FIXED_FOR_ATOMIC_TEXT: Final = (
-    "an atomic table always writes to the disks of a majority of owners; omit this setting"
-)
-
 TABLE_NAME: Final = re.compile(r"[A-Za-z0-9_.-]{1,128}")
+_OPTION_NAME: Final = re.compile(r"[a-z][a-z0-9_]{0,63}")
+
+
+class ExtraOption(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """One version of an option that has no field in ``TableSettings``."""
+
+    name: str
+    value: OptionValue | None  # None if the option was reset to its default.
+    version: tuple[int, int]  # The version of the table's settings that set this value.
 
 
 class TableSettings(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One version of a table's settings.
-
-    This struct is encoded as an array, so new fields must be added at the end.
-    """
+    """One version of a table's settings. To encode it, use ``encodable``."""
 
     name: str
     id: bytes
@@ -87,146 +87,86 @@ class TableSettings(msgspec.Struct, frozen=True, array_like=True, gc=False):
     # The hybrid clock timestamp of the change, and the id of the member that made it.
     version: tuple[int, int] = (0, 0)
     dropped: bool = False
+    extra: tuple[ExtraOption, ...] = ()  # Sorted by name.
 
 
-RELEASED_FIELDS: Final = 12  # The number of ``TableSettings`` fields that every release knows.
-
-
-def bounded(least: int, most: int, description: str) -> Meta:
-    """Return the msgspec metadata for an integer setting with inclusive bounds."""
-    return Meta(ge=least, le=most, description=description)
-
-
-class TableChanges(TypedDict, total=False):
-    """The table settings that can be changed at any time. None leaves a setting unchanged."""
-
-    r: (
-        Annotated[
-            int, bounded(1, QUORUM_MAX, "The number of replicas that must respond to a read.")
-        ]
-        | None
-    )
-    w: (
-        Annotated[
-            int, bounded(1, QUORUM_MAX, "The number of replicas that must acknowledge a write.")
-        ]
-        | None
-    )
-    durability: (
-        Annotated[
-            DurabilityName,
-            Meta(description="How many replicas must have a write on disk before it succeeds."),
-        ]
-        | None
-    )
-    sloppy: (
-        Annotated[
-            bool,
-            Meta(
-                description=(
-                    "Whether fallback nodes (stand-ins for unavailable replicas) may count toward "
-                    "a quorum."
-                )
-            ),
-        ]
-        | None
-    )
-    ttl_seconds: (
-        Annotated[
-            int, bounded(0, LONGEST_TTL_SECONDS, "Seconds until values expire, or 0 for never.")
-        ]
-        | timedelta
-        | None
-    )
-    max_siblings: (
-        Annotated[
-            int,
-            bounded(
-                1,
-                SIBLINGS_MAX,
-                "The maximum number of siblings (concurrent values) or of set or map "
-                "elements per key.",
-            ),
-        ]
-        | None
-    )
-    max_record_bytes: (
-        Annotated[
-            int, bounded(1024, 1 << 30, "The maximum total size of a key's values, in bytes.")
-        ]
-        | None
-    )
-
-
-class TableOptions(TableChanges, total=False):
-    """The settings of a new table. A setting that is None is taken from the table ``default``."""
-
-    resolution: (
-        Annotated[
-            ResolutionName,
-            Meta(
-                description="How concurrent writes are resolved: all are kept (siblings), the "
-                "last one wins (lww), they are merged (set, map, counter), or they are serialized "
-                "(atomic)."
-            ),
-        ]
-        | None
-    )
-
-
-# The type of each setting in JSON and in messages, with its bounds and description.
-_hints = get_type_hints(TableOptions, include_extras=True)
-OPTION_TYPES: Final[dict[str, Any]] = {
-    name: get_args(_hints[name])[0] for name in TableSettings.__struct_fields__ if name in _hints
-}
 _ENUM_SETTINGS: Final[dict[str, Any]] = {"resolution": Resolution, "durability": Durability}
 
 
-def checked_options(options: Mapping[str, object]) -> dict[str, Any]:
-    """Validate options and convert them for a message. Raises ``ValueError`` if one is invalid."""
-    return {name: _check_option(name, option) for name, option in options.items()}
-
-
-def _check_option(name: str, option: object) -> Any:
-    if name not in OPTION_TYPES:
-        raise ValueError(
-            f"a table has no setting {name!r}; the settings are {', '.join(OPTION_TYPES)}"
-        )
-    if isinstance(option, timedelta) and not option.microseconds:
-        option = option.days * 86_400 + option.seconds
-    try:
-        return msgspec.convert(option, OPTION_TYPES[name])
-    except msgspec.ValidationError:
-        raise ValueError(_option_error(name, option)) from None
-
-
-def _option_error(name: str, option: object) -> str:
-    kind, bounds = get_args(OPTION_TYPES[name])
-    if kind is int:
-        return f"{name}={option!r}: must be a whole number from {bounds.ge} to {bounds.le}"
-    if kind is bool:
-        return f"{name}={option!r}: must be true or false"
-    *others, last = get_args(kind)
-    return f"{name} {option!r}: must be {', '.join(others)} or {last}"
-
-
-def with_options(settings: TableSettings, options: Mapping[str, object]) -> TableSettings:
-    """Return ``settings`` with the options applied. Raises ``ValueError`` if one is invalid."""
-    checked = checked_options(options)
-    for name in _ENUM_SETTINGS:
-        if name in checked:
-            checked[name] = _ENUM_SETTINGS[name][checked[name].upper()]
-    return msgspec.structs.replace(settings, **checked)
+def option_of(settings: TableSettings, name: str) -> Any:
+    """Return the value of a declared option, in the form that users see."""
+    if name in BASIC_OPTIONS:
+        value = getattr(settings, name)
+        return value.name.lower() if name in _ENUM_SETTINGS else value
+    for option in settings.extra:
+        if option.name == name and option.value is not None:
+            return option.value
+    return OPTIONS[name].default
 
 
 def options_of(settings: TableSettings) -> dict[str, Any]:
-    """Return all settings as options, with the names and values that users see."""
-    return {
-        name: getattr(settings, name).name.lower()
-        if name in _ENUM_SETTINGS
-        else getattr(settings, name)
-        for name in OPTION_TYPES
-    }
+    """Return the values of all declared options."""
+    return {name: option_of(settings, name) for name in OPTIONS}
+
+
+def extra_options_of(settings: TableSettings) -> dict[str, OptionValue]:
+    """Return the extra options that differ from their defaults, including unknown options."""
+    return {option.name: option.value for option in settings.extra if option.value is not None}
+
+
+def with_options(
+    settings: TableSettings, options: Mapping[str, object], version: tuple[int, int]
+) -> TableSettings:
+    """Return a new version with the options applied. Raises ``ValueError`` if one is invalid."""
+    basic: dict[str, Any] = {}
+    extra: dict[str, OptionValue | None] = {}
+    for name, value in checked_options(options).items():
+        if name in _ENUM_SETTINGS:
+            basic[name] = _ENUM_SETTINGS[name][value.upper()]
+        elif name in BASIC_OPTIONS:
+            basic[name] = value
+        else:
+            extra[name] = None if value == OPTIONS[name].default else value
+    return with_extra_options(msgspec.structs.replace(settings, **basic), extra, version)
+
+
+def with_extra_options(
+    settings: TableSettings, options: Mapping[str, OptionValue | None], version: tuple[int, int]
+) -> TableSettings:
+    """Return a new version with extra options, which may be unknown. None resets an option."""
+    changed = [ExtraOption(name, value, version) for name, value in options.items()]
+    extra = _newest([*settings.extra, *changed])
+    return msgspec.structs.replace(settings, version=version, extra=extra)
+
+
+def new_table(
+    default: TableSettings,
+    name: str,
+    table_id: bytes,
+    options: Mapping[str, object],
+    version: tuple[int, int],
+) -> TableSettings:
+    """Return the settings of a new table. Raises ``ValueError`` if an option is invalid.
+
+    An unknown option of the table ``default`` is not inherited, because it might not suit the new
+    table. Tables of the DynamoDB API inherit no extra options, because users could not reset them.
+    """
+    empty = TableSettings(name, table_id, default.r, default.w)
+    chosen = with_options(empty, options, version)
+    resolution = option_of(chosen, "resolution")
+    implied: dict[str, object] = {}
+    for setting in BASIC_OPTIONS if is_dynamodb_storage(chosen) else OPTIONS:
+        option = OPTIONS[setting]
+        if resolution in option.initial:
+            implied[setting] = option.initial[resolution]
+        elif option.is_inherited and resolution not in option.unsupported:
+            implied[setting] = option_of(default, setting)
+    return _without_resets(with_options(empty, {**implied, **options}, version))
+
+
+def is_dynamodb_storage(settings: TableSettings) -> bool:
+    """Return whether a table belongs to the DynamoDB API."""
+    return settings.resolution == Resolution.ATOMIC and is_storage_name(settings.name)
 
 
 def table_name_error(name: str) -> BadRequest | None:
@@ -257,25 +197,31 @@ def settings_error(settings: TableSettings, n: int) -> BadRequest | None:
             return BadRequest(
                 f"{letter}={quorum}: must lie between 1 and n={n}, the cluster's replication factor"
             )
-    if settings.resolution is Resolution.COUNTER and settings.ttl_seconds:
-        return BadRequest(
-            f"ttl_seconds={settings.ttl_seconds}: counters do not expire, so omit this setting"
-        )
-    clock, member = settings.version
-    if not (0 <= clock < 1 << 63 and 0 <= member <= 0xFFFF):
-        return BadRequest(f"version {settings.version}: the timestamp or member id is out of range")
+    for version in (settings.version, *(option.version for option in settings.extra)):
+        clock, member = version
+        if not (0 <= clock < 1 << 63 and 0 <= member <= 0xFFFF):
+            return BadRequest(f"version {version}: the timestamp or member id is out of range")
+    return _options_error(settings)
+
+
+def _options_error(settings: TableSettings) -> BadRequest | None:
+    for extra in settings.extra:
+        if extra.name in settings.__struct_fields__ or not _OPTION_NAME.fullmatch(extra.name):
+            return BadRequest(f"{extra.name!r} cannot be the name of an extra table option")
+    if settings.extra != _newest(settings.extra):
+        return BadRequest("the extra options of a table must be unique and sorted by name")
     try:
-        for name in OPTION_TYPES:
-            if name not in _ENUM_SETTINGS:  # The decoder has already validated the enum settings.
-                _check_option(name, getattr(settings, name))
+        values = checked_options(options_of(settings))
     except ValueError as error:
         return BadRequest(str(error))
+    for name, option in OPTIONS.items():
+        reason = option.unsupported.get(values["resolution"])
+        if reason and values[name] != option.default:
+            return BadRequest(f"{name}={values[name]}: {reason}, so omit this setting")
     return None
 
 
-def difference(
-    held: TableSettings, wanted: TableSettings, names: Container[str] = OPTION_TYPES
-) -> str:
+def difference(held: TableSettings, wanted: TableSettings, names: Container[str] = OPTIONS) -> str:
     """Describe how two tables differ in the settings ``names``. Empty if they do not differ."""
     old, new = options_of(held), options_of(wanted)
     return ", ".join(
@@ -291,23 +237,44 @@ def default_table(r: int, w: int, durability: Durability) -> TableSettings:
 
 
 def _rank(settings: TableSettings) -> tuple[bool, int, tuple[int, int], bytes]:
-    return (settings.dropped, -settings.resolution, settings.version, encode_settings(settings))
+    basic = encode_settings(msgspec.structs.replace(settings, extra=()))
+    return (settings.dropped, -settings.resolution, settings.version, basic)
+
+
+def _newest(options: Iterable[ExtraOption]) -> tuple[ExtraOption, ...]:
+    """Return the highest version of each option, sorted by name."""
+    ascending = sorted(
+        options, key=lambda option: (option.name, option.version, msgspec.msgpack.encode(option))
+    )
+    return tuple({option.name: option for option in ascending}.values())
+
+
+def _merged(current: TableSettings, received: TableSettings) -> TableSettings:
+    """Return the merge of two states of one table. A dropped table has no extra options."""
+    winner = current if current == received else max(current, received, key=_rank)
+    extra = () if winner.dropped else _newest(current.extra + received.extra)
+    return winner if extra == winner.extra else msgspec.structs.replace(winner, extra=extra)
+
+
+def _without_resets(settings: TableSettings) -> TableSettings:
+    if not settings.extra:
+        return settings
+    extra = tuple(option for option in settings.extra if option.value is not None)
+    return msgspec.structs.replace(settings, extra=extra)
+
+
+def encodable(settings: TableSettings) -> tuple[object, ...]:
+    """Return the fields to store or send: format 2 with extra options, and otherwise format 1.
+
+    Format 1 lacks the last field, which msgspec cannot omit by itself.
+    """
+    fields = msgspec.structs.astuple(settings)
+    return fields if settings.extra else fields[:-1]
 
 
 def encode_settings(settings: TableSettings) -> bytes:
-    """Encode settings in the canonical form that members use to compare them.
-
-    Fields that were added in later releases are omitted while they have their default values, so
-    that members that do not know these fields compute the same bytes. Any other value makes the
-    encoding longer, and makes it rank higher.
-    """
-    fields = msgspec.structs.astuple(settings)
-    # Only the trailing fields have defaults, so this tuple is indexed from the end.
-    defaults = settings.__struct_defaults__
-    count = len(fields)
-    while count > RELEASED_FIELDS and fields[count - 1] == defaults[count - 1 - len(fields)]:
-        count -= 1
-    return msgspec.msgpack.encode(fields[:count])
+    """Encode settings in the canonical form that members store and compare."""
+    return msgspec.msgpack.encode(encodable(settings))
 
 
 class TableRegistry:
@@ -339,15 +306,14 @@ class TableRegistry:
             self.merge(settings)
 
     def merge(self, settings: TableSettings) -> bool:
-        """Merge a table's settings into the registry; return whether they replaced
-        the known ones.
-        """
+        """Merge a table's settings into the registry; return whether the known ones changed."""
         if settings.id == DEFAULT_TABLE_ID and (settings.dropped or settings.name != DEFAULT_TABLE):
             # Ignore an update that drops or renames the table ``default``. Only a faulty node would
             # send one.
             return False
         current = self._by_id.get(settings.id)
-        if current is not None and _rank(settings) <= _rank(current):
+        settings = _merged(current or settings, settings)
+        if settings == current:
             return False
         self._by_id[settings.id] = settings
         self._version = 0
@@ -413,10 +379,13 @@ class TableRegistry:
 
     @property
     def version(self) -> int:
-        """A hash of all settings, which is equal on nodes that know the same settings."""
+        """A hash of all settings, which is equal on nodes that know the same settings.
+
+        Options that were reset do not count, so that the hash matches that of 0.2.0 again.
+        """
         if not self._version:
             encoded = msgspec.msgpack.encode(
-                [msgspec.Raw(encode_settings(settings)) for settings in self.all_settings()]
+                [encodable(_without_resets(settings)) for settings in self.all_settings()]
             )
             digest = blake2b(encoded, digest_size=VERSION_BYTES).digest()
             self._version = int.from_bytes(digest, "little") | 1

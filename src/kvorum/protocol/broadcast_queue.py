@@ -11,7 +11,7 @@ from typing import Final
 import msgspec
 
 from kvorum.model.cluster.member_status import MemberState, MemberStatus, MemberStatusTable
-from kvorum.model.tables import TableSettings
+from kvorum.model.tables import TableSettings, encodable
 from kvorum.model.users import AclRegister
 from kvorum.wire.messages.gossip import GossipPayload
 
@@ -27,7 +27,7 @@ class _Broadcast:
 
     def __init__(self, about: MemberStatus | TableSettings | AclRegister) -> None:
         self.update = about
-        self.size = len(_encode(about))
+        self.size = len(_encode(encodable(about) if isinstance(about, TableSettings) else about))
 
 
 class BroadcastQueue:
@@ -55,13 +55,19 @@ class BroadcastQueue:
         queue_index = self._queue_of.get(key)
         if queue_index is not None:
             del self._queues[queue_index][key]
+        broadcast = _Broadcast(update)
+        if isinstance(update, TableSettings) and broadcast.size > self._bytes_max:
+            # A table with many options would block the queue. Members fetch it when they see that
+            # the hash of the tables differs.
+            self._queue_of.pop(key, None)
+            return
         # An update that reports a member as suspected of failure is sent half as often as other
         # updates, and after them. A wrongly suspected member's denial then spreads faster than the
         # suspicion.
         start = 0
         if type(update) is MemberStatus and update.state is MemberState.SUSPECT:
             start = len(self._queues) // 2
-        self._queues[start][key] = _Broadcast(update)
+        self._queues[start][key] = broadcast
         self._queue_of[key] = start
 
     def piggyback(self, news: GossipPayload, target: int) -> None:

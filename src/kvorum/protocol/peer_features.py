@@ -40,6 +40,10 @@ class PeerFeatures:
         """Return whether a member is known not to handle a type of message."""
         return member in self._welcomes and not self.handles(member, kind)
 
+    def lacks_option(self, member: int, name: str) -> bool:
+        """Return whether a member is known not to enforce an extra table option."""
+        return member in self._welcomes and name not in self._welcomes[member].table_options
+
     # Compatibility with 4d77673: its nodes ignore the deadlines of puts.
     def enforces_deadlines(self, member: int) -> bool:
         """Return whether a member is known to refuse a put after the put's deadline."""

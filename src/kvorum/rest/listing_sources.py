@@ -16,7 +16,7 @@ from kvorum.http.errors import HttpProblem
 from kvorum.http.openapi_schemas import bytes_document
 from kvorum.http.query_string import int_parameter
 from kvorum.model.key_hashing import SPACE_RECORDS
-from kvorum.model.tables import QUORUM_MAX
+from kvorum.model.table_options import QUORUM_MAX
 from kvorum.overrides import override
 from kvorum.rest.batch import fill_get_outcome
 from kvorum.rest.response_schemas import Row

@@ -16,7 +16,7 @@ from kvorum.http.openapi_schemas import Bytes, documented
 from kvorum.model.quorum import DurabilityName
 from kvorum.model.rate_limits import limit_pairs
 from kvorum.model.records.record import CONTENT_TYPE_BYTES_MAX
-from kvorum.model.tables import LONGEST_TTL_SECONDS, QUORUM_MAX, checked_options
+from kvorum.model.table_options import LONGEST_TTL_SECONDS, QUORUM_MAX, checked_options
 from kvorum.rest.headers import PutId, decode_context, parse_put_id
 from kvorum.rest.url_parsing import (
     DELETE_OPTIONS,

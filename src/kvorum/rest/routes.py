@@ -25,7 +25,7 @@ from kvorum.http.openapi_schemas import (
 )
 from kvorum.http.query_string import parse_query
 from kvorum.model.quorum import DurabilityName
-from kvorum.model.tables import OPTION_TYPES
+from kvorum.model.table_options import FIXED_AT_CREATION, OPTION_TYPES
 from kvorum.model.users import AccessLevel
 from kvorum.protocol.request_handlers import ANY_USER, NO_RIGHT, RequiredRight
 from kvorum.rest import request_schemas
@@ -702,6 +702,6 @@ def _schemas() -> Document:
         "properties": settings,
         "additionalProperties": False,
     }
-    changes = {name: settings[name] for name in settings if name != "resolution"}
+    changes = {name: settings[name] for name in settings if name not in FIXED_AT_CREATION}
     schemas["TableChange"] = schemas["TableWish"] | {"properties": changes}
     return schemas

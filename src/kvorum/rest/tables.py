@@ -14,6 +14,7 @@ from kvorum.http.errors import HttpProblem
 from kvorum.http.exchange import HttpResponse
 from kvorum.http.headers import require_json
 from kvorum.http.query_string import parse_query
+from kvorum.model.table_options import FIXED_AT_CREATION
 from kvorum.overrides import override
 from kvorum.protocol.connections.audit import AuditedChange, arguments_of
 from kvorum.protocol.connections.authorization import Access, Caller
@@ -144,9 +145,10 @@ class TableChange(TableManagementRequest):
         if self._creates:
             self._existed = self.api.table_named(self.name) is not None
             self._send(TableCreate.of(self.name, options, limits))
-        elif "resolution" in options:
+        elif fixed := [name for name in FIXED_AT_CREATION if name in options]:
             raise HttpProblem(
-                "bad_body", "the resolution of a table cannot be changed after the table is created"
+                "bad_body",
+                f"the {fixed[0]} of a table cannot be changed after the table is created",
             )
         else:
             self._send(TableSet.of(self.name, options, limits))

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from kvorum.http.errors import HttpProblem
 from kvorum.http.query_string import int_parameter, parse_query, percent_decoded, printable_path
 from kvorum.model.quorum import Durability
-from kvorum.model.tables import LONGEST_TTL_SECONDS, QUORUM_MAX
+from kvorum.model.table_options import LONGEST_TTL_SECONDS, QUORUM_MAX
 from kvorum.wire.client_frames import DEFAULT
 
 if TYPE_CHECKING:

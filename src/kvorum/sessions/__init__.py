@@ -21,7 +21,7 @@ from kvorum.client.arguments import JSON, Codec
 from kvorum.client.own_table import recreating_table
 from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest, NotAllowed
-from kvorum.model.tables import LONGEST_TTL_SECONDS, SIBLINGS_MAX
+from kvorum.model.table_options import LONGEST_TTL_SECONDS, SIBLINGS_MAX
 
 SAVED: Final = "_saved"
 SAVED_FIRST: Final = "_saved_first"

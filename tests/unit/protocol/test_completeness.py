@@ -12,6 +12,7 @@ from tests.support.fakes.recording import OneNode
 FROM_CLIENTS = {
     "RollbackClear",
     "TopologyQuery", "TableQuery", "TableList", "TableCreate", "TableSet", "TableDrop",
+    "OptionsRestore",
     "StatusQuery", "ExplainQuery", "KeysQuery", "TraceQuery", "LocalQuery",
     "AsideQuery", "AsideDiscard", "JoinQuery", "MemberChange", "RecoverQuery",
     "HashesQuery", "CopyQuery", "RangeQuery", "BulkPut", "UserList", "UserChange", "WaitQuery",

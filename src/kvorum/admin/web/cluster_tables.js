@@ -17,6 +17,7 @@ function describeTable(table) {
   if (table.resolution !== "atomic") parts.push(`r=${table.r}, w=${table.w}`);
   if (table.sloppy) parts.push("sloppy quorum");
   if (table.ttl_seconds) parts.push(`values expire after ${formatDuration(table.ttl_seconds)}`);
+  for (const [name, value] of Object.entries(table.extra_options ?? {})) parts.push(`${name}=${value}`);
   if (table.limits.requests) parts.push(`limited to ${formatCount(table.limits.requests)} requests/s per node`);
   if (table.limits.bytes) parts.push(`limited to ${formatBytes(table.limits.bytes)}/s per node`);
   if (table.conflict) parts.push(`another table has the same name (this one has the id ${table.id})`);

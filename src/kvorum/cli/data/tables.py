@@ -21,7 +21,7 @@ from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest, SettingsInvalid
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.rate_limits import limits_text
-from kvorum.model.tables import TableChanges, TableOptions
+from kvorum.model.table_options import OPTIONS, OptionValue, TableChanges, TableOptions, unit_of
 
 Name = Annotated[str, "NAME", "The name of the table.", {"check": utf8}]
 
@@ -161,18 +161,36 @@ def _show(client: Client, *tables: TableDescription) -> None:
         _show_one(table, topology)
 
 
+def _option_row(name: str, value: OptionValue) -> list[str]:
+    option, unit = OPTIONS[name], unit_of(name)
+    label = option.label or name
+    if isinstance(value, bool):
+        text = "yes" if value else "no"
+    elif isinstance(value, str) or not unit:
+        text = str(value)
+    elif value:
+        text = size_text(value) if unit == "bytes" else f"{value} s"
+    else:
+        return [label, "none"]
+    return [label, option.template.format(text)]
+
+
 def _show_one(table: TableDescription, topology: Topology) -> None:
     unreached = ", ".join(member_name(topology, member) for member in table.unreached)
     out.table(
         ["setting", "of " + table.name],
         [
             ["r, w", f"{table.r}, {table.w} of n={topology.n}"],
-            ["resolution", table.resolution],
-            ["durability", table.durability],
-            ["sloppy", "yes" if table.sloppy else "no"],
-            ["ttl", f"{table.ttl_seconds} s" if table.ttl_seconds else "none"],
-            ["siblings", f"at most {table.max_siblings}"],
-            ["record", f"at most {size_text(table.max_record_bytes)}"],
+            *(
+                _option_row(name, getattr(table, name))
+                for name in OPTIONS
+                if name not in ("r", "w")
+            ),
+            *(
+                [name, f"{value} (a setting of a newer release)"]
+                for name, value in table.extra_options.items()
+                if name not in OPTIONS
+            ),
             ["limits", f"{limits_text(table.limits)} at each node" if table.limits else "none"],
             ["id", table.table_id.hex()],
         ],

@@ -7,7 +7,7 @@ A command is a function whose parameter annotations declare its arguments and op
 The type is followed by the syntax, the help text and, optionally, a dict with further fields of
 ``Parameter``. The help and the reference manual are generated from these declarations. Options that
 several commands share can form a group, which is a ``NamedTuple`` with fields that are declared in
-the same way, or a ``TypedDict`` of settings. The group is then the type of one parameter.
+the same way, or a ``TypedDict`` of table options. The group is then the type of one parameter.
 
 Keys and values can look like options, so ``-5`` and a single dash are positional arguments, as is
 everything after ``--``. Options may appear before, between and after positional arguments. An error
@@ -18,7 +18,7 @@ import os
 import re
 from collections.abc import Callable, Collection, Container, Iterable, Iterator, Sequence
 from types import NoneType, UnionType
-from typing import Any, Final, Literal, NamedTuple, Union, get_args, get_origin, get_type_hints
+from typing import Any, Final, Literal, NamedTuple, Union, get_args, get_origin
 
 from kvorum.errors import SettingsInvalid
 
@@ -133,19 +133,18 @@ def _parameter(name: str, annotation: Any, default: object) -> Parameter:
     return Parameter(name, hint, default, syntax, meaning, is_list, **dict(*rules))
 
 
-# The options whose names are not derived from their field names.
-_NAMES: Final = {"sloppy": "--sloppy/--strict", "ttl_seconds": "--ttl"}
-
-
 def _settings_of(fields: type) -> Iterator[Parameter]:
-    """Yield an option for each field of a ``TypedDict``, using the metadata in its type."""
-    for name, hint in get_type_hints(fields, include_extras=True).items():
-        kind, details = get_args(get_args(hint)[0])
-        unit = name.rpartition("_")[2].upper()
-        value = unit if unit in ("BYTES", "SECONDS") else "N" if kind is int else ""
-        syntax = f"{_NAMES.get(name) or '--' + name.replace('_', '-')} {value}".strip()
+    """Yield a command-line option for each table option in a ``TypedDict``."""
+    # Imported here, so that other commands start faster.
+    from kvorum.model.table_options import OPTIONS, type_of, unit_of
+
+    for name in fields.__annotations__:
+        option, kind, words = OPTIONS[name], type_of(name), name.replace("_", "-")
+        syntax = option.flag or (f"--{words}/--no-{words}" if kind is bool else f"--{words}")
+        if kind is int:
+            syntax += f" {unit_of(name).upper() or 'N'}"
         yield Parameter(
-            name, kind, None, syntax, details.description, min=details.ge, max=details.le
+            name, kind, None, syntax, option.description, min=option.min, max=option.max
         )
 
 

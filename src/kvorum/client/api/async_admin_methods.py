@@ -37,7 +37,8 @@ from kvorum.errors import BadRequest, KvorumError
 from kvorum.model.cluster.lost_regions import are_declared_lost
 from kvorum.model.cluster.regions import region_from_text
 from kvorum.model.cluster.topology import Topology
-from kvorum.model.tables import LOCKS, TableChanges, TableOptions
+from kvorum.model.table_options import TableChanges, TableOptions
+from kvorum.model.tables import LOCKS
 from kvorum.wire.messages import ExplainAnswer, StatusAnswer
 from kvorum.wire.messages.membership_changes import JoinAnswer
 from kvorum.wire.messages.tracing import TraceAnswer
@@ -142,8 +143,7 @@ class AsyncStoreCalls(BaseClient):
         """Create a table, and return its description.
 
         Settings that you omit are copied from the table ``default``. See
-        ``kvorum.TableDescription`` for their meanings: ``resolution``, ``r``, ``w``,
-        ``durability``, ``sloppy``, ``ttl_seconds``, ``max_siblings`` and ``max_record_bytes``.
+        ``kvorum.TableDescription`` or ``kvorum table create --help`` for their names and meanings.
 
         ``limits`` sets rate limits per second and per node, for all clients together, for example
         ``{"requests": 500, "bytes": 2_000_000}``.

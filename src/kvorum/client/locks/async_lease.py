@@ -37,7 +37,7 @@ from kvorum.errors import (
     UnknownTable,
 )
 from kvorum.model.quorum import Resolution
-from kvorum.model.tables import LONGEST_TTL_SECONDS, TableOptions
+from kvorum.model.table_options import LONGEST_TTL_SECONDS, TableOptions
 
 if TYPE_CHECKING:
     from kvorum.client.runtime.async_interface import AsyncRuntime

@@ -30,7 +30,7 @@ from kvorum.errors import BadContext, TooLarge
 from kvorum.model.cluster.regions import region_from_text
 from kvorum.model.cluster.topology import REGIONS_FORMAT
 from kvorum.model.consumers import consumer_of
-from kvorum.model.tables import TableChanges, TableOptions
+from kvorum.model.table_options import TableChanges, TableOptions
 from kvorum.overrides import override
 from kvorum.wire.codec import ClientAnswer, MessageInvalid, encode
 from kvorum.wire.framing import GET_OK
@@ -41,6 +41,7 @@ from kvorum.wire.messages import (
     ExplainQuery,
     LocalAnswer,
     LocalQuery,
+    OptionsRestore,
     StatusAnswer,
     StatusQuery,
     TableAnswer,
@@ -115,9 +116,9 @@ class ControlRequest(Request[Answer]):
         """``query`` needs a field ``request``, and also ``table_id`` if ``table`` is given."""
         # These requests must not be repeated on another node. For example, creating a table on both
         # sides of a network partition would create two tables.
-        changes = isinstance(query, TableCreate | TableSet | TableDrop | UserChange) or (
-            isinstance(query, TraceQuery) and query.put
-        )
+        changes = isinstance(
+            query, TableCreate | TableSet | OptionsRestore | TableDrop | UserChange
+        ) or (isinstance(query, TraceQuery) and query.put)
         Request.__init__(self, table, key, not changes)
         self.target = target
         self.hedge_delay_us = CONTROL_HEDGE_DELAY_US

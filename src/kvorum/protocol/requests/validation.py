@@ -13,7 +13,8 @@ from kvorum.model.quorum import Resolution
 from kvorum.model.records.crdt_counter import amount_of
 from kvorum.model.records.crdt_set_map import decode_change
 from kvorum.model.records.record import LWW, RecordInvalid, check_record, head_of
-from kvorum.model.tables import LONGEST_TTL_SECONDS, TableSettings, is_internal
+from kvorum.model.table_options import LONGEST_TTL_SECONDS
+from kvorum.model.tables import TableSettings, is_internal
 from kvorum.protocol.replicas.version_writer import VERSION_VECTOR_SIZE_MAX, NotWritten
 from kvorum.wire.client_frames import (
     ABSOLUTE_EXPIRY,

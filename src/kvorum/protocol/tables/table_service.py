@@ -21,17 +21,21 @@ from kvorum.model.key_hashing import blake2b
 from kvorum.model.keyspace import SPACE_SWEPT, SPACE_TABLES, SPACE_USERS
 from kvorum.model.quorum import Durability, Resolution
 from kvorum.model.rate_limits import limit_error, limit_text, subject_of
+from kvorum.model.table_options import FIXED_AT_CREATION, FIXED_FOR_ATOMIC
 from kvorum.model.tables import (
     DEFAULT_TABLE,
     DEFAULT_TABLE_ID,
-    FIXED_FOR_ATOMIC,
-    FIXED_FOR_ATOMIC_TEXT,
-    MAX_ELEMENTS,
     TableSettings,
     difference,
+    encode_settings,
+    extra_options_of,
+    is_dynamodb_storage,
     is_internal,
+    new_table,
+    option_of,
     settings_error,
     table_name_error,
+    with_extra_options,
     with_options,
 )
 from kvorum.model.users import AclRegister, UserRegistry, register_error
@@ -51,6 +55,7 @@ from kvorum.storage.store import Store
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import (
     Message,
+    OptionsRestore,
     TableAnswer,
     TableCreate,
     TableDrop,
@@ -68,6 +73,7 @@ CONFIRM_TIMEOUT_US: Final = 1_000_000
 # for more would be pointless, because gossip fetches the full state from only this many members.
 INITIAL_SYNCS_MAX: Final = 3
 TABLES_MAX: Final = 10_000  # Maximum number of tables in a cluster. Dropped tables do not count.
+SETTINGS_BYTES_MAX: Final = 2048  # Limits unknown options, which a node cannot validate.
 RESERVED_PATH_SEGMENTS: Final = (".", "..")  # Names that cannot be used as a segment of a URL path.
 ROWS_PER_READ: Final = 10_000  # Number of settings that are read at a time when a node starts.
 
@@ -211,12 +217,14 @@ class Tables:
         """Merge settings. If they are new, store and broadcast them, and return True."""
         if not self._merge(settings):
             return False
-        self._shared.store.put(SPACE_TABLES + settings.id, _encode(settings))
-        self._shared.broadcasts.enqueue(settings.id, settings)
+        merged = self._registry.by_id(settings.id)
+        assert merged is not None
+        self._shared.store.put(SPACE_TABLES + merged.id, encode_settings(merged))
+        self._shared.broadcasts.enqueue(merged.id, merged)
         self._lease.renew()
         self.dropped.wake()
         for feature in self._shared.features:
-            feature.on_table(settings)
+            feature.on_table(merged)
         return True
 
     # Messages from members.
@@ -345,16 +353,9 @@ class Tables:
         """
         default = self._registry.live(DEFAULT_TABLE_ID)
         assert default is not None
+        table_id, version = self._shared.env.entropy(8), self.next_version(None)
         try:
-            options = {"ttl_seconds": 0} | create.options
-            if create.options.get("resolution") in ("set", "map"):
-                options.setdefault("max_siblings", MAX_ELEMENTS)
-            settings = msgspec.structs.replace(
-                with_options(default, options),
-                name=create.name,
-                id=self._shared.env.entropy(8),
-                version=self.next_version(None),
-            )
+            settings = new_table(default, create.name, table_id, create.options, version)
         except ValueError as error:
             raise BadRequest(str(error)) from None
         if create.id_from_name:
@@ -369,9 +370,10 @@ class Tables:
             differences = difference(current, settings, create.options)
             differences = differences or self._limit_differences(current.id, create.limits)
             if differences:
+                fixed = ", ".join(FIXED_AT_CREATION)
                 raise BadRequest(
                     f"table {create.name!r} already exists with different settings (set_table() "
-                    f"or kvorum table set can change any except the resolution): {differences}"
+                    f"or kvorum table set can change any except the {fixed}): {differences}"
                 )
             client.send(encode(self.described(client, create.request, [current])))
             return
@@ -390,6 +392,7 @@ class Tables:
             begin_request(client)
             self.when_known(partial(self._create_late, client, create))
             return
+        self._check_members_know(settings, create.options)
         self._change(client, create.request, settings, limits)
 
     def _unreachable_primary(self) -> str | None:
@@ -480,18 +483,57 @@ class Tables:
                 raise problem
         try:
             settings = msgspec.structs.replace(
-                with_options(current, update.options),
+                with_options(current, update.options, self.next_version(current)),
                 name=update.new_name or current.name,
-                version=self.next_version(current),
             )
         except ValueError as error:
             raise BadRequest(str(error)) from None
-        if settings.resolution != current.resolution:
-            raise BadRequest("the resolution of an existing table cannot be changed")
+        for name in FIXED_AT_CREATION:
+            if option_of(settings, name) != option_of(current, name):
+                raise BadRequest(f"the {name} of an existing table cannot be changed")
+        self._check_members_know(settings, update.options)
         if current.resolution == Resolution.ATOMIC:
             _check_fixed(current, settings, update.options)
         limits = self._new_limits(current.id, update.limits)
         self._change(client, update.request, settings, limits)
+
+    def _check_members_know(self, settings: TableSettings, specified: Container[str]) -> None:
+        """Refuse to enable an option that some member would not enforce.
+
+        A member that is connected only on demand is skipped, because it may have been upgraded
+        since its last handshake.
+        """
+        shared = self._shared
+        for name in extra_options_of(settings):
+            outdated = [
+                member.name
+                for member in shared.ring.topology.members
+                if member.id not in shared.env.on_demand
+                and shared.peer_features.lacks_option(member.id, name)
+            ]
+            if outdated and name in specified:
+                raise BadRequest(
+                    f"{name} cannot be set yet, because some nodes would not enforce it. Upgrade "
+                    f"these nodes first: {', '.join(outdated)}"
+                )
+
+    def on_restore(self, client: ClientChannel, restore: OptionsRestore) -> None:
+        """Replace a table's extra options with those from a backup, even with unknown ones."""
+        current = self._registry.by_name(restore.name)
+        if current is None or is_internal(current):
+            raise UnknownTable(_no_table_named(restore.name))
+        if is_dynamodb_storage(current):
+            raise BadRequest(
+                f"table {restore.name!r} belongs to the DynamoDB API, so its settings cannot be "
+                "changed"
+            )
+        options = dict.fromkeys(extra_options_of(current)) | restore.options
+        settings = with_extra_options(current, options, self.next_version(current))
+        if len(encode_settings(settings)) > SETTINGS_BYTES_MAX:
+            raise BadRequest(
+                f"the settings of table {restore.name!r} must not exceed {SETTINGS_BYTES_MAX} bytes"
+            )
+        self._change(client, restore.request, settings)
 
     def on_drop(self, client: ClientChannel, drop: TableDrop) -> None:
         """Drop a table."""
@@ -517,6 +559,7 @@ class Tables:
             dropped=True,
             version=self.next_version(current),
             resolution=Resolution.SIBLINGS,
+            extra=(),
         )
         limits = [(limit.tables, 0) for limit in self.limits_of([current])]
         self._change(client, drop.request, settings, self._new_limits(current.id, limits))
@@ -659,9 +702,12 @@ def _read_space(store: Store, space: bytes) -> list[tuple[bytes, bytes]]:
 def _check_fixed(table: TableSettings, wanted: TableSettings, specified: Container[str]) -> None:
     """Raise ``BadRequest`` if the client tries to change a fixed setting of an atomic table."""
     fixed = [name for name in FIXED_FOR_ATOMIC if name in specified]
-    differences = [name for name in fixed if getattr(table, name) != getattr(wanted, name)]
+    differences = [name for name in fixed if option_of(table, name) != option_of(wanted, name)]
     if differences:
-        raise BadRequest(f"{' and '.join(differences)}: {FIXED_FOR_ATOMIC_TEXT}")
+        raise BadRequest(
+            f"{' and '.join(differences)}: an atomic table always writes to the disks of a "
+            "majority of owners; omit this setting"
+        )
 
 
 def _name_error(name: str) -> BadRequest | None:

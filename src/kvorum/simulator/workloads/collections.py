@@ -13,7 +13,7 @@ from kvorum.client.sync_client import Client
 from kvorum.errors import KvorumError
 from kvorum.model.key_hashing import engine_key, table_id_of
 from kvorum.model.quorum import ResolutionName
-from kvorum.model.tables import TableOptions
+from kvorum.model.table_options import TableOptions
 from kvorum.simulator.runtime.coroutine_client import CoroutineClient
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ from kvorum.client.results import Stored
 from kvorum.errors import KvorumError, Refused
 from kvorum.model.dynamodb_names import PREFIX
 from kvorum.model.key_hashing import SPACE_HINTS, engine_key
-from kvorum.model.tables import TableOptions
+from kvorum.model.table_options import TableOptions
 from kvorum.simulator.checks.restore_points import (
     COUNTER_BASE,
     COUNTER_WRITES_MAX,

@@ -61,6 +61,8 @@ class NodeCatalog(msgspec.Struct, array_like=True):
 class HashesAnswer(Message, tag=95):
     """The response to ``HashesQuery``, with the node's current hashes."""
 
+    tables_path = ("catalog", "tables")
+
     request: int
     partitions: list[int]  # The requested partitions whose hashes the node knows.
     hashes: bytes  # The hash of each leaf of these partitions, as eight little-endian bytes.

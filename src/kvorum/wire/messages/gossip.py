@@ -39,6 +39,8 @@ class Probe(GossipMessage, tag=40):
     A node probes one member in each round.
     """
 
+    tables_path = ("gossip", "tables")
+
     number: int
     # The time of sending, on the sender's monotonic clock. The ack repeats this time, so that the
     # sender can measure the round trip.
@@ -48,6 +50,8 @@ class Probe(GossipMessage, tag=40):
 
 class ProbeAck(GossipMessage, tag=41):
     """The response to ``Probe``, which shows that the sender is alive."""
+
+    tables_path = ("gossip", "tables")
 
     number: int
     echo: int  # The probe's ``sent_at``.
@@ -65,6 +69,8 @@ class ProbeRequest(GossipMessage, tag=42):
     ``ProbeNack``.
     """
 
+    tables_path = ("gossip", "tables")
+
     number: int
     target: int  # The id of the member to probe.
     gossip: GossipPayload
@@ -72,6 +78,8 @@ class ProbeRequest(GossipMessage, tag=42):
 
 class ProbeRelayed(GossipMessage, tag=43):
     """A response to ``ProbeRequest``: the target responded to the helper, so it is alive."""
+
+    tables_path = ("gossip", "tables")
 
     number: int
     gossip: GossipPayload
@@ -93,6 +101,8 @@ class PushPull(GossipMessage, tag=45):
     member at long intervals. It also sends it to a member whose gossip shows different versions of
     the shared state, such as the table settings. The response is ``PushPullResponse``.
     """
+
+    tables_path = ("gossip", "tables")
 
     number: int
     gossip: GossipPayload  # Contains the status of every member.
@@ -144,6 +154,8 @@ class PromotionDelta(TopologyDelta, tag=39):
 
 class PushPullResponse(GossipMessage, tag=46):
     """The response to ``PushPull``, including any state that is newer than the requester's."""
+
+    tables_path = ("gossip", "tables")
 
     number: int
     # Contains the status of every member, and all tables if the two nodes' versions differ.

@@ -14,6 +14,7 @@ from kvorum.wire.messages import (
     LocalQuery,
     LocalRead,
     LocalRecord,
+    OptionsRestore,
     StatusAnswer,
     StatusQuery,
     TableAnswer,
@@ -99,6 +100,7 @@ Control = (
     | TableAnswer
     | TableCreate
     | TableSet
+    | OptionsRestore
     | TableDrop
     | StatusQuery
     | StatusAnswer

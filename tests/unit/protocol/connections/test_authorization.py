@@ -88,6 +88,7 @@ REQUESTS_AND_USERS: list[tuple[Message, tuple[str, ...]]] = [
     (wire.TableCreate(1, "defaults"), OWN),
     (wire.TableSet(1, "default"), ADMIN),
     (wire.TableSet(1, "default", new_name="more"), OWN),
+    (wire.OptionsRestore(1, "default", {}), ADMIN),
     (wire.TableDrop(1, "default"), ADMIN),
     (wire.StatusQuery(1), WATCH),
     (wire.ExplainQuery(1, ID, b"k", NONE), READ),
