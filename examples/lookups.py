@@ -2,6 +2,20 @@
 
 kvorum up
 python examples/lookups.py
+
+Native tables have no secondary indexes of their own. In an always-writable table, a record and its
+index entry cannot be updated in one transaction unless they are on the same node. That leaves two
+designs:
+
+- With a **local index**, each replica indexes its own records. Every query must then reach most
+  nodes, so it gets more expensive as the cluster grows, and fails if any one partition is
+  unavailable. Nodes would also have to parse values during each write, although they otherwise
+  treat values as bytes.
+- A **global index** is partitioned by the indexed value, and must be updated after the write. That
+  is the lookup table of this example.
+
+Neither design can enforce uniqueness or a foreign key, because that would mean refusing writes
+during a network partition.
 """
 
 import kvorum

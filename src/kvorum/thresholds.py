@@ -3,6 +3,12 @@
 A test rarely has enough data to reach them, so each seed of the simulator lowers some, as
 FoundationDB does with its knobs. The code counts each crossing, and the full run of seeds fails if
 a threshold was never crossed. Values and counts belong to the process, not to one node.
+
+Declare a new threshold here with its small values, and compare with ``is_reached_by``, which counts
+the crossings. The list omits the limits of the real storage engines, disk prefetching and HTTP,
+which are not simulated, and limits that only reject input or pace work. It also omits the sizes of
+caches, of Merkle queries and of the topology's history, and the lifetimes of DynamoDB tokens and
+index claims.
 """
 
 from collections import Counter

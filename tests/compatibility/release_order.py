@@ -1,4 +1,17 @@
-"""The order of the releases that have a sample under ``releases/``."""
+"""The order of the releases that have a sample under ``releases/``.
+
+To drop the nodes of a release, make ``wire/capabilities.py:is_supported_node`` refuse them. Then
+advance ``SUPPORTED_COMMITS`` in ``tests/support/tidy.py`` and ``FIRST_SUPPORTED`` in this module,
+and remove the marked code. The following must stay:
+
+- **Message fields, and the flags that any client or supported node tests.** Fields are identified
+  by position. Tags and operation numbers are never reused.
+- **Checks with a second purpose.** A capability is also missing before the first handshake, and on
+  a node that runs without the optional feature. A supported node may therefore still send the
+  message of its own fallback.
+- **Code for states that only the dropped nodes produced,** because their data can still contain
+  those states.
+"""
 
 from pathlib import Path
 

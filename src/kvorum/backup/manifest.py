@@ -1,4 +1,9 @@
-"""The manifest of a backup, which describes what it contains and what may be missing."""
+"""The manifest of a backup, which describes what it contains and what may be missing.
+
+In all formats, a manifest may also have the fields ``missing_regions``, ``table_limits``,
+``users``, ``consumers``, ``snapshot_at``, ``no_snapshot_cause``, ``first_log_file`` and
+``clock_lag_seconds``, which are covered by ``full_checksum``.
+"""
 
 from collections.abc import Iterable, Iterator
 from datetime import datetime

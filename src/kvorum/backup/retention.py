@@ -13,6 +13,9 @@ crash:
 
 If a call is interrupted, the next call finishes its work. Steps 3 and 4 write files, so in a full
 location the data files that no backup needs are deleted first.
+
+The index of a removed backup says what its data file contains, so pruning reads only the records
+that it has to move.
 """
 
 import re

@@ -2,6 +2,9 @@
 
 The backup is the base of a single restore point (``continuous/``). The result is stored as an
 ordinary backup, so it needs no log files, and earlier releases can restore it.
+
+The logs are followed while the records are copied. The Merkle tree leaves that they have changed
+are then rewritten.
 """
 
 from collections.abc import Iterator

@@ -13,6 +13,20 @@ It is a last-write-wins record whose fields are used as follows:
     put id   the wall clock time after which nodes refuse the receipt (u64), and 8 zero bytes
     data     the digest of the state, ``NO_VALUE`` or ``REDELIVER``
     expiry   set only with ``NO_VALUE``, because a missing receipt means the same
+
+The two tables, which table lists omit, have these names:
+
+    @consumer/<id of the followed table, 16 hex>/<name>/<incarnation>/receipts
+    @consumer/<id of the followed table, 16 hex>/<name>/<incarnation>/lease
+
+The incarnation counts the earlier consumers of that name that were dropped. The id of an internal
+table is the 8-byte BLAKE2b hash of its name, with the cluster's ``hash_key`` as the key.
+
+The lease table has one key, ``lease``. Its value is the msgpack array that ``Lease`` in
+``client/follow/requests.py`` describes.
+
+A backup can contain receipts and leases, but its manifest never lists their tables, so a restore
+skips them.
 """
 
 import re

@@ -1,7 +1,7 @@
 """Limits an unexpected exception to the request or background task in which it occurs.
 
 All nodes run the same code, so a request that stops one node would stop each node that it is sent
-to. ``docs/internals/architecture.md`` has the rule for when a node stops nevertheless.
+to.
 
 A request that is served at once needs nothing from this module, because ``Node.on_client`` catches
 its exceptions. A feature that responds later keeps its requests in an ``OpenRequests``, and does
@@ -14,6 +14,24 @@ all work for a request in a ``with`` block:
 
 The feature must stay usable wherever such a block ends. For example, take a request off its queue
 before the block, and put it back as the last step of the block.
+
+**A node stops only if its stored state or the invariants of a protocol are in doubt.** The result
+of an exception depends on where it occurs:
+
+- A failed ``assert``, except in the admin API: The node exits with code 70, and recovers from its
+  write-ahead log at the next start. Never use ``assert`` to check a request.
+- In a timer, disk callback or background task of the core protocol, Raft, rebalancing or the
+  removal of tombstones: The same, because this work changes stored state in several steps.
+- In the handler of a client's request, or in later work for a backup, restore, listing, range read,
+  wait, trace, change feed or consumer: That request fails with ``InternalError``, or with an
+  unknown outcome if it may have written.
+- In a consumer's search for changed keys, or in the maintenance of a DynamoDB table: The task
+  discards its progress, and is repeated later.
+- Elsewhere in the processing of a connection's input, including a peer's messages: That connection
+  is closed.
+
+A restore or a listing of records whose bulk request has failed continues with single puts or gets,
+which run other code.
 """
 
 from types import TracebackType

@@ -3,6 +3,9 @@
 A collection pauses the node in proportion to the objects that it visits, so the two young
 generations are kept small. To keep full collections short, state that grows with the data or the
 traffic is stored as bytes.
+
+A full collection runs at least every five minutes, to free reference cycles such as closed
+connections.
 """
 
 import gc

@@ -2,6 +2,10 @@
 
 A checker first finds a violation, and only then asks whether an exemption covers that key at that
 time. ``checks/data_loss.py`` answers this for lost disks. A run counts the uses of each exemption.
+
+An exemption is as narrow as its cause. For example, restoring a disk image excuses only the atomic
+keys of that node's partitions, and not their history before the restore. A request that fails
+during a fault counts as a use, but its key is still fully checked.
 """
 
 from collections import Counter

@@ -15,6 +15,13 @@ A store keeps its store id only if it cannot have lost a write, which means afte
 and with the same disk, write-ahead log and engine. Otherwise it generates a new id when it starts,
 because two writes must never get the same dot (see ``protocol/replicas/version_writer.py``). A new
 id costs only a few bytes in version vectors.
+
+The file ``parting`` has this layout:
+
+    parting   "kvorum p", u64 store id, u64 start count, u64 log position,
+              checkpoint, CRC-32 of the preceding bytes
+
+The checkpoint is the msgpack encoding of ``Checkpoint`` in ``protocol/replicas/catch_up.py``.
 """
 
 from collections.abc import Callable

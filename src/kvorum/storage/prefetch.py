@@ -14,6 +14,17 @@ marked as outdated at that moment, including those of reads that are still runni
 wait for the disk therefore grants a credit of reads, and the store is warm again when the credit is
 used up. Background scans have their own credit, so that they do not slow down requests whose
 records are in memory.
+
+The following reads still delay the whole node:
+
+- The first reads from the disk, until the node has noticed them.
+- Each block that a RocksDB scan reads, because the library holds Python's interpreter lock
+  meanwhile.
+- Reads of single records for repairs, tombstone removal, consumers and the eviction of hints.
+- Some reads of Raft logs after a start, or for a follower that is catching up.
+- With MySQL, statistics for the status, and a read that is repeated because a flush has outdated
+  its result.
+- All reads with SQLite and Berkeley DB.
 """
 
 from collections import OrderedDict

@@ -20,6 +20,25 @@ the engine. So if an earlier release, which does not update the summary, has ope
 between, the summary is ignored. Each start commits the updated summary under its own nonce.
 
 Sections are stored in blocks, and a flush writes only the blocks that have changed.
+
+The summary has format 1, and these keys:
+
+    header key   00 00 "summary"
+    block key    00 00 "summary/", section name, u32 BE offset in the section
+
+The header is the msgpack array ``[format, nonce, log position, sections, digest]``. ``sections``
+lists the name and length of each section, and ``digest`` is the 64-bit XXH3 hash of their contents
+in that order. A section is stored in blocks of 1,024 bytes, the last of which may be shorter. A
+block that contains only zeros is not stored.
+
+A node ignores the summary and recomputes it from the records in each of these cases:
+
+- The header's nonce is not the one in ``identity``, or the engine has recorded a later start than
+  ``identity``. Every start replaces the nonce, so this detects a start of an earlier release, which
+  leaves the summary unchanged.
+- The format is unknown.
+- A checksum or the digest is wrong, or the write-ahead log ends before the summary's position. This
+  also counts as damage.
 """
 
 from collections.abc import Callable, Iterator

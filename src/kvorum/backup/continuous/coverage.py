@@ -1,4 +1,30 @@
-"""Decides whether a base and the fetched logs have every write that a restore point promises."""
+"""Decides whether a base and the fetched logs have every write that a restore point promises.
+
+The numbered rules are those of docs/internals/backups.md.
+
+**Moving partitions.** The topology can change several times between two polls, so the service
+cannot know every node that was ever assigned to a partition. Once the topology differs from that of
+the starting point, rule 5 therefore counts the missing nodes of the whole region, until the moves
+have ended and the service has made a new base. Planned work makes no node missing:
+
+- A node that joins keeps its log from its very start for 30 seconds, so it counts although the base
+  has not read it. It also reports its age. The verdicts on points wait up to 20 polls for that, to
+  learn whether the node was running at the time (``newcomers.py``).
+- A node that has left is not needed, because it has handed its records to the owners, whose logs
+  have them. A force-removed node is missing.
+- Future and former owners often cannot apply their Raft logs. Rule 4 does without them if enough
+  current owners have applied theirs. A poll makes leaders send their commit indexes, and starts
+  overdue elections. If the owners change during a poll, it asks the nodes again.
+
+The WAL's deletes are ignored, because they mean moving or reaping: a client's delete stores a
+tombstone.
+
+**Regions.** Any region can acknowledge a write that no other region has yet, so rule 5 applies to
+each region. After a region was declared lost, or after ``kvorum topology recover``, the old log may
+have writes that the cluster has lost, so later points require a new base. A service that can reach
+only the lost region does not learn of the failover. Its points are gaps, but it still considers
+them complete for atomic tables if that region was the primary.
+"""
 
 from collections.abc import Iterator
 from typing import Final, NamedTuple

@@ -9,6 +9,23 @@ The checksum is the XXH3-128 of the header, seeded with the format.
 Numbers are little-endian, and times are microseconds since 1970 on the service's clock. A header
 has the checksums of its body and of the previous file's header, so the files form a chain. It also
 has all that a restarted service needs to continue. The field names below are part of the format.
+
+The header has these fields:
+
+- ``number``: The number of the file.
+- ``previous``: The checksum of the previous file. It is empty in the first file, and after a file
+  that the service could not read.
+- ``body_checksum``: The XXH3-128 of the stored body.
+- ``points``: Restore points, with their numbers and times, and with the tables and users if those
+  have changed. A point needs no later file than the one that lists it.
+- ``spans``: The most recent runs of points that have the same base and, for a gap, the same cause.
+  A span can also mark a loss of data.
+- ``earlier_spans``: The number of the file whose header has the spans before these.
+- ``checkpoint``: The log position and disk of each node, and the bases in use, from which a
+  restarted service continues.
+
+A batch is a map with the ``records`` and ``reap_notes`` that one node logged after the point
+``after``, and by the point ``point``. Both are lists of engine key, partition key and record.
 """
 
 import zlib

@@ -3,6 +3,20 @@
 A poll reads the nodes at slightly different times, so it can see a transaction's commit record or
 one unlocked item, and still miss the lock of another item. All locks precede the commit, and the
 next poll begins after this one has ended, so the next point has the missing locks.
+
+A restore does the following:
+
+1. It includes each committed transaction whose commit record is in the cut, or one of whose items
+   is unlocked in the cut.
+2. It advances every item of those transactions to at least its locked version.
+3. It repeats both steps, because advancing an item can expose an earlier transaction.
+4. It replaces each lock by the new value if the transaction is included, and otherwise by the old
+   value.
+
+Everything added had happened before the poll ended, so the point still has no later write. No lock
+is restored, so it does not matter that commit records expire. A client token can be reused after
+that expiry, so a commit record counts only for the locks that precede its expiry. The items are
+written through the DynamoDB API, which builds the indexes before the table becomes visible.
 """
 
 from collections.abc import Iterable, Set

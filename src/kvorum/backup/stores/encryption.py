@@ -8,6 +8,18 @@ decrypted separately, so that a range can be read. Only the last chunk is shorte
 it may be empty. A chunk's nonce consists of its number and a flag for the last chunk, and its
 associated data is the header and the file's name. A file that was changed, truncated or renamed
 therefore fails to decrypt.
+
+The values are defined as follows:
+
+- Backup key: 32 bytes, which the key file holds as 64 hexadecimal digits.
+- Key id: 8 bytes of HKDF-SHA256 of the backup key, with no salt and the info
+  ``kvorum backup key id``.
+- File key: 32 bytes of HKDF-SHA256 of the backup key, with the file's random salt and the info
+  ``kvorum backup file``.
+- Nonce: The chunk's number, from 0, in 11 big-endian bytes, followed by the byte 1 for the last
+  chunk and 0 for the others.
+- Associated data: The first 44 bytes of the file, followed by its name within the location, such as
+  ``pieces/TIME-000001``.
 """
 
 from secrets import token_bytes

@@ -8,6 +8,16 @@ table. ``dynamodb/store/fences.py`` raises the fences before a backfill.
 A fence is an ordinary record of the catalog table, with a key that falls into the partition. It is
 thus ordered with the writes in the partition's Raft log, and survives elections, restarts and moves
 like any other record.
+
+A write with the version 0 is not checked. Fences have format 1:
+
+- Key: ``fence N``, where ``N`` is the lowest decimal number, from 0, with which the key falls into
+  the partition.
+- Sort key: The id (8 bytes) of the native table that stores the items.
+- Value: The version, as a decimal number.
+
+A table has fences from its first backfill until it is deleted. Release 0.2.0 replicates them
+without enforcing them, and a restore skips them.
 """
 
 from typing import Final

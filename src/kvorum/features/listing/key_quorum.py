@@ -10,6 +10,11 @@ A *segment* is a run of partitions with the same owners. The rules follow those 
   owners, the listing fails unless another region stands in, or the client accepts a partial result.
 - An atomic table needs a majority of voting owners in the primary region, or else all its owners,
   as an election does.
+
+If only some owners have a value for a key, the node reads the key with a get, which tells a new key
+from a deleted one. On an atomic table, a majority of the owners also report the keys of their
+unapplied Raft entries, so the listing sees every acknowledged write without a leader for each
+partition.
 """
 
 from bisect import bisect_left

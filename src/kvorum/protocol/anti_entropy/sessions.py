@@ -22,6 +22,10 @@ of them then runs rounds in quick succession until it has compared all shared pa
 
 To verify the replication lag (``region_lag.py``), a node can request a ``Comparison``. Rounds then
 run in quick succession until the requested partitions have been compared completely.
+
+Under load, the anti-entropy digests of two regions always differ by the writes in flight. While
+writes are in flight and the lag is at most two seconds in both directions, a node therefore skips
+every second Merkle diff with a remote owner. This saves traffic between the regions.
 """
 
 from collections import deque

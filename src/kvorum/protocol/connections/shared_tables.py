@@ -2,7 +2,7 @@
 
 All teams keep their positions, leases and dead letters in the same three tables. Besides the right
 to such a table, a record needs the right to read its *source*, the table whose changes it concerns.
-Every consumer has that right anyway. ``docs/reference/storage.md`` lists the keys.
+Every consumer has that right anyway. ``triggers/state/records.py`` lists the keys.
 """
 
 import re

@@ -5,8 +5,30 @@ because its partition has no leader, therefore keeps its rows where they are and
 Memory holds only the position at which each queue begins.
 
 A row is only a reminder to read a record again, so an outdated row is harmless. Rows are local to a
-replica, and are not replicated, hashed or backed up. ``record_store.py`` adds them, ``due_work.py``
-acts on them, and docs/reference/storage.md describes their format.
+replica, and are not replicated, hashed or backed up. ``record_store.py`` adds them, and
+``due_work.py`` acts on them.
+
+The rows have format 1:
+
+    row key     06, u16 BE partition, u8 queue, u64 BE due time, first 256 bytes of the engine key,
+                XXH3-128 of the engine key if it is longer
+    row value   u8 format, u16 length of the rest of the engine key, rest of the engine key, data
+
+These are the queues, by number:
+
+- 0: Examine the record when a value expires, the record becomes removable, or its expired data can
+  be discarded.
+- 1: Delete a value of an atomic table when it expires.
+- 2: Reap the record. The due time is always 0.
+- 3: Remove obsolete entries of the version vector. The due time is always 0.
+- 4: Unlock a DynamoDB item when its transaction times out or the item expires.
+- 5: Compare a DynamoDB index entry with its item, six to seven minutes after the entry was written.
+- 6: Release the index entries of an expired item once it is deleted. The row's data is the item's
+  stored value.
+
+The key ``00 "due"`` holds the format (u8) and the nonce of the last start in which the index was
+complete. Unless that is the previous start, the node rebuilds the rows from its records. Release
+0.2.0 ignores the rows and this key, so a node rebuilds them after that release has run.
 """
 
 from itertools import product

@@ -6,6 +6,21 @@ interval later, so failed work is retried, and a crash loses none. Reap rounds r
 queues.
 
 If rows may be missing, as after an upgrade, this task also adds them again from the records.
+
+**A record with a due time has a row at or before that time.** ``record_store.py`` writes the row in
+the same frame of the write-ahead log as the record. A put that extends a lifetime adds no row. When
+a row is due, the record is read again, and the row is moved or removed only if the record does not
+need the work now. In an atomic table, followers therefore keep their rows until they have applied
+the leader's delete, and they start an election if there is no leader.
+
+The scrub restores and reports a missing row. It can prove the absence only if the whole queue
+begins after the record's due time, whereas the simulator compares all rows with all records. A node
+rebuilds the rows from its records after an earlier release has run, after it has found a damaged
+row, and after its clock was set back.
+
+Two kinds of garbage have no row, and neither affects the result of a read. If a node fails just
+after a write has made an old index entry obsolete, that entry stays until a Query or an index
+repair passes it. The commit record of an interrupted transaction never expires.
 """
 
 from collections.abc import Callable, Iterator

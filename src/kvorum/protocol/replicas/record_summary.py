@@ -2,10 +2,28 @@
 
 ``storage/summary.py`` stores the summary, and after a restart supplies the writes that are newer.
 This module defines the summary's sections, and applies those writes to it in the same way as
-``RecordStore`` did before the restart. docs/reference/storage.md describes the format.
+``RecordStore`` did before the restart.
 
 The summary also records what is unknown. A leaf that was stale is stale again after the restart,
 and statistics that were incomplete or only estimated are rebuilt (``scrub.py``).
+
+These are the sections:
+
+- ``leaves``: The 65,536 Merkle leaves, as a u64 each.
+- ``stale``: One byte for each leaf, which is 1 if the leaf must be recomputed. The section is
+  absent if no leaf is stale.
+- ``tables``: A msgpack array with ``[table id, records, bytes]`` for each table, or nil if the
+  statistics must be rebuilt.
+- ``rows``: A msgpack array with a map from each key of the node's own state to the CRC-32 of its
+  value, and a list with the last key of each Raft log.
+- ``prefixes/`` and a table id: For all but the largest tables: the upper 32 bits of the ring
+  positions at which it may have records, as a u32 each, in any order.
+- ``bitmap/`` and a table id: For a large table: one bit for each leaf in which it may have records.
+  Leaf ``n`` is bit ``n mod 8`` of byte ``n / 8``.
+
+After every 1,024 writes of records, a node logs an **amendment** as a put of the key ``00 00
+"amendment"``. Its value is the msgpack array ``[format, leaves, tables]``. ``leaves`` has the
+number (u16) and hash (u64) of each written leaf that is not stale.
 """
 
 import struct

@@ -2,6 +2,11 @@
 
 The active process moves the position first, and then the dead letters. Each is deleted only after
 it has been copied, so an interrupted migration is simply repeated.
+
+Format 1 has the keys ``trigger/TABLE/NAME`` in ``kvorum.leases``, ``TABLE/trigger/NAME`` in
+``kvorum.consumers``, and ``TABLE/NAME`` in ``kvorum.dead-letters``. A trigger migrates them when it
+becomes active. Until then they belong to whichever table has that name. The old lease stays taken
+for a week, so that processes of the earlier release keep standing by.
 """
 
 from collections.abc import Callable

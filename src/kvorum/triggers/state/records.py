@@ -1,4 +1,26 @@
-"""The records of one trigger in a state table. ``docs/reference/storage.md`` lists them."""
+"""The records of one trigger in a state table.
+
+The state of triggers has format 2. Its key is ``trigger/@ID``, with the hexadecimal id of the table
+whose changes are delivered. Nodes delete that key when the table is dropped, and a restore moves it
+to the table's new id. Readers ignore fields that they do not know. These are the records, by table
+and sort key:
+
+- ``kvorum.leases``, ``NAME/``: A lease whose payload is the position, as JSON: ``FeedPayload`` in
+  ``triggers/state/feed_position.py`` for an atomic table, and ``StreamPosition`` in
+  ``triggers/sources/dynamodb_stream.py`` for a DynamoDB table. Other triggers use the lease of
+  their consumer.
+- ``kvorum.leases``, ``NAME#checkpoint/N``: The log indexes to which a ``FeedPayload`` refers, as a
+  JSON list compressed with zlib.
+- ``kvorum.dead-letters``, ``NAME/LETTER``: A MessagePack map with ``failed_at_us``, ``error``,
+  ``first_part`` and ``more_parts``. The parts together are an ``Event`` of ``triggers/event.py``,
+  as a MessagePack map.
+- ``kvorum.dead-letters``, ``NAME#LETTER/N``: The other parts.
+- ``kvorum.dead-letters``, ``NAME#retry/LETTER``: Requests a retry. It is empty or ``force``.
+- ``kvorum.dead-letters``, ``NAME#superseded/LETTER``: Exists if a newer change of the key has been
+  delivered.
+- ``kvorum.dead-letters``, ``NAME#streak/``: The number of dead letters in a row.
+- ``kvorum.dead-letters``, ``NAME#registered/``: Exists until the trigger is dropped.
+"""
 
 from collections.abc import Callable
 from typing import Final
