@@ -43,7 +43,7 @@ EXAMPLE_TIME = "2026-12-20 14:31:59"
 def site(tmp_path: Path) -> Iterator[Site]:
     """A site on which today's release is installed."""
     with Site(tmp_path) as machines:
-        machines.install("0.2.0")
+        machines.install("0.3.0")
         yield machines
 
 
@@ -91,7 +91,7 @@ def test_rolling_upgrade_and_rollback_lose_no_write(tmp_path: Path) -> None:
             return {name for name, text in software.items() if "+old" not in text}
 
         site.install("old", tmp_path / "old")
-        site.install("0.2.0")
+        site.install("0.3.0")
         site.create_cluster(three_nodes("abc", 0))
         site.follow(UPGRADE, "Prepare", skipping=[2])  # Both releases are already installed.
         with writes_survive(site, EU, EU):
@@ -108,7 +108,7 @@ def test_upgrade_that_stops_all_nodes_keeps_all_data(tmp_path: Path) -> None:
     extract(RELEASES / "0.1.0.dev0+0199deb" / "source.tar.xz", tmp_path / "old")
     with Site(tmp_path) as site:
         site.install("old", tmp_path / "old")
-        site.install("0.2.0")
+        site.install("0.3.0")
         site.create_cluster(three_nodes("abc", 0))
         # That release has no `status --check`, and refuses these commands until it is ready.
         for command in ("table create seats --resolution atomic", "put 12A ann --table seats"):

@@ -289,7 +289,7 @@ def test_index_links_to_every_page_of_the_manual() -> None:
 def test_every_link_points_to_an_existing_page_and_heading() -> None:
     """``make docs`` also checks the links within ``docs/``, but it takes minutes to install."""
     docs = ROOT / "docs"
-    pages = [*ROOT.glob("*.md"), ROOT / "benchmarks" / "README.md", ROOT / "deploy" / "README.md"]
+    pages = [*ROOT.glob("*.md"), ROOT / "benchmarks" / "README.md", *ROOT.glob("deploy/*.md")]
     for page in [*pages, *docs.rglob("*.md")]:
         for target in LINK.findall(page.read_text(encoding="utf-8")):
             path, _, anchor = target.partition("#")
