@@ -6,12 +6,14 @@
 import json
 import re
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
+from copy import deepcopy
 from pathlib import Path
 from typing import Any
 
 import boto3
 import pytest
+from botocore.config import Config
 
 import kvorum
 from tests.compatibility.make import extract
@@ -24,9 +26,16 @@ from tests.support.processes.runbooks import (
     US,
     WAIT_UNTIL_HEALTHY,
     Site,
+    check_writes,
     restorable_time,
     three_nodes,
     writes_survive,
+)
+from tests.support.processes.streamed_table import (
+    StreamConsumer,
+    create_streamed_table,
+    stored_ids,
+    writing_items,
 )
 from tests.support.waiting import wait_until
 
@@ -78,30 +87,92 @@ def add_user(site: Site, rights: str) -> re.Match[str]:
     return url
 
 
+def sdk_client(
+    site: Site, url: re.Match[str], service: str = "dynamodb", machine: int = 0, **config: Any
+) -> Any:
+    """Return a boto3 client for the spare port of a machine."""
+    if not (site.folder / "ca.pem").exists():
+        site.run("kvorum secure ca /etc/kvorum/cluster.pem > ca.pem")
+    return boto3.client(
+        service,
+        endpoint_url=f"https://127.0.0.1:{site.spare_port + machine}",
+        verify=str(site.folder / "ca.pem"),
+        region_name="eu-west-1",
+        aws_access_key_id=url["name"],
+        aws_secret_access_key=url["secret"],
+        config=Config(**config),
+    )
+
+
 def test_rolling_upgrade_and_rollback_lose_no_write(tmp_path: Path) -> None:
-    extract(RELEASES / "0.2.0.dev0+4d77673" / "source.tar.xz", tmp_path / "old")
+    """The writes must be in the tables, in a continuous backup, and in a paused stream."""
+    extract(RELEASES / "0.2.0" / "source.tar.xz", tmp_path / "old")
     # Several builds share this version, so give the old one a version of its own.
     module = tmp_path / "old" / "kvorum" / "__init__.py"
-    module.write_text(module.read_text().replace('"0.2.0.dev0"', '"0.2.0.dev0+old"'))
-    with Site(tmp_path) as site:
+    module.write_text(module.read_text().replace('"0.2.0"', '"0.2.0+old"'))
+    serve_dynamodb, backup_service = (
+        "--dynamodb 127.0.0.1:{port}",
+        "kvorum backup /backup --continuous",
+    )
+    restore_points = []
 
-        def upgraded_nodes() -> set[str]:
-            with site.connect(EU) as client:
-                software = {name: client.status(name).software for name in "abc"}
-            return {name for name, text in software.items() if "+old" not in text}
+    def upgraded_nodes() -> set[str]:
+        with site.connect(EU) as client:
+            software = {name: client.status(name).software for name in "abc"}
+        return {name for name, text in software.items() if "+old" not in text}
 
+    def connect(**options: Any) -> Any:
+        return clients.enter_context(closing(sdk_client(site, url, **options)))
+
+    def stop_backup() -> None:
+        restore_points.append((deepcopy(keys), set(ids), restorable_time(site)))
+        site.stop("backup")
+
+    def upgrade_backup() -> None:
+        stop_backup()
+        site.run(backup_service)
+
+    with Site(tmp_path) as site, ExitStack() as clients:
         site.install("old", tmp_path / "old")
         site.install("0.3.0")
-        site.create_cluster(three_nodes("abc", 0))
+        site.create_cluster(three_nodes("abc", 0), serve_dynamodb)
+        site.run(WAIT_UNTIL_HEALTHY)
+        url = add_user(site, "--admin 'dynamodb.*'")
+        dynamodb, streams = connect(), connect(service="dynamodbstreams")
+        writers = [connect(machine=each, retries={"max_attempts": 0}) for each in range(3)]
+        arn = create_streamed_table(dynamodb)
+        site.run(backup_service)
+        restorable_time(site)
         site.follow(UPGRADE, "Prepare", skipping=[2])  # Both releases are already installed.
-        with writes_survive(site, EU, EU):
+        with writes_survive(site, EU, EU) as keys, writing_items(writers) as ids:
             assert upgraded_nodes() == set()
+            paused = StreamConsumer(streams, arn)
+            paused.read_until(ids)
             for machine in range(3):
+                written = len(ids)
                 site.follow(UPGRADE, "Upgrade each node", machines=[machine])
-            site.follow(UPGRADE, "Finish")
+                assert len(ids) > written
+            StreamConsumer(streams, arn).read_until(ids)  # Another consumer overtakes it.
+            site.follow(UPGRADE, "Finish", by_hand={2: upgrade_backup})
             assert upgraded_nodes() == set("abc")
+            paused.read_until(ids)
+            stop_backup()
             site.follow(UPGRADE, "Roll back", machines=[0])
             assert upgraded_nodes() == set("bc")
+        stored = stored_ids(dynamodb)
+        paused.read_until(stored)
+        assert set(ids) <= set(stored)
+        assert sorted(paused.ids) == stored
+
+        site.run("kvorum backup verify /backup")
+        site.run("ln -sfn /opt/kvorum-0.3.0 /opt/kvorum")
+        # The old release's service has recorded the first point, and the new one's the second.
+        for name, (saved_keys, saved_ids, moment) in zip("xy", restore_points, strict=True):
+            site.kill(*site.nodes)
+            site.create_cluster({name: NEW}, serve_dynamodb)
+            site.run(f"kvorum restore /backup --at {moment}")
+            check_writes(site, NEW, saved_keys)
+            assert saved_ids <= set(stored_ids(dynamodb))
 
 
 def test_upgrade_that_stops_all_nodes_keeps_all_data(tmp_path: Path) -> None:
@@ -250,15 +321,7 @@ def test_runbook_restores_one_table_and_the_whole_cluster(site: Site) -> None:
 def test_runbook_restores_one_dynamodb_table(site: Site) -> None:
     start_single_node(site, f"--dynamodb 127.0.0.1:{site.spare_port}")
     url = add_user(site, "--admin 'dynamodb.*' --monitor")
-    site.run("kvorum secure ca /etc/kvorum/cluster.pem > ca.pem")
-    dynamodb = boto3.client(
-        "dynamodb",
-        endpoint_url=f"https://127.0.0.1:{site.spare_port}",
-        verify=str(site.folder / "ca.pem"),
-        region_name="eu-west-1",
-        aws_access_key_id=url["name"],
-        aws_secret_access_key=url["secret"],
-    )
+    dynamodb = sdk_client(site, url)
 
     def put(user: str, city: str) -> None:
         dynamodb.put_item(TableName="carts", Item={"user": {"S": user}, "city": {"S": city}})

@@ -148,12 +148,15 @@ class Site:
             self.run(f"ln -s /opt/kvorum-{version} /opt/kvorum")
 
     def create_cluster(self, nodes: Mapping[str, str], options: str = "") -> None:
-        """Create and start a secure cluster. ``nodes`` has the ``--node`` text for each name."""
+        """Create and start a secure cluster. ``nodes`` has the ``--node`` text for each name.
+
+        ``{port}`` in the options stands for a spare port, which differs for each node.
+        """
         if not self.cluster_file.exists():
             self.run("kvorum secure init /etc/kvorum/cluster.pem")
         self.write_topology(nodes)
-        for name in nodes:
-            self.configure(name, f"{SECURE} {options}")
+        for port, name in enumerate(nodes, self.spare_port):
+            self.configure(name, f"{SECURE} {options.format(port=port)}")
         self.start(*nodes)
 
     def write_topology(self, nodes: Mapping[str, str]) -> None:
@@ -323,8 +326,13 @@ def restorable_time(site: Site, address: str = EU) -> str:
 
 
 @contextmanager
-def writes_survive(site: Site, first_address: str, last_address: str) -> Iterator[None]:
-    """Write to a plain and an atomic table during the block, then read all acknowledged writes."""
+def writes_survive(
+    site: Site, first_address: str, last_address: str
+) -> Iterator[dict[str, list[str]]]:
+    """Write to a plain and an atomic table during the block, then read all acknowledged writes.
+
+    Yields the growing lists of acknowledged keys, by table.
+    """
     stop = threading.Event()
     acknowledged: dict[str, list[str]] = {name: [] for name in TABLES}
 
@@ -352,11 +360,16 @@ def writes_survive(site: Site, first_address: str, last_address: str) -> Iterato
         writer = threads.submit(write, client)
         try:
             wait_for_more_writes()
-            yield
+            yield acknowledged
             wait_for_more_writes()
         finally:
             stop.set()
         writer.result()
-    with site.connect(last_address) as client:
+    check_writes(site, last_address, acknowledged)
+
+
+def check_writes(site: Site, address: str, acknowledged: Mapping[str, Sequence[str]]) -> None:
+    """Check that a cluster has these writes of ``writes_survive``."""
+    with site.connect(address) as client:
         for name, keys in acknowledged.items():
             assert [key for key in keys if client.table(name).get(key).value != b"written"] == []
