@@ -208,7 +208,7 @@ def _options_error(settings: TableSettings) -> BadRequest | None:
     for extra in settings.extra:
         if extra.name in settings.__struct_fields__ or not _OPTION_NAME.fullmatch(extra.name):
             return BadRequest(f"{extra.name!r} cannot be the name of an extra table option")
-    if settings.extra != _newest(settings.extra):
+    if settings.extra and settings.extra != _newest(settings.extra):
         return BadRequest("the extra options of a table must be unique and sorted by name")
     try:
         values = checked_options(options_of(settings))
@@ -252,6 +252,8 @@ def _newest(options: Iterable[ExtraOption]) -> tuple[ExtraOption, ...]:
 def _merged(current: TableSettings, received: TableSettings) -> TableSettings:
     """Return the merge of two states of one table. A dropped table has no extra options."""
     winner = current if current == received else max(current, received, key=_rank)
+    if not (current.extra or received.extra):
+        return winner
     extra = () if winner.dropped else _newest(current.extra + received.extra)
     return winner if extra == winner.extra else msgspec.structs.replace(winner, extra=extra)
 

@@ -251,6 +251,8 @@ class Tables:
         """Merge table settings and user records, and store and broadcast those that are new."""
         shared = self._shared
         for settings in tables:
+            if settings == self._registry.by_id(settings.id):
+                continue  # A member may send thousands of tables, of which few have changed.
             problem = settings_error(settings, shared.ring.n)
             if problem:
                 # Do not store invalid settings. They would make every request for the table fail,
