@@ -27,11 +27,13 @@ NAMES = (
 # The first release that stores a summary of the records with each flush.
 FIRST_WITH_SUMMARY = "0.2.0.dev0+4a426a3"
 # The first release whose nodes can run in one cluster with current nodes.
-FIRST_SUPPORTED = "0.2.0.dev0+4d77673"
+FIRST_SUPPORTED = "0.2.0"
 
 RELEASES = [Path(__file__).parent / "releases" / name for name in NAMES]
 UNSUPPORTED = RELEASES[: NAMES.index(FIRST_SUPPORTED)]
 SUPPORTED = RELEASES[NAMES.index(FIRST_SUPPORTED) :]
+# The release with which tests of rolling upgrades start.
+PREVIOUS = SUPPORTED[0]
 
 
 def is_at_least(release: Path, name: str) -> bool:

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, founding_view, make_topology
-from tests.compatibility.release_order import SUPPORTED
+from tests.compatibility.release_order import PREVIOUS
 from tests.support.processes.cluster import RunningCluster
 from tests.support.processes.ports import free_port_range
 from tests.support.waiting import wait_until
@@ -32,7 +32,7 @@ def test_values_of_one_release_are_removed_by_the_other(
     def start(name: str, is_release: bool) -> None:
         with pytest.MonkeyPatch.context() as environment:
             if is_release:
-                environment.setenv("PYTHONPATH", str(source_of(SUPPORTED[-1])))
+                environment.setenv("PYTHONPATH", str(source_of(PREVIOUS)))
             cluster.processes[name].start()
 
     def stored_records() -> int:

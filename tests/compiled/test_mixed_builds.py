@@ -7,7 +7,6 @@ import os
 from contextlib import closing, contextmanager
 from functools import partial
 from itertools import cycle, islice
-from pathlib import Path
 from unittest.mock import patch
 
 import boto3
@@ -26,6 +25,7 @@ from kvorum.wire.messages.dynamodb import DynamoQuery
 from scripts import compiled
 from tests.compatibility.features import ANY_LOGIN, read_stream
 from tests.compatibility.make import extract
+from tests.compatibility.release_order import PREVIOUS
 from tests.support import command_line
 from tests.support.fakes.dynamodb import index, table
 from tests.support.processes.cluster import running_cluster
@@ -34,7 +34,6 @@ from tests.support.waiting import wait_until
 
 pytestmark = [requires("compiler"), pytest.mark.timeout(1800)]
 
-RELEASE = Path(__file__).parents[1] / "compatibility" / "releases" / "0.2.0.dev0+4d77673"
 KEYS = [f"key {number:02}" for number in range(40)]
 
 
@@ -229,7 +228,7 @@ def test_cluster_of_both_builds_serves_every_kind_of_request(unsent, tmp_path):
 
 
 def test_scans_work_on_every_node_during_a_rolling_upgrade(tmp_path):
-    extract(RELEASE / "source.tar.xz", tmp_path)
+    extract(PREVIOUS / "source.tar.xz", tmp_path)
     builds = dict.fromkeys("abcd", tmp_path)
     with cluster_of(builds) as cluster:
         write_dynamodb(cluster.processes["a"], "items")

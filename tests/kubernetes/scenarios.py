@@ -162,7 +162,7 @@ def test_upgrades_turn_tls_on_and_refuse_harmful_values(cluster: Installation) -
         cluster.wait_for("new rights", lambda: all("app*" not in u.rights for u in client.users()))
 
 
-def test_manifests_of_the_last_release_are_upgraded_in_place(cluster: Installation) -> None:
+def test_manifests_with_member_script_are_upgraded_in_place(cluster: Installation) -> None:
     """Follows the procedure in ``deploy/README.md``. The old pods run the old source code."""
     cluster.check_out("4d77673")
     shutil.copytree(cluster.folder / "deploy" / "kubernetes", cluster.folder, dirs_exist_ok=True)
@@ -182,9 +182,7 @@ def test_manifests_of_the_last_release_are_upgraded_in_place(cluster: Installati
     cluster.kubectl("patch", "statefulset", "kvorum", "-p", strategy)
     shutil.copytree(DEPLOY / "kubernetes", cluster.folder, dirs_exist_ok=True)
     cluster.kubectl("apply", "-k", ".")
-    for pod in cluster.pods():
-        cluster.run(*check)
-        cluster.kubectl("delete", "pod", pod)
+    cluster.kubectl("delete", "pod", *cluster.pods())  # They are too old for a rolling upgrade.
     cluster.kubectl(
         "patch", "statefulset", "kvorum", "-p", strategy.replace("OnDelete", "RollingUpdate")
     )

@@ -55,8 +55,8 @@ def test_checker_catches_a_member_that_is_forgotten_with_a_quorums_writes(
     mistake: Mistake, fault: str, seconds: int, checker: str, monkeypatch: Patch
 ) -> None:
     draw = partial(draw_lost_quorum, PlannedFault(5 * SECOND, fault, 4, duration=seconds * SECOND))
-    # After a lost disk, a dead owner is not even replaced, which would hide the mistakes. Nodes of
-    # 4d77673 do not report such losses, so forgetting must be safe without their reports.
+    # After a lost disk, a dead owner is not even replaced, which would hide the mistakes.
+    # Forgetting must be safe even without the reports of such losses.
     monkeypatch.setattr(ProgressReporter, "incomplete_partitions", lambda self: [])
     result = run_plan(draw(1))
     assert (result.failures, result.counts["members forgotten"]) == ([], 0)

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 import kvorum
-from kvorum.client.core.node_connection import NodeConnection
+from kvorum.client.ops.requests import Put
 from kvorum.simulator.plans.plan import FIRST_CLIENT
 from kvorum.simulator.run import run_plan
 from kvorum.simulator.runtime import network
@@ -34,14 +34,8 @@ def freeze_coordinator(cluster, resolution):
 
 @pytest.fixture(params=["with deadlines", "earlier release"])
 def any_client(request, monkeypatch):
-    welcomed = NodeConnection.welcomed
-
-    def without_deadlines(self, welcome, now):
-        welcomed(self, welcome, now)
-        self.enforces_deadlines = False
-
     if request.param == "earlier release":
-        monkeypatch.setattr(NodeConnection, "welcomed", without_deadlines)
+        monkeypatch.setattr(Put, "expire_after", lambda put, lifetime_us, connection: None)
 
 
 @pytest.mark.usefixtures("any_client")

@@ -21,7 +21,7 @@ FUNCTION_STATEMENTS_MAX = 55
 # The commits of the releases, oldest first (see ``docs/internals/releases.md``).
 RELEASE_COMMITS = ("5079efa", "b9bf189", "0199deb", "b936c2a", "4a426a3", "4d77673", "2fed12b")
 # The releases whose nodes can run in one cluster with current nodes.
-SUPPORTED_COMMITS = RELEASE_COMMITS[RELEASE_COMMITS.index("4d77673") :]
+SUPPORTED_COMMITS = RELEASE_COMMITS[RELEASE_COMMITS.index("2fed12b") :]
 
 # Code that must behave identically in every process, regardless of PYTHONHASHSEED.
 DETERMINISTIC = (

@@ -44,12 +44,6 @@ class PeerFeatures:
         """Return whether a member is known not to enforce an extra table option."""
         return member in self._welcomes and name not in self._welcomes[member].table_options
 
-    # Compatibility with 4d77673: its nodes ignore the deadlines of puts.
-    def enforces_deadlines(self, member: int) -> bool:
-        """Return whether a member is known to refuse a put after the put's deadline."""
-        welcome = self._welcomes.get(member)
-        return welcome is not None and welcome.put_deadlines
-
     # Compatibility with 2fed12b: its followers do not compare the reads of a Raft leader.
     def compares_checks(self, member: int) -> bool:
         """Return False if a member is known not to understand the checks in AppendEntries."""

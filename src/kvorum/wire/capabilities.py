@@ -12,7 +12,7 @@ from kvorum.wire.messages import Hello, Message, Welcome
 
 # Completes a sentence whose subject is a node for which ``is_supported_node`` is false.
 UNSUPPORTED_RELEASE: Final = (
-    "runs a kvorum release older than build 4d77673, which is too old for this release. To "
+    "runs a kvorum release older than 0.2.0, which is too old for this release. To "
     "upgrade, stop all nodes, and then start them with the new release, which keeps their data. "
     "Until then, use the old release for all nodes and clients (see docs/operate/upgrade.md)"
 )
@@ -33,11 +33,13 @@ _FLAGS: Final = {
 
 
 def is_supported_node(greeting: Hello | Welcome) -> bool:
-    """Return whether the node that sent a handshake message runs 4d77673 or a later release.
+    """Return whether the node that sent a handshake message runs 0.2.0 or a later release.
 
-    Several releases share a version number, so this tests fields that 4d77673 was the first to set.
+    The oldest releases are recognized by fields that they do not set. The ``Hello`` of the last
+    development builds of 0.2.0 differs from the release's only in the version.
     """
-    return greeting.array_scans if isinstance(greeting, Hello) else bool(greeting.handles)
+    has_fields = greeting.array_scans if isinstance(greeting, Hello) else bool(greeting.handles)
+    return has_fields and not greeting.software.startswith("kvorum 0.2.0.dev")
 
 
 def has_tag(bitmap: bytes, kind: type[Message]) -> bool:
@@ -51,14 +53,14 @@ def announce(welcome: Welcome, kinds: Iterable[type[Message]]) -> Welcome:
     welcome.handles = _bitmap(tags)
     for flag, tag in _FLAGS.items():
         setattr(welcome, flag, tag in tags)
-    # Compatibility with 4d77673: its nodes fall back to older formats without these flags.
-    welcome.changes = welcome.any_row = True
+    # Compatibility with clients of 2fed12b: they give puts a deadline only with these flags.
+    welcome.put_deadlines = welcome.put_deadlines_everywhere = True
     return welcome
 
 
 def announce_as_member(hello: Hello) -> Hello:
     """Fill in the capabilities of a node that connects to another member."""
-    hello.changes = hello.any_row = hello.array_scans = hello.wants_progress = True
+    hello.array_scans = hello.wants_progress = True
     return hello
 
 

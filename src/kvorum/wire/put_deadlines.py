@@ -5,7 +5,7 @@ through another node, and then replace a later write. A client therefore moves a
 previous attempt has expired (``client/core/retry_policy.py``).
 
 A put states its deadline as a *lifetime*, which counts from the time at which it was first sent.
-The lifetime is a floating-point number in one byte that older nodes ignore, and 0 means none.
+The lifetime is a floating-point number in one byte, and 0 means none.
 
 Both times are on the receiving node's steady clock, so wall clocks do not matter. The sender reads
 that clock from the handshake. The reading is old when it arrives, which makes deadlines early and
@@ -17,7 +17,7 @@ from typing import Final
 
 from kvorum.errors import EXPIRED
 from kvorum.model.binary import u64
-from kvorum.wire.client_frames import FAILURE_HEAD_BYTES, LIFETIME_OFFSET, refused_frame_with_value
+from kvorum.wire.client_frames import FAILURE_HEAD_BYTES, refused_frame_with_value
 from kvorum.wire.framing import FrameInvalid
 
 LIFETIME_UNIT_US: Final = 250
@@ -50,10 +50,6 @@ def code_at_most(lifetime_us: int) -> int:
 def time_to_start(timeout_us: int) -> int:
     """Return how long a request may wait, so that its response can still arrive in time."""
     return timeout_us - min(timeout_us // 3, RESPONSE_TIME_MAX_US)
-
-
-def without_deadline(payload: bytes) -> bytes:
-    return payload[:LIFETIME_OFFSET] + b"\0" + payload[LIFETIME_OFFSET + 1 :]
 
 
 def expired_frame(request: int, steady: int, is_sender_ahead: bool) -> bytes:

@@ -22,9 +22,7 @@ class LeaderScanResult(msgspec.Struct, array_like=True, gc=False):
     # If a scan of a Raft log starts later than requested: a timestamp that no missing change of the
     # table exceeds, or 0 if none is known.
     gap_time: int = 0
-    # Whether the rows have whole records instead of values.
-    # Compatibility with 4d77673: its nodes test this flag.
-    has_records: bool = False
+    has_records: bool = False  # Unused, but keeps the positions of the later fields.
     # In a leader's scan of records: the index of the first log entry that the rows do not reflect.
     log_end: int = 0
 

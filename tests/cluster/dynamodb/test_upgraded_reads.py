@@ -1,9 +1,8 @@
-"""Indexes, stream positions and ranges keep working while nodes of 4d77673 are upgraded."""
+"""Indexes, stream positions and ranges keep working during a rolling upgrade."""
 
 import os
 from contextlib import closing
 from functools import partial
-from pathlib import Path
 from unittest.mock import patch
 
 import boto3
@@ -12,11 +11,11 @@ import pytest
 import kvorum
 from tests.compatibility.features import ANY_LOGIN
 from tests.compatibility.make import extract
+from tests.compatibility.release_order import PREVIOUS
 from tests.support.fakes.dynamodb import index, table
 from tests.support.processes.cluster import running_cluster
 
 pytestmark = pytest.mark.long
-RELEASE = Path(__file__).parents[2] / "compatibility" / "releases" / "0.2.0.dev0+4d77673"
 TABLE = table(
     "jobs",
     "id:N",
@@ -82,7 +81,7 @@ def check_native_range(node, key):
 
 
 def test_reads_are_correct_on_every_node_during_a_rolling_upgrade(tmp_path):
-    extract(RELEASE / "source.tar.xz", tmp_path)
+    extract(PREVIOUS / "source.tar.xz", tmp_path)
     old = set("abc")
 
     def start_release(name, start, *arguments):

@@ -4,8 +4,8 @@ from typing import Any, get_args
 
 import pytest
 
-from kvorum.wire.capabilities import announce, has_tag
-from kvorum.wire.messages import ROLE_CLIENT, Hello, StoreStart, Welcome
+from kvorum.wire.capabilities import announce, has_tag, is_supported_node
+from kvorum.wire.messages import ROLE_CLIENT, ROLE_CONTROL, Hello, StoreStart, Welcome
 from kvorum.wire.messages.union import Control
 from tests.support.fakes.recording import OneNode
 
@@ -44,5 +44,19 @@ def test_node_announces_its_handlers_and_the_flags_that_older_releases_read() ->
     kinds = [*node.request_handlers, *node.message_handlers]
     assert handled(welcome) == {kind.__name__ for kind in kinds}
     # Only a server adds the DynamoDB API to its node.
-    unset = [flag for flag in (*FLAGS, "changes", "any_row") if not getattr(welcome, flag)]
+    unset = [
+        flag
+        for flag in (*FLAGS, "put_deadlines", "put_deadlines_everywhere")
+        if not getattr(welcome, flag)
+    ]
     assert unset == ["dynamodb"]
+
+
+@pytest.mark.parametrize("version", ["0.2.0.dev0", "0.2.0", "0.2.1.dev0", "0.3.0"])
+@pytest.mark.parametrize("has_fields", [False, True])
+def test_nodes_are_supported_from_version_0_2_0(version: str, has_fields: bool) -> None:
+    software = f"kvorum {version} (compiled)"
+    hello = Hello(1, 1, ROLE_CONTROL, software=software, array_scans=has_fields)
+    welcome = welcome_with(software=software, handles=b"\1" if has_fields else b"")
+    expected = has_fields and version != "0.2.0.dev0"
+    assert is_supported_node(hello) == is_supported_node(welcome) == expected

@@ -65,13 +65,12 @@ class DiskWatch:
         responses = dict(poll.responses)
         for member in poll.topology.members:
             answer = responses.get(member.id)
-            if answer is None or answer.end is None or member.state == "lost":
+            if answer is None or answer.disk is None or member.state == "lost":
                 continue
             disk = self.disks.setdefault(member.id, Disk(member.name, member.region, None))
-            mark = answer.disk or DiskMark(b"", answer.end.start_count, answer.end.nonce, 0)
-            if disk.mark and has_lost_disk(disk.mark, mark, answer):
+            if disk.mark and has_lost_disk(disk.mark, answer.disk, answer):
                 disk.lost = _owned(poll.topology, member.id, member.region)
-            disk.mark = mark
+            disk.mark = answer.disk
 
     def _forget_refilled(self, poll: Poll) -> None:
         topology, responses = poll.topology, dict(poll.responses)
@@ -108,9 +107,7 @@ class DiskWatch:
 
 def has_lost_disk(before: DiskMark, now: DiskMark, answer: LogAnswer) -> bool:
     """Return whether a node has restarted with less than it had synced."""
-    # Compatibility with 4d77673: its nodes do not check the mark, but most losses are evident.
-    is_evident = now.start_count <= before.start_count
-    return now.nonce != before.nonce and (answer.has_lost_disk or is_evident)
+    return now.nonce != before.nonce and answer.has_lost_disk
 
 
 def _owned(topology: Topology, member: int, region: str) -> list[int]:

@@ -96,7 +96,7 @@ class _OpenPoll:
         return [
             member.id
             for member in self.topology.members
-            # Compatibility with 4d77673: the ``first_epoch`` of its nodes is always 0.
+            # The ``first_epoch`` of a node without a log is always 0.
             if member.id in self.answers
             and 0 < self.answers[member.id].first_epoch < self.topology.epoch
         ]

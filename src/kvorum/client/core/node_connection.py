@@ -70,7 +70,6 @@ class NodeConnection:
         "delay_us",
         "delayed_at",
         "download",
-        "enforces_deadlines",
         "failed_at",
         "failures",
         "frame_bytes_max",
@@ -128,7 +127,6 @@ class NodeConnection:
         # The offset from the client's clock (``now``) to the clock by which the node measures the
         # age of retried puts.
         self.clock_offset = 0
-        self.enforces_deadlines = False  # Whether the node refuses puts that have expired.
         self.frame_bytes_max = 0
         self.retry_window = 0
         self.welcome: Welcome | None = None  # The node's response in the latest handshake.
@@ -258,7 +256,6 @@ class NodeConnection:
         self.start_id = welcome.start.store_id + welcome.start.nonce
         self.lineage = welcome.cluster_id
         self.clock_offset = welcome.steady - now
-        self.enforces_deadlines = welcome.put_deadlines
         self.frame_bytes_max = welcome.frame_bytes_max
         self.retry_window = welcome.retry_window
         self.welcome = welcome

@@ -435,19 +435,9 @@ class ClientSession(PendingRequests):
 
     def _prepare_attempt(self, put: Put[Any], connection: NodeConnection) -> None:
         """Decide whether a put may move after this attempt, and give the attempt its deadline."""
-        # Compatibility with 4d77673: its nodes ignore deadlines, so moving past them is unsafe.
         if put.retries_by_default and not put.is_pinned:
-            welcome = connection.welcome
-            put.repeatable = connection.enforces_deadlines and (
-                put.to_owner or (welcome is not None and welcome.put_deadlines_everywhere)
-            )
-        if connection.enforces_deadlines:
-            put.expire_after(attempt_lifetime(put, connection, self.io.now), connection)
-        else:
-            put.expiry = put.harmless_at = 0
-        if put.retries_by_default and put.is_pinned:
-            # This attempt may never expire, so only its own response can settle the put.
-            put.harmless_at = NEVER
+            put.repeatable = True
+        put.expire_after(attempt_lifetime(put, connection, self.io.now), connection)
         if put.later is not None:
             self._order.unblock(put.later)
 

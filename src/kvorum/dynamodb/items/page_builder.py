@@ -10,7 +10,7 @@ from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.expressions.conditions import Condition
 from kvorum.dynamodb.expressions.document_paths import Projection
 from kvorum.dynamodb.expressions.key_conditions import KeyCondition
-from kvorum.dynamodb.items.pagination import position_key, supports_position_keys
+from kvorum.dynamodb.items.pagination import position_key
 from kvorum.dynamodb.leader_functions import decode_item, encode, json_of
 from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.schema.attribute_values import Item, size_of
@@ -148,10 +148,9 @@ class PageBuilder:
             self.is_full = True
         if not SKIPPED_MAX.is_reached_by(self.skipped):
             return
-        if self._last:
-            self.is_full = True
-        elif supports_position_keys(call):
-            self.is_full, self._last_key = True, position_key(position)
+        self.is_full = True
+        if not self._last:
+            self._last_key = position_key(position)
 
     def response(self, call: ApiCall) -> Steps[bytes]:
         """Return the response, with LastEvaluatedKey if more items may follow."""

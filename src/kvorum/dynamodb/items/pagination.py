@@ -3,7 +3,6 @@
 from base64 import b64decode, b64encode
 from typing import Final
 
-from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.errors import AmbiguousType, Failure, invalid
 from kvorum.dynamodb.expressions.key_conditions import KeyCondition
 from kvorum.dynamodb.schema.attribute_values import Item, checked_item
@@ -11,7 +10,6 @@ from kvorum.dynamodb.schema.key_encoding import MISMATCH, KeySchema
 from kvorum.dynamodb.store.catalog import DynamoTable, SecondaryIndex
 from kvorum.dynamodb.store.index_maintenance import StorageKey, digest_of, index_entry_key
 from kvorum.storage.engine import MAX_KEY_BYTES
-from kvorum.wire.messages.replica_reads import ReplicaReadQuery
 
 START_INVALID: Final = "The provided starting key is invalid"
 # The only attribute in the LastEvaluatedKey of a page that has ended before it found any item.
@@ -35,17 +33,6 @@ def check_position(position: bytes, low: bytes, high: bytes) -> None:
     """Reject a position outside the range of engine keys that the request covers."""
     if not low <= position <= high or not POSITION_BYTES_MIN <= len(position) <= MAX_KEY_BYTES + 1:
         raise invalid(START_INVALID)
-
-
-# Compatibility with 4d77673: its nodes accept only the keys of items.
-def supports_position_keys(call: ApiCall) -> bool:
-    """Return whether every node can continue a page from a result of ``position_key``."""
-    peers = call.node.peer_features
-    return all(
-        peers.handles(member, ReplicaReadQuery)
-        for member in call.node.peer_ids
-        if member in peers.volatile  # Nothing is known about a member before its first handshake.
-    )
 
 
 def checked_start(start: Item) -> Item:

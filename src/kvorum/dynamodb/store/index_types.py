@@ -45,7 +45,6 @@ class IndexedWrite(msgspec.Struct, array_like=True):
     claimed: list[tuple[int, bytes, bytes]]
     expiry: str = ""  # The name of the time-to-live attribute, or "" if there is none.
     at: int = 0  # When the write was requested, in seconds since 1970.
-    # Compatibility with 4d77673: its nodes neither set nor read the remaining fields.
     takes_turns: bool = False  # See ``features/atomic/key_turns.py``.
     wants_item: bool = False  # Whether ``EntriesMissing`` should include the current item.
 

@@ -89,9 +89,7 @@ def scan_on_leader(core: Core, leader: RaftLeader, payload: bytes) -> tuple[byte
             record = record_of(stored)
             if is_alive(record) and not expires_by(record, core.clocks.wall):
                 rows.append((key, record if has_records else Value(record[HEAD_BYTES:]).data))
-    result = LeaderScanResult(
-        chunk.start, chunk.end, rows, has_records=has_records, log_end=log.last_index + 1
-    )
+    result = LeaderScanResult(chunk.start, chunk.end, rows, log_end=log.last_index + 1)
     check = leader.groups.cross_checks.of_chunk(table_id, chunk, core.clocks.wall)
     return _as_record(result), check
 

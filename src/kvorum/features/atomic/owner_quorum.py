@@ -41,7 +41,6 @@ class OwnerQuorum:
             if member == core.me:
                 by_latency.append((-1, member))
             elif (
-                # Compatibility with 4d77673: its nodes do not handle these queries.
                 core.peer_features.handles(member, kind)
                 and core.env.reaches(member)
                 and (link is None or not link.silent)

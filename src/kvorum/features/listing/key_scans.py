@@ -81,10 +81,8 @@ class KeyScans(Task):
         self._scans: deque[_Scan] = deque()
 
     def on_query(self, member: int, query: KeyScanQuery) -> None:
-        self.admit(query, partial(self._core.env.send, member))
-
-    def admit(self, query: KeyScanQuery, respond: Respond) -> None:
         """Start a scan for another member, or refuse it."""
+        respond = partial(self._core.env.send, member)
         if (
             len(self._scans) < SCANS_MAX
             and 1 <= query.limit <= PAGE_KEYS_MAX

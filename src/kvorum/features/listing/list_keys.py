@@ -22,7 +22,6 @@ from kvorum.errors import BadRequest, QuorumNotMet, Refused
 from kvorum.features.listing.key_quorum import Quorum, Segment
 from kvorum.features.listing.key_scans import EXAMINED_MAX, KeyScans
 from kvorum.features.listing.key_survey import KeySurvey
-from kvorum.features.listing.older_nodes import serve_older_node
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.quorum import Resolution
 from kvorum.overrides import override
@@ -43,8 +42,6 @@ from kvorum.wire.messages.listing import (
     KeyScanQuery,
     KeyScanResponse,
     KeysQuery,
-    LocalKeysQuery,
-    LocalKeysResponse,
 )
 
 # Maximum number of pages of keys that this node collects for its clients at the same time.
@@ -74,9 +71,6 @@ class KeyListing(Feature):
         return {
             KeyScanQuery: self.scans.on_query,
             KeyScanResponse: self._core.queries.on_response,
-            # Compatibility with 4d77673: its nodes may use these two messages instead.
-            LocalKeysQuery: partial(serve_older_node, self._core, self.scans),
-            LocalKeysResponse: self._core.queries.on_response,
         }
 
     def on_query(self, client: ClientChannel, query: KeysQuery) -> None:

@@ -51,9 +51,9 @@ class LoadMonitor(Feature):
         unknown = NodeLoad(self._release, False, 0, self._busy_target)
         loads: dict[int, NodeLoad | None] = {core.me: self._own_load()}
         for peer in self._running_peers(down):
-            # Compatibility with 4d77673: its nodes do not report their load.
-            is_older = not core.peer_features.handles(peer, LoadQuery)
-            loads[peer] = None if is_older else self._peers.get(peer, unknown)
+            # A peer may run without this feature, or may not have been connected yet.
+            is_unmeasured = not core.peer_features.handles(peer, LoadQuery)
+            loads[peer] = None if is_unmeasured else self._peers.get(peer, unknown)
         return size_region(core.ring.view, down, loads)
 
     @override

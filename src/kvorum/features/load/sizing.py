@@ -62,7 +62,7 @@ def size_region(
 ) -> Sizing:
     """Return the sizing of the region in ``view``.
 
-    ``loads`` may cover only a sample of the running members. It has None for a member whose release
+    ``loads`` may cover only a sample of the running members. It has None for a member that
     does not measure its load.
     """
     nodes = sum(member.id not in down for member in view.members)

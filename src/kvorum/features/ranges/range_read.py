@@ -414,21 +414,15 @@ class RangeChunkCoordinator(RestartableRead):
                     "requested range; check that all nodes run compatible kvorum versions"
                 )
             rows.append((key, record))
-        low, high = answer.start, answer.end
         for key, record in rows:
-            # Compatibility with 4d77673: its nodes respond to a probe with their records.
-            if self._probe_at:
-                if is_live(record, 0, self._probe_at):
-                    low, high = (max(low, key + b"\0"), high) if reverse else (low, min(high, key))
-                continue
             current = self.merged_record(key)
             if not current or supersedes(record, current):
                 self.changed[key] = record
             elif not supersedes(current, record):
                 self.changed[key] = merge(current, record)
         if not self.answered:
-            self.low = max(self.low, low)
-            self.high = min(self.high, high)
+            self.low = max(self.low, answer.start)
+            self.high = min(self.high, answer.end)
 
     def _count(self, peer: int, answer: RangeChunkResponse | None) -> None:
         """Count a peer's response, and finish the read if the quorum is now reached."""

@@ -116,11 +116,10 @@ class Forgetting:
         core = self._core
         voters = [voter for voter in self._controller.voters if voter not in core.members.gone]
         asked = sorted({*sharing_partitions(topology, member.id), *voters} - {core.me})
-        # Compatibility with 4d77673: its nodes do not support ``ForgetQuery``.
         if unknown := [node for node in asked if not core.peer_features.handles(node, ForgetQuery)]:
             self._connect(unknown)
             names = _names(topology, unknown)
-            self._obstacles[member] = f"these nodes are not connected or need an upgrade: {names}"
+            self._obstacles[member] = f"these nodes are not connected: {names}"
             return
         query = ForgetQuery(0, member.id, topology.epoch)
         conclude = partial(self._conclude, member, query)

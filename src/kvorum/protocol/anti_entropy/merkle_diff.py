@@ -509,8 +509,7 @@ class MerkleDiff:
         reader = self._reader
         keys = missed_here or reader.missed.next_keys(self.member, blocks)
         keys = sorted(filter(is_record_key, keys))
-        # Compatibility with 4d77673: its nodes can only compare whole leaves.
-        if not keys or not reader.shared.peer_features.handles(self.member, MissedKeysQuery):
+        if not keys:
             return False
         if not missed_here and not reader.env.links[self.member].connected:
             # No record can be sent until the data connection opens, so keep the keys until then.

@@ -199,7 +199,9 @@ class AntiEntropyResponder:
             # The data connection opens separately, and no record can be sent without it.
             differing, unknown, missed = [], unknown + differing, []
         self._send(
-            BlocksResponse(query.number, differing, unknown, True, True, SIZE_FACTOR_MAX, missed)
+            BlocksResponse(
+                query.number, differing, unknown, size_factor=SIZE_FACTOR_MAX, missed=missed
+            )
         )
         return QUERY_COST + len(blocks) // 2
 

@@ -123,7 +123,7 @@ class DuplicateSearch:
         first_sent_at = shared.env.now - age_us
         put_id = put.client_id, put.counter
         self._searches[put_id] += 1
-        # Compatibility with 4d77673: its nodes do not support ``PutIdQuery``.
+        # Do not wait for members that this node has never connected to.
         asked = [member for member in members if shared.peer_features.handles(member, PutIdQuery)]
         unasked = [member for member in members if member not in asked]
         may_be_forgotten = is_add and (

@@ -68,9 +68,9 @@ class BlocksResponse(AntiEntropyMessage, tag=52):
     number: int
     differing: list[int]  # Blocks whose hashes differ.
     unknown: list[int]  # Blocks that the responder cannot compare at the moment.
-    # Compatibility with 4d77673: its nodes test the next two flags, which are always set.
-    supports_bulk: bool = False  # The responder supports ``RecordsQuery.bulk_records_max``.
-    supports_subranges: bool = False  # The responder supports ``SubrangesQuery``.
+    # The next two flags are unused, but keep the positions of the later fields.
+    supports_bulk: bool = False
+    supports_subranges: bool = False
     # The responder accepts queries that list up to this many times the normal number of leaves or
     # keys.
     size_factor: int = 1

@@ -69,7 +69,6 @@ class LogAnswer(Message, tag=221):
     # for example because the partition has no leader.
     undrained: list[int] = []
     behind: list[int] = []  # The owned partitions in which the node is catching up.
-    # Compatibility with 4d77673: its nodes leave the following fields at their defaults.
     first_epoch: int = 0  # The version of the node's topology when the query arrived.
     # If the node has just joined: the start of its log, and the log's age when the query arrived.
     origin: LogPosition | None = None

@@ -13,9 +13,6 @@ import msgspec
 from kvorum.wire.messages import Message
 
 PAGE_KEYS_MAX: Final = 1000
-# Compatibility with 4d77673: the error text with which a replica refuses a ``LocalKeysQuery``
-# because it may have missed writes. Nodes compare this string, so it must not change.
-CATCHING_UP: Final = "catching up"
 KeyPair = tuple[bytes, bytes]  # Partition key and sort key.
 
 
@@ -96,24 +93,4 @@ class KeyScanResponse(Message, tag=226):
     text: str = ""  # If nothing could be scanned, this is the reason.
 
 
-# Compatibility with 4d77673: its nodes send this to a member before their first handshake with it.
-class LocalKeysQuery(Message, tag=86):
-    """Member to member: the form of ``KeyScanQuery`` for older nodes, with a single range."""
-
-    request: int
-    table_id: bytes
-    prefix: bytes  # Only partition keys with this prefix are listed.
-    start: bytes  # The first engine key of the range.
-    end: bytes  # The exclusive end of the range.
-    limit: int  # The maximum number of keys in the response.
-    # Refuse with ``CATCHING_UP`` instead of listing a replica that may lack acknowledged writes.
-    caught_up_only: bool = False
-
-
-class LocalKeysResponse(Message, tag=87):
-    """The response to ``LocalKeysQuery``, with the first keys of the range."""
-
-    request: int
-    keys: list[KeyPair]
-    start: bytes  # The position up to which the range has been listed.
-    text: str = ""  # If no keys could be read, this is the reason.
+# Tags 86 and 87 are retired, and must not be reused.

@@ -51,8 +51,6 @@ from kvorum.wire.messages.listing import (
     KeyScanQuery,
     KeyScanResponse,
     KeysQuery,
-    LocalKeysQuery,
-    LocalKeysResponse,
 )
 from kvorum.wire.messages.load import LoadQuery, LoadResponse
 from kvorum.wire.messages.log_history import (
@@ -123,8 +121,6 @@ Control = (
     | KeysAnswer
     | KeyScanQuery
     | KeyScanResponse
-    | LocalKeysQuery
-    | LocalKeysResponse
     | RecordPageQuery
     | RecordPageAnswer
     | PageCheckQuery

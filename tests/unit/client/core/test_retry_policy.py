@@ -20,9 +20,9 @@ MS = 1000
 
 @pytest.fixture
 def world():
-    """Nodes that enforce deadlines, and whose clocks equal the client's."""
+    """Nodes whose clocks equal the client's."""
     world = ScriptedIoAdapter()
-    world.connect_all(put_deadlines=True, steady=world.now)
+    world.connect_all(steady=world.now)
     return world
 
 
@@ -65,32 +65,13 @@ def test_late_success_is_withheld_while_another_attempt_can_still_run(world, end
     assert (put.outcome().context, everywhere(world)) == (b"context", [])
 
 
-@pytest.mark.parametrize("has_deadlines", [True, False])
-def test_lww_put_moves_by_default_only_past_a_node_that_enforces_deadlines(has_deadlines):
-    world = ScriptedIoAdapter()
-    world.connect_all(put_deadlines=has_deadlines, steady=world.now)
+def test_lww_put_moves_by_default(world):
     world.submitted(make_put("t", "alice", b"book"))
     default = core_on().registry.live(DEFAULT_TABLE_ID)
     world.tell_table(replace(default, id=b"table id", name="t", resolution=Resolution.LWW))
     only(world)
     world.pass_time(150 * MS)
-    assert len(everywhere(world)) == has_deadlines
-
-
-def test_lww_put_that_has_moved_to_an_older_node_waits_for_that_node(world):
-    put = world.submitted(make_put("t", "alice", b"book"))
-    default = core_on().registry.live(DEFAULT_TABLE_ID)
-    world.tell_table(replace(default, id=b"table id", name="t", resolution=Resolution.LWW))
-    first, attempt = only(world)
-    for connection in world.session.routes.connections:
-        connection.enforces_deadlines = connection.member == first
-    world.pass_time(120 * MS)
-    older, retry = only(world)
-    world.confirm(first, attempt)
-    world.pass_time(SECOND)
-    assert not put.done
-    world.confirm(older, retry)
-    assert put.outcome().coordinator == older
+    assert len(everywhere(world)) == 1
 
 
 def test_late_put_makes_new_requests_avoid_its_node(world):

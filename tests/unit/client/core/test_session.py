@@ -226,6 +226,7 @@ def test_retry_option_resends_an_unconfirmed_put_to_another_node_with_the_same_i
     first, second, third = world.owners_of(b"alice")
     asked = world.one_asked(first)
     world.lose(first)
+    world.pass_time(put.harmless_at - world.now)
     world.one_asked(second)
     world.pass_time(CONTROL_HEDGE_DELAY_US)
     resent = world.one_asked(third)

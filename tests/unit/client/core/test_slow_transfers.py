@@ -3,15 +3,23 @@
 import pytest
 
 from kvorum.client.core.repeat_budget import WASTE_MEMORY_US, RepeatBudget
+from kvorum.client.ops.requests import make_put
 from kvorum.wire.messages.retries import Progress
 from kvorum.wire.progress import PAUSE_MAX_US
 from tests.support.fakes.scripted_session import SECOND, ScriptedIoAdapter, everywhere, only
 
 
+def start_upload(world):
+    """Send a large put that, as in an atomic table, may move before its attempt has expired."""
+    put = make_put("default", "alice", bytes(500_000))
+    put.repeatable = put.is_idempotent = True
+    return world.submitted(put)
+
+
 def test_upload_moves_only_when_its_progress_reports_have_stopped():
     world = ScriptedIoAdapter()
     world.connect_all()
-    put = world.put(value=bytes(500_000), retry=True)
+    put = start_upload(world)
     member, _ = only(world)
     for _ in range(8):
         world.pass_time(SECOND // 2)
@@ -27,7 +35,7 @@ def test_upload_moves_only_when_its_progress_reports_have_stopped():
 def test_missing_reports_count_only_against_a_node_that_can_send_them(without, moves):
     world = ScriptedIoAdapter()
     world.connect_all(without=without)
-    put = world.put(value=bytes(500_000), retry=True)
+    put = start_upload(world)
     world.pass_time(4 * SECOND)
     assert put.in_doubt == moves
 

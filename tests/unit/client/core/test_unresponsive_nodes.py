@@ -196,9 +196,10 @@ def test_retried_put_succeeds_with_the_first_confirmation_that_arrives(
     put = world.put(retry=True)
     first = world.owners_of(b"alice")[0]
     late = world.one_asked(first)
-    world.pass_time(FIRST_ATTEMPT_TIMEOUT_US)
+    world.pass_time(put.harmless_at - world.now)
     other, resent = only(world)
     world.confirm(first, late)
+    world.pass_time(put.harmless_at - world.now)
     assert put.outcome().coordinator == first
     world.confirm(other, resent)
     assert put.outcome().coordinator == first

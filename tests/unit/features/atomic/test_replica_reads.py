@@ -92,7 +92,7 @@ def test_replica_that_may_have_lost_entries_is_not_counted(members):
     assert seats.skippable(1, partition, seats.end_of_log(partition)) == MUST_READ
 
 
-def test_nodes_of_an_older_release_are_not_asked():
+def test_nodes_that_have_not_announced_the_query_are_not_asked():
     seats, _ = with_applied_value()
     learn_peer(seats.cluster[1].node, 2, without=ReplicaReadQuery)
     assert seats.read(1) == {0: b"ann"}

@@ -20,8 +20,6 @@ from kvorum.wire.messages.listing import (
     KeyScanQuery,
     KeyScanResponse,
     KeysQuery,
-    LocalKeysQuery,
-    LocalKeysResponse,
     ScannedRange,
     Standing,
 )
@@ -190,28 +188,30 @@ def test_response_to_a_query_from_before_restart_is_ignored(
     assert response.keys == []
 
 
+def scan_of_ring(harness: OneNode, request: int, limit: int) -> KeyScanQuery:
+    ranges = [(SPACE_RECORDS, SPACE_HINTS)]
+    return KeyScanQuery(request, DEFAULT_TABLE_ID, b"", ranges, limit, harness.ring.epoch)
+
+
 def test_node_lists_its_local_keys_for_a_peer() -> None:
     harness = node_with_keys(10, OneNode(durable=False).connect())
     harness.env.sent.clear()
-    harness.node.on_control(2, LocalKeysQuery(9, DEFAULT_TABLE_ID, b"", b"", b"\xff", 4))
-    harness.node.on_control(2, LocalKeysQuery(10, DEFAULT_TABLE_ID, b"", b"", b"\xff", 0))
+    harness.node.on_control(2, scan_of_ring(harness, 9, 4))
+    harness.node.on_control(2, scan_of_ring(harness, 10, 0))
     harness.advance(100_000)
-    responses = [
-        message for _, message in harness.env.sent if isinstance(message, LocalKeysResponse)
-    ]
+    responses = [message for _, message in harness.env.sent if isinstance(message, KeyScanResponse)]
     refused, response = responses
     assert (refused.request, bool(refused.text)) == (10, True)
-    assert (response.request, len(response.keys), response.text) == (9, 4, "")
-    assert b"\x01" < response.start < SPACE_HINTS
+    (scanned,) = response.ranges
+    assert (response.request, len(scanned.keys), response.text) == (9, 4, "")
+    assert b"\x01" < scanned.end < SPACE_HINTS
 
 
 def test_engine_failure_fails_the_whole_local_key_listing() -> None:
     """Otherwise the keys that the member read before the failure would be missing from the page."""
     harness = node_with_keys(2 * ROWS_MAX, OneNode(durable=False).connect())
     harness.env.sent.clear()
-    harness.node.on_control(
-        2, LocalKeysQuery(9, DEFAULT_TABLE_ID, b"", SPACE_RECORDS, SPACE_HINTS, 1000)
-    )
+    harness.node.on_control(2, scan_of_ring(harness, 9, 1000))
     assert harness.node.feature(KeyListing).scans.work_for(ROWS_MAX * RECORD_READ)
 
     def fail(*_: object) -> list[tuple[bytes, bytes]]:
@@ -219,7 +219,7 @@ def test_engine_failure_fails_the_whole_local_key_listing() -> None:
 
     harness.store.scan_runs = fail
     harness.node.feature(KeyListing).scans.work_for(ROWS_MAX * RECORD_READ)
-    assert harness.env.sent == [(2, LocalKeysResponse(9, [], SPACE_RECORDS, "a bad disk"))]
+    assert harness.env.sent == [(2, KeyScanResponse(9, [], harness.ring.epoch, "a bad disk"))]
 
 
 def test_node_that_is_catching_up_lists_all_its_partitions_in_one_response() -> None:
@@ -229,9 +229,10 @@ def test_node_that_is_catching_up_lists_all_its_partitions_in_one_response() -> 
     harness = node_with_keys(10, OneNode(durable=False).connect())
     for partition in range(0, harness.ring.partitions, 2):
         harness.node.catch_up.on_record_lost(partition)
-    harness.node.on_control(2, LocalKeysQuery(9, DEFAULT_TABLE_ID, b"", b"", SPACE_HINTS, 100))
+    harness.node.on_control(2, scan_of_ring(harness, 9, 100))
     harness.advance(100_000)
     (response,) = (
-        message for _, message in harness.env.sent if isinstance(message, LocalKeysResponse)
+        message for _, message in harness.env.sent if isinstance(message, KeyScanResponse)
     )
-    assert (len(response.keys), response.start) == (10, SPACE_HINTS)
+    (scanned,) = response.ranges
+    assert (len(scanned.keys), scanned.end) == (10, SPACE_HINTS)

@@ -1,13 +1,11 @@
 """A range read skips the tombstones that it has seen before, and still reads a quorum."""
 
 import pytest
-from msgspec.structs import replace
 
 from kvorum.model.records.record import first_record
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.replicas.scanner import ROWS_MAX
-from kvorum.protocol.requests.range_chunks import ChunkReader
 from kvorum.wire.messages.ranges import RangeAnswer, RangeQuery
 from tests.support.fakes.scanned_rows import scanned_rows
 from tests.support.fakes.wired_nodes import Cluster
@@ -54,18 +52,8 @@ def test_repeated_poll_does_not_read_the_tombstones_again(reverse):
         assert len(rows) < 3 * 2 * ROWS_MAX
 
 
-@pytest.mark.parametrize("has_older_peers", [False, True])
 @pytest.mark.parametrize("holder", [1, 2])
-def test_record_on_one_replica_is_found_among_tombstones(
-    reverse, holder, has_older_peers, monkeypatch
-):
-    compare = ChunkReader.compare
-
-    def without_probes(reader, start, query, *others):
-        return compare(reader, start, replace(query, probe_at=0), *others)
-
-    if has_older_peers:
-        monkeypatch.setattr(ChunkReader, "compare", without_probes)
+def test_record_on_one_replica_is_found_among_tombstones(reverse, holder):
     cluster, last = queue(reverse)
     assert poll(cluster, 1, reverse) == last
     store(cluster[holder], [MIDDLE], is_deleted=False)

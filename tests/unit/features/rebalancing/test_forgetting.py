@@ -133,12 +133,12 @@ def test_node_without_the_setting_prevents_forgetting() -> None:
     assert_mentions(advice(stage), "node c", "without forget_after_s")
 
 
-def test_older_node_prevents_forgetting(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_node_without_a_handshake_prevents_forgetting(monkeypatch: pytest.MonkeyPatch) -> None:
     stage = started()
     features = stage.world.process(1).node.peer_features
     monkeypatch.setattr(features, "handles", lambda member, kind: member != 3)
     stage.play("kill d", "pass 25s")
-    assert_mentions(advice(stage), "upgrade: c")
+    assert_mentions(advice(stage), "not connected: c")
 
 
 def test_member_of_another_region_is_forgotten_but_an_unreachable_region_is_not() -> None:

@@ -78,12 +78,14 @@ def test_invalid_handshake_request_is_rejected_with_an_explanation(
 def test_node_of_an_unsupported_release_is_refused_in_both_directions() -> None:
     harness, two = OneNode(), OneNode(2)
     welcome = welcomed(two, harness.node.handshakes.hello(2, "control"))
-    response = harness.node.handshakes.on_hello(hello_from_member_2(array_scans=False))
+    response = harness.node.handshakes.on_hello(
+        hello_from_member_2(software="kvorum 0.2.0.dev0 (compiled)")
+    )
     assert isinstance(response, Reject)
-    terms = ("4d77673", "stop all nodes", "upgrade.md")
+    terms = ("0.2.0", "stop all nodes", "upgrade.md")
     assert response.code == "version"
     assert_mentions(response.text, "node b", *terms)
-    older = msgspec.structs.replace(welcome, handles=b"")
+    older = msgspec.structs.replace(welcome, software="kvorum 0.2.0.dev0 (compiled)")
     assert_mentions(str(welcome_error(harness, 2, older)), "that address", *terms)
     assert welcome_error(harness, 2, welcome) is None
 
