@@ -28,6 +28,10 @@ STORED_PLANS = sorted((Path(__file__).parent / "plans").glob("*.toml"))
 MISTAKE_PLANS = [
     pytest.param(file, marks=pytest.mark.long) for file in sorted(PLANS.glob("*.toml"))
 ]
+LONG_PLANS = [
+    pytest.param(file, marks=pytest.mark.long)
+    for file in sorted((Path(__file__).parent / "plans" / "long").glob("*.toml"))
+]
 MILLISECOND = 1_000
 
 
@@ -51,7 +55,9 @@ def small_plan(**changes: Any) -> Plan:
     return replace(plan, **changes)
 
 
-@pytest.mark.parametrize("file", STORED_PLANS + MISTAKE_PLANS, ids=lambda file: file.stem)
+@pytest.mark.parametrize(
+    "file", STORED_PLANS + LONG_PLANS + MISTAKE_PLANS, ids=lambda file: file.stem
+)
 def test_stored_simulation_plan_violates_no_invariant(file: Path) -> None:
     text = file.read_text(encoding="utf-8")
     assert text.startswith("# "), "a plan must begin with a comment that explains it"
@@ -60,6 +66,7 @@ def test_stored_simulation_plan_violates_no_invariant(file: Path) -> None:
 
 def test_stored_simulation_plans_are_discovered() -> None:
     assert STORED_PLANS
+    assert LONG_PLANS
 
 
 @pytest.mark.parametrize("seed", range(0, 300, 7))

@@ -38,6 +38,7 @@ from kvorum.simulator.runtime.machine import EPOCH
 from kvorum.simulator.simulation import World
 from kvorum.simulator.workloads.numbered_writes import NumberedWrites
 from kvorum.simulator.workloads.restore import check_restore
+from kvorum.thresholds import WAL_PAGE_BYTES
 
 INTERVALS: Final = Intervals(
     poll_us=SECOND // 3, save_us=SECOND, base_us=7 * SECOND, recent_files=1
@@ -48,6 +49,9 @@ DISASTER_SHARE: Final = 0.3
 FIRST_DISASTER_KEY: Final = 1_000  # The writes before a disaster use keys of their own.
 SETTLE_US: Final = 2 * SECOND
 RECOVERY_TIMEOUT_US: Final = 90 * SECOND
+# The service fetches one page of a log per round trip. With the lowered page size, that is only
+# about 10 KB a second from another region, so the backlog of the faults takes longer to fetch.
+SMALL_PAGES_RECOVERY_TIMEOUT_US: Final = 300 * SECOND
 
 
 class ContinuousBackupWorkload:
@@ -133,7 +137,9 @@ class ContinuousBackupWorkload:
         recover(world)
         idle_at = schedule.now
         before = self._live_records()
-        self.serve(idle_at + RECOVERY_TIMEOUT_US, lambda: self.reported_at > idle_at)
+        is_slow = world.plan.regions and WAL_PAGE_BYTES.name in world.plan.thresholds
+        timeout_us = SMALL_PAGES_RECOVERY_TIMEOUT_US if is_slow else RECOVERY_TIMEOUT_US
+        self.serve(idle_at + timeout_us, lambda: self.reported_at > idle_at)
         if self.reported_at > idle_at:
             unchanged = dict(sorted(before.items() & self._live_records().items()))
             self.checker.check_equal(self._restore(self._point_at(self.reported_at)), unchanged)
