@@ -61,6 +61,18 @@ def create_raft_groups(
         clocks=core.clocks,
         sync_watch=core.sync_watch,
         space=core.space,
+        start_repair=partial(_start_repair, core),
         on_leader=on_leader,
         on_leader_known_to=on_leader_known_to,
     )
+
+
+def _start_repair(core: Core, partition: int) -> None:
+    """Start anti-entropy with a partition's other owners now, instead of at the next round."""
+    # The replicas would compare as equal while the Merkle tree still includes the corrupt record.
+    core.scrub.check_quarantine()
+    core.catch_up.on_record_lost(partition)
+    for owner in core.ring.owners(partition):
+        session = core.anti_entropy.sessions.get(owner)
+        if session is not None:
+            session.schedule_now()

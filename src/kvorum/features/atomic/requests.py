@@ -359,6 +359,7 @@ class AtomicRequests(TableKind):
             if leader_id not in (NO_LEADER_ID, groups.me) and not is_relayed(request.payload):
                 self._forward(request, True, [groups.me, leader_id])
             elif groups.must_hand_over(partition):
+                groups.appoint_successor(log)
                 self._hand_over(request)
             else:
                 self._wait_for_leader(request, log)

@@ -28,8 +28,8 @@ they have been in sync and have completed anti-entropy with the current primary 
 **Leadership transfer.** The first owner of a partition should be its leader, so that all nodes have
 an equal load. Any other leader transfers the leadership back to it, for one partition in each probe
 interval. A leader that the other owners find slow (``features/slow_peers.py``) hands its partitions
-to the next owner, many at a time. A leader whose disk hangs steps down, and so does one that finds
-a corrupt record.
+to the next owner, many at a time. A leader steps down if its disk hangs or is full, or if it finds
+a corrupt record. It appoints a successor as soon as a request needs one.
 """
 
 from collections import deque
@@ -144,6 +144,7 @@ class RaftGroups:
         "_just_moved",
         "_known_terms",
         "_logs",
+        "_next_appointment_at",
         "_next_election_at",
         "_on_leader",
         "_on_leader_known_to",
@@ -152,6 +153,7 @@ class RaftGroups:
         "_remote_logs",
         "_reported_terms",
         "_space",
+        "_start_repair",
         "_started_at",
         "_store",
         "_stored_states",
@@ -195,6 +197,7 @@ class RaftGroups:
         clocks: PeerClocks,
         sync_watch: SyncWatch,
         space: DiskSpace,
+        start_repair: Callable[[int], None],
         on_leader: Callable[[RaftLog], None],
         on_leader_known_to: Callable[[RaftLog, int], None],
     ) -> None:
@@ -202,7 +205,7 @@ class RaftGroups:
 
         ``on_leader`` is called when a log's leader becomes known. ``on_leader_known_to`` is called
         when another member refuses to vote for this node because that member can still reach a
-        leader.
+        leader. ``start_repair`` fetches a partition's corrupt records from the other owners.
         """
         self.me = me
         self.config = config
@@ -219,6 +222,8 @@ class RaftGroups:
         self.cross_checks = cross_checks
         # When a corrupt record last made this node give up each partition's leadership.
         self._corrupt_since: dict[int, int] = {}
+        # The earliest time at which this node may appoint a successor again, by partition.
+        self._next_appointment_at: dict[int, int] = {}
         self._catch_up = catch_up
         self._handshakes = handshakes
         self._started_at: int = handshakes.steady
@@ -226,6 +231,7 @@ class RaftGroups:
         self._clocks = clocks
         self._sync_watch = sync_watch
         self._space = space
+        self._start_repair = start_repair
         self._on_leader = on_leader
         self._on_leader_known_to = on_leader_known_to
         # The keys are the members with which this process has completed a handshake.
@@ -522,6 +528,23 @@ class RaftGroups:
             and not self.primary_region.missing_majority(partition)
         )
 
+    def appoint_successor(self, log: RaftLog) -> None:
+        """Ask another owner to campaign, if this node has had to give up the current term.
+
+        This node remains reachable, so its followers would otherwise keep forwarding requests to
+        it, and reject all candidates, until they have missed its heartbeats. The appointment is
+        repeated, because an owner ignores it until it has received an entry of this term.
+        """
+        partition, now = log.partition, self.env.now
+        if leader_of_term(log.term) != self.me or now < self._next_appointment_at.get(partition, 0):
+            return
+        for owner in self.ring.owners(partition):
+            link = self.env.links.get(owner)
+            if link is not None and link.alive and not link.silent:
+                self._next_appointment_at[partition] = now + HEARTBEAT_RESPONSE_TIMEOUT_US
+                self.env.send(owner, RaftWakeUp(partition))
+                return
+
     def on_corrupt_record(self, log: RaftLog) -> bool:
         """Step down if another owner is likely to serve the record. Return whether that is so."""
         partition, now = log.partition, self.env.now
@@ -532,7 +555,7 @@ class RaftGroups:
         if not self.must_hand_over(partition):
             del self._corrupt_since[partition]
             return False
-        self._catch_up.on_record_lost(partition)  # This starts the repair at once.
+        self._start_repair(partition)
         self.step_down(log)
         return True
 
@@ -1080,6 +1103,8 @@ class RaftGroups:
                 self.step_down(leader.log)
                 continue
             first_owner = self.primary_region.preferred_leader(partition)
+            if leader.has_taken_over_from(first_owner, self.env.now - CORRUPT_PAUSE_US):
+                continue  # That owner may still refuse to campaign, which would leave no leader.
             if first_owner != self.me and leader.can_transfer_to(first_owner):
                 self.step_down(leader.log)
                 self._next_election_at[partition] = self.env.now + 2 * self._election_timeout_us

@@ -302,6 +302,7 @@ class RaftLeader:
     """This node's state as the candidate, and then the leader, of one group in one term."""
 
     __slots__ = (
+        "_campaigned_at",
         "_heartbeat_at",
         "_me",
         "_only_behind",
@@ -334,6 +335,7 @@ class RaftLeader:
         self.groups = groups
         self.log = log
         self._transferred_by = transferred_by
+        self._campaigned_at: int = groups.env.now
         self._me = groups.me
         # The key that identifies the partition in AppendEntries requests.
         self._routing_key = groups.ring.partition_range(log.partition)[0].ljust(33, b"\0")
@@ -659,6 +661,10 @@ class RaftLeader:
         self._heartbeat_at = self.groups.env.now
         self.read_seq += 1
         self.send_entries(followers, reads)
+
+    def has_taken_over_from(self, member: int, since: int) -> bool:
+        """Return whether a member has transferred the leadership to this node after a time."""
+        return member == self._transferred_by and self._campaigned_at > since
 
     def can_transfer_to(self, member: int) -> bool:
         """Return whether a member can lead at once: it may vote and has the whole log on disk."""
