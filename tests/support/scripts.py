@@ -22,6 +22,7 @@ ms, so the traces are the same on every machine. The commands are:
                                        "as" names a request, and "with" uses its context.
                                        With "retry", the client tries another owner if a fails.
                                        The value x*9 stands for nine times x.
+    add a seats:k 5                    Add to a number in the atomic table.
     get a k [as X] [r=3] [after X]     Get through a. With "after", the result must include X.
     range a k [r=3] [reverse]          Read all records of k, which are named k/1, k/2, ...
     list                               List the records of the table.
@@ -31,6 +32,8 @@ ms, so the traces are the same on every machine. The commands are:
     run a k/1 k/2                      Restore the records that a stores for these keys, as a run.
     consume                            Run the consumer until it is idle; trace only its requests.
     quietly 5s                         Run for the given time without a trace.
+    omit                               Omit this block's trace so far.
+    only Vote client                   Keep only the lines so far that contain one of these words.
     deliver                            Run for 4 ms.
     pass 50ms | pass 2s | pass 30m     Run for the given time.
     cut a b | cut a | cut a > b        Disconnect two nodes, isolate one, or block one direction.
@@ -42,6 +45,7 @@ ms, so the traces are the same on every machine. The commands are:
     full a | rot a k                   Fill the disk, or corrupt the stored record of k.
     flush a | hide a k                 Flush the memtable, or make the engine deny that k exists.
     busy                               Leave nodes no budget for checking their reads locally.
+    limit raft_log_bytes=1             Change a constant of ``kvorum.thresholds``.
     resize a 900000                    Change the size of a disk, in a cluster with "disks".
     slow a 20                          Make the disk this many times as slow.
     narrow a b 1000                    Limit the link from a to b to this many kbit/s.
@@ -50,8 +54,12 @@ ms, so the traces are the same on every machine. The commands are:
     save a image                       Copy the disk with its inodes, like a machine image.
     occupancy a seats                  Find the partitions in which an atomic table has records.
     propose a                          Propose a topology in which a has a different weight.
+    leave a                            Decommission a node.
     members                            Print the members of the newest topology.
     show k                             Print each node's replica or hint for k.
+    logs seats:k                       Print the state of each replica of the key's Raft log.
+    origin a seats:k                   Print the time at which that log's indexes start on a.
+    events disk_hung                   Also trace these log events from here on.
     gossip                             Also trace membership gossip from here on.
     lag                                Also trace the probes of the lag monitors from here on.
 """
@@ -70,21 +78,23 @@ from kvorum.client.ops.requests import Put
 from kvorum.config import NodeConfig
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.occupancy import Occupancy
+from kvorum.features.atomic.raft.log import RaftLog
 from kvorum.features.rebalancing.feature import Rebalancing
 from kvorum.features.rebalancing.transitions import successor_of
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.quorum import Durability
 from kvorum.model.records.stored_record import record_of
+from kvorum.simulator.faults.membership_changes import decommission
 from kvorum.simulator.plans.plan import Plan, TablePlan
 from kvorum.simulator.run import Run
 from kvorum.simulator.runtime.bottleneck import Bottleneck
-from kvorum.simulator.runtime.machine import UNLIMITED_BYTES, Snapshot
+from kvorum.simulator.runtime.machine import EPOCH, UNLIMITED_BYTES, Snapshot
 from kvorum.simulator.simulation import World, checker_of
 from kvorum.simulator.trace_formatter import TraceFormatter
 from kvorum.simulator.workloads.key_value import SimulatedClient, WorkloadOperation
 from kvorum.simulator.workloads.listing import SimulatedListing
 from kvorum.storage.flush import drain
-from kvorum.thresholds import CHECKED_ROWS_PER_SECOND, lowered
+from kvorum.thresholds import CHECKED_ROWS_PER_SECOND, CONSTANTS, lowered
 from kvorum.wire.messages.backup import RestoreAnswer, RestoreQuery
 from kvorum.wire.messages.backup_log import (
     FramesAnswer,
@@ -148,7 +158,7 @@ def run_script(path: Path) -> str:
     """Run a script, and return its text with the traces of this run."""
     blocks = parse(path.read_text())
     stage = Stage()
-    with lowered({CHECKED_ROWS_PER_SECOND.name: CHECKED_ROWS_PER_SECOND.value}):
+    with lowered({name: constant.value for name, constant in CONSTANTS.items()}):
         for block in blocks:
             if block.commands:
                 stage.play(*block.commands)
@@ -432,6 +442,12 @@ class Stage:
         text, _, times = value.partition("*")
         self._write("put", words[0], name, text.encode() * int(times or 1), words, options)
 
+    def _do_add(self, words: list[str], options: dict[str, str]) -> None:
+        assert self.world.atomic is not None
+        key = self._operation("put", words[1]).key
+        self.world.atomic.add(self.client, key, int(words[2]), self._member(words[0]))
+        self._pass(BEGIN_US)
+
     def _do_delete(self, words: list[str], options: dict[str, str]) -> None:
         kind = "delete" if "with" in words else "remove"
         self._write(kind, words[0], words[1], b"", words, options)
@@ -490,6 +506,12 @@ class Stage:
         earlier = self.take_lines()
         self._do_pass(words, options)
         self._lines = earlier
+
+    def _do_omit(self, words: list[str], options: dict[str, str]) -> None:
+        self._lines = []
+
+    def _do_only(self, words: list[str], options: dict[str, str]) -> None:
+        self._lines = [line for line in self._lines if any(word in line for word in words)]
 
     def _do_deliver(self, words: list[str], options: dict[str, str]) -> None:
         self._pass(DELIVER_US)
@@ -591,6 +613,9 @@ class Stage:
             )
         )
 
+    def _do_leave(self, words: list[str], options: dict[str, str]) -> None:
+        decommission(self.world, self.world.machines[self._member(words[0])])
+
     def _do_members(self, words: list[str], options: dict[str, str]) -> None:
         names = [member.name for member in self.world.ring.topology.members]
         self._lines.append(f"the members are {', '.join(names)}")
@@ -624,6 +649,10 @@ class Stage:
     def _do_busy(self, words: list[str], options: dict[str, str]) -> None:
         CHECKED_ROWS_PER_SECOND.value = 0  # ``run_script`` restores it.
 
+    def _do_limit(self, words: list[str], options: dict[str, str]) -> None:
+        for name, value in options.items():
+            CONSTANTS[name].value = int(value)  # ``run_script`` restores it.
+
     def _engine_key(self, name: str) -> bytes:
         table, _, key = name.rpartition(":")
         process = next(
@@ -640,6 +669,32 @@ class Stage:
     def _do_lag(self, words: list[str], options: dict[str, str]) -> None:
         assert self.world.formatter is not None
         self.world.formatter.with_lag = True
+
+    def _do_events(self, words: list[str], options: dict[str, str]) -> None:
+        assert self.world.formatter is not None
+        self.world.formatter.shown_events = words
+
+    def _raft_log(self, member: int, name: str) -> RaftLog | None:
+        partition = self.world.ring.partition_of_engine_key(self._engine_key(name))
+        return self.world.process(member).node.feature(AtomicTables).groups.loaded(partition)
+
+    def _do_origin(self, words: list[str], options: dict[str, str]) -> None:
+        log = self._raft_log(self._member(words[0]), words[1])
+        assert log is not None
+        seconds = (log.first_stored_index - EPOCH) / 1_000_000
+        self._lines.append(f"{words[0]}  has a log that starts at the time {seconds:.1f} s")
+
+    def _do_logs(self, words: list[str], options: dict[str, str]) -> None:
+        assert self.world.formatter is not None
+        raft = self.world.formatter.raft
+        for process in self.world.running:
+            if (log := self._raft_log(process.machine.member, words[0])) is not None:
+                role = ("" if log.is_voting else "non-voting ") + log.role.name.lower()
+                index = partial(raft.index, log.partition)
+                self._lines.append(
+                    f"{process.machine.name}  is {role} in {raft.term(log.term)}: "
+                    f"last {index(log.last_index)}, applied {index(log.applied_index)}"
+                )
 
     def _do_show(self, words: list[str], options: dict[str, str]) -> None:
         key = self._engine_key(words[0])

@@ -14,12 +14,7 @@ import msgspec
 from kvorum.client.follow.requests import LEASE_KEY, Lease
 from kvorum.client.ops.requests import decode_found, decode_stored
 from kvorum.client.results import Found
-from kvorum.features.atomic.raft.append_entries import (
-    HAS_CHECKS,
-    decode_append_entries,
-    decode_rejection,
-)
-from kvorum.features.atomic.raft.cross_checks import split_checks
+from kvorum.features.atomic.raft.append_entries import decode_rejection
 from kvorum.model.cluster.member_status import MemberStatus, MemberStatusTable, is_newer_status
 from kvorum.model.dynamodb_names import FUNCTION_PREFIX
 from kvorum.model.key_hashing import engine_key
@@ -28,6 +23,7 @@ from kvorum.model.records.record import Value, split_values
 from kvorum.model.records.stored_record import partition_key_of, record_of
 from kvorum.model.records.version_vector import make_dot
 from kvorum.protocol.replicas.reap_generations import number_of, raised_by
+from kvorum.simulator.raft_formatter import RAFT_REJECTIONS, RaftFormatter
 from kvorum.storage.space import SpaceLevel
 from kvorum.storage.wal_records import Logged, decode_frames
 from kvorum.wire.batch_client import (
@@ -50,6 +46,7 @@ from kvorum.wire.batch_client import (
 from kvorum.wire.batch_client import OK as ANSWERED_OK
 from kvorum.wire.batch_client import RECORD as ANSWERED_RECORD
 from kvorum.wire.client_frames import (
+    CHANGE,
     FAILURE_HEAD_BYTES,
     FORWARDED,
     GET_HEAD_BYTES,
@@ -122,7 +119,6 @@ from kvorum.wire.messages.log_history import (
 )
 from kvorum.wire.messages.membership_changes import ForgetQuery, ForgetResponse
 from kvorum.wire.messages.occupancy import OccupancyQuery, OccupancyResponse
-from kvorum.wire.messages.raft import RequestVote, RequestVoteResponse
 from kvorum.wire.messages.ranges import (
     RangeAnswer,
     RangeQuery,
@@ -153,7 +149,6 @@ from kvorum.wire.messages.replica_reads import (
     ReplicaReadResponse,
 )
 from kvorum.wire.messages.retries import Progress
-from kvorum.wire.messages.slow_peers import SlownessNotice
 from kvorum.wire.messages.union import Control
 from kvorum.wire.record_runs import unpack_run
 
@@ -161,13 +156,6 @@ if TYPE_CHECKING:
     from kvorum.simulator.runtime.network import End
     from kvorum.simulator.simulation import World
 
-RAFT_REJECTIONS: Final = (
-    "stale term",
-    "log mismatch",
-    "non-voting",
-    "reads differ",
-    "reads unchecked",
-)
 STATUS_NAMES: Final = (
     "ok",
     "record",
@@ -198,8 +186,10 @@ class TraceFormatter:
         self._keys: dict[bytes, str] = {}
         self._actors: dict[bytes, str] = {}
         self._actor_counts: dict[int, int] = {}
+        self.raft = RaftFormatter(self.host, self.key)
         self.with_gossip = False  # Whether to include gossip messages and changes of member status.
         self.with_lag = False  # Whether to include the probes that measure replication lag.
+        self.shown_events: list[str] = []  # The log events to include.
 
     # Formatting names and values.
 
@@ -218,7 +208,9 @@ class TraceFormatter:
     def dot(self, dot: bytes) -> str:
         version = self._world.history.dots.get(dot)
         if version is None:
-            return f"({dot.hex()})"
+            # The dot of an atomic record begins with its Raft term instead of a random actor.
+            term = int.from_bytes(dot[:8], "big")
+            return f"({self.raft.term(term) if 0 < term < 1 << 32 else dot.hex()})"
         name = self._actors.get(dot[:12])
         if name is None:
             count = self._actor_counts[version.member] = (
@@ -274,7 +266,7 @@ class TraceFormatter:
             line = (
                 _anti_entropy(message)
                 or _transfer(message)
-                or _election(message)
+                or self.raft.election(message)
                 or _stored_changes(message)
                 or _bulk_read(message)
                 or _reaping(message, self.key, self.host)
@@ -319,6 +311,8 @@ class TraceFormatter:
     def reported(self, machine: str, event: str, detail: dict[str, Any]) -> None:
         """Describe an event that a node has logged."""
         line = _status_change(event, detail, self.host) if self.with_gossip else ""
+        if event in self.shown_events:
+            line = f"reports {event}"
         if line:
             self._tell(f"{machine}  {line}")
 
@@ -333,6 +327,8 @@ class TraceFormatter:
                 version = f", version {put.description_version}" if put.description_version else ""
                 return f"Call {put.content_type.decode()} on {name}{version}{relayed}"
             value = put.value[:VALUE_CHARACTERS].decode("ascii", "replace")
+            if put.flags & CHANGE and value.strip().isdecimal():
+                return f"Add {value.strip()} to {name}{relayed}"
             verb = "Delete" if put.flags & TOMBSTONE else "Put"
             return f"{verb} {name}{value and ' = '}{value}{relayed}"
         if frame_flags(payload) & LEADER_SCAN:
@@ -385,11 +381,8 @@ class TraceFormatter:
                 owner = self.host(unpack_hint(body, 0)[0])
                 lines.append(f"ReplicaPut {self.key(key)} = {record}  (hint for {owner})")
             elif op == OP_APPEND_ENTRIES:
-                _, _, before, _, _, flags, taken = decode_append_entries(body)
-                notes = "" if before else ", from the start"
-                if flags & HAS_CHECKS:
-                    notes += f", checks: {len(split_checks(taken.pop(0)))}"
-                lines.append(f"AppendEntries: {len(taken)}{notes}")
+                partition = self._world.ring.partition_of_engine_key(key)
+                lines.append(self.raft.append_entries(partition, body))
             elif op == OP_RANGE:
                 lines.append(_slice_request(body))
             elif op == OP_RUN:
@@ -574,13 +567,6 @@ def _space(message: Control) -> str:
     if isinstance(message, SpaceNotice):
         return f"SpaceNotice: {SpaceLevel(message.level).name.lower()}"
     return ""
-
-
-def _election(message: Control) -> str:
-    """Return the line for a Raft election message, or an empty string for any other message."""
-    if isinstance(message, RequestVoteResponse):
-        return f"RequestVoteResponse: {'yes' if message.granted else 'no'}"
-    return type(message).__name__ if isinstance(message, RequestVote | SlownessNotice) else ""
 
 
 def _gossip(message: GossipMessage, target: MemberStatusTable | None, host: Host) -> str:

@@ -147,7 +147,7 @@ class AtomicWorkload:
             elif kind == "remove":
                 self.put(client, key, None)
             else:
-                self._add(client, key, random.randrange(1, 9))
+                self.add(client, key, random.randrange(1, 9))
             return
         key = f"k{work.key % self._world.plan.keys}"
         known = self._contexts.get((client.name, key))
@@ -194,10 +194,11 @@ class AtomicWorkload:
         condition = None if known is None else (known[1],)
         self._ask(client, key, HistoryOperation(PUT, value=value, condition=condition), request)
 
-    def _add(self, client: "SimulatedClient", key: str, number: int) -> None:
+    def add(self, client: "SimulatedClient", key: str, number: int, target: int = 0) -> None:
         request = make_delete(TABLE, key, None, b"", OPTIONS[self._world.operations % 2])
         request.flags |= CHANGE
         request.value = b"%d  " % number
+        request.target = target
         self._ask(client, key, HistoryOperation(ADD, number=number), request)
 
     def _ask(

@@ -37,58 +37,94 @@ entries are never truncated, and that only applied entries are compacted.
 Departures from the paper
 -------------------------
 
+Each departure names its golden traces, which are in ``tests/scripts/raft``. In a trace, ``term 2b``
+is b's term with the counter 2, and ``#3`` is the third entry of the log. For the normal case, read
+``tests/scripts/atomic.script`` first.
+
 1. **A term contains the candidate's member id.** Two candidates therefore never share a term, and
    no ``votedFor`` is stored: a replica that has saved a term can vote only for that one candidate.
+   Trace: ``two_candidates_at_once``.
 
 2. **Elections start on demand, and idle leaders send no heartbeats.** A node has a group for each
    of its partitions, and most are idle. An owner campaigns when a request needs a leader, or when
    the periodic check finds unfinished work. It relies on the node's failure detector, and asks a
    quiet leader for a heartbeat before it replaces that leader.
+   Traces: ``idle_leader_dies``, ``follower_cannot_reach_leader``.
 
 3. **Stable storage may be lost.** A disk can be replaced, rolled back or damaged, and some engines
    keep data only in memory. Such a replica is *non-voting* until it has caught up, because it may
    have forgotten votes and entries (``groups.py``). For the same reason, a leader resets a
-   follower's match index whenever the connection to it closes.
+   follower's match index whenever the connection to it closes. A node that starts from a copy of
+   its data directory does not vote until all other owners have confirmed that the copy is current.
+   Traces: ``disk_is_rolled_back``, ``data_directory_is_copied``.
 
 4. **All owners together can elect a leader without a majority of voting replicas.** Otherwise the
-   partition would stay unavailable forever after most of its disks were lost. If fewer than half
-   of the owners are voting, committed entries may be gone. The leader then reports the event
+   partition would stay unavailable forever after most of its disks were lost. If fewer than half of
+   the owners have intact disks, committed entries may be gone. The leader then reports the event
    ``changes_forgotten`` and skips 2**32 indexes, so that new records supersede any surviving ones.
+   Trace: ``most_disks_are_lost``.
 
 5. **A log starts at the current wall time instead of index 1.** Positions in the change feed and
    fencing tokens from an earlier cluster are then lower than the new ones. Two first leaders can
-   choose different start indexes, so the consistency check also compares where the logs start,
-   and a log without applied entries is replaced entirely (``RaftLog.starts_after``).
+   choose different start indexes, so the consistency check also compares where the logs start, and
+   a log without applied entries is replaced entirely (``RaftLog.starts_after``).
+   Trace: ``first_leader_dies_before_replicating``.
 
-6. **Anti-entropy replaces InstallSnapshot.** The state machine is the node's ordinary record
-   store, which anti-entropy already synchronizes. A replica that lacks compacted entries restarts
-   its log after them, and is non-voting until it has the records. Because records can thus arrive
-   ahead of the log, applying an entry never overwrites a newer record.
+6. **Anti-entropy replaces InstallSnapshot.** The state machine is the node's ordinary record store,
+   which anti-entropy already synchronizes. A replica that lacks compacted entries restarts its log
+   after them, and is non-voting until it has the records. Because records can thus arrive ahead of
+   the log, applying an entry never overwrites a newer record.
+   Trace: ``follower_misses_compacted_entries``.
 
 7. **Membership comes from the cluster topology, not from log entries.** The topology is agreed
    separately, for all kinds of tables. Votes and AppendEntries carry the partition's epoch and are
-   not accepted from older epochs, and a leader steps down when the epoch changes. While a
-   partition moves, a commit needs a majority of both sets of owners, as in joint consensus, but
-   only the current owners vote. A change of the primary region works similarly, with learners.
+   not accepted from older epochs, and a leader steps down when the epoch changes. While a partition
+   moves, a commit needs a majority of both sets of owners, as in joint consensus, but only the
+   current owners vote. A change of the primary region works similarly, with learners.
+   Trace: ``owner_leaves``.
 
 8. **Entries contain results instead of commands.** The leader executes a request on its newest
    state, including uncommitted entries, and delays the response until that state is committed.
    Followers thus need neither the leader's clock nor its functions to apply an entry.
+   Trace: ``concurrent_additions``.
 
-9. **Retried writes are recognized by put id instead of by client session.** The ids are kept for
-   a limited time. An older retry gets an unknown outcome, and is never executed twice.
+9. **Retried writes are recognized by put id instead of by client session.** The ids are kept for a
+   limited time. An older retry gets an unknown outcome, and is never executed twice.
+   Trace: ``write_is_retried_after_failover``.
 
 10. **Only the leader stores a commit index.** A follower applies entries as soon as it learns that
     they are committed. Its applied index is persistent, because the state machine is too. After a
     mismatch, the leader resumes from the follower's applied index instead of going back one entry
     at a time.
+    Trace: ``follower_log_does_not_match``.
 
 11. **Compacted entries stay on disk for a day,** because the log is also the change feed. A new
     replica copies them outside Raft (``features/atomic/history_transfer.py``).
+    Trace: ``new_replica_copies_stored_changes``.
 
 12. **Leadership returns to the partition's first owner,** so that the load is spread evenly and
-    most requests reach the leader without being forwarded.
+    most requests reach the leader without being forwarded. A leader that the other owners find slow
+    hands over to the next owner.
+    Traces: ``first_owner_returns``, ``leader_is_slow``.
 
 13. **A follower confirms the leader's reads.** Because entries contain results, a leader with a
     damaged disk could otherwise overwrite the intact replicas (``cross_checks.py``).
+    Trace: ``leader_disk_hides_record``.
+
+14. **A leader with a failing disk gives up its term.** In the paper, a server either works or
+    stops. Here, a node whose disk hangs, is full or has a corrupt record remains reachable. It
+    therefore appoints a successor and does not campaign (``RaftGroups.must_hand_over``). A node
+    whose disk is nearly exhausted also refuses entries, if the others have a majority without it.
+    Traces: ``leader_disk_hangs``, ``leader_disk_is_full``, ``leader_finds_corrupt_record``,
+    ``corrupt_record_awaits_repair``.
+
+15. **A follower catches up only as fast as its link allows.** After a failure, the leader probes
+    with an empty request. It then keeps a limited number of bytes in flight, unless a request is
+    waiting. Otherwise, retransmissions would fill a slow link. For the same reason, a follower does
+    not replace a leader whose link is congested.
+    Trace: ``follower_catches_up_over_slow_link``.
+
+16. **A node that doubts its clock does not campaign for a few seconds.** Raft itself needs no wall
+    clock, but the leader's time decides when values expire (``protocol/clock_monitor.py``).
+    Trace: ``owners_disagree_about_the_time``.
 """
