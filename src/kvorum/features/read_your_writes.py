@@ -23,8 +23,8 @@ from typing import Final
 
 from kvorum.errors import TOO_MANY_IN_FLIGHT, BadContext, Overloaded, QuorumNotMet, error_of
 from kvorum.model.binary import count_bits
-from kvorum.model.quorum import RequestSettings
 from kvorum.model.records.causal_context import ContextInvalid, check_context, has_seen
+from kvorum.model.request_settings import RequestSettings
 from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel, begin_request, refused

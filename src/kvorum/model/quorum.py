@@ -7,17 +7,10 @@ takes only a few machine instructions. (Dynamo paper, sections 4.5 and 4.6.)
 """
 
 from enum import IntEnum
-from typing import TYPE_CHECKING, Final, Literal
+from typing import Final, Literal
 
-from librt.strings import read_i64_le
-from mypy_extensions import i64
-
-from kvorum.counters import TableCounts
 from kvorum.errors import QuorumNotMet
 from kvorum.model.binary import count_bits
-
-if TYPE_CHECKING:
-    from kvorum.model.tables import TableSettings
 
 
 class Durability(IntEnum):
@@ -58,34 +51,6 @@ SUPPORTS_CONSUMERS: Final = 1 << 6
 KNOWN_RESOLUTIONS: Final = sum(1 << resolution for resolution in Resolution) | SUPPORTS_CONSUMERS
 # A bit mask of the conflict resolution modes that every release supports.
 FIRST_RESOLUTIONS: Final = 0b11
-
-
-class RequestSettings:
-    """The settings of a table that are needed for every request.
-
-    Compiled code reads these attributes directly, whereas reading an attribute of ``TableSettings``
-    costs a function call.
-    """
-
-    __slots__ = (
-        "counts", "durability", "id", "is_current", "number", "r", "resolution", "settings",
-        "sloppy", "ttl_seconds", "w",
-    )  # fmt: skip
-
-    def __init__(self, settings: "TableSettings") -> None:
-        self.settings = settings
-        self.id = settings.id
-        # The table id as an integer, as it is encoded in frames.
-        self.number: i64 = read_i64_le(settings.id, 0)
-        self.is_current = True  # Becomes False when the table is changed or dropped.
-        self.r = settings.r
-        self.w = settings.w
-        self.durability: int = settings.durability
-        self.sloppy = settings.sloppy
-        self.resolution = settings.resolution
-        self.ttl_seconds = settings.ttl_seconds
-        # The table's request counters, cached here by ``counts_of`` in ``protocol/environment.py``.
-        self.counts: TableCounts | None = None
 
 
 NOT_YET: Final = 0

@@ -32,11 +32,8 @@ from kvorum.errors import BadRequest
 from kvorum.model.consumers import INTERNAL_PREFIX, consumer_of
 from kvorum.model.dynamodb_names import is_storage_name
 from kvorum.model.key_hashing import TABLE_ID_BYTES, blake2b
-from kvorum.model.quorum import (
-    Durability,
-    RequestSettings,
-    Resolution,
-)
+from kvorum.model.quorum import Durability, Resolution
+from kvorum.model.request_settings import RequestSettings
 from kvorum.model.table_options import (
     BASIC_OPTIONS,
     MAX_RECORD_BYTES,

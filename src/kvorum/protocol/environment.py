@@ -24,7 +24,8 @@ from kvorum.counters import BUCKETS, BUCKETS_END, Counters, OperationCounts, Tab
 from kvorum.errors import FAILURES, Refused, code_of
 from kvorum.fault_points import NO_FAULTS, Faults
 from kvorum.model.cluster.topology import Member
-from kvorum.model.quorum import KNOWN_RESOLUTIONS, RequestSettings
+from kvorum.model.quorum import KNOWN_RESOLUTIONS
+from kvorum.model.request_settings import RequestSettings
 from kvorum.model.users import Caller
 from kvorum.wire.batch_client import Link
 from kvorum.wire.codec import encode

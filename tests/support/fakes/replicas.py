@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from kvorum.config import NodeConfig
 from kvorum.model.key_hashing import engine_key
-from kvorum.model.quorum import RequestSettings, Resolution
+from kvorum.model.quorum import Resolution
 from kvorum.model.records.causal_context import check_context, context_of_dots, context_of_record
 from kvorum.model.records.hybrid_clock import HybridClock
 from kvorum.model.records.merge import context_after_put, dot_set_of
@@ -19,6 +19,7 @@ from kvorum.model.records.record import LWW as LWW_RECORD
 from kvorum.model.records.record import check_record, first_record, highest_clock
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record, record_of
 from kvorum.model.records.version_vector import make_dot
+from kvorum.model.request_settings import RequestSettings
 from kvorum.model.tables import TableSettings
 from kvorum.protocol.background_scheduler import BackgroundScheduler
 from kvorum.protocol.clock_monitor import PeerClocks

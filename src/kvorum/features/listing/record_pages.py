@@ -35,9 +35,10 @@ from kvorum.features.listing.local_replica import (
 from kvorum.model.cluster.regions import primary_region_of
 from kvorum.model.key_hashing import SORT_KEY_OFFSET, SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.merkle import entry_hash
-from kvorum.model.quorum import RequestSettings, Resolution
+from kvorum.model.quorum import Resolution
 from kvorum.model.records.liveness import is_live
 from kvorum.model.records.stored_record import HEAD_BYTES, record_offset
+from kvorum.model.request_settings import RequestSettings
 from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import RECORD_READ, Task
 from kvorum.protocol.core import Core

@@ -37,11 +37,12 @@ from kvorum.errors import (
     error_of,
 )
 from kvorum.model.key_hashing import SORT_KEY_OFFSET
-from kvorum.model.quorum import RequestSettings, Resolution
+from kvorum.model.quorum import Resolution
 from kvorum.model.records.liveness import is_live
 from kvorum.model.records.merge import merge
 from kvorum.model.records.record import RecordInvalid, check_layout, supersedes
 from kvorum.model.records.stored_record import record_of
+from kvorum.model.request_settings import RequestSettings
 from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import (

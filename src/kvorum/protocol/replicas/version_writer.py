@@ -30,7 +30,7 @@ from mypy_extensions import mypyc_attr
 from xxhash import xxh3_128_digest
 
 from kvorum.errors import BAD_CONTEXT, BAD_REQUEST, OVERLOADED, TOO_LARGE, TOO_MANY_SIBLINGS
-from kvorum.model.quorum import RequestSettings, Resolution
+from kvorum.model.quorum import Resolution
 from kvorum.model.records.causal_context import (
     CHECKSUM_BYTES,
     ContextInvalid,
@@ -93,6 +93,7 @@ from kvorum.model.records.version_vector import (
     make_actor,
     make_dot,
 )
+from kvorum.model.request_settings import RequestSettings
 from kvorum.model.tables import TableSettings
 from kvorum.protocol.clock_monitor import PeerClocks
 from kvorum.protocol.replicas.catch_up import CatchUp

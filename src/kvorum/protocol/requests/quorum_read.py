@@ -30,8 +30,9 @@ from typing import Final
 
 from kvorum.fault_points import NO_FAULTS
 from kvorum.model.binary import count_bits
-from kvorum.model.quorum import RequestSettings, Resolution
+from kvorum.model.quorum import Resolution
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
+from kvorum.model.request_settings import RequestSettings
 from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
