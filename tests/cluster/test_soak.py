@@ -14,7 +14,7 @@ ROOT = Path(__file__).parents[2]
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
-@requires("linux")
+@requires("linux", "compiler")
 def test_all_features_work_together_during_faults(tmp_path: Path) -> None:
     folder = tmp_path / "soak"
     options = ["--minutes=1", "--seed=1", f"--output={folder}"]

@@ -1,8 +1,9 @@
-/* A library that tests preload into a node to make its disk operations fail.
+/* A library that tests preload into a node to make its disk fail or its clock wrong.
  *
- * The control file KVORUM_TEST_SHIM holds a 64-bit mask. It is mapped into memory, so that a test
- * can change it while the node runs. The flag 1 makes every sync fail. The flags 2 and 4 make
- * writes and reads fail for files below the directory KVORUM_TEST_DISK.
+ * The control file KVORUM_TEST_SHIM holds three 64-bit numbers. It is mapped into memory, so that
+ * a test can change it while the node runs. The first number is a mask. The flag 1 makes every sync
+ * fail. The flags 2 and 4 make writes and reads fail for files below the directory KVORUM_TEST_DISK.
+ * The other numbers are a process id, and the seconds that are added to that process's wall clock.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -14,6 +15,7 @@
 #include <string.h>
 #include <sys/mman.h>
 #include <sys/uio.h>
+#include <time.h>
 #include <unistd.h>
 
 static volatile int64_t *control;
@@ -22,7 +24,7 @@ __attribute__((constructor)) static void begin(void) {
     const char *path = getenv("KVORUM_TEST_SHIM");
     int file = path ? open(path, O_RDONLY | O_CLOEXEC) : -1;
     if (file >= 0) {
-        void *mapped = mmap(NULL, 8, PROT_READ, MAP_SHARED, file, 0);
+        void *mapped = mmap(NULL, 3 * sizeof *control, PROT_READ, MAP_SHARED, file, 0);
         if (mapped != MAP_FAILED) control = mapped;
         close(file);
     }
@@ -62,6 +64,15 @@ FAILING(2, pwritev, (int file, const struct iovec *parts, int count, off_t at),
 FAILING(4, read, (int file, void *data, size_t size), (file, data, size))
 FAILING(4, pread, (int file, void *data, size_t size, off_t at), (file, data, size, at))
 FAILING(4, pread64, (int file, void *data, size_t size, off64_t at), (file, data, size, at))
+
+int clock_gettime(clockid_t clock, struct timespec *now) {
+    static int (*real)(clockid_t, struct timespec *);
+    if (!real) real = (int (*)(clockid_t, struct timespec *))dlsym(RTLD_NEXT, "clock_gettime");
+    int result = real(clock, now);
+    if (!result && clock == CLOCK_REALTIME && control && control[2] && control[1] == getpid())
+        now->tv_sec += control[2];
+    return result;
+}
 
 int fdatasync(int file) {
     static int (*real)(int);

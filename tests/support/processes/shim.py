@@ -1,4 +1,4 @@
-"""Injects disk failures into a real node with a preloaded library (``shim.c``).
+"""Injects disk failures and wrong clocks into a real node with a preloaded library (``shim.c``).
 
     shim = Shim(tmp_path)
     with shim.loaded():
@@ -17,7 +17,8 @@ from struct import Struct
 
 SOURCE = Path(__file__).with_name("shim.c")
 SYNCS, WRITES, READS = 1, 2, 4
-_control = Struct("<q")
+_failures = Struct("<q")
+_clock = Struct("<qq")
 
 
 class Shim:
@@ -26,7 +27,7 @@ class Shim:
     def __init__(self, folder: Path) -> None:
         self._library = folder / "shim.so"
         self._file = folder / "shim.control"
-        self.fail(0)
+        self._file.write_bytes(bytes(_failures.size + _clock.size))
         command = ["gcc", "-O1", "-fPIC", "-shared", "-o", str(self._library), str(SOURCE), "-ldl"]
         subprocess.run(command, check=True, capture_output=True)
 
@@ -35,10 +36,17 @@ class Shim:
 
     def fail(self, what: int) -> None:
         """Set the failing operations to a bit mask of ``SYNCS``, ``WRITES`` and ``READS``."""
-        mode = "r+b" if self._file.exists() else "w+b"
+        self._write(0, _failures.pack(what))
+
+    def set_clock(self, pid: int, ahead_seconds: int) -> None:
+        """Shift the wall clock of one process. All other clocks are then correct."""
+        self._write(_failures.size, _clock.pack(pid, ahead_seconds))
+
+    def _write(self, offset: int, data: bytes) -> None:
         # Overwrite the file in place, because the nodes have mapped it into memory.
-        with self._file.open(mode) as file:
-            file.write(_control.pack(what))
+        with self._file.open("r+b") as file:
+            file.seek(offset)
+            file.write(data)
 
     @contextmanager
     def loaded(self, disk: Path | None = None) -> Iterator[None]:

@@ -5,7 +5,7 @@ import shutil
 import time
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from itertools import count
 from pathlib import Path
 from random import Random
@@ -15,18 +15,25 @@ from kvorum.cli.node.child_processes import NodePorts
 from kvorum.client.net.addresses import Address
 from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, make_topology
 from tests.cluster.test_rebalancing import wait_until_settled
+from tests.support.damage.faults import damage_a_file, read_files
+from tests.support.damage.healing import Healing, paused, refills_of
 from tests.support.processes.cluster import NodeFailed, NodeProcess, RunningCluster
 from tests.support.processes.ports import free_port_range
+from tests.support.processes.shim import Shim
 from tests.support.soak.journal import TIMEOUT_SECONDS, Journal
 from tests.support.soak.workloads import retrying
 from tests.support.waiting import Stopwatch, wait_for
 
-# This node is never killed and never leaves, because a new process would hide a leak.
+# This node is never killed, damaged or removed, because a new process would hide a leak.
 SURVIVOR = "a"
 HOST = "127.0.0.1"
 PARTITIONS = 64
-# With the default size, the write buffer and the log would grow for most of an hour.
-SETTINGS = "flush_bytes = 1_048_576\n"
+SETTINGS = (
+    # With the default size, the write buffer and the log would grow for most of an hour.
+    "flush_bytes = 1_048_576\nrefills_per_day_max = 1000\n"
+)
+# All exceed the tolerated clock skew, and the last one also exceeds the retention of changes.
+CLOCK_ERRORS_SECONDS = (30, 3600, 25 * 3600)
 
 
 def _free_ports() -> tuple[int, NodePorts]:
@@ -66,9 +73,15 @@ class Faults:
     """``pause_seconds`` is both the pause before each fault and the longest outage of a node."""
 
     def __init__(
-        self, cluster: RunningCluster, journal: Journal, random: Random, pause_seconds: float
+        self,
+        cluster: RunningCluster,
+        shim: Shim,
+        journal: Journal,
+        random: Random,
+        pause_seconds: float,
     ) -> None:
         self._cluster = cluster
+        self._shim = shim
         self._journal = journal
         self._random = random
         self._pause_seconds = pause_seconds
@@ -78,7 +91,7 @@ class Faults:
     def run_cycle(self) -> None:
         """Inject each kind of fault once, in random order, but the join before the leave."""
         faults = [self.join, self.leave]
-        for fault in (self.kill, self.freeze):
+        for fault in (self.kill, self.freeze, self.damage, self.wrong_clock):
             faults.insert(self._random.randint(0, len(faults)), fault)
         for fault in faults:
             time.sleep(self._pause_seconds)
@@ -109,6 +122,54 @@ class Faults:
         node.pause()
         time.sleep(seconds)
         node.resume()
+
+    def damage(self) -> None:
+        """Damage a file of a running or killed node, and wait until its files are intact again."""
+        node, state = self._victim(), self._random.choice(("running", "killed"))
+        refills = refills_of(node)
+        with paused(node):
+            earlier = read_files(node.data)
+        time.sleep(self._outage_seconds())  # The files change, so that one can be rolled back.
+        node.check()
+        if state == "killed":
+            node.kill()
+        with paused(node):
+            # A separate generator keeps the contents of the files from changing the later faults.
+            kind, place = damage_a_file(node.data, earlier, Random(self._random.random()))
+        self._journal.say(f"damaging the {state} node {node.name}: {kind} {place}")
+        time.sleep(self._outage_seconds())
+        if refills_of(node) == refills:
+            # A start after a crash reads all files, which saves the wait for the weekly scrub.
+            node.kill()
+        self._wait_until_healed(node)
+        self.counts["refill"] += refills_of(node) - refills
+
+    def _wait_until_healed(self, node: NodeProcess) -> None:
+        def remaining_damage() -> list[str]:
+            values = healing.stored_values(node)
+            return [values] if isinstance(values, str) else []
+
+        cluster = self._cluster
+        with cluster.connect(SURVIVOR) as client, closing(Healing(cluster, client)) as healing:
+            healing.wait_until_solved(node, lambda: healing.obstacles() or remaining_damage())
+            healing.wait_for_health(node)
+
+    def wrong_clock(self) -> None:
+        node = self._random.choice(list(self._cluster.processes.values()))
+        error_seconds = self._random.choice((-1, 1)) * self._random.choice(CLOCK_ERRORS_SECONDS)
+        self._journal.say(f"shifting the clock of {node.name} by {error_seconds:+} s")
+        self._set_clock(node, error_seconds)
+        time.sleep(self._pause_seconds)
+        self._set_clock(node, 0)
+
+    def _set_clock(self, node: NodeProcess, ahead_seconds: int) -> None:
+        def is_noticed() -> bool:
+            offset_seconds = retrying(client.status, node.name).clock_offset / 1_000_000
+            return abs(offset_seconds + ahead_seconds) < 1
+
+        self._shim.set_clock(node.pid, ahead_seconds)
+        with self._cluster.connect(SURVIVOR) as client:
+            wait_for(f"the clock correction of {node.name}", is_noticed, TIMEOUT_SECONDS)
 
     def join(self) -> None:
         name, (port, ports) = next(self._names), _free_ports()

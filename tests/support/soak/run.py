@@ -17,6 +17,7 @@ from kvorum.server.tls.certificates import new_cluster
 from kvorum.simulator.workloads.dynamodb_calls import STREAMED
 from tests.support.internal_errors import InternalErrors
 from tests.support.processes.cluster import KVORUM, RunningCluster
+from tests.support.processes.shim import Shim
 from tests.support.s3_server import s3_server
 from tests.support.soak import dynamodb, handlers, native
 from tests.support.soak.connections import USER, Connections
@@ -51,6 +52,7 @@ class Soak:
         self._seed = seed
         self._cluster_file = folder / "cluster.pem"
         self._errors = InternalErrors(folder / "internal-errors.log")
+        self._shim = Shim(folder)
         self._stream = StreamDeliveries()
         self._workloads = [
             native.Siblings("siblings", journal),
@@ -80,7 +82,10 @@ class Soak:
                 environment.delenv(name)
             environment.setenv(ERROR_FILE_VARIABLE, str(self._errors.file))
             environment.setenv("PYTHONPATH", str(ROOT), prepend=os.pathsep)
-            with secure_cluster(self._folder / "nodes", NODES, self._cluster_file) as cluster:
+            with (
+                self._shim.loaded(),
+                secure_cluster(self._folder / "nodes", NODES, self._cluster_file) as cluster,
+            ):
                 with cluster.connect(timeout_seconds=TIMEOUT_SECONDS) as owner:
                     key = owner.change_user(USER, "add", rights={"*": "admin"}).key
                 with closing(Connections(cluster, key)) as api:
@@ -144,7 +149,7 @@ class Soak:
     def _inject_faults(self, cluster: RunningCluster, monitor: Monitor) -> None:
         journal = self._journal
         pause_seconds = min(3 * self._minutes, PAUSE_SECONDS_MAX)
-        faults = Faults(cluster, journal, Random(self._seed), pause_seconds)
+        faults = Faults(cluster, self._shim, journal, Random(self._seed), pause_seconds)
         journal.wait_for_progress()
         cycle_minutes = 0.0
         while not faults.counts or monitor.minutes + cycle_minutes < self._minutes:
