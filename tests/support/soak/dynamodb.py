@@ -157,10 +157,14 @@ class Sessions(_IndexedTable, ExpiringWorkload):
     @override
     def create(self, api: Connections) -> None:
         super().create(api)
-        described = api.dynamodb("DescribeTimeToLive", TableName=self.name)
-        if described["TimeToLiveDescription"]["TimeToLiveStatus"] == "DISABLED":
-            ttl = {"Enabled": True, "AttributeName": "score"}
+        ttl = {"Enabled": True, "AttributeName": "score"}
+        try:
             api.dynamodb("UpdateTimeToLive", TableName=self.name, TimeToLiveSpecification=ttl)
+        except ClientError:
+            # An earlier attempt, even one of the SDK's own, may have enabled it.
+            described = api.dynamodb("DescribeTimeToLive", TableName=self.name)
+            if described["TimeToLiveDescription"]["TimeToLiveStatus"] == "DISABLED":
+                raise
 
     @override
     def exists(self, api: Connections, key: str) -> bool:
