@@ -1,7 +1,8 @@
 """The soak test, which runs all features together on real nodes for a long time, with faults.
 
 Clients use every kind of table and all three APIs, beside two triggers and a continuous backup to a
-local S3 server. Nodes are killed, frozen, added and removed, one at a time. The run fails if:
+local S3 server. Nodes are killed, frozen, added and removed, and get damaged files and wrong
+clocks, one fault at a time. The run fails if:
 
 - a read or a trigger's delivery contradicts the responses that clients received, or a client gets
   an error that no fault explains;
