@@ -6,8 +6,9 @@ import kvorum
 from kvorum.client.core.transfers import Transfers
 from kvorum.client.core.upload_meter import UploadMeter
 from kvorum.client.ops.requests import make_get, make_put
+from kvorum.simulator.runtime.bottleneck import Bottleneck
 from kvorum.testing import Cluster
-from tests.support.slow_links import SlowLink, WastedBandwidth, random_values
+from tests.support.slow_links import CLIENTS, SlowLink, WastedBandwidth, random_values
 
 
 @pytest.fixture
@@ -136,6 +137,24 @@ def test_small_request_leaves_a_frozen_node_promptly_after_a_slow_transfer(
     request = make_put("t", "key", b"small") if is_write else make_get("t", "key", b"", None, None)
     table._runtime.run(request)
     assert request.sent_at - request.submitted_at <= 120_000
+
+
+@pytest.mark.parametrize("is_write", [False, True])
+def test_small_requests_avoid_the_only_node_with_a_slow_upload(cluster, is_write):
+    table, values = new_table(cluster), random_values(20, 200_000)
+    table.set_many(values)  # The client measures a fast link, so it will send all values at once.
+    world, runtime = cluster._world, table._runtime
+    world.network.route_through(Bottleneck(world.schedule, 2_000_000), CLIENTS, [1])
+    uploads, call = [make_put("t", *item) for item in values.items()], runtime.new_call()
+    runtime.submit(uploads, call)
+    cluster.sleep(0.2)
+    began = cluster.now
+    for key in map(str, range(20)):
+        runtime.run(make_put("t", key, b"x") if is_write else make_get("t", key, b"", None, None))
+    assert cluster.now - began < 200_000
+    assert not all(put.done for put in uploads)
+    runtime.wait(call, uploads)
+    assert not any(put.error for put in uploads)
 
 
 def test_check_catches_a_client_that_ignores_progress(cluster, monkeypatch):

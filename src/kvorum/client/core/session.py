@@ -629,6 +629,7 @@ class ClientSession(PendingRequests):
             self.updates.note_epoch(notice.epoch)
         elif isinstance(notice, Progress):
             self._transfers.on_progress(connection, notice.bytes_per_second, self.io.now)
+            self.routes.slow.on_slow_upload(connection)
         else:
             for sent in connection.in_flight.values():
                 if sent is not None:

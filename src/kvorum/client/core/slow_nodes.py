@@ -10,6 +10,8 @@ would grow until it had no effect. If all nodes are equally slow, nothing change
   the key's other owners. Only owners are chosen, so version vectors gain no further actors.
 - **Recovering.** In the second half of that period, an occasional get goes to the slow node as a
   *trial*, and a delay renews the period. Writes are no trials, because most cannot be hedged.
+
+Requests also avoid a node during a slow upload to it, because they would wait behind that upload.
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ from typing import Any, Final
 
 from kvorum.client.core.node_connection import NodeConnection
 from kvorum.client.core.request_budget import RequestBudget
+from kvorum.client.core.upload_meter import SMALL_BYTES
 from kvorum.client.ops.requests import Get, Request
 
 DELAY_MIN_US: Final = 5_000  # A faster response is not a delay, and costs no bookkeeping.
@@ -72,6 +75,10 @@ class SlowNodes:
         """Record that a node responds again after a request was unusually late."""
         self.on_delay(connection, connection.hedged_since, now)
         connection.hedged_since = 0
+
+    def on_slow_upload(self, connection: NodeConnection) -> None:
+        """Record that a node has reported the progress of an upload (``transfers.py``)."""
+        self.active_until = max(self.active_until, connection.advanced_at + connection.pause_us)
 
     def _is_outlier(self, connection: NodeConnection, delay: int, factor: int, now: int) -> bool:
         """Return whether a delay is ``factor`` times the median delay of the other nodes in use."""
@@ -136,7 +143,12 @@ class SlowNodes:
 
 
 def _is_avoided(connection: NodeConnection, now: int) -> bool:
-    """Return whether a node is slow, or has sent nothing since an unusually late request."""
+    """Return whether a node is slow, receives a slow upload, or is silent after a late request."""
+    if (
+        connection.upload.backlog > SMALL_BYTES
+        and now < connection.advanced_at + connection.pause_us
+    ):
+        return True
     return now < connection.slow_until or connection.hedged_since >= connection.last_received_at > 0
 
 
