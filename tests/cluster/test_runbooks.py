@@ -104,22 +104,21 @@ def sdk_client(
     )
 
 
+def upgraded_nodes(site: Site) -> set[str]:
+    with site.connect(EU) as client:
+        software = {name: client.status(name).software for name in "abc"}
+    return {name for name, text in software.items() if "+old" not in text}
+
+
 def test_rolling_upgrade_and_rollback_lose_no_write(tmp_path: Path) -> None:
     """The writes must be in the tables, in a continuous backup, and in a paused stream."""
     extract(RELEASES / "0.2.0" / "source.tar.xz", tmp_path / "old")
     # Several builds share this version, so give the old one a version of its own.
     module = tmp_path / "old" / "kvorum" / "__init__.py"
     module.write_text(module.read_text().replace('"0.2.0"', '"0.2.0+old"'))
-    serve_dynamodb, backup_service = (
-        "--dynamodb 127.0.0.1:{port}",
-        "kvorum backup /backup --continuous",
-    )
+    serve_dynamodb = "--dynamodb 127.0.0.1:{port}"
+    backup_service = "kvorum backup /backup --continuous"
     restore_points = []
-
-    def upgraded_nodes() -> set[str]:
-        with site.connect(EU) as client:
-            software = {name: client.status(name).software for name in "abc"}
-        return {name for name, text in software.items() if "+old" not in text}
 
     def connect(**options: Any) -> Any:
         return clients.enter_context(closing(sdk_client(site, url, **options)))
@@ -145,7 +144,7 @@ def test_rolling_upgrade_and_rollback_lose_no_write(tmp_path: Path) -> None:
         restorable_time(site)
         site.follow(UPGRADE, "Prepare", skipping=[2])  # Both releases are already installed.
         with writes_survive(site, EU, EU) as keys, writing_items(writers) as ids:
-            assert upgraded_nodes() == set()
+            assert upgraded_nodes(site) == set()
             paused = StreamConsumer(streams, arn)
             paused.read_until(ids)
             for machine in range(3):
@@ -154,11 +153,11 @@ def test_rolling_upgrade_and_rollback_lose_no_write(tmp_path: Path) -> None:
                 assert len(ids) > written
             StreamConsumer(streams, arn).read_until(ids)  # Another consumer overtakes it.
             site.follow(UPGRADE, "Finish", by_hand={2: upgrade_backup})
-            assert upgraded_nodes() == set("abc")
+            assert upgraded_nodes(site) == set("abc")
             paused.read_until(ids)
             stop_backup()
             site.follow(UPGRADE, "Roll back", machines=[0])
-            assert upgraded_nodes() == set("bc")
+            assert upgraded_nodes(site) == set("bc")
         stored = stored_ids(dynamodb)
         paused.read_until(stored)
         assert set(ids) <= set(stored)
