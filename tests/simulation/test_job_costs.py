@@ -19,7 +19,7 @@ from kvorum.protocol.replicas import table_stats
 from kvorum.protocol.replicas.due_work import DueWork
 from kvorum.testing import Cluster
 from kvorum.testing import cluster as cluster_module
-from kvorum.thresholds import POSITIONS_MAX
+from kvorum.thresholds import CHECKED_ROWS_PER_SECOND, POSITIONS_MAX
 from tests.support.command_line import connect_commands_to, kvorum
 from tests.support.job_costs import KEYS, VALUES, Scale, Scenario, count_costs
 
@@ -184,6 +184,22 @@ def jobs_that_grow_with(amount: str) -> dict[str, str]:
 @pytest.mark.parametrize("amount", Scale._fields)
 def test_cost_of_jobs_does_not_grow_with_unrelated_amounts(amount: str) -> None:
     assert jobs_that_grow_with(amount) == {}
+
+
+def test_verification_of_reads_stays_within_its_budget(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    costs = count_costs(monkeypatch)
+    monkeypatch.setattr(table_stats, "SEEK_ROWS", 0)
+    monkeypatch.setattr(CHECKED_ROWS_PER_SECOND, "value", 2000)
+    with Cluster(NODES) as cluster:
+        scenario = Scenario(cluster, Scale(records=100), tmp_path)
+        costs.clear()
+        start = cluster.now
+        for _ in range(20):
+            assert len(list(scenario.plain.keys())) == len(KEYS)
+        seconds = (cluster.now - start) / 1_000_000 + 1  # A node can save up for one second.
+    assert 0 < costs["checked rows"] <= NODES * CHECKED_ROWS_PER_SECOND.value * seconds
 
 
 def test_jobs_that_read_whole_merkle_leaves_are_detected(monkeypatch: pytest.MonkeyPatch) -> None:
