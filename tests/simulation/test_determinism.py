@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from kvorum.simulator.plans.generate import draw_plan
+from kvorum.simulator.plans.variations import with_variations
 from kvorum.simulator.run import run_plan
 from kvorum.simulator.trace_formatter import STATUS_NAMES
 from kvorum.wire import batch_client
@@ -20,7 +21,7 @@ def test_seed_gives_the_same_trace_regardless_of_hash_randomization() -> None:
     assert lines == traces(COUNT, PYTHONHASHSEED="2")
     digests = [line.split()[1] for line in lines]
     assert len({*digests}) == COUNT, "each seed must have its own trace"
-    recorded = run_plan(draw_plan(first_seed()), keep_trace=True)
+    recorded = run_plan(with_variations(draw_plan(first_seed())), keep_trace=True)
     assert recorded.digest == digests[0], "recording the trace must not change it"
     assert len(recorded.text.splitlines()) > 100
 

@@ -10,6 +10,7 @@ from kvorum.model.quorum import Durability
 from kvorum.simulator.faults.node_faults import FAULTS
 from kvorum.simulator.plans.generate import INSIDE, LARGE_CLUSTER_SIZES, OUTSIDE, draw_plan
 from kvorum.simulator.plans.generate_clocks import WRONG_CLOCK_KINDS
+from kvorum.simulator.plans.generate_damage import DAMAGE
 from kvorum.simulator.plans.generate_feeds import draw_feeds
 from kvorum.simulator.plans.generate_multi_region import draw_regions
 from kvorum.simulator.plans.plan import SECOND, Distance, Plan, PlannedFault, PlannedWork, TablePlan
@@ -143,7 +144,7 @@ def test_generated_simulation_plans_cover_every_fault_and_cluster_size() -> None
     inside = {fault.kind for plan in plans if plan.inside for fault in plan.faults}
     assert inside == {*INSIDE, *moves}
     others = {*FAULTS} - {*INSIDE, *OUTSIDE, *moves}
-    assert others == {"apart", "replace_all", *REGION_FAULTS, *WRONG_CLOCK_KINDS}, (
+    assert others == {"apart", "replace_all", *REGION_FAULTS, *WRONG_CLOCK_KINDS, *DAMAGE}, (
         "only specialized plans have these faults"
     )
     assert {table.sloppy for plan in plans for table in plan.tables} == {True, False}

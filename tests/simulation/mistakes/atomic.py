@@ -11,6 +11,7 @@ from kvorum.features.atomic.raft.entry import Records
 from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.leader import PendingRequest, RaftLeader
 from kvorum.features.atomic.raft.log import RaftLog
+from kvorum.features.atomic.raft.open_checks import Check
 from kvorum.features.atomic.requests import AtomicRequest, AtomicRequests
 from kvorum.features.rebalancing import primary_region_change
 from kvorum.simulator.plans.plan import Plan
@@ -33,12 +34,15 @@ def commits_entries_before_they_are_on_disk(patch: Patch) -> None:
         leader: RaftLeader,
         follower: leader_module.FollowerProgress,
         last_index: int,
+        checks: list[Check] | None,
     ) -> None:
-        original_init(self, leader, follower, last_index)
+        original_init(self, leader, follower, last_index, checks)
         self.wants_disk = False
 
-    def append(self: RaftLeader, put_id: bytes, records: Records, flags: int = 0) -> None:
-        original(self, put_id, records, flags)
+    def append(
+        self: RaftLeader, put_id: bytes, records: Records, flags: int = 0, check: bytes = b""
+    ) -> None:
+        original(self, put_id, records, flags, check)
         self.on_synced(self.log.last_index)
 
     patch.setattr(leader_module._AppendResponseHandler, "__init__", init)
@@ -49,8 +53,10 @@ def commits_entries_before_they_are_on_disk(patch: Patch) -> None:
 def responds_before_the_entry_is_committed(patch: Patch) -> None:
     original = RaftLeader.wait_for_commit
 
-    def wait_for_commit(self: RaftLeader, request: PendingRequest, written: bool) -> None:
-        original(self, request, written)
+    def wait_for_commit(
+        self: RaftLeader, request: PendingRequest, written: bool, check: bytes = b""
+    ) -> None:
+        original(self, request, written, check)
         if request in self.pending:
             self.pending.remove(request)
             request.on_committed(self)
