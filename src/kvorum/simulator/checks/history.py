@@ -6,6 +6,7 @@ nodes store each acknowledged write, whether these copies are durable, and which
 has destroyed. ``key_history.py`` has the history of a single key.
 """
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS, engine_key, table_id_of
@@ -113,9 +114,14 @@ class History(OutcomeObserver):
                 put(key, stored)
                 atomic.on_record(process, key, stored)
             elif key[0] == 1:
-                old = process.stored(key)
+                old, is_misled = process.stored(key), process.may_misread(key)
                 put(key, stored)
-                self._on_record(process, key, record_of(old) if old else b"", record_of(stored))
+                before = record_of(old) if old else b""
+                check = partial(self._on_record, process, key, before, record_of(stored))
+                if is_misled:
+                    process.unchecked_writes.setdefault(key, []).append(check)
+                else:
+                    check()
             elif key[0] == 2:
                 old = process.stored(key)
                 put(key, stored)

@@ -38,6 +38,7 @@ from kvorum.simulator.runtime.connections import (
     SimulatedPeers,
 )
 from kvorum.simulator.runtime.disk import SyncSnapshot
+from kvorum.simulator.runtime.engine import SimulatedEngine
 from kvorum.simulator.runtime.network import End
 from kvorum.storage.engine import EngineDamaged, EngineFull
 from kvorum.storage.flush import MemtableFlush
@@ -152,6 +153,9 @@ class Process:
         # Connections whose remaining input is deferred until all new input has been handled.
         self.put_off: dict[SimulatedConnection, None] = {}
         self._deferred: list[Callable[[], None]] = []
+        # By key, the checks of this iteration's writes that rest on a wrong row. They run only if
+        # the node overlooks the damage, because the writes are otherwise neither logged nor sent.
+        self.unchecked_writes: dict[bytes, list[Callable[[], None]]] = {}
         self.close_after_turn: list[SimulatedConnection] = []
         self._inbox: list[tuple[SimulatedConnection, Callable[[bytes], None], bytes]] = []
         self._turn_at = -1
@@ -203,6 +207,15 @@ class Process:
         del buffer.read_keys[noted:]
         self.is_being_inspected = False
         return entry
+
+    def may_misread(self, key: bytes) -> bool:
+        """Return whether a damaged engine may have misled this iteration about a key."""
+        engine = self.machine.engine
+        return key in self.unchecked_writes or (
+            isinstance(engine, SimulatedEngine)
+            and key in engine.wrong_rows
+            and not self.store.buffer.overrides(key)
+        )
 
     def steady(self) -> int:
         return self.schedule.now - self._started_at
@@ -296,6 +309,9 @@ class Process:
         except EngineDamaged:
             self._on_engine_damaged()
             return
+        while self.unchecked_writes:
+            for check in self.unchecked_writes.popitem()[1]:
+                check()
         self.world.observer.on_turn(self, overlay)
         plan = self.world.plan
         cost = (self.messages - messages) * plan.message_cost

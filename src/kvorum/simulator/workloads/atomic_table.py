@@ -23,6 +23,7 @@ from kvorum.model.records.stored_record import record_of
 from kvorum.model.tables import TableSettings
 from kvorum.simulator.checks.linearizable import (
     ADD,
+    NEVER,
     PUT,
     READ,
     Held,
@@ -340,8 +341,22 @@ class AtomicWorkload:
     def check_before_loss(self) -> None:
         """Check the histories so far, which a loss of data at this moment cannot excuse."""
         for name, key in sorted(self._keys.items()):
-            if not self._world.data_loss.of_atomic_key(key, before=self._world.schedule.now):
+            is_lost = self._world.data_loss.of_atomic_key(key, before=self._world.schedule.now)
+            if not (is_lost or self._has_unapplied_write(name)):
                 self._check_history(name, None)
+
+    def _has_unapplied_write(self, name: str) -> bool:
+        """Return whether an acknowledged write is only in the logs, so that its order is unknown.
+
+        The final check fails if no owner ever applies it.
+        """
+        return any(
+            operation.kind != READ
+            and operation.ended != NEVER
+            and not operation.refused
+            and operation.put_id not in self._first_applied
+            for operation in self._histories[name]
+        )
 
     def _records_of(self, key: bytes) -> list[tuple[int, bytes]]:
         applied = self._applied.items()
