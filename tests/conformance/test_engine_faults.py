@@ -363,7 +363,7 @@ def test_io_errors_never_cause_a_wrong_value_or_a_falsely_acknowledged_commit(
             (
                 READS,
                 "read",
-                {"lmdb": "right", "rocksdb": "EngineDamaged"}.get(name, "EngineFailed"),
+                "right" if name == "lmdb" else "EngineDamaged",
             ),
             (0, "read", "right"),
             (WRITES, "commit", "EngineFailed right"),

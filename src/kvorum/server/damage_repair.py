@@ -9,7 +9,7 @@ import os
 import stat
 import sys
 import time
-from collections.abc import Callable, Container
+from collections.abc import Awaitable, Callable, Container
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
@@ -27,7 +27,13 @@ from kvorum.model.cluster.topology import (
     encode_topology,
 )
 from kvorum.protocol.inspection.status import summary_of
-from kvorum.protocol.members.refills import RefillSurvey, Verdict, is_only_owner, is_refilled
+from kvorum.protocol.members.refills import (
+    RefillSurvey,
+    Situation,
+    Verdict,
+    is_only_owner,
+    is_refilled,
+)
 from kvorum.protocol.node import Node
 from kvorum.server.disk.ballast import release_for_start
 from kvorum.server.disk.damaged_files import (
@@ -72,6 +78,7 @@ class DamageRepair:
         self._writing: asyncio.Future[None] | None = None
         # The damage with which the node runs because no refill is possible, if there is any.
         self.tolerated: DamageReport | None = None
+        self.is_postponed = False  # Whether the other owners are the reason for that.
 
     def _folder(self) -> "closing[DiskFolder]":
         return closing(DiskFolder(str(self._data / STORE_FOLDER)))
@@ -98,7 +105,8 @@ class DamageRepair:
         report = earlier.found(damage.reason, int(time.time()), damage.engine)
         if not (self.tolerated or earlier.is_in_place):
             self._log.error("damage_found", reason=report.reason)
-        survey = RefillSurvey(self._newest_topology(folder), self._me, report.reason)
+        situation = Situation.UNREADABLE if self.tolerated else Situation.STARTING
+        survey = RefillSurvey(self._newest_topology(folder), self._me, report.reason, situation)
         if report.stage is RepairStage.FOUND:
             if not self._can_refill(report.engine) or is_only_owner(survey.topology, self._me):
                 if self.tolerated:
@@ -111,12 +119,13 @@ class DamageRepair:
                     f"has reached its limit of {self._config.refills_per_day_max} refills in a day "
                     f"(refills_per_day_max), so replace its disk. {RECOVERY_ADVICE}"
                 )
-            wanted = (Verdict.REFILL,) if self.tolerated else (Verdict.REFILL, Verdict.KEEP)
-            if run_survey(survey, wanted, self._log_obstacles) is Verdict.KEEP:
+            wanted = (Verdict.REFILL, Verdict.REPLACE if self.tolerated else Verdict.KEEP)
+            verdict = run_survey(survey, wanted, self._log_obstacles)
+            if verdict is Verdict.KEEP:
                 write_damage_report(folder, report)  # Opening the store can destroy the evidence.
-                self.tolerated = report
+                self.tolerated, self.is_postponed = report, True
                 return
-            report = report.confirmed(int(time.time()))
+            report = report.confirmed(int(time.time()), verdict is Verdict.REPLACE)
             write_damage_report(folder, report)
         self._set_aside(folder, report)
 
@@ -138,12 +147,12 @@ class DamageRepair:
 
     def _set_aside(self, folder: DiskFolder, report: DamageReport) -> None:
         folders = self._folders(report)
-        set_aside(folders, f"{report.found_at}-{len(report.refills)}")
+        set_aside(folders, f"{report.found_at}-{len(report.refills)}", report.archives)
         has_room = has_room_for_refill(folders)
         if not has_room:
             delete_set_aside(folders)
         write_damage_report(folder, report.at(RepairStage.REFILLING))
-        self.tolerated = None
+        self.tolerated, self.is_postponed = None, False
         self._log.warning("refill_started", keeps_damaged_files=has_room)
 
     # While the node runs.
@@ -159,6 +168,17 @@ class DamageRepair:
     def attach(self, node: Node, report: DamageReport) -> None:
         self._node = node
         node.refills.begin(self.tolerated or report)
+
+    async def resume_postponed(
+        self, node: Node, await_refill: Callable[[RefillSurvey], Awaitable[Verdict]]
+    ) -> None:
+        """Restart the process once the other owners no longer need its damaged files."""
+        report, env = node.refills.report, node.env
+        assert isinstance(env, ServerEnvironment)
+        topology = node.ring.topology
+        await await_refill(RefillSurvey(topology, self._me, report.reason, Situation.RUNNING))
+        if not env.stop_wanted.is_set():
+            self._restart(report.reason, report.engine, is_stopping=False)
 
     def _on_damage(self, engine: str, env: ServerEnvironment, first: Topology, reason: str) -> None:
         """Restart the process, unless the damage has to be tolerated."""

@@ -44,6 +44,7 @@ class DamageReport(msgspec.Struct, frozen=True):
     found_at: int = 0  # In seconds since 1970, or 0 if the directory has never been damaged.
     engine: str = ""  # The engine of the damaged files, which the new files use too.
     refills: tuple[int, ...] = ()  # When the refills of the last day began.
+    archives: bool = False  # Whether the damaged files must outlast the refill.
 
     @property
     def is_in_place(self) -> bool:
@@ -58,9 +59,11 @@ class DamageReport(msgspec.Struct, frozen=True):
         reason = reason[:REASON_LENGTH_MAX].encode(errors="replace").decode()
         return DamageReport(FORMAT, RepairStage.FOUND, reason, max(now, 1), engine, recent)
 
-    def confirmed(self, now: int) -> "DamageReport":
+    def confirmed(self, now: int, archives: bool) -> "DamageReport":
         refills = (*self.refills, now)
-        return msgspec.structs.replace(self, stage=RepairStage.CONFIRMED, refills=refills)
+        return msgspec.structs.replace(
+            self, stage=RepairStage.CONFIRMED, refills=refills, archives=archives
+        )
 
     def at(self, stage: RepairStage) -> "DamageReport":
         return msgspec.structs.replace(self, stage=stage)

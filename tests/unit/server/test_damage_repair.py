@@ -113,6 +113,17 @@ def test_files_stay_if_another_owner_is_incomplete_and_a_later_start_asks_again(
     assert directory.contents() == ("lmdb", None)
 
 
+def test_unreadable_files_outlast_their_refill_and_later_ones(directory):
+    directory.fill()
+    os.truncate(directory.path / "engine/data.mdb", 100)
+    directory.prepare(Verdict.KEEP)
+    directory.prepare(Verdict.REPLACE)
+    assert directory.contents() == ("lmdb", None)
+    assert not directory.repair.is_postponed
+    damaged_files.delete_set_aside([directory.path / "engine", directory.path / "store"])
+    assert [file.stat().st_size for file in directory.path.glob("*/unreadable/*/data.mdb")] == [100]
+
+
 def test_single_node_starts_with_what_it_has_or_refuses(tmp_path):
     directory = Directory(tmp_path, nodes=1)
     directory.fill()
@@ -147,7 +158,7 @@ def test_damaged_files_are_deleted_first_if_the_disk_has_no_room_for_both(direct
 
 
 def test_interrupted_move_is_finished_without_asking_again(directory, monkeypatch):
-    def move_engine_only(folders, label):
+    def move_engine_only(folders, label, archives):
         damaged_files.set_aside(folders[:1], label)
         raise OSError("interrupted")
 

@@ -12,6 +12,10 @@ other damage, it is unknown what else the files lack or contain, so the node pro
 If another owner is damaged or incomplete too, or if there is none, the files may have the last
 replica of some data. They then stay in place, and the node runs on them if it can open them.
 
+An owner that is only incomplete, as in a new region, needs to sync with this node to become
+complete. So the running node keeps asking, and goes back to step 1 once all owners are complete and
+intact. A node that cannot open its files starts with new ones, and never deletes the old ones.
+
 The question is a ``Hello`` with its own role, and the response is a kind of ``Reject``. A node can
 therefore ask and respond without a store, and without seeming to be up.
 """
@@ -35,6 +39,8 @@ from kvorum.wire.messages import ROLE_DAMAGED, DamageStatus, Hello, RefillRespon
 SURVEY_INTERVAL_US: Final = 500_000
 # Status mentions a damaged peer for this long after its last question.
 PEER_DAMAGE_SHOWN_US: Final = 15_000_000
+# The code of a response from a member that is neither damaged nor being refilled.
+INTACT: Final = "intact"
 
 
 class Verdict(Enum):
@@ -43,6 +49,15 @@ class Verdict(Enum):
     WAIT = auto()  # Not all other owners have responded.
     REFILL = auto()
     KEEP = auto()  # The files may have data that no other owner has.
+    REPLACE = auto()  # The same, but they are unreadable, so the node archives them and refills.
+
+
+class Situation(Enum):
+    """The state of the node that asks."""
+
+    STARTING = auto()
+    RUNNING = auto()  # It has kept its damaged files.
+    UNREADABLE = auto()  # It has kept them, but cannot open them.
 
 
 def _stores_records(entry: PartitionEntry, member: int) -> bool:
@@ -63,10 +78,11 @@ def is_refilled(status: StatusAnswer) -> bool:
 class RefillSurvey:
     """The questions of a damaged node. The runtime delivers them in rounds."""
 
-    def __init__(self, topology: Topology, me: int, reason: str) -> None:
+    def __init__(self, topology: Topology, me: int, reason: str, situation: Situation) -> None:
         self.topology = topology  # The newest one that this node or a responding member knows.
         self._me = me
         self._reason = reason
+        self._situation = situation
 
     @property
     def members(self) -> list[Member]:
@@ -87,7 +103,8 @@ class RefillSurvey:
             self.topology.cluster_id,
             self._me,
             member,
-            damage=self._reason,
+            # A running node reports its damage in its own status.
+            damage="" if self._situation is Situation.RUNNING else self._reason,
         )
 
     def respond(self, hello: Hello) -> RefillResponse | None:
@@ -108,13 +125,20 @@ class RefillSurvey:
             if is_newer(topology, self.topology):
                 self.topology = topology
         owners = self._other_owners()
-        if is_only_owner(self.topology, self._me) or any(
-            not responses[owner].is_complete for owner in owners & responses.keys()
-        ):
+        given = [response for member, response in responses.items() if member in owners]
+        are_intact = all(response.code == INTACT for response in given)
+        if is_only_owner(self.topology, self._me):
             return Verdict.KEEP
+        if self._situation is Situation.RUNNING and not are_intact:
+            return Verdict.KEEP  # Several damaged nodes would otherwise all stop at once.
         # An owner with an older topology may have vouched for other partitions.
         current = {member for member in known if known[member].epoch == self.topology.epoch}
-        return Verdict.REFILL if current and owners <= current else Verdict.WAIT
+        all_responded = bool(current) and owners <= current
+        if all(response.is_complete for response in given):
+            return Verdict.REFILL if all_responded else Verdict.WAIT
+        if self._situation is Situation.UNREADABLE and are_intact:
+            return Verdict.REPLACE if all_responded else Verdict.WAIT
+        return Verdict.KEEP
 
 
 class Refills:
@@ -135,7 +159,7 @@ class Refills:
     def on_question(self, hello: Hello) -> RefillResponse:
         """Tell a damaged member whether this node has all data of the partitions they share."""
         core, member = self._core, hello.member
-        if core.ring.member(member) is not None:
+        if hello.damage and core.ring.member(member) is not None:
             if member not in self._peers:
                 core.env.report("peer_damaged", member=member, reason=hello.damage)
             self._peers[member] = (core.env.now, hello.damage)
@@ -149,9 +173,8 @@ class Refills:
             problem = "has damaged files too"
         elif not all(partition.complete for partition in shared):
             problem = "has not received all of its data yet"
-        return RefillResponse(
-            ROLE_DAMAGED, problem, not problem, encode_topology(core.ring.topology)
-        )
+        code = INTACT if self.report.stage is RepairStage.DONE else ROLE_DAMAGED
+        return RefillResponse(code, problem, not problem, encode_topology(core.ring.topology))
 
     def on_control_open(self, member: int) -> None:
         """Forget a member's damage, which the member now reports itself."""

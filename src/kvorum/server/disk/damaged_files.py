@@ -16,6 +16,7 @@ from kvorum.server.disk.filesystem import LOCK_FILE, make_folder
 from kvorum.storage.damage_report import DAMAGE_FILE
 
 ASIDE_FOLDER: Final = "damaged"
+ARCHIVE_FOLDER: Final = "unreadable"  # For the files that only an administrator may delete.
 # The newest topology, which tells a node whose engine is unreadable whom to ask for a refill.
 MEMBERS_FILE: Final = "members.json"
 _STAYING: Final = (LOCK_FILE, BALLAST_FILE, DAMAGE_FILE, MEMBERS_FILE)
@@ -24,10 +25,10 @@ _STAYING: Final = (LOCK_FILE, BALLAST_FILE, DAMAGE_FILE, MEMBERS_FILE)
 ROOM_FACTOR: Final = 3
 
 
-def set_aside(folders: Sequence[Path], label: str) -> None:
+def set_aside(folders: Sequence[Path], label: str, archives: bool = False) -> None:
     """Move the files of some folders aside. This can be repeated after a crash."""
     for folder in filter(Path.is_dir, folders):
-        target = folder / ASIDE_FOLDER / label
+        target = folder / (ARCHIVE_FOLDER if archives else ASIDE_FOLDER) / label
         make_folder(str(target))
         for file in sorted(folder.iterdir()):
             if not file.is_dir() and file.name not in _STAYING:

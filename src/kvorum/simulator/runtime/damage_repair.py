@@ -6,13 +6,14 @@ of the sockets and of moving the files. A question reaches a member whose path i
 
 from typing import TYPE_CHECKING
 
-from kvorum.protocol.members.refills import SURVEY_INTERVAL_US, RefillSurvey, Verdict
+from kvorum.protocol.members.refills import SURVEY_INTERVAL_US, RefillSurvey, Situation, Verdict
 from kvorum.simulator.exemptions import Exemption
 from kvorum.storage.damage_report import DamageReport
 from kvorum.wire.messages import RefillResponse
 
 if TYPE_CHECKING:
     from kvorum.simulator.runtime.machine import Machine
+    from kvorum.simulator.runtime.process import Process
 
 
 class SimulatedRepair:
@@ -21,6 +22,7 @@ class SimulatedRepair:
     def __init__(self, machine: "Machine") -> None:
         self._machine = machine
         self.report = DamageReport()
+        self.situation = Situation.STARTING
         self.survey: RefillSurvey | None = None  # Set while the node waits for the other owners.
 
     def on_found(self, reason: str) -> None:
@@ -34,18 +36,34 @@ class SimulatedRepair:
         """Run one round of the survey. If the node must wait, schedule the next round."""
         machine, world = self._machine, self._machine.world
         known = machine.newest_topology if self.survey is None else self.survey.topology
-        survey = RefillSurvey(known, machine.member, self.report.reason)
-        responses = {member.id: self._response(survey, member.id) for member in survey.members}
-        verdict = survey.verdict({member: one for member, one in responses.items() if one})
+        survey = RefillSurvey(known, machine.member, self.report.reason, self.situation)
+        verdict = self._run_round(survey)
         self.survey = survey if verdict is Verdict.WAIT else None
         if verdict is Verdict.WAIT:
             world.schedule.after(SURVEY_INTERVAL_US, self._ask_again, survey)
-        elif verdict is Verdict.REFILL:
+        elif verdict is not Verdict.KEEP:
             machine.note("sets its files aside")
             world.count("refills")
         else:
             machine.note("keeps its damaged files")
         return verdict
+
+    def resume_postponed(self, process: "Process") -> None:
+        """Restart a process that runs on damaged files, once the other owners do not need them."""
+        machine = self._machine
+        if not process.alive or process.stopping is not None:
+            return
+        topology = process.node.ring.topology
+        survey = RefillSurvey(topology, machine.member, self.report.reason, Situation.RUNNING)
+        if not machine.paused and self._run_round(survey) is Verdict.REFILL:
+            machine.kill()
+            machine.start()
+        else:
+            machine.world.schedule.after(SURVEY_INTERVAL_US, self.resume_postponed, process)
+
+    def _run_round(self, survey: RefillSurvey) -> Verdict:
+        responses = {member.id: self._response(survey, member.id) for member in survey.members}
+        return survey.verdict({member: one for member, one in responses.items() if one})
 
     def _ask_again(self, survey: RefillSurvey) -> None:
         if self.survey is survey:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.key_hashing import SPACE_RECORDS
-from kvorum.protocol.members.refills import Verdict
+from kvorum.protocol.members.refills import Situation, Verdict
 from kvorum.protocol.replicas.catch_up import mark_first_store
 from kvorum.protocol.replicas.record_summary import update_summary
 from kvorum.protocol.topology.sync import newest_topology
@@ -189,7 +189,7 @@ class Machine:
             verdict = self.repair.ask()
             if verdict is Verdict.WAIT:
                 return
-            if verdict is Verdict.REFILL:
+            if verdict is not Verdict.KEEP:
                 self.wipe()
         if self.volatile:
             self.engine = MemoryEngine()
@@ -245,11 +245,16 @@ class Machine:
             return
         process.node.refills.begin(self.repair.report)
         process.begin()
+        if self.repair.report.is_in_place:
+            self.repair.situation = Situation.STARTING
+            world.schedule.after(0, self.repair.resume_postponed, process)
 
     def _on_damaged_start(self, error: StorageError) -> None:
-        if self.repair.report.is_in_place:
+        if self.repair.situation is Situation.UNREADABLE:
             self.repair.call_operator()
             self.wipe()
+        elif self.repair.report.is_in_place:
+            self.repair.situation = Situation.UNREADABLE
         else:
             self.repair.on_found(str(error))
         self.start()
