@@ -14,7 +14,16 @@ anti-entropy and the scrub. Engines that have checksums for their own structure 
 from collections.abc import Callable
 from typing import Final
 
-from kvorum.model.key_hashing import SORT_KEY_OFFSET, SPACE_HINTS, engine_key, table_id_of
+from kvorum.model.consumers import consumer_of
+from kvorum.model.key_hashing import (
+    SECOND_HASH_OFFSET,
+    SORT_KEY_OFFSET,
+    SPACE_HINTS,
+    SPACE_RECORDS,
+    TABLE_ID_OFFSET,
+    locate,
+    table_id_of,
+)
 from kvorum.model.merkle import LEAVES, NO_LEAF, MerkleTrees, entry_hash, leaf_of, leaf_start
 from kvorum.model.records.stored_record import HEAD_BYTES, partition_key_of
 from kvorum.protocol.replicas.scanner import Scanner
@@ -73,6 +82,7 @@ class ReadChecks:
         self._trees = trees
         self._mark_damaged_leaves = mark_damaged_leaves
         self._hash_key = shared.ring.topology.hash_key
+        self._registry = shared.registry
         engine = buffer.engine.capabilities
         self._is_trusted = engine.trusted
         self._budget = CHECKED_ROWS_PER_SECOND.value
@@ -82,11 +92,18 @@ class ReadChecks:
 
     def _is_key_intact(self, key: bytes, stored: bytes) -> bool:
         """Return whether the key of a corrupt row is provably the one that it was stored under."""
-        return (
-            len(key) == SORT_KEY_OFFSET
-            and len(stored) > HEAD_BYTES
-            and key == engine_key(self._hash_key, table_id_of(key), partition_key_of(stored), b"")
-        )
+        if len(key) != SORT_KEY_OFFSET or len(stored) <= HEAD_BYTES:
+            return False
+        table_id = table_id_of(key)
+        table = self._registry.by_id(table_id)
+        if (
+            table
+            and (consumer := consumer_of(table.name))
+            and table.name == consumer.receipts_table
+        ):
+            table_id = consumer.table_id  # Receipts are hashed like the records that they describe.
+        location = key[len(SPACE_RECORDS) : TABLE_ID_OFFSET] + key[SECOND_HASH_OFFSET:]
+        return location == locate(self._hash_key, table_id, partition_key_of(stored))
 
     def check_reads(self) -> None:
         """Check as many of the reads since the last call as the budget allows."""
