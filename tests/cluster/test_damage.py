@@ -61,11 +61,14 @@ def test_three_damaged_nodes_run_on_their_files_and_refill_one_at_a_time(cluster
             node.kill()
             lose_last_write(node)
         cluster.start_again(*"abc")
-        for name, node in cluster.processes.items():
+        for name in "ab":
             cluster.wait_until_ready(whole=True)
             assert stages(cluster, name)[name] == "found"
-            node.stop()
+            cluster.processes[name].stop()
             cluster.start_again(name)
             wait_until(lambda name=name: stages(cluster, name)[name] == "done", "no refill", 30)
+        # The last node refills by itself, because no other owner needs its files any more.
+        report = cluster.processes["c"].data / "store/damage.json"
+        wait_until(lambda: '"done"' in report.read_text(), "c is not refilled", 60)
         with cluster.connect() as client:
             assert client.table("default").get("first", r=3).value == b"first write"
