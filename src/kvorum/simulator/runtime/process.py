@@ -211,6 +211,8 @@ class Process:
     def may_misread(self, key: bytes) -> bool:
         """Return whether a damaged engine may have misled this iteration about a key."""
         engine = self.machine.engine
+        if self.store.buffer.damage and not self.machine.repair.report.is_in_place:
+            return True
         return key in self.unchecked_writes or (
             isinstance(engine, SimulatedEngine)
             and key in engine.wrong_rows
