@@ -178,6 +178,8 @@ def _has_changes(timeline: Timeline, state: State, later: list[Span], tables: li
         else:
             time_us = max(microseconds_of(_time_of(state)), later[0].start_us)
             first, point = timeline.file_at(later[0], time_us), 0
+            if time_us == later[0].start_us:
+                first = timeline.first_batch_file(first)
         for batch in timeline.files.batches(first, later[-1].last_file):
             if batch.point > point:
                 point = 0  # The numbers start again after a damaged file.
