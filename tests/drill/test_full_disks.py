@@ -4,6 +4,7 @@ import os
 import shutil
 import time
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from itertools import count
 from random import Random
 
@@ -52,10 +53,10 @@ def value_of(key):
     return Random(key).randbytes(VALUE_BYTES)
 
 
-def write(client, table, keys):
+def write(client, table, keys, **options):
     """Return the keys if they were acknowledged."""
     with suppress(KvorumError):
-        client.table(table).put_many({key: value_of(key) for key in keys})
+        client.table(table).put_many({key: value_of(key) for key in keys}, **options)
         return keys
     return []
 
@@ -76,9 +77,9 @@ def fill(cluster):
     return keys
 
 
-def assert_stored(client, table, keys):
+def assert_stored(client, table, keys, **options):
     assert keys
-    for key, found in zip(keys, client.table(table).get_many(keys), strict=True):
+    for key, found in zip(keys, client.table(table).get_many(keys, **options), strict=True):
         assert {*found.values} == {value_of(key)}
 
 
@@ -88,8 +89,10 @@ def assert_writes_resume(client):
 
     for name in "vwxyz":  # Together, these take more than the room at which a node stops.
         wait_for("room on all nodes", have_room, TIMEOUT_SECONDS)
-        wait_for("writes", lambda name=name: write(client, "default", batch(name)), TIMEOUT_SECONDS)
-        assert_stored(client, "default", batch(name))
+        # The owners themselves must accept these writes. A get could miss one that is only hinted.
+        write_strictly = partial(write, client, "default", batch(name), sloppy=False)
+        wait_for("writes", write_strictly, TIMEOUT_SECONDS)
+        assert_stored(client, "default", batch(name), sloppy=False)
 
 
 @pytest.mark.parametrize("remedy", ["delete keys", "let them expire", "drop a table", "add nodes"])
