@@ -231,6 +231,14 @@ def test_two_nodes_serve_without_the_third_after_a_power_loss(lab):
     assert lab.accounts["k"] == b"sold"
 
 
+def test_questions_of_a_damaged_node_are_not_logged_as_refused_handshakes(lab):
+    lab.damage(lab.leader, lab.key("accounts"), "unreadable")
+    assert lab.accounts["k"] == b"1000"
+    assert lab.refilled() == [lab.leader]
+    assert "peer_damaged" in lab.cluster.trace
+    assert "handshake_refused" not in lab.cluster.trace
+
+
 def test_three_damaged_nodes_keep_their_files(lab):
     lab.cluster.kill("abc", at_once=True)
     for name in "abc":
