@@ -41,7 +41,7 @@ COMPILED: Final = {
     "model/cluster": "ring",
     "model/records": "causal_context crdt_counter crdt_set_map hybrid_clock liveness merge"
     " record stored_record version_vector",
-    "protocol": "clock_monitor core durability_queue environment feature node outcomes"
+    "protocol": "clock_monitor core disk_space durability_queue environment feature node outcomes"
     " request_handlers shared_state timers",
     "protocol/connections": "fair_queue inbound outbound peer_connector session",
     "protocol/replicas": "due_index merge_remote reap_generations record_sender record_store"
@@ -52,7 +52,7 @@ COMPILED: Final = {
     "server": "environment node_driver",
     "server/disk": "flush_threads",
     "server/net": "connection outbound",
-    "storage": "engine sorted_keys store wal write_buffer",
+    "storage": "engine sorted_keys space store wal write_buffer",
     "storage/engines": "lmdb memory",
     "wire": "batch_client batch_server client_frames framing progress put_deadlines record_runs",
 }
