@@ -10,7 +10,7 @@ from kvorum.storage.write_buffer import WriteBuffer, add_checksum
 SYNCED = b"\1cluster!\2\0data id1\3\0\0\0\0\0\0\0\x67\x12\0\0\0\0\0\0" + bytes.fromhex("93905caf")
 DAMAGE = (
     b'{"format":1,"stage":"confirmed","reason":"a page is corrupt","found_at":1700000000,'
-    b'"engine":"lmdb","refills":[1700000005]}\n'
+    b'"engine":"lmdb","refills":[1700000005],"archives":false}\n'
 )
 ROWS = b"\x92\x81\xc4\5\0vote\xce\xe8\xb7\xbe\x43\x91\xc4\x0b\5\0\1\0\0\0\0\0\0\0\7"
 

@@ -64,7 +64,7 @@ class Exemption(Enum):
     # The simulator gives a new disk to a node that can neither open its files nor refill itself.
     REPLACED_BY_OPERATOR = (
         "operate/failures.md#if-a-refill-is-not-possible",
-        "If the node cannot open its files, replace the node",
+        "If one of them cannot open its files, replace the node",
     )
     # The simulator restarts a node whose sync has failed.
     RESTARTED_BY_OPERATOR = (

@@ -126,7 +126,7 @@ def test_merkle_block_with_an_outdated_leaf_is_reported_as_unknown() -> None:
     scenario.send_queries(BlocksQuery(7, [0, 1], pack_hashes([1, 1])))
     scenario.trees.mark_stale(63)
     (response,) = scenario.responses()
-    assert response == BlocksResponse(7, [1], [0], True, True, SIZE_FACTOR_MAX)
+    assert response == BlocksResponse(7, [1], [0], size_factor=SIZE_FACTOR_MAX)
 
 
 @pytest.mark.parametrize("block", [-1, 1024, 1 << 62, -(1 << 62)])
