@@ -17,7 +17,8 @@ records only for the entries after the last amendment.
 **A summary is valid only for the start that directly follows the one that wrote it.** It names the
 nonce of its start, and every release replaces that nonce in the identity file before it writes to
 the engine. So if an earlier release, which does not update the summary, has opened the store in
-between, the summary is ignored. Each start commits the updated summary under its own nonce.
+between, the summary is ignored. Each start commits the updated summary under its own nonce. A start
+that finds the engine full writes nothing to it, and does not count.
 
 Sections are stored in blocks, and a flush writes only the blocks that have changed.
 
@@ -33,9 +34,9 @@ block that contains only zeros is not stored.
 
 A node ignores the summary and recomputes it from the records in each of these cases:
 
-- The header's nonce is not the one in ``identity``, or the engine has recorded a later start than
-  ``identity``. Every start replaces the nonce, so this detects a start of an earlier release, which
-  leaves the summary unchanged.
+- The header's nonce is not the one in ``identity``, apart from starts with a full engine, or the
+  engine has recorded a later start than ``identity``. Every start replaces the nonce, so this
+  detects a start of an earlier release, which leaves the summary unchanged.
 - The format is unknown.
 - A checksum or the digest is wrong, or the write-ahead log ends before the summary's position. This
   also counts as damage.
@@ -112,6 +113,7 @@ class SummaryWriter:
         self._nonce = nonce
         self._position = 0  # The WAL position of the last summary of this start.
         self._stored = stored
+        self.is_deferred = False  # Whether the engine had no room for this start's summary.
         self.expected: ExpectedRows | None = None  # If set, it is stored as a further section.
         # Returns the current summary. It is set by the component that observes all writes. Without
         # a source, the next flush removes the stored summary.
@@ -120,8 +122,7 @@ class SummaryWriter:
     def on_open(self, engine: Engine, summary: Summary | None, position: int) -> None:
         """Store the summary under this start's nonce, before the replayed entries are flushed.
 
-        If the summary is unknown or cannot be stored, the engine keeps the header of an earlier
-        start, which no later start accepts.
+        If the summary is unknown or cannot be stored, the engine keeps that of an earlier start.
         """
         if summary is None:
             self._forget()
@@ -129,13 +130,14 @@ class SummaryWriter:
         try:
             engine.commit(*self._commit_for(summary, position))
         except EngineFull:
+            self.is_deferred = True
             self._forget()
 
     def on_freeze(self, position: int) -> Commit | None:
         """Return the commit that must precede the flush of all writes up to ``position``."""
         if self.source is not None:
             return self._commit_for(self.source(), position)
-        if self._stored is None:
+        if self._stored is None and not self.is_deferred:
             return None
         self._forget()
         return [(KEY_SUMMARY, BEYOND_SUMMARY)], [], []
@@ -192,15 +194,17 @@ class SummaryReplay:
         self.stored: Summary | None = None
         self._position = 0
         self._tail: list[tuple[int, bytes, bytes]] = []  # The entries after that position.
+        self._spans_starts = False  # Whether several starts may have written those entries.
 
     def begin_new_store(self) -> None:
         """Start from the summary of an empty store, provided that the engine is in fact empty."""
         if not self._buffer.engine.scan(b"", SPACE_HINTS, 1):
             self.stored = {}
 
-    def read_summary(self, nonce: bytes) -> None:
-        """Start from the summary in the engine, if the start with this nonce has written it."""
-        self.stored, self._position = _read(self._buffer, nonce)
+    def read_summary(self, nonces: list[bytes]) -> None:
+        """Start from the summary in the engine, if a start with one of these nonces wrote it."""
+        self.stored, self._position = _read(self._buffer, nonces)
+        self._spans_starts = len(nonces) > 1
 
     @property
     def position(self) -> int:
@@ -232,7 +236,9 @@ class SummaryReplay:
     def _apply_tail(self) -> Changes:
         """Apply the kept entries one at a time, so that only one replaced record is in memory."""
         buffer, tail = self._buffer, self._tail
-        amended = len(tail)  # The number of entries up to the last amendment.
+        # The number of entries up to the last amendment. An amendment does not cover the entries of
+        # an earlier start.
+        amended = 0 if self._spans_starts else len(tail)
         while amended and tail[amended - 1][:2] != (PUT, KEY_AMENDMENT):
             amended -= 1
         keys: list[bytes] = []
@@ -249,14 +255,14 @@ class SummaryReplay:
                     keys.append(key)
                 else:
                     yield RecordChange(key, buffer.get(key), value if operation == PUT else None)
-            elif key == KEY_AMENDMENT and operation == PUT:
+            elif key == KEY_AMENDMENT and operation == PUT and index < amended:
                 yield Amendment(keys, value)
                 keys = []
             buffer.apply_replayed(operation, key, value)
 
 
-def _read(buffer: WriteBuffer, nonce: bytes) -> tuple[Summary | None, int]:
-    """Return the summary that the start ``nonce`` wrote and its position, or None and 0.
+def _read(buffer: WriteBuffer, nonces: list[bytes]) -> tuple[Summary | None, int]:
+    """Return the summary that one of the starts ``nonces`` wrote and its position, or None and 0.
 
     A summary that is unreadable counts as missing, because the node can recompute it. Damage is
     reported nevertheless, because it may extend to records, and only the summary could show that.
@@ -268,7 +274,7 @@ def _read(buffer: WriteBuffer, nonce: bytes) -> tuple[Summary | None, int]:
         if stored is not None and not encoded:
             buffer.report_wrong_row(KEY_SUMMARY)
         header = msgspec.msgpack.decode(encoded, type=_Header)
-        if header.format != FORMAT or header.nonce != nonce:
+        if header.format != FORMAT or header.nonce not in nonces:
             return None, 0
         blocks: dict[bytes, bytes] = {}
         start = KEY_SUMMARY + b"\0"

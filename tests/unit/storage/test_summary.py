@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from kvorum.model.keyspace import KEY_SUMMARY
+from kvorum.model.keyspace import KEY_AMENDMENT, KEY_SUMMARY
 from kvorum.simulator.runtime.disk import Disk
 from kvorum.storage.engine import EngineFull
 from kvorum.storage.engines.memory import DurableMemoryEngine
@@ -180,14 +180,33 @@ def test_summary_is_ignored_if_the_engine_is_newer_than_the_other_files() -> Non
     assert scenario.store.summary is None
 
 
-def test_store_opens_if_the_engine_has_no_room_for_the_summary(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def recover_with_full_engine(scenario: Scenario) -> Summary | None:
     def refuse(*arguments: Any) -> None:
         raise EngineFull("the disk is full")
 
-    scenario = Scenario()
-    with monkeypatch.context() as full_disk:
+    with pytest.MonkeyPatch.context() as full_disk:
         full_disk.setattr(DurableMemoryEngine, "commit", refuse)
-        assert scenario.recover() == SUMMARY
-    assert scenario.recover() is None
+        return scenario.recover()
+
+
+def test_summary_survives_starts_with_a_full_engine() -> None:
+    """A recomputed summary would hide that the engine has lost records."""
+    scenario = Scenario()
+    scenario.store.put(b"\1key", b"first start")
+    assert recover_with_full_engine(scenario) == SUMMARY
+    scenario.store.put(b"\1other", b"second start")
+    scenario.store.put(KEY_AMENDMENT, b"covers only the second start")
+    assert recover_with_full_engine(scenario) == SUMMARY
+    assert scenario.recover() == SUMMARY
+    assert scenario.changes == [
+        RecordChange(b"\1key", b"flushed", b"first start"),
+        RecordChange(b"\1other", None, b"second start"),
+    ]
+
+
+def test_flush_without_a_source_removes_the_summary_of_an_earlier_start() -> None:
+    scenario = Scenario()
+    recover_with_full_engine(scenario)
+    scenario.store.put(b"\1key", b"unobserved")
+    assert drain(scenario.store.buffer)
+    assert KEY_SUMMARY not in scenario.engine.records
