@@ -28,6 +28,9 @@ from kvorum.simulator.runtime.bottleneck import Bottleneck, SendBuffer
 from kvorum.simulator.runtime.scheduler import Schedule
 
 SYN_RETRY_US: Final = 500_000  # Interval at which the kernel retransmits a connection request.
+# Real callers repeat a connection attempt after a few seconds, so one late packet cannot hold it up
+# for longer.
+SYN_DELAY_US_MAX: Final = 3_000_000
 FIRST_RETRANSMIT_US: Final = 200_000  # The initial retransmission timeout.
 SPLIT_PERMILLE: Final = 60  # Share of deliveries, in thousandths, that arrive in two pieces.
 TAIL_PERMILLE: Final = 10  # Share of deliveries, in thousandths, that take ten times as long.
@@ -320,7 +323,7 @@ class Network:
         self, host: int, target: int, caller: Receiver, retry: int = SYN_RETRY_US
     ) -> Attempt:
         attempt = Attempt(host, target, caller, retry)
-        self.schedule.after(self.path(host, target).delay(), self._try_connect, attempt)
+        self.schedule.after(_syn_delay(self.path(host, target)), self._try_connect, attempt)
         return attempt
 
     def _try_connect(self, attempt: Attempt) -> None:
@@ -333,7 +336,7 @@ class Network:
             return
         listener = self._listeners.get(target)
         if listener is None:
-            self.schedule.after(inbound.delay(), self._refused, attempt)
+            self.schedule.after(_syn_delay(inbound), self._refused, attempt)
             return
         self._number += 1
         ours = End(self, self._number, host, outbound)
@@ -341,7 +344,7 @@ class Network:
         ours.other, theirs.other = theirs, ours
         self.connections[self._number] = (ours, theirs)
         listener(theirs)
-        self.schedule.after(inbound.delay(), self._established, attempt, ours)
+        self.schedule.after(_syn_delay(inbound), self._established, attempt, ours)
 
     def _refused(self, attempt: Attempt) -> None:
         if not attempt.abandoned:
@@ -410,3 +413,7 @@ class Network:
             pause *= 2
             repeated += pause
         return repeated
+
+
+def _syn_delay(path: Path) -> int:
+    return min(path.delay(), SYN_DELAY_US_MAX)
