@@ -147,7 +147,7 @@ def arguments_of(function: Any, bound: bool = False) -> list[str]:
 def attributes_of(public: type) -> list[str]:
     """List the public attributes of a class's instances, however they are declared."""
     builtin = {*dir(Exception), *dir(tuple)}
-    internal = {"runtime"}  # The client's interface for kvorum's own code.
+    internal = {"runtime", "tables_path"}  # Only kvorum's own code uses these.
     names = {*dir(public), *hints_of(public)}
     for base in public.__mro__:
         if is_ours(base) and isinstance(vars(base).get("__init__"), types.FunctionType):

@@ -67,6 +67,8 @@ def use_commands(shell: CommandLine, cluster: RunningCluster, offered: Promises)
         use_listing_and_undo_options(shell, nodes, ask)
     if "kvorum top" in offered:
         use_top_and_backup_history(shell, ask)
+    if "kvorum secure require-proof" in offered:
+        use_proof_and_space_options(shell)
     start_nodes(shell, cluster)
 
 
@@ -517,6 +519,17 @@ def use_top_and_backup_history(shell: CommandLine, ask: Any) -> None:
         ("evaluate", "--only", "autoscaling"),
     ):
         result = shell.run(*words, "--help")
+        assert result.code == 0, (words, result)
+
+
+def use_proof_and_space_options(shell: CommandLine) -> None:
+    require_proof = ("secure", "require-proof", str(shell.folder / "cluster.pem"), "--json")
+    for words in (
+        (*require_proof, "--help"),
+        (*require_proof, "--off", "--help"),
+        ("simulate", "--space", "--help"),
+    ):
+        result = shell.run(*words)
         assert result.code == 0, (words, result)
 
 
