@@ -133,6 +133,11 @@ class Exemption(Enum):
 
     # The changes of a table that may have exceeded the limit on their size or age.
     TRIMMED_CHANGES = ("changes.md#how-long-changes-are-kept", "Nodes keep changes for one day")
+    # The earlier changes of a partition that lost a disk while another replica was copying them.
+    UNCOPIED_CHANGES = (
+        "changes.md#how-long-changes-are-kept",
+        "counts as lost until it has copied them again",
+    )
     # A key whose last delivery the cluster has forgotten (``checks/lost_deliveries.py``).
     LOST_RECEIPT = (
         "changes.md#after-a-loss-of-data",

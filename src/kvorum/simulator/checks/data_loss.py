@@ -3,6 +3,7 @@
 from collections.abc import Container
 from typing import TYPE_CHECKING
 
+from kvorum.features.atomic.feature import AtomicTables
 from kvorum.model.cluster.regions import entries_of
 from kvorum.model.tables import DEFAULT_TABLE
 from kvorum.simulator.checks.key_history import FOREVER
@@ -18,6 +19,21 @@ class DataLoss:
 
     def __init__(self, world: "World") -> None:
         self._world = world
+        # By partition, when it last lost a disk while another replica had discarded its changes.
+        self._uncopied_at: dict[int, int] = {}
+
+    def on_disk_lost(self, machine: "Machine") -> None:
+        features = [one for process in self._world.running for one in process.node.features]
+        for groups in (one.groups for one in features if isinstance(one, AtomicTables)):
+            for log in filter(None, map(groups.loaded, groups.active_logs)):
+                has_discarded = log.history.joined_at and log.history.was_voting
+                if has_discarded and machine in self._replicas(log.partition):
+                    self._uncopied_at[log.partition] = self._world.schedule.now
+
+    def of_change(self, key: bytes, written_at: int) -> Exemption | None:
+        """Return why a stored change may be gone, although its write has survived."""
+        partition = self._world.ring.partition_of_engine_key(key)
+        return Exemption.UNCOPIED_CHANGES.when(written_at < self._uncopied_at.get(partition, 0))
 
     def _replicas(self, partition: int) -> "list[Machine]":
         """Return the machines that have owned or received a partition at any time."""

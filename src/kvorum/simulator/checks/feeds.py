@@ -136,7 +136,9 @@ class FeedChecker:
             if is_earlier or value not in surviving:
                 exemption = exemption or self._failover
             if is_earlier:
+                key = engine_key(self._world.ring.hash_key, table_id, write.key, b"")
                 exemption = exemption or self._trimming(table, write.sent_at)
+                exemption = exemption or self._world.data_loss.of_change(key, write.sent_at)
             if not self._world.exemptions.use(exemption, f"{table}/{write.key.decode()}"):
                 missing.append(value)
         if missing:

@@ -339,6 +339,7 @@ class Machine:
         self.repair = SimulatedRepair(self)
         self.may_lack_synced_writes = False
         self.engine = SimulatedEngine(self)
+        self.world.data_loss.on_disk_lost(self)
         self._destroyed()
 
     def snapshot(self, image: bool = False) -> Snapshot:
