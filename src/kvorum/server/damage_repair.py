@@ -172,13 +172,14 @@ class DamageRepair:
     async def resume_postponed(
         self, node: Node, await_refill: Callable[[RefillSurvey], Awaitable[Verdict]]
     ) -> None:
-        """Restart the process once the other owners no longer need its damaged files."""
+        """Restart the process once the other owners do not need its files, or cannot use them."""
         report, env = node.refills.report, node.env
         assert isinstance(env, ServerEnvironment)
         topology = node.ring.topology
-        await await_refill(RefillSurvey(topology, self._me, report.reason, Situation.RUNNING))
+        survey = RefillSurvey(topology, self._me, report.reason, Situation.RUNNING, node.store)
+        archives = await await_refill(survey) is Verdict.REPLACE
         if not env.stop_wanted.is_set():
-            self._restart(report.reason, report.engine, is_stopping=False)
+            self._restart(report.reason, report.engine, is_stopping=False, archives=archives)
 
     def _on_damage(self, engine: str, env: ServerEnvironment, first: Topology, reason: str) -> None:
         """Restart the process, unless the damage has to be tolerated."""
@@ -192,11 +193,15 @@ class DamageRepair:
         if self._node is not None:
             self._node.refills.report = self.tolerated
 
-    def _restart(self, reason: str, engine: str, is_stopping: bool) -> NoReturn:
+    def _restart(
+        self, reason: str, engine: str, is_stopping: bool, archives: bool = False
+    ) -> NoReturn:
         try:
             release_for_start(self._data / STORE_FOLDER)
             with self._folder() as folder:
                 report = read_damage_report(folder).found(reason, int(time.time()), engine)
+                if archives:  # The next start would not know that rows are unreadable.
+                    report = report.confirmed(int(time.time()), archives=True)
                 write_damage_report(folder, report)
             if is_stopping:
                 os._exit(0)

@@ -210,6 +210,7 @@ class WriteBuffer:
         "flush_requested",
         "freeze_bytes",
         "frozen",
+        "has_unreadable_rows",
         "is_cold",
         "is_key_intact",
         "limit_bytes",
@@ -268,6 +269,7 @@ class WriteBuffer:
         self._damaged_keys: deque[bytes] = deque(maxlen=QUARANTINE_MAX.value)
         self.quarantine_count = 0
         self.damage = ""  # The first damage that was reported, if any.
+        self.has_unreadable_rows = False  # Whether damage has made a call of the engine fail.
         self.on_damage: Callable[[str], None] | None = None
         self.expected: ExpectedRows | None = None  # None without a WAL, and during its replay.
         # Tells from a corrupt row's key and record whether the key is right.
@@ -631,6 +633,7 @@ class WriteBuffer:
     def on_engine_error(self, error: Exception) -> None:
         """Report an error of the engine if it proves damage."""
         if isinstance(error, EngineDamaged) and not self.engine.away:
+            self.has_unreadable_rows = True
             self.report_damage(str(error))
 
     def has_log_from(self, key: bytes) -> bool:

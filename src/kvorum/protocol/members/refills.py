@@ -14,7 +14,8 @@ replica of some data. They then stay in place, and the node runs on them if it c
 
 An owner that is only incomplete, as in a new region, needs to sync with this node to become
 complete. So the running node keeps asking, and goes back to step 1 once all owners are complete and
-intact. A node that cannot open its files starts with new ones, and never deletes the old ones.
+intact. If it cannot open its files or read all of them, that sync can never finish. The node then
+starts with new files, and never deletes the old ones.
 
 The question is a ``Hello`` with its own role, and the response is a kind of ``Reject``. A node can
 therefore ask and respond without a store, and without seeming to be up.
@@ -33,6 +34,7 @@ from kvorum.model.cluster.topology import (
 )
 from kvorum.protocol.core import Core
 from kvorum.storage.damage_report import DamageReport, RepairStage
+from kvorum.storage.store import Store
 from kvorum.wire.framing import PROTOCOL_VERSION, PROTOCOL_VERSION_MIN
 from kvorum.wire.messages import ROLE_DAMAGED, DamageStatus, Hello, RefillResponse, StatusAnswer
 
@@ -78,7 +80,16 @@ def is_refilled(status: StatusAnswer) -> bool:
 class RefillSurvey:
     """The questions of a damaged node. The runtime delivers them in rounds."""
 
-    def __init__(self, topology: Topology, me: int, reason: str, situation: Situation) -> None:
+    def __init__(
+        self,
+        topology: Topology,
+        me: int,
+        reason: str,
+        situation: Situation,
+        store: Store | None = None,
+    ) -> None:
+        """``store`` is that of a running node."""
+        self._store = store
         self.topology = topology  # The newest one that this node or a responding member knows.
         self._me = me
         self._reason = reason
@@ -136,7 +147,8 @@ class RefillSurvey:
         all_responded = bool(current) and owners <= current
         if all(response.is_complete for response in given):
             return Verdict.REFILL if all_responded else Verdict.WAIT
-        if self._situation is Situation.UNREADABLE and are_intact:
+        is_partly_unreadable = self._store is not None and self._store.buffer.has_unreadable_rows
+        if are_intact and (self._situation is Situation.UNREADABLE or is_partly_unreadable):
             return Verdict.REPLACE if all_responded else Verdict.WAIT
         return Verdict.KEEP
 

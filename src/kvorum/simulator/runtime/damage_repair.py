@@ -42,11 +42,14 @@ class SimulatedRepair:
         if verdict is Verdict.WAIT:
             world.schedule.after(SURVEY_INTERVAL_US, self._ask_again, survey)
         elif verdict is not Verdict.KEEP:
-            machine.note("sets its files aside")
-            world.count("refills")
+            self._note_refill()
         else:
             machine.note("keeps its damaged files")
         return verdict
+
+    def _note_refill(self) -> None:
+        self._machine.note("sets its files aside")
+        self._machine.world.count("refills")
 
     def resume_postponed(self, process: "Process") -> None:
         """Restart a process that runs on damaged files, once the other owners do not need them."""
@@ -54,9 +57,15 @@ class SimulatedRepair:
         if not process.alive or process.stopping is not None:
             return
         topology = process.node.ring.topology
-        survey = RefillSurvey(topology, machine.member, self.report.reason, Situation.RUNNING)
-        if not machine.paused and self._run_round(survey) is Verdict.REFILL:
+        survey = RefillSurvey(
+            topology, machine.member, self.report.reason, Situation.RUNNING, process.store
+        )
+        verdict = Verdict.WAIT if machine.paused else self._run_round(survey)
+        if verdict in (Verdict.REFILL, Verdict.REPLACE):
             machine.kill()
+            if verdict is Verdict.REPLACE:
+                self._note_refill()
+                machine.wipe()
             machine.start()
         else:
             machine.world.schedule.after(SURVEY_INTERVAL_US, self.resume_postponed, process)
