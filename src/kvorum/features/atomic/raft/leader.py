@@ -427,6 +427,8 @@ class RaftLeader:
         for owner in self._owners:
             if owner != self._me:
                 self.groups.env.send(owner, request)
+        if log.is_only_behind:  # The log can become voting before the last vote arrives.
+            self._only_behind[self._me] = None
         self.record_vote(self._me, log.is_voting)
 
     def on_vote(self, member: int, vote: RequestVoteResponse) -> None:
@@ -448,7 +450,7 @@ class RaftLeader:
             # they wrote still exist. In that case, skip far ahead in the log, so that new records
             # get higher indexes than those old ones.
             log = self.log
-            intact = voting + len(self._only_behind) + int(log.is_only_behind)
+            intact = voting + len(self._only_behind)
             if log.last_index and 2 * intact < len(self._owners):
                 self.groups.state_machine.apply(log, log.last_index)
                 if log.applied_index < log.last_index:
