@@ -56,6 +56,11 @@ class Exemption(Enum):
         "limitations.md#ways-to-lose-data",
         "Some damage is found late",
     )
+    # A key whose row is wrong on a node that runs on damaged files for an incomplete owner.
+    KEPT_DAMAGED_FILES = (
+        "operate/failures.md#if-a-refill-is-not-possible",
+        "Reads can then miss writes or return deleted values",
+    )
     # A deleted value, on replicas whose disks no longer record the removal of its tombstone.
     REVIVED_VALUE = (
         "operate/failures.md#copies-that-were-set-aside",
@@ -133,10 +138,10 @@ class Exemption(Enum):
 
     # The changes of a table that may have exceeded the limit on their size or age.
     TRIMMED_CHANGES = ("changes.md#how-long-changes-are-kept", "Nodes keep changes for one day")
-    # The earlier changes of a partition that lost a disk while another replica was copying them.
+    # The earlier changes of a partition that lost a disk while another replica was catching up.
     UNCOPIED_CHANGES = (
         "changes.md#how-long-changes-are-kept",
-        "counts as lost until it has copied them again",
+        "counts as lost until it has caught up",
     )
     # A key whose last delivery the cluster has forgotten (``checks/lost_deliveries.py``).
     LOST_RECEIPT = (

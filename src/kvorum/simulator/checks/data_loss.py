@@ -8,6 +8,7 @@ from kvorum.model.cluster.regions import entries_of
 from kvorum.model.tables import DEFAULT_TABLE
 from kvorum.simulator.checks.key_history import FOREVER
 from kvorum.simulator.exemptions import Exemption
+from kvorum.simulator.runtime.engine import SimulatedEngine
 
 if TYPE_CHECKING:
     from kvorum.simulator.runtime.machine import Machine
@@ -19,7 +20,7 @@ class DataLoss:
 
     def __init__(self, world: "World") -> None:
         self._world = world
-        # By partition, when it last lost a disk while another replica had discarded its changes.
+        # By partition, when it last lost a disk while another replica was catching up.
         self._uncopied_at: dict[int, int] = {}
 
     def on_disk_lost(self, machine: "Machine") -> None:
@@ -27,13 +28,26 @@ class DataLoss:
         for groups in (one.groups for one in features if isinstance(one, AtomicTables)):
             for log in filter(None, map(groups.loaded, groups.active_logs)):
                 has_discarded = log.history.joined_at and log.history.was_voting
-                if has_discarded and machine in self._replicas(log.partition):
+                is_new = not (log.is_voting or log.is_only_behind)
+                if (has_discarded or is_new) and machine in self._replicas(log.partition):
                     self._uncopied_at[log.partition] = self._world.schedule.now
 
     def of_change(self, key: bytes, written_at: int) -> Exemption | None:
         """Return why a stored change may be gone, although its write has survived."""
         partition = self._world.ring.partition_of_engine_key(key)
         return Exemption.UNCOPIED_CHANGES.when(written_at < self._uncopied_at.get(partition, 0))
+
+    def of_feed(self) -> Exemption | None:
+        """Return why a change feed may report a gap."""
+        return self.of_any_log() or Exemption.UNCOPIED_CHANGES.when(bool(self._uncopied_at))
+
+    def of_kept_files(self, key: bytes) -> Exemption | None:
+        """Return whether a node knowingly runs on files in which a key's row is wrong."""
+        machines = [process.machine for process in self._world.running]
+        engines = [one.engine for one in machines if one.repair.report.is_in_place]
+        return Exemption.KEPT_DAMAGED_FILES.when(
+            any(isinstance(one, SimulatedEngine) and key in one.wrong_rows for one in engines)
+        )
 
     def _replicas(self, partition: int) -> "list[Machine]":
         """Return the machines that have owned or received a partition at any time."""

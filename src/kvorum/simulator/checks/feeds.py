@@ -110,7 +110,7 @@ class FeedChecker:
         world = self._world
         world.count("feed gaps reported")
         world.fail_unless(
-            self._failover or world.data_loss.of_any_log() or self._trimming(subscription.table),
+            self._failover or world.data_loss.of_feed() or self._trimming(subscription.table),
             subscription.table,
             f"feed: a consumer of {subscription.table} got a gap without cause: {error}",
         )

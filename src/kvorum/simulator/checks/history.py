@@ -500,9 +500,11 @@ class History(OutcomeObserver):
             missing = history.mask_of_record(old) & ~history.mask_of_record(record)
             history.reap(missing, self._world.schedule.now)
             return
-        self._world.fail(
+        self._world.fail_unless(
+            self._world.data_loss.of_kept_files(key),
+            history.versions[0].write.name,
             f"backwards: {process.machine.name} replaced a record with one that has seen fewer "
-            "writes"
+            "writes",
         )
 
     def _on_new_record(

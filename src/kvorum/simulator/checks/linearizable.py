@@ -54,6 +54,14 @@ class HistoryOperation:
             return held == self.seen
         return self.refused and held == self.seen and not self._holds(held)
 
+    def may_have_seen(self, write: "HistoryOperation") -> bool:
+        """Return whether this operation has returned the state that a write produces."""
+        if not (self.kind == READ or self.refused) or not write.began <= self.ended < NEVER:
+            return False
+        if self.seen is None:
+            return write.kind == PUT and write.value is None
+        return self.seen[0] == write.put_id
+
     def makes(self, before: Held, after: Held) -> bool:
         """Return whether this operation can have changed the state from ``before`` to ``after``."""
         if self.refused or not self._holds(before):

@@ -29,6 +29,7 @@ from kvorum.protocol.environment import Environment
 from kvorum.protocol.members.refills import is_only_owner
 from kvorum.protocol.node import Node
 from kvorum.protocol.topology.sync import newest_topology
+from kvorum.simulator.checks.node_invariants import overlay_bytes
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECRET
 from kvorum.simulator.runtime.connections import (
@@ -286,7 +287,7 @@ class Process:
         env.wall = self.machine.wall() + env.clock_correction
         self.node.clocks.refresh()
         messages, units = self.messages, self.node.background.spent
-        overlay = self.store.buffer.bytes
+        overlay = overlay_bytes(self)
         try:
             if result is not None:
                 result()

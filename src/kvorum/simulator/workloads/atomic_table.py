@@ -346,16 +346,17 @@ class AtomicWorkload:
                 self._check_history(name, None)
 
     def _has_unapplied_write(self, name: str) -> bool:
-        """Return whether an acknowledged write is only in the logs, so that its order is unknown.
+        """Return whether a write that a client has seen is only in the logs, and has no order yet.
 
         The final check fails if no owner ever applies it.
         """
+        history = self._histories[name]
         return any(
             operation.kind != READ
-            and operation.ended != NEVER
             and not operation.refused
             and operation.put_id not in self._first_applied
-            for operation in self._histories[name]
+            and (operation.ended != NEVER or any(one.may_have_seen(operation) for one in history))
+            for operation in history
         )
 
     def _records_of(self, key: bytes) -> list[tuple[int, bytes]]:

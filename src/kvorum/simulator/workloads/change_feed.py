@@ -71,9 +71,7 @@ class FeedConsumer:
             limit, lambda: self._empty_responses > 1 or self._fatal_error is not None
         )
         if self._fatal_error is not None:
-            world.fail_unless(
-                world.data_loss.of_any_log(), self._table, f"feed: {self._fatal_error}"
-            )
+            world.fail_unless(world.data_loss.of_feed(), self._table, f"feed: {self._fatal_error}")
             return
         for name, key in names:
             received, rows = self._received.get(key, []), applied.get(key, [])
