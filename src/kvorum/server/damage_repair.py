@@ -175,9 +175,7 @@ class DamageRepair:
         """Restart the process once the other owners do not need its files, or cannot use them."""
         report, env = node.refills.report, node.env
         assert isinstance(env, ServerEnvironment)
-        topology = node.ring.topology
-        survey = RefillSurvey(topology, self._me, report.reason, Situation.RUNNING, node.store)
-        archives = await await_refill(survey) is Verdict.REPLACE
+        archives = await await_refill(node.refills.postpone()) is Verdict.REPLACE
         if not env.stop_wanted.is_set():
             self._restart(report.reason, report.engine, is_stopping=False, archives=archives)
 

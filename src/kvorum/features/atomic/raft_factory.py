@@ -60,6 +60,7 @@ def create_raft_groups(
         peer_features=core.peer_features,
         clocks=core.clocks,
         sync_watch=core.sync_watch,
+        refills=core.refills,
         space=core.space,
         start_repair=partial(_start_repair, core),
         on_leader=on_leader,

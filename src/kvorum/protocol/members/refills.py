@@ -94,6 +94,7 @@ class RefillSurvey:
         self._me = me
         self._reason = reason
         self._situation = situation
+        self.has_damaged_peers = False  # As of the last round.
 
     @property
     def members(self) -> list[Member]:
@@ -138,6 +139,7 @@ class RefillSurvey:
         owners = self._other_owners()
         given = [response for member, response in responses.items() if member in owners]
         are_intact = all(response.code == INTACT for response in given)
+        self.has_damaged_peers = not are_intact
         if is_only_owner(self.topology, self._me):
             return Verdict.KEEP
         if self._situation is Situation.RUNNING and not are_intact:
@@ -160,6 +162,23 @@ class Refills:
         self._core = core
         self.report = DamageReport()  # This node's own damage. The runtime maintains it.
         self._peers: dict[int, tuple[int, str]] = {}  # The time and reason of each last question.
+        self._survey: RefillSurvey | None = None
+
+    def postpone(self) -> RefillSurvey:
+        """Return the survey of a node that runs on damaged files until it can refill itself."""
+        core, reason = self._core, self.report.reason
+        self._survey = RefillSurvey(
+            core.ring.topology, core.me, reason, Situation.RUNNING, core.store
+        )
+        return self._survey
+
+    @property
+    def is_postponed(self) -> bool:
+        """Whether this node runs on damaged files, while the other owners have intact ones.
+
+        It must not lead a Raft group then, because a leader has the last word on disputed reads.
+        """
+        return self._survey is not None and not self._survey.has_damaged_peers
 
     def begin(self, report: DamageReport) -> None:
         """Take over the report of a repair that was unfinished when the node started."""

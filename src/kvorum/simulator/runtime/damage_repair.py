@@ -56,10 +56,7 @@ class SimulatedRepair:
         machine = self._machine
         if not process.alive or process.stopping is not None:
             return
-        topology = process.node.ring.topology
-        survey = RefillSurvey(
-            topology, machine.member, self.report.reason, Situation.RUNNING, process.store
-        )
+        survey = process.node.refills.postpone()
         verdict = Verdict.WAIT if machine.paused else self._run_round(survey)
         if verdict in (Verdict.REFILL, Verdict.REPLACE):
             machine.kill()

@@ -75,6 +75,7 @@ from kvorum.protocol.disk_space import DiskSpace
 from kvorum.protocol.durability_queue import DurabilityQueue
 from kvorum.protocol.environment import Environment
 from kvorum.protocol.members.handshake import Handshakes
+from kvorum.protocol.members.refills import Refills
 from kvorum.protocol.peer_features import PeerFeatures
 from kvorum.protocol.replicas.catch_up import CatchUp
 from kvorum.protocol.replicas.partition_state import WRITABLE_STATES, Partitions, ReplicaRole
@@ -150,6 +151,7 @@ class RaftGroups:
         "_on_leader_known_to",
         "_partitions",
         "_random",
+        "_refills",
         "_remote_logs",
         "_reported_terms",
         "_space",
@@ -197,6 +199,7 @@ class RaftGroups:
         clocks: PeerClocks,
         sync_watch: SyncWatch,
         space: DiskSpace,
+        refills: Refills,
         start_repair: Callable[[int], None],
         on_leader: Callable[[RaftLog], None],
         on_leader_known_to: Callable[[RaftLog, int], None],
@@ -231,6 +234,7 @@ class RaftGroups:
         self._clocks = clocks
         self._sync_watch = sync_watch
         self._space = space
+        self._refills = refills
         self._start_repair = start_repair
         self._on_leader = on_leader
         self._on_leader_known_to = on_leader_known_to
@@ -520,6 +524,7 @@ class RaftGroups:
             (
                 self._store.buffer.has_storage_fault
                 or self._sync_watch.hung_us > 0
+                or self._refills.is_postponed
                 or self._space.sits_out(partition)
                 or self._awaits_witness(partition)
                 or self._awaits_repair(partition)
@@ -644,6 +649,7 @@ class RaftGroups:
             or (not log.is_voting and self._partitions.behind[partition])
             or not log.is_readable
             or self._sync_watch.hung_us
+            or self._refills.is_postponed
             or self._clocks.is_waiting
             or self._awaits_repair(partition)
             or self._space.sits_out(partition)
@@ -1099,7 +1105,8 @@ class RaftGroups:
         """Hand one leadership to its preferred leader, or many if this node is slow."""
         transfers = 0
         for partition, leader in list(self.leaders.items()):
-            if self._sync_watch.hung_us and self.must_hand_over(partition):
+            has_bad_disk = self._sync_watch.hung_us > 0 or self._refills.is_postponed
+            if has_bad_disk and self.must_hand_over(partition):
                 self.step_down(leader.log)
                 continue
             first_owner = self.primary_region.preferred_leader(partition)
