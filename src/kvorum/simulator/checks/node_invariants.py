@@ -17,11 +17,9 @@ the request would complete only by chance, when an unrelated event wakes the nod
 from itertools import chain
 from typing import TYPE_CHECKING, Final
 
-from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.read_your_writes import ReadYourWritesGet, RemoteReplicaRead
 from kvorum.protocol.requests.cross_region_read import RemoteRegionRead
 from kvorum.protocol.requests.put import PutCoordinator
-from kvorum.storage.write_buffer import ENTRY_OVERHEAD_BYTES
 from kvorum.wire.batch_client import Link, ReplyHandler
 
 if TYPE_CHECKING:
@@ -35,19 +33,8 @@ METADATA_BYTES: Final = 2_000
 TOPOLOGY_BYTES_PER_PARTITION: Final = 400
 
 
-def overlay_bytes(process: "Process") -> int:
-    """Return the memtable size. If it is full, add the Raft entries that it must still take."""
-    buffer = process.store.buffer
-    size = buffer.bytes
-    if size >= buffer.limit_bytes:
-        groups = process.node.feature(AtomicTables).groups
-        for log in filter(None, map(groups.loaded, groups.active_logs)):
-            size += sum(len(entry) + ENTRY_OVERHEAD_BYTES for entry, _ in log.unapplied)
-    return size
-
-
 def check_memory_bounds(process: "Process", overlay_before: int) -> None:
-    """Check a node's memory use. ``overlay_before`` is ``overlay_bytes`` before the iteration."""
+    """Check a node's memory use. ``overlay_before`` is the memtable size before the iteration."""
     name = process.machine.name
     for link in process.env.dirty:
         if link.unanswered_bytes > link.queue_bytes_max:

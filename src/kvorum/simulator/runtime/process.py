@@ -17,6 +17,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
 from kvorum.config import NodeConfig
+from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.registry import FEATURES
 from kvorum.model.cluster.peer_selection import on_demand_members
 from kvorum.model.cluster.ring import Ring
@@ -29,7 +30,6 @@ from kvorum.protocol.environment import Environment
 from kvorum.protocol.members.refills import is_only_owner
 from kvorum.protocol.node import Node
 from kvorum.protocol.topology.sync import newest_topology
-from kvorum.simulator.checks.node_invariants import overlay_bytes
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECRET
 from kvorum.simulator.runtime.connections import (
@@ -45,7 +45,7 @@ from kvorum.storage.engine import EngineDamaged, EngineFull
 from kvorum.storage.flush import MemtableFlush
 from kvorum.storage.store import Store
 from kvorum.storage.wal import WalSyncTicket
-from kvorum.storage.write_buffer import strip_checksum
+from kvorum.storage.write_buffer import ENTRY_OVERHEAD_BYTES, strip_checksum
 
 if TYPE_CHECKING:
     from kvorum.simulator.runtime.machine import Machine
@@ -209,6 +209,16 @@ class Process:
         self.is_being_inspected = False
         return entry
 
+    def _memtable_bytes(self) -> int:
+        """Return the memtable size. If it is full, add the Raft entries that it must still take."""
+        buffer = self.store.buffer
+        size = buffer.bytes
+        if size >= buffer.limit_bytes:
+            groups = self.node.feature(AtomicTables).groups
+            for log in filter(None, map(groups.loaded, groups.active_logs)):
+                size += sum(len(entry) + ENTRY_OVERHEAD_BYTES for entry, _ in log.unapplied)
+        return size
+
     def may_misread(self, key: bytes) -> bool:
         """Return whether a damaged engine may have misled this iteration about a key."""
         engine = self.machine.engine
@@ -287,7 +297,7 @@ class Process:
         env.wall = self.machine.wall() + env.clock_correction
         self.node.clocks.refresh()
         messages, units = self.messages, self.node.background.spent
-        overlay = overlay_bytes(self)
+        overlay = self._memtable_bytes()
         try:
             if result is not None:
                 result()
