@@ -729,6 +729,8 @@ class History(OutcomeObserver):
         """
         if self._world.atomic is not None:
             self._world.atomic.check_before_loss()
+        if not key and since < 0:
+            self._world.data_loss.on_disk_lost(machine)
         for copy in machine.copies:
             if (not key or copy.version.write.key == key) and copy.taken_at > since:
                 copy.alive = False

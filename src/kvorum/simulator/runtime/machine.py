@@ -339,7 +339,6 @@ class Machine:
         self.repair = SimulatedRepair(self)
         self.may_lack_synced_writes = False
         self.engine = SimulatedEngine(self)
-        self.world.data_loss.on_disk_lost(self)
         self._destroyed()
 
     def snapshot(self, image: bool = False) -> Snapshot:
