@@ -29,7 +29,8 @@ class DataLoss:
             for log in filter(None, map(groups.loaded, groups.active_logs)):
                 has_discarded = log.history.joined_at and log.history.was_voting
                 is_new = not (log.is_voting or log.is_only_behind)
-                if (has_discarded or is_new) and machine in self._replicas(log.partition):
+                owners = groups.ring.owners(log.partition)
+                if (has_discarded or is_new) and groups.me in owners and machine.member in owners:
                     self._uncopied_at[log.partition] = self._world.schedule.now
 
     def of_change(self, key: bytes, written_at: int) -> Exemption | None:
