@@ -632,9 +632,11 @@ class History(OutcomeObserver):
             for dot in values_by_dot(old):
                 known = self.dots.get(dot)
                 if dot not in live_values and known is not None and not version.past & known.bit:
-                    self._world.fail(
+                    self._world.fail_unless(
+                        self._world.data_loss.of_kept_files(history.key),
+                        write.name,
                         f"unseen destroyed: {write.text} at {process.machine.name} removed "
-                        f"{known.write.text}, which its writer had not seen"
+                        f"{known.write.text}, which its writer had not seen",
                     )
         own = history.past_of_client.get(write.client, 0)
         if own & ~version.past or not own:
