@@ -4,13 +4,25 @@ A replica that restarts, or starts in the middle of a log, learns only the ids i
 are not compacted. The other entries are normally too old to be retried, but a large log is
 compacted early. A native retry says when it was first sent. The retry of an AWS SDK does not, so
 the age of those entries must decide whether it is safe to execute.
+
+A first attempt can arrive after its own retry, and looks like any new write. A replica therefore
+also learns the ids in the older changes that it copies.
 """
 
-from kvorum.features.atomic.raft.entry import term_and_time
+from kvorum.features.atomic.raft.entry import put_id_of, term_and_time
 from kvorum.features.atomic.raft.history import spared_key
+from kvorum.features.atomic.raft.history_pages import PageEntries
 from kvorum.features.atomic.raft.log import RaftLog
+from kvorum.model.records.record import NO_PUT_ID
 from kvorum.storage.engine import EngineFailed
 from kvorum.storage.store import Store
+
+
+def learn_put_ids(log: RaftLog, entries: PageEntries, since: int) -> None:
+    """Remember the ids of the copied changes that were made after the wall time ``since``."""
+    for _, index, entry in entries:
+        if term_and_time(entry)[1] > since and (put_id := put_id_of(entry)) != NO_PUT_ID:
+            log.index_by_put_id.setdefault(put_id, index)
 
 
 def may_have_forgotten(store: Store, log: RaftLog, table_id: bytes, since: int) -> bool:

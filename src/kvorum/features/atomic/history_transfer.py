@@ -19,6 +19,7 @@ from collections import deque
 from functools import partial
 from typing import Final
 
+from kvorum.features.atomic.forgotten_puts import learn_put_ids
 from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.history import LogHistory
 from kvorum.features.atomic.raft.history_pages import HistoryPage, extent_of, store_page
@@ -179,6 +180,7 @@ class HistoryTransfers(Task):
             return
         if extent_of(log) == asked:  # Otherwise the log was trimmed, and the page no longer fits.
             store_page(core.store, log, response.extent, response.entries)
+            learn_put_ids(log, response.entries, core.env.wall - core.requests.put_ids.window_us)
             size = sum(len(entry) for _, _, entry in response.entries)
             core.background.charge(RUN_RECEIVED * len(response.entries) + (size >> BYTES_SHIFT))
             # This page may bridge a gap at which another source had to stop.
