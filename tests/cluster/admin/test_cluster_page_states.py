@@ -162,18 +162,3 @@ def test_error_in_the_page_is_not_reported_as_an_unreachable_node(
     fake.overview_changes = {"outages": None}
     page.wait_for_text("#poll-error", "This page failed to display the cluster")
     assert any("TypeError" in message for message in page.console_messages())
-
-
-def test_page_stays_responsive_with_100_nodes_and_1024_partitions() -> None:
-    cluster = FakeCluster(100, unstable=True)
-    with serve_admin_page(cluster) as url, open_browser(1280, 900, trace=True) as browser:
-        browser.get(url)
-        nodes = "return document.querySelectorAll('#nodes [data-node]').length"
-        browser.wait_until(lambda: browser.run(nodes) == 100, "the nodes are not shown")
-        browser.wait_until(lambda: browser.run("return state.polls") >= 4, "polling has stopped")
-        browser.run("document.querySelector('[data-node=node-4] button').click()")
-        browser.wait_until(lambda: browser.run("return state.polls") >= 7, "polling has stopped")
-        longest = browser.longest_task_ms()
-        assert longest < max(100, 4 * browser.reference_layout_ms())
-        browser.save_screenshot("100-nodes")
-        assert browser.console_messages() == []

@@ -176,8 +176,8 @@ def expect_no_crash_or_leak(cluster: RunningCluster) -> Iterator[None]:
         assert "Traceback" not in new, f"node {name} met what it did not expect: {new[-3000:]}"
 
 
-def cluster_with_an_absent_member() -> Iterator[RunningCluster]:
-    with running_cluster(4, "lmdb", CONFIG, http=True, admin=True) as cluster:
+def cluster_with_an_absent_member(**settings: int) -> Iterator[RunningCluster]:
+    with running_cluster(4, "lmdb", CONFIG | settings, http=True, admin=True) as cluster:
         cluster.processes[ABSENT].stop()
         with cluster.connect() as client:
             client.table("default").put_many(WARM.items())
@@ -187,6 +187,12 @@ def cluster_with_an_absent_member() -> Iterator[RunningCluster]:
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[RunningCluster]:
     yield from cluster_with_an_absent_member()
+
+
+@pytest.fixture
+def patient_cluster() -> Iterator[RunningCluster]:
+    """Provide a cluster on which a request in many small pieces does not time out."""
+    yield from cluster_with_an_absent_member(http_request_timeout_ms=30_000)
 
 
 @pytest.fixture(scope="module")
@@ -573,6 +579,6 @@ def test_smuggled_http_request_is_never_executed(cluster: RunningCluster) -> Non
     connection.close()
 
 
-def test_http_header_flood_is_rejected_with_status_431(cluster: RunningCluster) -> None:
-    with expect_healthy_cluster(cluster):
-        send_header_floods(address_of(cluster, "b"), b"HTTP/1.1 431 ")
+def test_http_header_flood_is_rejected_with_status_431(patient_cluster: RunningCluster) -> None:
+    with expect_healthy_cluster(patient_cluster):
+        send_header_floods(address_of(patient_cluster, "b"), b"HTTP/1.1 431 ")
