@@ -83,7 +83,7 @@ def test_guarantees_hold_for_a_few_seeds(part: int) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(1200)
+@pytest.mark.timeout(3600)  # It needs over ten minutes of CPU time, at the lowest priority.
 @pytest.mark.exhaustive
 def test_guarantees_hold_for_many_seeds() -> None:
     totals = Totals()
