@@ -21,6 +21,7 @@ pytestmark = pytest.mark.long
 
 ACCOUNTS = 50
 BATCH = 25
+FINISHED = "dynamodb_backfill_finished"
 
 
 def client_of(cluster: RunningCluster, name: str) -> Any:
@@ -54,6 +55,15 @@ def run(cluster: RunningCluster, *arguments: str) -> None:
     assert result.returncode == 0, result.stderr
 
 
+def test_backfill_that_a_request_finishes_is_logged() -> None:
+    with running_cluster(1, "lmdb", partitions=8, dynamodb=True) as cluster:
+        client = client_of(cluster, "a")
+        client.create_table(**table("items", "id"))
+        wanted = {"Enabled": True, "AttributeName": "until"}
+        client.update_time_to_live(TableName="items", TimeToLiveSpecification=wanted)
+        wait_until(lambda: FINISHED in cluster.logs(), "the backfill is not logged")
+
+
 def test_other_nodes_finish_the_backfill_of_a_node_that_was_killed() -> None:
     now = int(time.time())
     items = [
@@ -64,6 +74,14 @@ def test_other_nodes_finish_the_backfill_of_a_node_that_was_killed() -> None:
         first, second = client_of(cluster, "a"), client_of(cluster, "b")
         first.create_table(**table("items", "id"))
         put_all(first, items)
+        # Item counts are cached, and a request finishes the backfill of a table that looks small.
+        wait_until(
+            lambda: (
+                first.describe_table(TableName="items")["Table"]["ItemCount"] > SMALL_TABLE_ITEMS
+            ),
+            "the items are not counted",
+            60,
+        )
         first.update_table(
             TableName="items",
             AttributeDefinitions=defined("id n:N"),
@@ -73,7 +91,8 @@ def test_other_nodes_finish_the_backfill_of_a_node_that_was_killed() -> None:
         first.update_time_to_live(TableName="items", TimeToLiveSpecification=wanted)
         cluster.kill("a")
         # Requests would help with the backfill, so only the logs are watched.
-        wait_until(lambda: "dynamodb_backfill_finished" in cluster.logs(), "no backfill", 300)
+        others = [cluster.processes[name] for name in "bc"]
+        wait_until(lambda: any(FINISHED in node.log_tail() for node in others), "no backfill", 300)
         status = second.describe_time_to_live(TableName="items")["TimeToLiveDescription"]
         assert status["TimeToLiveStatus"] == "ENABLED"
         alive = {str(n): str(n) for n in range(1, 2 * SMALL_TABLE_ITEMS, 2)}

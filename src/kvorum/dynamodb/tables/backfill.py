@@ -166,7 +166,11 @@ def run_step(call: ApiCall, record: TableRecord, duration: int) -> Steps[TableRe
         saved = yield from call.api.catalog.update(
             call, record.name, AccessLevel.READ, with_progress, is_repeatable=True
         )
-    return None if is_overtaken else saved
+    if is_overtaken:
+        return None
+    if record.needs_backfill and not saved.needs_backfill:
+        call.env.report("dynamodb_backfill_finished", table=record.name)
+    return saved
 
 
 def _with_progress_of(advanced: TableRecord, stored: TableRecord) -> TableRecord:

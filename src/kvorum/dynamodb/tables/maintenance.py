@@ -159,8 +159,6 @@ class Maintenance:
             advanced = yield from backfill.run_step(call, record, backfill.STEP_DURATION_US)
             if advanced is None:
                 return
-            if record.needs_backfill and not advanced.needs_backfill:
-                self._node.env.report("dynamodb_backfill_finished", table=name)
             record = advanced
         if record.needs_backfill or backfill.is_due(call, record):
             self._backfills.schedule(name)
