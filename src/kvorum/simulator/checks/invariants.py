@@ -92,7 +92,13 @@ from kvorum.model.records.reapable import reapable_at
 from kvorum.model.records.record import Value, order_of, split_values
 from kvorum.simulator.checks.convergence import differences, record_at
 from kvorum.simulator.checks.history import History
-from kvorum.simulator.checks.key_history import AcknowledgedCopy, KeyHistory, Write, WrittenVersion
+from kvorum.simulator.checks.key_history import (
+    FOREVER,
+    AcknowledgedCopy,
+    KeyHistory,
+    Write,
+    WrittenVersion,
+)
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND, TablePlan
 from kvorum.simulator.refusal_causes import RefusalCause
@@ -165,7 +171,7 @@ class InvariantChecker:
             return  # A forwarded response was already checked on its coordinator.
         write = self._history.writes[put_id]
         context = payload[PUT_OK_HEAD_BYTES + ACK_BYTES * ack_count :]
-        version = self._acknowledged_version(coordinator, write, context)
+        version = self._acknowledged_version(process, write, context)
         if version is None:
             self._world.fail(f"hollow ack: {write.text} was acknowledged but never stored")
             return
@@ -183,7 +189,7 @@ class InvariantChecker:
             self._record_copy(write, version, machine, level)
 
     def _acknowledged_version(
-        self, member: int, write: Write, context: bytes
+        self, coordinator: "Process", write: Write, context: bytes
     ) -> WrittenVersion | None:
         """Return the version that a put response acknowledges.
 
@@ -192,9 +198,14 @@ class InvariantChecker:
         """
         clock = context_clock(context)
         matching = [version for version in write.versions if version.order[0] == clock]
-        own = [version for version in matching if version.member == member]
-        candidates = own or matching
-        return candidates[-1] if candidates else None
+        own = [version for version in matching if version.member == coordinator.machine.member]
+        if own:
+            return own[-1]
+        # Two attempts can get the same timestamp. The coordinator found the one that it had first.
+        positions = coordinator.dot_positions
+        return min(
+            reversed(matching), key=lambda one: positions.get(one.dot, FOREVER), default=None
+        )
 
     def _record_handed_off_copies(
         self, write: Write, version: WrittenVersion, machine: "Machine"
