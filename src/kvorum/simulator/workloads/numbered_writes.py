@@ -171,6 +171,9 @@ class _Operation:
         table, key = AsyncTableCalls(self._process, self._key.table, JSON), self._key.name
         found = await table.get(key)
         write = self._begin(set(found.values), set(found.values))
+        if self._key.table == "lww":
+            # An unfinished write is concurrent with this one, and wins if it moves to another node.
+            write.removes &= self._acknowledged()
         if write.is_delete:
             self._on_stored(await table.delete(key, found.context))
         else:
