@@ -4,6 +4,8 @@ from collections.abc import Container
 from typing import TYPE_CHECKING
 
 from kvorum.features.atomic.feature import AtomicTables
+from kvorum.features.atomic.raft.groups import RaftGroups
+from kvorum.features.atomic.raft.log import is_stored_as_voting, raft_state_key, stored_history
 from kvorum.model.cluster.regions import entries_of
 from kvorum.model.tables import DEFAULT_TABLE
 from kvorum.simulator.checks.key_history import FOREVER
@@ -12,7 +14,21 @@ from kvorum.simulator.runtime.engine import SimulatedEngine
 
 if TYPE_CHECKING:
     from kvorum.simulator.runtime.machine import Machine
+    from kvorum.simulator.runtime.process import Process
     from kvorum.simulator.simulation import World
+
+
+def _is_catching_up(process: "Process", groups: RaftGroups, partition: int) -> bool:
+    """Return whether a replica is new, or has discarded its changes. This opens no log."""
+    log = groups.loaded(partition)
+    if log is None:
+        state = process.stored(raft_state_key(partition)) or b""
+        history, is_voting = stored_history(state), is_stored_as_voting(state)
+    elif partition in groups.active_logs:
+        history, is_voting = log.history, log.is_voting
+    else:
+        return False
+    return history.joined_at != 0 if history.was_voting else not is_voting
 
 
 class DataLoss:
@@ -24,14 +40,14 @@ class DataLoss:
         self._uncopied_at: dict[int, int] = {}
 
     def on_disk_lost(self, machine: "Machine") -> None:
-        features = [one for process in self._world.running for one in process.node.features]
-        for groups in (one.groups for one in features if isinstance(one, AtomicTables)):
-            for log in filter(None, map(groups.loaded, groups.active_logs)):
-                has_discarded = log.history.joined_at and log.history.was_voting
-                is_new = not (log.is_voting or log.is_only_behind)
-                owners = groups.ring.owners(log.partition)
-                if (has_discarded or is_new) and groups.me in owners and machine.member in owners:
-                    self._uncopied_at[log.partition] = self._world.schedule.now
+        for process in self._world.running:
+            features = [one for one in process.node.features if isinstance(one, AtomicTables)]
+            for groups in (one.groups for one in features):
+                for partition in groups.partitions:
+                    owners = groups.ring.owners(partition)
+                    is_shared = groups.me in owners and machine.member in owners
+                    if is_shared and _is_catching_up(process, groups, partition):
+                        self._uncopied_at[partition] = self._world.schedule.now
 
     def of_change(self, key: bytes, written_at: int) -> Exemption | None:
         """Return why a stored change may be gone, although its write has survived."""
