@@ -19,7 +19,16 @@ from tests.support.sentences import expected_sentences
 FUNCTION_STATEMENTS_MAX = 55
 
 # The commits of the releases, oldest first (see ``docs/internals/releases.md``).
-RELEASE_COMMITS = ("5079efa", "b9bf189", "0199deb", "b936c2a", "4a426a3", "4d77673", "2fed12b")
+RELEASE_COMMITS = (
+    "5079efa",
+    "b9bf189",
+    "0199deb",
+    "b936c2a",
+    "4a426a3",
+    "4d77673",
+    "2fed12b",
+    "278733f",
+)
 # The releases whose nodes can run in one cluster with current nodes.
 SUPPORTED_COMMITS = RELEASE_COMMITS[RELEASE_COMMITS.index("2fed12b") :]
 
