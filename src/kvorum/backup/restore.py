@@ -35,6 +35,7 @@ from kvorum.model.dynamodb_names import is_storage_name, parse_storage_name
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET
 from kvorum.model.records.liveness import is_live
 from kvorum.model.table_options import BASIC_OPTIONS, FIXED_FOR_ATOMIC, TableOptions
+from kvorum.model.table_owners import RESTORED_NAME_MAX
 from kvorum.model.tables import DEFAULT_TABLE, TABLE_NAME
 from kvorum.retry import ProgressTimeout
 from kvorum.wire.messages import OptionsRestore, TableAnswer, TableSet
@@ -187,7 +188,8 @@ class Restore:
         The name is the same in every attempt, so an interrupted restore finds the table again.
         """
         named = f"{self._backup.manifest.checksum} {name}".encode()
-        return f"{name[:90]}.restoring-{blake2b(named, digest_size=8).hexdigest()}".lstrip(".")
+        digest = blake2b(named, digest_size=8).hexdigest()
+        return f"{name[:RESTORED_NAME_MAX]}.restoring-{digest}".lstrip(".")
 
     def _require_empty(self, tables: list[str]) -> None:
         """Raise ``SettingsInvalid`` if the cluster has records, or tables besides ``default``."""

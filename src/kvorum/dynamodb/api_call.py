@@ -92,7 +92,7 @@ class ApiCall(NodeCall):
         access = self._runtime.access()
         assert access is not None
         name = table if table == MONITOR else f"{RIGHTS_PREFIX}{table}"
-        if refusal := access.refusal(self.caller, RequiredRight(level, name)):
+        if refusal := access.public_refusal(self.caller, RequiredRight(level, name)):
             raise Failure("AccessDeniedException", str(refusal))
         if level == AccessLevel.ADMIN and self._change is None:
             what, parameters = self._operation.__name__, logged_parameters(self.body)

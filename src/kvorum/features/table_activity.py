@@ -14,17 +14,14 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
-from kvorum.model.dynamodb_names import public_names
-from kvorum.model.quorum import Resolution
 from kvorum.model.tables import TableSettings
-from kvorum.model.users import AccessLevel
 from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature, MessageHandler
 from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
 from kvorum.protocol.peer_queries import NoResponse
-from kvorum.protocol.request_handlers import RequestHandler, RequiredRight, readers
+from kvorum.protocol.request_handlers import RequestHandler, readers
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import Message
@@ -200,7 +197,7 @@ class TableActivity(Feature):
 
     @override
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
-        return {ActivityQuery: RequestHandler(self._on_query, _readers)}
+        return {ActivityQuery: RequestHandler(self._on_query, readers)}
 
     @override
     def message_handlers(self) -> Mapping[type[Message], MessageHandler]:
@@ -253,11 +250,3 @@ class TableActivity(Feature):
 
 def _limited(wait_ms: int) -> int:
     return max(0, min(wait_ms, WAIT_MAX_MS))
-
-
-def _readers(shared: SharedState, query: ActivityQuery) -> list[RequiredRight]:
-    """Require read access to the table, or to the DynamoDB table whose items it stores."""
-    table = shared.registry.live(query.table_id)
-    if table is None or table.resolution is not Resolution.ATOMIC:
-        return readers(shared, query)
-    return [RequiredRight(AccessLevel.READ, name) for name in public_names([table.name])]

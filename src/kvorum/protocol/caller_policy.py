@@ -12,7 +12,7 @@ from kvorum.protocol.environment import ClientChannel
 
 class CallerPolicy:
     def may_list(self, caller: Caller, table: str) -> bool:
-        """Return whether the caller may learn that a table exists."""
+        """Return whether the caller may learn that a table exists, given its public name."""
         return True
 
     def postpones(self, client: ClientChannel, message: Any) -> bool:

@@ -9,6 +9,7 @@ feature supplies its own. A request without a handler is refused.
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
+from kvorum.model.table_owners import owner_of_name
 from kvorum.model.tables import CREATED_ON_FIRST_USE
 from kvorum.model.users import EVERYTHING, MONITOR, AccessLevel
 from kvorum.protocol.environment import ClientChannel
@@ -78,6 +79,12 @@ def right_to_create(shared: "SharedState", name: str) -> RequiredRight:
     return RequiredRight(
         AccessLevel.WRITE if name in CREATED_ON_FIRST_USE else AccessLevel.ADMIN, name
     )
+
+
+def rights_to_name(name: str) -> list[RequiredRight]:
+    """Return the rights needed to give a table this name, which may look like an internal one."""
+    scopes = dict.fromkeys((name, owner_of_name(name)))
+    return [RequiredRight(AccessLevel.ADMIN, scope) for scope in scopes]
 
 
 class RequestHandler(NamedTuple):

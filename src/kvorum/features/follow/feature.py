@@ -11,6 +11,7 @@ from kvorum.features.follow.survey import Surveys
 from kvorum.features.follow.waiting import WaitingSurvey
 from kvorum.model.consumers import ConsumerId, consumer_name_error, consumer_of
 from kvorum.model.quorum import Resolution
+from kvorum.model.table_owners import owner_of
 from kvorum.model.tables import CONSUMERS, TableSettings
 from kvorum.model.users import AccessLevel
 from kvorum.overrides import override
@@ -197,8 +198,10 @@ class Consumers(Feature):
             self._core.tables.live(request.table_id)
         response = self._describe(request.request, self.catalog.consumers(request.table_id))
         if (caller := client.caller) is not None:
+            tables = self._core.registry.tables()
             may_list = partial(self._core.caller_policy.may_list, caller)
-            response.consumers = [entry for entry in response.consumers if may_list(entry.table)]
+            visible = {table.name for table in tables if may_list(owner_of(table))}
+            response.consumers = [entry for entry in response.consumers if entry.table in visible]
         if not request.with_backlog or not response.consumers:
             client.send(encode(response))
             return

@@ -16,10 +16,10 @@ from functools import partial
 from typing import Any, Final
 
 from kvorum.errors import FAILURES, NOT_ALLOWED, NotAllowed, Overloaded, Refused, Throttled, code_of
-from kvorum.model.consumers import consumer_of
-from kvorum.model.dynamodb_names import PREFIX, STORED_NAME_MAX, parse_storage_name, public_names
+from kvorum.model.consumers import INTERNAL_PREFIX, consumer_of
 from kvorum.model.rate_limits import REQUESTS, USER_LIMITS, WORK
-from kvorum.model.tables import CONSUMERS, DEAD_LETTERS
+from kvorum.model.table_owners import is_truncated, owner_of
+from kvorum.model.tables import CONSUMERS, DEAD_LETTERS, is_dynamodb_storage, is_internal
 from kvorum.model.users import (
     EVERYTHING,
     MONITOR,
@@ -197,17 +197,29 @@ class Access(CallerPolicy):
         )
 
     def refusal(self, caller: Caller, need: RequiredRight) -> NotAllowed | None:
-        """Return an error if the caller lacks the required right, and otherwise None."""
+        """Return an error if the caller lacks the required right, and otherwise None.
+
+        If ``need`` names an internal table, the right must cover the table that it belongs to.
+        """
+        level, name = need
+        if name.startswith(INTERNAL_PREFIX) and (consumer := consumer_of(name)) is not None:
+            # A consumer's internal tables contain keys of the table that it follows.
+            followed = right_for_table(self._node, AccessLevel.READ, consumer.table_id)
+            positions = RequiredRight(AccessLevel.WRITE, CONSUMERS)
+            return self.table_refusal(caller, followed) or self.refusal(caller, positions)
+        if (table := self._tables.by_name(name)) is not None and (owner := owner_of(table)) != name:
+            if level == AccessLevel.WRITE and is_dynamodb_storage(table):
+                level = AccessLevel.ADMIN  # Such a write would bypass the API's validation.
+            need = RequiredRight(level, owner)
+        return self.public_refusal(caller, need)
+
+    def public_refusal(self, caller: Caller, need: RequiredRight) -> NotAllowed | None:
+        """Like ``refusal``, for a name that a user gave, even if it resembles an internal name."""
         if not self._is_valid(caller):
             self._node.env.report("not_allowed", **identity_of(caller), wanted="a valid key")
             return NotAllowed(WRONG_LOGIN)
         if caller.user == OWNER:
             return None
-        if (consumer := consumer_of(need.tables)) is not None:
-            # A consumer's internal tables contain keys of the table that it follows.
-            followed = right_for_table(self._node, AccessLevel.READ, consumer.table_id)
-            positions = RequiredRight(AccessLevel.WRITE, CONSUMERS)
-            return self.table_refusal(caller, followed) or self.refusal(caller, positions)
         if caller.secret != self._newest:
             self._report_old_key(caller)
         registry = self._users
@@ -255,7 +267,7 @@ class Access(CallerPolicy):
             return error
         if not source or self._may_read(caller, source):
             return None
-        return self.refusal(caller, RequiredRight(AccessLevel.READ, *public_names([source])))
+        return self.public_refusal(caller, RequiredRight(AccessLevel.READ, source))
 
     def _is_confined(self, caller: Caller, need: RequiredRight) -> bool:
         """Return whether a right covers only the records of sources that the caller may read."""
@@ -265,15 +277,13 @@ class Access(CallerPolicy):
         return not (reads_progress and self._may_read(caller, MONITOR))
 
     def _may_read(self, caller: Caller, table: str) -> bool:
-        """Return whether the caller may read a table, or the DynamoDB table that it stores."""
+        """Return whether the caller may read a table, given its public name or its owner."""
         if caller.user == OWNER or self._users.level(caller.user, table):
             return True
-        if (storage := parse_storage_name(table)) is None:
-            return False
-        name = PREFIX + storage.table
-        return self._users.level(caller.user, name) > AccessLevel.NONE or (
-            len(storage.table) == STORED_NAME_MAX
-            and any(right.tables.startswith(name) for right in self._users.rights(caller.user))
+        # Only the catalog has the whole of a long DynamoDB name. A user with a right to exactly
+        # that name must still see the table and the state of its triggers.
+        return is_truncated(table) and any(
+            right.tables.startswith(table[:-1]) for right in self._users.rights(caller.user)
         )
 
     # Decisions while the node handles a request.
@@ -295,7 +305,11 @@ class Access(CallerPolicy):
     def review(self, caller: Caller, table_id: bytes, frame: bytes) -> bytes:
         table = self._tables.by_id(table_id)  # It may have been dropped meanwhile.
         need = NO_RIGHT if table is None else RequiredRight(AccessLevel.READ, table.name)
-        if refusal := self.refusal(caller, need):
+        if table is not None and table.dropped and not is_internal(table):
+            refusal = self.public_refusal(caller, need._replace(tables=owner_of(table)))
+        else:
+            refusal = self.refusal(caller, need)
+        if refusal:
             raise refusal
         is_confined = self._is_confined(caller, need)
         if (
@@ -441,7 +455,7 @@ class Access(CallerPolicy):
             arguments = {}
             with suppress(Overloaded):  # The line then lacks only the table.
                 source = source_of(self._tables, DEAD_LETTERS, put.partition_key)
-                arguments["table"] = public_names([source])[0]
+                arguments["table"] = source.removesuffix("*")
             what = "TriggerDrop" if match[2] else "DeadLetterDelete"
             change = self.audit.begin(caller, what, match[1].decode(), arguments)
             self.audit.await_response(client, put.number, change)

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from kvorum.errors import Overloaded
 from kvorum.model.records.stored_record import partition_key_of
+from kvorum.model.table_owners import owner_of
 from kvorum.model.tables import CONSUMERS, DEAD_LETTERS, LEASES, TableRegistry
 from kvorum.wire.messages import LocalQuery
 from kvorum.wire.messages.changes import ChangesAnswer
@@ -29,7 +30,7 @@ SHARED_TABLES: Final = {
 
 
 def source_of(registry: TableRegistry, shared_table: str, key: bytes) -> str:
-    """Return the name of a record's source, or an empty string if the record has none.
+    """Return the public name of a record's source, or an empty string if the record has none.
 
     Raises ``Overloaded`` for an unknown id, so that the client tries a node that may know it.
     """
@@ -37,7 +38,7 @@ def source_of(registry: TableRegistry, shared_table: str, key: bytes) -> str:
         source = registry.by_id(bytes.fromhex(match[1].decode()))
         if source is None:
             raise Overloaded(f"this node has not heard of the table of {key.decode()} yet; retry")
-        return source.name
+        return owner_of(source)
     match = SHARED_TABLES[shared_table].match(key)
     return "" if match is None else match[1].decode()
 

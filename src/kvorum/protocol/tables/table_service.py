@@ -22,6 +22,7 @@ from kvorum.model.keyspace import SPACE_SWEPT, SPACE_TABLES, SPACE_USERS
 from kvorum.model.quorum import Durability, Resolution
 from kvorum.model.rate_limits import limit_error, limit_text, subject_of
 from kvorum.model.table_options import FIXED_AT_CREATION, FIXED_FOR_ATOMIC
+from kvorum.model.table_owners import owner_of
 from kvorum.model.tables import (
     DEFAULT_TABLE,
     DEFAULT_TABLE_ID,
@@ -313,7 +314,7 @@ class Tables:
     def _send_list(self, client: ClientChannel, request: int) -> None:
         tables, policy = self._registry.tables(), self._shared.caller_policy
         if (caller := client.caller) is not None:
-            tables = [table for table in tables if policy.may_list(caller, table.name)]
+            tables = [table for table in tables if policy.may_list(caller, owner_of(table))]
         client.answer(encode(self.described(client, request, tables)))
 
     def described(
