@@ -46,8 +46,6 @@ class Option(NamedTuple):
     unsupported: Mapping[str, str] = {}
     # Whether this is a quorum setting, which nodes choose themselves for an atomic table.
     is_fixed_for_atomic: bool = False
-    # Whether only an administrator may choose the option for a table that all users share.
-    needs_admin: bool = True
 
 
 class TableChanges(TypedDict, total=False):
@@ -60,7 +58,6 @@ class TableChanges(TypedDict, total=False):
             min=1,
             max=QUORUM_MAX,
             is_fixed_for_atomic=True,
-            needs_admin=False,
         ),
     ]
     w: Annotated[
@@ -70,7 +67,6 @@ class TableChanges(TypedDict, total=False):
             min=1,
             max=QUORUM_MAX,
             is_fixed_for_atomic=True,
-            needs_admin=False,
         ),
     ]
     durability: Annotated[
@@ -78,7 +74,6 @@ class TableChanges(TypedDict, total=False):
         Option(
             "How many replicas must have a write on disk before it succeeds.",
             is_fixed_for_atomic=True,
-            needs_admin=False,
         ),
     ]
     sloppy: Annotated[
@@ -89,7 +84,6 @@ class TableChanges(TypedDict, total=False):
             default=True,
             flag="--sloppy/--strict",
             is_fixed_for_atomic=True,
-            needs_admin=False,
         ),
     ]
     ttl_seconds: Annotated[
@@ -115,7 +109,6 @@ class TableChanges(TypedDict, total=False):
             label="siblings",
             template="at most {}",
             initial={"set": MAX_ELEMENTS, "map": MAX_ELEMENTS},
-            needs_admin=False,
         ),
     ]
     max_record_bytes: Annotated[
@@ -140,7 +133,6 @@ class TableOptions(TableChanges, total=False):
             "How concurrent writes are resolved: all are kept (siblings), the last one wins (lww), "
             "they are merged (set, map, counter), or they are serialized (atomic).",
             default="siblings",
-            needs_admin=False,
         ),
     ]
 

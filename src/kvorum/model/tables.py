@@ -51,8 +51,16 @@ LEGACY_CONSUMERS: Final = "consumers"
 LOCKS: Final = "kvorum.locks"  # The default table of ``client.lock``.
 LEASES: Final = "kvorum.leases"  # Decides which process of a consumer or trigger is active.
 DEAD_LETTERS: Final = "kvorum.dead-letters"  # The changes that triggers have failed to handle.
+# kvorum's own tables, which all users share, and the resolutions with which each works. The first
+# one is the default.
+OWN_TABLES: Final = {
+    CONSUMERS: ("siblings", "lww", "atomic"),
+    LOCKS: ("atomic",),
+    LEASES: ("atomic",),
+    DEAD_LETTERS: ("atomic",),
+}
 # Clients create these tables on first use, for which the right to write to them is enough.
-CREATED_ON_FIRST_USE: Final = (CONSUMERS, LEGACY_CONSUMERS, LOCKS, LEASES, DEAD_LETTERS)
+CREATED_ON_FIRST_USE: Final = (*OWN_TABLES, LEGACY_CONSUMERS)
 
 VERSION_BYTES: Final = 8
 
@@ -148,6 +156,7 @@ def new_table(
     An unknown option of the table ``default`` is not inherited, because it might not suit the new
     table. Tables of the DynamoDB API inherit no extra options, because users could not reset them.
     """
+    options = {**own_options(name), **options}
     empty = TableSettings(name, table_id, default.r, default.w)
     chosen = with_options(empty, options, version)
     resolution = option_of(chosen, "resolution")
@@ -159,6 +168,22 @@ def new_table(
         elif option.is_inherited and resolution not in option.unsupported:
             implied[setting] = option_of(default, setting)
     return _without_resets(with_options(empty, {**implied, **options}, version))
+
+
+def own_options(name: str) -> dict[str, OptionValue]:
+    """Return the options with which kvorum creates one of its own tables. Others have none."""
+    return {"resolution": OWN_TABLES[name][0], "ttl_seconds": 0} if name in OWN_TABLES else {}
+
+
+def own_table_error(settings: TableSettings) -> BadRequest | None:
+    """Return an error if a new table has the name of one of kvorum's own, but would not work."""
+    resolution, usable = option_of(settings, "resolution"), OWN_TABLES.get(settings.name)
+    if usable is None or resolution in usable:
+        return None
+    return BadRequest(
+        f"kvorum itself uses the table {settings.name!r}, and cannot do so with the resolution "
+        f"{resolution}; omit the resolution, or choose another name"
+    )
 
 
 def is_dynamodb_storage(settings: TableSettings) -> bool:

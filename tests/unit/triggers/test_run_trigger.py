@@ -7,11 +7,13 @@ import threading
 import pytest
 
 import kvorum
+from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.model.tables import DEAD_LETTERS, LEASES
 from kvorum.model.trigger_state import state_key
 from kvorum.triggers import DeadLetters, TriggerResult, run_trigger
 from kvorum.triggers.dead_letters import PART_BYTES
 from kvorum.triggers.source_table import find_table
+from kvorum.wire.messages import TableAnswer, TableSet
 
 
 def fill(jobs, count):
@@ -237,6 +239,7 @@ def test_bad_input_is_refused_before_anything_is_delivered(client, jobs):
             run(jobs, function, **options)
     with pytest.raises(kvorum.BadRequest, match="blocking client"):
         run("jobs", fail)
-    client.create_table(DEAD_LETTERS)
+    client.create_table("ordinary")  # Only earlier releases can create it under the final name.
+    client.runtime.run(ControlRequest(TableSet(0, "ordinary", new_name=DEAD_LETTERS), TableAnswer))
     with pytest.raises(kvorum.BadRequest, match="an ordinary table has that name"):
         run(jobs, fail)

@@ -34,6 +34,7 @@ from kvorum.model.tables import (
     is_internal,
     new_table,
     option_of,
+    own_table_error,
     settings_error,
     table_name_error,
     with_extra_options,
@@ -380,7 +381,8 @@ class Tables:
                 )
             client.send(encode(self.described(client, create.request, [current])))
             return
-        if problem := _name_error(create.name) or self._resolution_error(settings.resolution):
+        problem = _name_error(create.name) or own_table_error(settings)
+        if problem := problem or self._resolution_error(settings.resolution):
             raise problem
         if len(self._registry.tables()) >= TABLES_MAX:
             text = f"the cluster has reached its limit of {TABLES_MAX} tables"

@@ -5,10 +5,10 @@ from urllib.parse import quote
 
 import pytest
 
-from kvorum.errors import NOT_ALLOWED, OVERLOADED
+from kvorum.errors import BAD_REQUEST, NOT_ALLOWED, OVERLOADED
 from kvorum.model.consumers import ConsumerId
 from kvorum.model.key_hashing import SPACE_HINTS
-from kvorum.model.tables import CONSUMERS, DEAD_LETTERS, LEASES
+from kvorum.model.tables import CONSUMERS, DEAD_LETTERS, LEASES, OWN_TABLES, option_of
 from kvorum.model.trigger_state import state_key
 from kvorum.model.users import MONITOR, OWNER, AccessLevel
 from kvorum.wire.client_frames import LEADER_SCAN, TOMBSTONE
@@ -160,10 +160,23 @@ def test_lists_of_tables_and_consumers_have_only_the_callers_own():
     assert is_denied(node.shop.ask(TableList(1)))
 
 
-def test_first_user_of_a_shared_table_cannot_make_its_records_expire():
-    node = Teams()
-    assert is_denied(node.shop.ask(TableCreate(1, LEASES, ttl_seconds=5)))
-    assert not is_denied(node.shop.ask(TableCreate(1, LEASES, resolution="atomic")))
+@pytest.mark.parametrize("name", OWN_TABLES)
+@pytest.mark.parametrize("states_resolution", [False, True])
+def test_first_user_of_a_shared_table_cannot_choose_its_settings(name, states_resolution):
+    node = SecureNode()
+    node.change_user("shop", {name: AccessLevel.WRITE})
+    shop, resolution = node.native("shop"), "siblings" if name == CONSUMERS else "atomic"
+    for options in [
+        {"ttl_seconds": 5},
+        {"resolution": "lww"},
+        {"max_siblings": 1},
+        {"w": 1},
+        {"limits": [("@requests", 1)]},
+    ]:
+        assert is_denied(shop.ask(TableCreate(1, name, **options))), options
+    assert node.native(OWNER).ask(TableCreate(1, name, resolution="counter")).code == BAD_REQUEST
+    shop.ask(TableCreate(1, name, resolution=resolution if states_resolution else ""))
+    assert option_of(node.one.node.registry.by_name(name), "resolution") == resolution
 
 
 @pytest.mark.parametrize("change", [({}, "remove"), ({"products": AccessLevel.NONE}, "set"), None])
