@@ -25,6 +25,8 @@ from kvorum.model.key_hashing import begin_hash, blake2b, partition_of, partitio
 RETRY_AFTER_REFUSAL_US: Final = 50_000
 # How many nodes of remote regions to connect to at once while no local node responds.
 REMOTE_CONNECTS_MAX: Final = 2
+# How many local nodes to connect to at once for a request that every connected node has refused.
+FAILOVER_CONNECTS_MAX: Final = 2
 # How long requests wait for the first connections to the preferred region. Without this wait, they
 # would go to a node of another region that happened to connect sooner.
 REGION_GRACE_US: Final = 500_000
@@ -516,6 +518,27 @@ class Routes:
         connection.wanted = True
         if not connection.channel and connection.retry_at <= now:
             self.to_open.append(connection)
+
+    def want_untried(self, request: Request[Any], now: int) -> None:
+        """Ask for connections to a few local nodes that have not refused a request yet.
+
+        Connections are opened on demand, so a client may have one only to the node that refused.
+        """
+        if self.only_given or request.target:
+            return
+        owners = self._owners(request)
+        untried = [
+            connection
+            for member, connection in self._by_member.items()
+            if member not in self.remote_members
+            and not connection.ready
+            and connection not in request.failures.tried
+            and self.member_named(member) is not None
+        ]
+        # A connection that is being opened keeps its place, so that no more are opened meanwhile.
+        untried.sort(key=lambda each: (each.failures, each.member not in owners))
+        for connection in untried[:FAILOVER_CONNECTS_MAX]:
+            self._want(connection, now)
 
     def candidates(self, request: Request[Any]) -> list[NodeConnection]:
         """Return every connection that could carry the request, whether or not it is open."""

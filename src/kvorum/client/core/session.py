@@ -838,10 +838,12 @@ class ClientSession(PendingRequests):
             return
         now = self.io.now
         other = self.routes.choose(request, now)
+        if other in request.failures.tried and other not in request.failures.timed_out:
+            other = None
+        if other is None:
+            self.routes.want_untried(request, now)
         self._open_wanted()
-        if other is not None and (
-            other in request.failures.timed_out or other not in request.failures.tried
-        ):
+        if other is not None:
             if request.failures.tried:
                 self.observer.on_retry(
                     request, request.failures.tried[-1], type(request.failures.refusal).__name__

@@ -1,5 +1,7 @@
 """Requests that a node has refused, or has not started because it is shutting down."""
 
+import pytest
+
 from kvorum.client.ops.control_requests import make_create_table
 from kvorum.client.ops.requests import Put
 from kvorum.errors import (
@@ -12,7 +14,7 @@ from kvorum.errors import (
     OutcomeUnknown,
     Overloaded,
 )
-from kvorum.wire.messages import STOPPING, Reject, TableCreate
+from kvorum.wire.messages import STOPPING, ControlRefused, Reject, TableCreate
 from tests.support.fakes.scripted_session import SECOND, ScriptedIoAdapter, error_of, only
 
 
@@ -55,6 +57,48 @@ def new_client_refused_by(member: int) -> tuple[ScriptedIoAdapter, Put]:
     world.welcome(member)
     world.refuse_request(member, world.one_asked(member).number, OVERLOADED, "its clock is off")
     return world, put
+
+
+def client_with_one_connection() -> ScriptedIoAdapter:
+    world = ScriptedIoAdapter(given=1)
+    world.session.start()
+    world.welcome(1)
+    world.tell_topology(1)
+    return world
+
+
+@pytest.mark.parametrize("code", [OVERLOADED, QUORUM_NOT_MET])
+def test_client_with_one_address_connects_to_other_nodes_after_a_refusal(code: int) -> None:
+    world = client_with_one_connection()
+    create = make_create_table("orders", {})
+    world.session.submit(create)
+    assert not world.is_open(2)
+    world.reply(1, ControlRefused(world.one_question()[1].request, code, "the disk is full"))
+    world.refuse(2)
+    world.welcome(3)
+    member, question = world.one_question()
+    assert (member, type(question), create.done) == (3, TableCreate, False)
+
+
+def test_put_that_its_first_owner_refuses_connects_to_the_next_owner() -> None:
+    world = client_with_one_connection()
+    key = next(key for key in "abcdefghijkl" if world.owners_of(key.encode())[0] == 1)
+    put = world.put(key)
+    world.refuse_request(1, world.one_asked(1).number, OVERLOADED)
+    world.welcome(2)
+    world.confirm(2, world.one_asked(2))
+    assert put.outcome().context == b"context"
+
+
+def test_refusal_is_reported_at_once_if_no_other_node_accepts_a_connection() -> None:
+    world = client_with_one_connection()
+    create = make_create_table("orders", {})
+    world.session.submit(create)
+    world.reply(1, ControlRefused(world.one_question()[1].request, OVERLOADED, "disk is full"))
+    world.refuse(2)
+    world.refuse(3)
+    with pytest.raises(Overloaded, match="disk is full"):
+        create.outcome()
 
 
 def test_refused_put_waits_for_connections_that_are_being_opened() -> None:
