@@ -10,6 +10,8 @@ from collections.abc import Sequence
 from itertools import islice
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from kvorum.backup.continuous.periods import time_of
 from kvorum.backup.continuous.timeline import Timeline
 from kvorum.backup.location import (
@@ -21,8 +23,8 @@ from kvorum.backup.state import BackupState
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.sync_client import Client
 from kvorum.errors import TRANSIENT_ERRORS, KvorumError
-from kvorum.model.rate_limits import table_of
-from kvorum.model.users import UserRegistry, removal_of
+from kvorum.model.rate_limits import LIMITS, table_of
+from kvorum.model.users import AccessLevel, AclRegister, UserRegistry, removal_of
 from kvorum.wire.messages.users import UserAnswer, UserChange, UserList
 
 RESPONSE_TIMEOUT_US: Final = 3_000_000
@@ -75,6 +77,7 @@ def restore_users(client: Client, backup: BackupState) -> RestoredUsers:
     history = _saved_since(backup)
     source, saved = history[0] if history else (backup.path, None)
     registry = _with_later_revocations([users for _, users in history])
+    reduced = _withdraw_rights(registry, [users for _, users in history])
     registers = registry.all()
     current = client.runtime.run(ControlRequest(UserList(0, everything=True), UserAnswer))
     unreached: tuple[int, ...] = ()
@@ -85,6 +88,11 @@ def restore_users(client: Client, backup: BackupState) -> RestoredUsers:
         )
         unreached += tuple(response.unreached)
     warnings = _warnings(saved, registry.users(), current.secret_id)
+    if reduced:
+        warnings.append(
+            "rights that were withdrawn after this backup have not been restored for these "
+            f"users: {', '.join(reduced)}. `kvorum user list` shows their rights"
+        )
     if source != backup.path:
         warnings.insert(
             0,
@@ -146,6 +154,44 @@ def _with_later_revocations(history: list[SavedUsers]) -> UserRegistry:
     return registry
 
 
+def _withdraw_rights(registry: UserRegistry, history: list[SavedUsers]) -> list[str]:
+    """Leave users only the access that they still had at the end of ``history``.
+
+    Patterns are compared by what they cover. A user whose right to ``orders*`` was replaced by one
+    to ``orders`` thus keeps access to that table. Returns the users who have lost access.
+    """
+    latest = UserRegistry()
+    for saved in history:
+        for register in saved.registers:
+            latest.merge(register)
+    reduced = []
+    for name in registry.users():
+        saved_levels = _levels(registry, name)
+        kept = {
+            tables: min(level, latest.level(name, tables)) for tables, level in saved_levels.items()
+        }
+        if kept == saved_levels:
+            continue
+        reduced.append(name)
+        for tables, level in _levels(latest, name).items():
+            common = min(level, registry.level(name, tables))
+            kept[tables] = max(common, kept.get(tables, common))
+        for tables, level in kept.items():
+            if level != saved_levels.get(tables, AccessLevel.NONE):
+                right = latest.right(name, tables)
+                assert right is not None
+                # The version replaces the saved one, but not a later change in the target cluster.
+                clock, member = (registry.right(name, tables) or AclRegister(name)).version
+                registry.merge(replace(right, level=level, version=(clock + 1, member)))
+    return reduced
+
+
+def _levels(registry: UserRegistry, name: str) -> dict[str, AccessLevel]:
+    """Return the level of each of a user's rights, by its table name or pattern."""
+    rights = registry.rights(name)
+    return {right.tables: right.level for right in rights if right.tables not in LIMITS}
+
+
 def _warnings(saved: SavedUsers | None, names: list[str], secret_id: str) -> list[str]:
     """Return warnings about the restored users. ``secret_id`` is empty in a cluster without TLS."""
     if saved is None:
@@ -168,8 +214,8 @@ def _warnings(saved: SavedUsers | None, names: list[str], secret_id: str) -> lis
         )
     elif names:
         warnings.append(
-            "if you revoked a user's access key after the newest backup in this folder was "
-            "made, revoke it again. `kvorum user list` shows the valid access keys"
+            "if you revoked a user's access key or right after the newest backup in this folder "
+            "was made, revoke it again. `kvorum user list` shows the valid keys and rights"
         )
     if not saved.has_removed:
         warnings.append(

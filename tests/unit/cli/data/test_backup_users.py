@@ -102,6 +102,34 @@ def test_restore_says_when_the_old_user_keys_no_longer_work(first, new_cluster, 
         assert "shop" in cluster._machine("b").process.node.tables.users.users()
 
 
+@pytest.mark.parametrize(
+    ("saved", "later", "restored"),
+    [
+        ({"orders": "write", "logs": "read"}, {"orders": "none"}, {"logs": "read"}),
+        ({"orders": "admin"}, {"orders": "read"}, {"orders": "read"}),
+        ({"orders*": "write"}, {"orders*": "none", "orders": "admin"}, {"orders": "write"}),
+        ({"*": "admin"}, {"*": "none", "@monitor": "read"}, {"@monitor": "read"}),
+        ({"orders": "read"}, {"orders": "none", "orders*": "write"}, {"orders": "read"}),
+        ({"orders": "read"}, {"orders": "write", "logs": "read"}, {"orders": "read"}),
+    ],
+)
+def test_restore_returns_only_the_access_that_later_backups_confirm(
+    new_cluster, tmp_path, saved, later, restored
+):
+    with new_cluster(seed=1) as cluster:
+        client = cluster.client()
+        client.change_user("shop", "add", rights=saved, limits={"requests": 500})
+        assert kvorum("backup", str(tmp_path)).code == 0
+        manifest = find_backup(tmp_path)
+        client.change_user("shop", "set", rights=later, limits={"requests": 0})
+        assert kvorum("backup", str(tmp_path)).code == 0
+    with new_cluster() as cluster:
+        for _ in range(2):
+            result = kvorum("restore", str(manifest), "--only-users")
+            assert cluster.client().users() == [("shop", restored, (1,), {"requests": 500})]
+        assert ("withdrawn" in result.err) == (restored != saved)
+
+
 def test_restore_of_one_table_leaves_users_alone(first, new_cluster):
     with new_cluster() as cluster:
         assert kvorum("restore", str(first), "--table", "orders").code == 0
