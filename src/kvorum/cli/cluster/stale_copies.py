@@ -33,7 +33,7 @@ from kvorum.cli.framework.output import json_line, out, quoted, require_consent,
 from kvorum.client.inspection_results import AsideCopy, TableDescription
 from kvorum.client.results import Sibling
 from kvorum.client.sync_client import Client
-from kvorum.errors import CommandFailed, KvorumError, SettingsInvalid
+from kvorum.errors import CommandFailed, KvorumError, NotAllowed, SettingsInvalid
 from kvorum.http.openapi_schemas import bytes_document
 from kvorum.model.key_hashing import SPACE_HINTS, engine_key
 from kvorum.model.tables import DEFAULT_TABLE
@@ -84,7 +84,8 @@ def list_aside(
             [_row(entry) for entry in entries[:limit]],
         )
     else:
-        out.line("no stale copies are set aside")
+        where = " on the nodes that responded" if scan.unanswered else ""
+        out.line(f"no stale copies are set aside{where}")
     if len(entries) > limit:
         out.note(
             f"there are more than {limit} copies; raise --limit, or use `kvorum aside export` to "
@@ -132,7 +133,7 @@ def restore(
     keys = record.keys
     with connect_to(nodes) as client:
         description = table_named(client, record.table)
-        copies = _copies_of(client, node, description, *keys)
+        copies = _copies_of(_StaleCopyScan(client, node), description, *keys)
         restored = _restore_values(client, description, copies)
         discarded = 0 if keep else _discard(client, copies)
     out.json(
@@ -156,7 +157,7 @@ def discard(
     """Permanently delete the stale copies of one key or, with --all, of all keys.
 
     Values that exist only in these copies are lost. The command asks for confirmation; without a
-    terminal, it needs --yes.
+    terminal, it needs --yes. The exit code is 1 if a node could not be asked.
     """
     if bool(key) == everything:
         raise SettingsInvalid("specify either a key or --all")
@@ -165,13 +166,13 @@ def discard(
         f"Permanently delete {description}? This cannot be undone.", yes, "nothing was discarded"
     )
     with connect_to(nodes) as client:
+        scan = _StaleCopyScan(client, node)
         if everything:
-            discarded = _discard(client, _StaleCopyScan(client, node))
+            discarded = _discard(client, scan)
         else:
             keys = RecordName(key, table, sort_key, hex_key).keys
-            discarded = _discard(
-                client, _copies_of(client, node, table_named(client, table), *keys)
-            )
+            discarded = _discard(client, _copies_of(scan, table_named(client, table), *keys))
+    scan.require_all_nodes(f"{discarded} copies were discarded")
     out.json({"outcome": "ok", "discarded": discarded})
     out.line(f"ok: {discarded} copies discarded")
 
@@ -214,12 +215,14 @@ def _row(entry: StaleCopyOnNode) -> list[str]:
 
 
 class _StaleCopyScan:
-    """Pages through the stale records of one node, or of all nodes that respond."""
+    """Pages through the stale records of one node, or of all nodes that respond.
+
+    The scan raises the error if no node responds, or if the user lacks the right.
+    """
 
     def __init__(self, client: Client, node: str) -> None:
         self.client = client
         self.names = [node] if node else [member.name for member in client.topology.members]
-        self.is_single_node = bool(node)
         # The error of each node that could not be queried, by node name.
         self.unanswered: dict[str, str] = {}
         self.tables = {table.table_id: table.name for table in client.tables()}
@@ -236,11 +239,19 @@ class _StaleCopyScan:
         try:
             return self.client.list_aside(name, start=start, limit=limit)
         except KvorumError as error:
-            if self.is_single_node:
-                raise
             self.unanswered[name] = str(error)
+            if isinstance(error, NotAllowed) or len(self.unanswered) == len(self.names):
+                raise
             out.note(f"{name}: {error}")
             return []
+
+    def require_all_nodes(self, result: str) -> None:
+        """Raise ``CommandFailed`` if ``result`` does not cover all nodes."""
+        if self.unanswered:
+            raise CommandFailed(
+                f"{result}, but there may be stale copies on {', '.join(self.unanswered)}, which "
+                "could not be asked. Run the command again when all nodes are available"
+            )
 
     def describe(self, name: str, copy: AsideCopy) -> StaleCopyOnNode:
         topology = self.client.topology
@@ -251,11 +262,10 @@ class _StaleCopyScan:
 
 
 def _copies_of(
-    client: Client, node: str, table: TableDescription, key: bytes, sort_key: bytes
+    scan: _StaleCopyScan, table: TableDescription, key: bytes, sort_key: bytes
 ) -> list[StaleCopyOnNode]:
     """Return the stale records of one key, including those that were hints."""
-    record_key = engine_key(client.topology.hash_key, table.table_id, key, sort_key)
-    scan = _StaleCopyScan(client, node)
+    record_key = engine_key(scan.client.topology.hash_key, table.table_id, key, sort_key)
     copies = [
         scan.describe(name, copy)
         for name in scan.names
@@ -264,6 +274,7 @@ def _copies_of(
         if copy.position == position
     ]
     if not copies:
+        scan.require_all_nodes(f"no stale copy of {shown(key)!r} was found")
         raise NotFound(f"no node has a stale copy of {shown(key)!r}")
     return copies
 

@@ -102,6 +102,18 @@ def test_unreachable_node_is_reported(terminal: Terminal, cluster: Cluster, tmp_
     assert terminal.run("aside", "list", "--node", "b") == 1
 
 
+def test_command_does_not_claim_to_know_the_copies_of_an_unreachable_node(
+    terminal: Terminal, cluster: Cluster
+) -> None:
+    cluster.kill("c")
+    assert terminal.run("aside", "list") == 0
+    assert b"nodes that responded" in terminal.stdout
+    key = DELETED_KEYS[7]
+    for words in (["discard", "--all", "--yes"], ["discard", key, "--yes"], ["restore", key]):
+        assert terminal.run("aside", *words) == 1
+        assert (terminal.stdout, "stale copies on c" in terminal.stderr) == (b"", True)
+
+
 def test_export_leaves_no_partial_file_and_never_overwrites(
     terminal: Terminal, cluster: Cluster, tmp_path: Path
 ) -> None:
