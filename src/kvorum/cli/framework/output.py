@@ -24,7 +24,7 @@ from msgspec import to_builtins
 from kvorum.admin.json_views import member_name
 from kvorum.cli.framework.stdio import columns_of, is_terminal, takes_styles, write_line, writing
 from kvorum.client.results import Ack
-from kvorum.errors import CommandFailed, SettingsInvalid
+from kvorum.errors import CommandFailed, SettingsInvalid, without_secrets
 from kvorum.model.cluster.topology import Topology
 from kvorum.text_encoding import cut_text
 
@@ -67,7 +67,7 @@ class Output:
         """Print an explanation or warning to standard error."""
         if not self.as_json:
             self.clear_progress()
-            styled = text if isinstance(text, Styled) else Styled(text, DIM)
+            styled = text if isinstance(text, Styled) else Styled(without_secrets(text), DIM)
             write_line(sys.stderr, _apply_style(styled, sys.stderr))
 
     def table(self, columns: Sequence[str], rows: Sequence[Sequence[str]]) -> None:

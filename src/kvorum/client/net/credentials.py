@@ -135,6 +135,11 @@ def lasting_ca(text: str) -> list[bytes]:
 
 def _read_pem(file: str) -> str:
     """Return the text of a PEM file. Raises ``SettingsInvalid`` if the file has no certificate."""
+    if is_connection_url(str(file)):
+        raise SettingsInvalid(
+            f"{SECURE_VARIABLE} or the secure option must be the path of a file, but is a "
+            "connection URL. Put the URL into KVORUM_NODES, or pass it as the address"
+        )
     try:
         text = read_pem(file)
     except OSError as error:
