@@ -12,9 +12,10 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 from kvorum.dynamodb.api_state import ApiState
 from kvorum.dynamodb.audit import logged_parameters
-from kvorum.dynamodb.errors import Failure
+from kvorum.dynamodb.errors import Failure, RateLimited
 from kvorum.dynamodb.node_call import NodeCall
 from kvorum.dynamodb.runtime import NO_CLIENT, ApiClient, Steps
+from kvorum.dynamodb.throttling import throttled
 from kvorum.model.users import MONITOR, AccessLevel
 from kvorum.overrides import override
 from kvorum.protocol.connections.audit import AuditedChange
@@ -36,7 +37,10 @@ INTERNAL_ERROR_MESSAGE: Final = (
 class ApiCall(NodeCall):
     """Admits a call, runs its operation with the caller's rights, and responds to the client."""
 
-    __slots__ = ("_change", "_cleanups", "_is_uninterruptible", "_operation", "_steps", "api")
+    __slots__ = (
+        "_change", "_cleanups", "_is_uninterruptible", "_last_level", "_last_table", "_operation",
+        "_steps", "api",
+    )  # fmt: skip
 
     def __init__(
         self,
@@ -52,6 +56,9 @@ class ApiCall(NodeCall):
         self._change: AuditedChange | None = None
         self._steps: Steps[bytes] | None = None
         self._cleanups: list[Steps[Any]] = []
+        # The table that the operation has opened last, and for what.
+        self._last_table = ""
+        self._last_level = AccessLevel.READ
 
     def begin(self, steps: Steps[bytes] | None = None) -> None:
         """Start the operation, or ``steps``, which prepare the call and then run the operation."""
@@ -87,6 +94,7 @@ class ApiCall(NodeCall):
 
     @override
     def check(self, level: AccessLevel, table: str) -> None:
+        self._last_table, self._last_level = table, level
         if self.caller is None:
             return
         access = self._runtime.access()
@@ -113,10 +121,23 @@ class ApiCall(NodeCall):
         except StopIteration as end:
             self._end(end.value)
         except Failure as failure:
-            self._end(failure)
+            self._end(self.as_in_aws(failure))
         except Exception as error:
             contain(self.node, "a DynamoDB call", error)
             self._end(Failure("InternalServerError", INTERNAL_ERROR_MESSAGE))
+
+    def as_in_aws(self, failure: Failure, table_name: str = "") -> Failure:
+        """Replace the refusal of a table's rate limit with the error that AWS has for that table.
+
+        The table defaults to the one that was opened last. Native clients, which send no operation
+        name, keep getting ThrottlingException, because they know no other throttling error.
+        """
+        if not isinstance(failure, RateLimited) or not self.client.operation_name():
+            return failure
+        table = self.api.catalog.cached(table_name or self._last_table)
+        if table is None or table.id not in self.node.limits.limited_tables:
+            return failure
+        return throttled(table.record, self.client.region(), self._last_level != AccessLevel.READ)
 
     def _end(self, result: bytes | Failure) -> None:
         """Respond to the client, and start the next cleanup."""

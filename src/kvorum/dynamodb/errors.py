@@ -6,6 +6,7 @@ from kvorum.overrides import override
 
 CONFLICT: Final = "TransactionConflictException"
 THROTTLED: Final = "ThrottlingException"
+CAPACITY_EXCEEDED: Final = "ProvisionedThroughputExceededException"
 RESOURCE_NOT_FOUND: Final = "ResourceNotFoundException"
 _CORAL: Final = "com.amazon.coral."
 _PREFIXES: Final = {
@@ -62,13 +63,21 @@ class Failure(Exception):
         """The short error code, used in responses that list several failures."""
         return _CODES.get(self.name, self.name.removesuffix("Exception"))
 
+    def summary(self) -> dict[str, Any]:
+        """Return the error as one of several failures in a response."""
+        item = {"Item": self.fields["Item"]} if "Item" in self.fields else {}
+        return {"Code": self.code, "Message": self.message, **item}
+
     def document(self) -> dict[str, Any]:
         """Return the JSON body of the error response."""
-        is_capital = self.name in _CAPITALIZED or "Item" in self.fields
-        message_key = "Message" if is_capital else "message"
+        message_key = "Message" if self.name in _CAPITALIZED else "message"
         kind = _PREFIXES.get(self.name, _DEFAULT_PREFIX) + self.name
         message_field = {message_key: self.message} if self.message else {}
         return {"__type": kind, **message_field, **self.fields}
+
+
+class RateLimited(Failure):
+    """A rate limit of a table or a user has refused a request to the node."""
 
 
 class AmbiguousType(Failure):

@@ -2,7 +2,7 @@
 
 import msgspec
 
-from kvorum.dynamodb.errors import RESOURCE_NOT_FOUND, Failure
+from kvorum.dynamodb.errors import RESOURCE_NOT_FOUND, Failure, RateLimited
 from kvorum.errors import BAD_CONTEXT, CONFLICT, OVERLOADED, THROTTLED, UNKNOWN_TABLE
 from kvorum.model.records.record import Value
 from kvorum.wire.client_frames import (
@@ -45,7 +45,9 @@ def failure_for_code(code: int, text: str) -> Failure:
     if code == UNKNOWN_TABLE:
         return Failure(RESOURCE_NOT_FOUND, "Requested resource not found")
     if code == THROTTLED:
-        return Failure("ThrottlingException", "Rate of requests exceeds the allowed throughput.")
+        return RateLimited(
+            "ThrottlingException", "Rate of requests exceeds the allowed throughput."
+        )
     if code == OVERLOADED:
         return Failure("ServiceUnavailable", text)
     return Failure("InternalServerError", text)

@@ -11,6 +11,7 @@ from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.streams import operations as streams
 from kvorum.dynamodb.tables import operations as tables
 from kvorum.dynamodb.tables import tags, unsupported
+from kvorum.dynamodb.tables.alternatives import not_supported
 
 
 def _describe_limits(call: ApiCall) -> Steps[bytes]:
@@ -33,12 +34,10 @@ def unknown_operation(call: ApiCall) -> Steps[bytes]:
     yield from ()
     name = call.client.operation_name()
     text = (
-        f"kvorum does not support the operation {name}"
+        not_supported(name)
         if name
         else "The X-Amz-Target header is missing or does not name an operation"
     )
-    if name in unsupported.COMMANDS:
-        text += f". Use the command {unsupported.COMMANDS[name]} instead"
     raise Failure("UnknownOperationException", text)
 
 

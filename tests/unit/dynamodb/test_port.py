@@ -5,6 +5,7 @@ import gzip
 import msgspec
 import pytest
 
+from kvorum.dynamodb.errors import condition_failed
 from kvorum.dynamodb_server import exchange
 from tests.support.fakes.dynamodb import DynamoNode
 from tests.support.fakes.http_node import request
@@ -58,7 +59,7 @@ def test_invalid_request_gets_an_explanatory_error(
         (
             node.call("ExportTableToPointInTime", b"{}"),
             400,
-            "does not support the operation ExportTableToPointInTime",
+            "ExportTableToPointInTime is not supported",
         ),
         (send_request(node, "POST"), 400, "does not name an operation"),
         (node.call("ListTables", b" " * 51), 413, "Too large"),
@@ -79,3 +80,7 @@ def test_invalid_request_gets_an_explanatory_error(
         assert reply.status == status
         (message,) = [value for name, value in reply.json().items() if name.lower() == "message"]
         assert_mentions(message, *terms)
+
+
+def test_failed_condition_with_its_item_has_a_lowercase_message_key() -> None:
+    assert condition_failed({"id": {"S": "a"}}).document().keys() == {"__type", "message", "Item"}

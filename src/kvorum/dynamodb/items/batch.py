@@ -13,7 +13,7 @@ from typing import Any, Final
 import msgspec
 
 from kvorum.dynamodb.api_call import ApiCall
-from kvorum.dynamodb.errors import CONFLICT, THROTTLED, Failure, invalid
+from kvorum.dynamodb.errors import CAPACITY_EXCEEDED, CONFLICT, THROTTLED, Failure, invalid
 from kvorum.dynamodb.items.operations import (
     ReadProjection,
     check_kinds,
@@ -36,7 +36,7 @@ from kvorum.dynamodb.schema.request_types import (
     PutItem,
     WriteRequest,
 )
-from kvorum.dynamodb.schema.request_validation import decode, validation_error
+from kvorum.dynamodb.schema.request_validation import decode, table_named, validation_error
 from kvorum.dynamodb.store.bulk_reads import BulkRead, ReadResult, bulk_get
 from kvorum.dynamodb.store.catalog import DynamoTable
 from kvorum.dynamodb.store.commit_records import resolve_locks
@@ -78,7 +78,7 @@ def batch_get_item(call: ApiCall) -> Steps[bytes]:
                 size, result = RESPONSE_BYTES_MAX, Failure("", "")
             if isinstance(result, Failure):
                 unprocessed_keys.setdefault(name, []).append(key)
-                failures.append(result)
+                failures.append(call.as_in_aws(result, table_named(name)))
                 continue
             item, item_size = yield from read_item(call, result, projection, is_counted)
             if item is not None:
@@ -101,10 +101,17 @@ def _check_some_done(failures: list[Failure], count: int) -> None:
     if not failures or len(failures) < count:
         return
     for failure in failures:
-        if failure.name not in (THROTTLED, CONFLICT):
+        if failure.name not in (THROTTLED, CAPACITY_EXCEEDED, CONFLICT):
             raise failure
     # A locked item counts as throttled, because SDKs do not retry a transaction conflict.
-    raise Failure("ProvisionedThroughputExceededException", failures[0].message)
+    raise batch_throttled(failures[0])
+
+
+def batch_throttled(cause: Failure) -> Failure:
+    """Return the error of a batch that has processed nothing, which is the same for all tables."""
+    reasons = cause.fields.get("ThrottlingReasons") or cause.fields.get("throttlingReasons")
+    fields = {"ThrottlingReasons": reasons} if reasons else {}
+    return Failure(CAPACITY_EXCEEDED, cause.message, **fields)
 
 
 def _parts_of(items_by_table: dict[str, list[msgspec.Raw]], others: dict[str, Any]) -> list[bytes]:
@@ -209,7 +216,12 @@ def batch_write_item(call: ApiCall) -> Steps[bytes]:
         answers += done
         if any(isinstance(entry, Failure) and entry.status >= 500 for entry in done):
             answers += [Failure("ServiceUnavailable", "")] * (len(item_writes) - len(answers))
-    _check_some_done([entry for entry in answers if isinstance(entry, Failure)], len(answers))
+    failures = [
+        call.as_in_aws(answer, write.table.name)
+        for write, answer in zip(item_writes, answers, strict=True)
+        if isinstance(answer, Failure)
+    ]
+    _check_some_done(failures, len(answers))
     unprocessed: dict[str, list[WriteRequest]] = {}
     for (name, write), answer in zip(requested, answers, strict=True):
         if isinstance(answer, Failure) and answer.name == "ValidationException":

@@ -85,6 +85,7 @@ ATTEMPTS_MAX: Final = 1000  # The maximum number of attempts with the same clien
 # The maximum number of read rounds before TransactGetItems reports a conflict with concurrent
 # writes.
 ROUNDS_MAX: Final = 20
+EMPTY_ITEM: Final = msgspec.Raw(b"{}")
 
 # A validated write, its expressions, and whether it is only a ConditionCheck.
 Checked = tuple[request_types.Write, WriteExpressions, bool]
@@ -135,7 +136,12 @@ def transact_write_items(call: ApiCall) -> Steps[bytes]:
             raise
         if gives_way:
             call.api.contended.add(keys, call.env.now)
-        failures = [one.answer if isinstance(one.answer, Failure) else None for one in pending]
+        failures = [
+            call.as_in_aws(one.answer, one.write.table.name)
+            if isinstance(one.answer, Failure)
+            else None
+            for one in pending
+        ]
         proposal = ABORTED if any(failures) else COMMITTED + contents
         if (yield from _conclude(call, pending, table, decision, gives_way, proposal)):
             for entry in pending:
@@ -348,13 +354,7 @@ def _reason(failure: Failure) -> Failure:
 
 def _cancelled(failures: list[Failure | None]) -> Failure:
     """Return a TransactionCanceledException, given each item's failure (None if it had none)."""
-    reasons: list[dict[str, Any]] = []
-    for failure in failures:
-        if failure is None:
-            reasons.append({"Code": "None"})
-            continue
-        reasons.append({"Code": failure.code, "Message": failure.message, **failure.fields})
-    return cancelled(reasons)
+    return cancelled([{"Code": "None"} if one is None else one.summary() for one in failures])
 
 
 def cancelled(reasons: list[dict[str, Any]]) -> Failure:
@@ -442,7 +442,8 @@ def transact_get_items(call: ApiCall) -> Steps[bytes]:
     for name, projection, value in zip(names, projections, values, strict=True):
         item, size = yield from read_item(call, value, projection, is_counted or is_large)
         payload += size
-        responses.append({} if item is None else {"Item": item})
+        # Unlike GetItem, a transaction omits an item of which the projection matches nothing.
+        responses.append({} if item is None or item == EMPTY_ITEM else {"Item": item})
         units[name] = units.get(name, 0.0) + CAPACITY_FACTOR * read_units(size, True)
     _check_payload(payload)
     response: dict[str, Any] = {"Responses": responses}

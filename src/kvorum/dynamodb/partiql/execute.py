@@ -1,7 +1,7 @@
 """Executes PartiQL statements by translating them to the operations on items."""
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from functools import partial
 from hashlib import sha256
 from typing import Any, Final
@@ -9,12 +9,13 @@ from typing import Any, Final
 import msgspec
 
 from kvorum.dynamodb.api_call import ApiCall, Operation
-from kvorum.dynamodb.errors import Failure, invalid
+from kvorum.dynamodb.errors import Failure, invalid, invalid_parameter
 from kvorum.dynamodb.expressions.parser import OperatorCall as Test
 from kvorum.dynamodb.items import operations as items
 from kvorum.dynamodb.items import query, transactions
 from kvorum.dynamodb.items.batch import DUPLICATES
 from kvorum.dynamodb.leader_functions import encode, encode_in_order
+from kvorum.dynamodb.partiql.key_reads import KeyRead, key_reads
 from kvorum.dynamodb.partiql.parser import parse_statement
 from kvorum.dynamodb.partiql.translate import Expressions, Statement
 from kvorum.dynamodb.runtime import Steps
@@ -32,7 +33,7 @@ from kvorum.dynamodb.schema.request_types import (
     Write,
 )
 from kvorum.dynamodb.schema.request_validation import decode
-from kvorum.dynamodb.store.catalog import DynamoTable
+from kvorum.dynamodb.store.catalog import DynamoTable, SecondaryIndex
 from kvorum.dynamodb.store.consumed_capacity import CapacityTotals
 from kvorum.dynamodb.tables.backfill import index_of
 from kvorum.model.users import AccessLevel
@@ -56,6 +57,14 @@ CODES_WITH_TABLE_NAME: Final = ("ConditionalCheckFailed", "DuplicateItem")
 # Statements longer than this are parsed in a thread, because parsing them would block the event
 # loop.
 INLINE_STATEMENT_CHARS_MAX: Final = 2000
+MULTI_ATTRIBUTE_KEYS: Final = (
+    "PartiQL statements cannot be executed on tables with multi-attribute HASH keys or"
+    " multi-attribute RANGE keys."
+)
+BATCH_NEEDS_KEY: Final = (
+    "Select statements within BatchExecuteStatement must specify the primary key in the where"
+    " clause."
+)
 WRONG_TOKEN: Final = "Invalid NextToken"
 NO_CONDITION: Final = "EXISTS can only be used in transactions"
 
@@ -162,42 +171,82 @@ class _PagePosition(msgspec.Struct, array_like=True):
     # A digest of the statement, because a pagination token is valid only for the statement that
     # produced the token.
     statement: bytes
-    partition: int = 0
+    read: int = 0  # The position in the statement's list of key conditions.
     start: Item | None = None
 
 
-def _page_position(request: ExecuteStatement) -> _PagePosition:
-    """Return the position at which a page starts. Raises ``Failure`` for an invalid token."""
-    fingerprint = encode_in_order([request.statement, request.parameters])
-    first = _PagePosition(sha256(fingerprint).digest()[:8])
-    if request.next_token is None:
-        return first
-    try:
-        position = msgspec.msgpack.decode(urlsafe_b64decode(request.next_token), type=_PagePosition)
-    except (ValueError, msgspec.DecodeError):
-        raise invalid(WRONG_TOKEN) from None
-    if position.statement != first.statement:
+def _reads_and_position(
+    request: ExecuteStatement, statement: Statement, schema: KeySchema
+) -> tuple[list[KeyRead] | None, _PagePosition]:
+    """Return the Queries of a SELECT (None for a Scan), and where its page starts.
+
+    Raises ``Failure`` for an invalid token.
+    """
+    digest = sha256(encode_in_order([request.statement, request.parameters])).digest()
+    sort_name = schema.ranges[0].name if schema.ranges else None
+    partitions = statement.partitions(schema.names[0], sort_name)
+    # The possible lists of reads, by the digest in their tokens. New statements use the last one.
+    plans = {digest[:8]: partitions and [KeyRead(condition) for condition in partitions]}
+    # Compatibility with 278733f: it always reads whole partitions, and would misread this position.
+    if (keys := key_reads(statement, schema)) is not None:
+        plans[digest[8:16]] = keys
+    position = _PagePosition([*plans][-1])
+    if request.next_token is not None:
+        try:
+            token = urlsafe_b64decode(request.next_token)
+            position = msgspec.msgpack.decode(token, type=_PagePosition)
+        except (ValueError, msgspec.DecodeError):
+            raise invalid(WRONG_TOKEN) from None
+    if position.statement not in plans:
         raise invalid("NextToken does not match request")
-    return position
+    reads = plans[position.statement]
+    _apply_order(statement, schema, reads)
+    if not 0 <= position.read < len(reads or [None]):
+        raise invalid(WRONG_TOKEN)  # The table's key schema has changed since the token was issued.
+    return reads, position
+
+
+def _index_of(
+    call: ApiCall, statement: Statement, table: DynamoTable
+) -> Steps[SecondaryIndex | None]:
+    """Return the index that a SELECT names, if any. Raises ``Failure`` if it cannot be read."""
+    if not statement.index_name:
+        return None
+    try:
+        index = yield from index_of(call, table, statement.index_name)
+    except Failure as failure:
+        if failure.status >= 500:
+            raise
+        raise invalid(failure.message.removesuffix(f": {statement.index_name}")) from None
+    if len(index.schema.hashes) > 1 or len(index.schema.ranges) > 1:
+        raise invalid(MULTI_ATTRIBUTE_KEYS)
+    return index
+
+
+def _check_filter(statement: Statement, index: SecondaryIndex | None) -> None:
+    """Reject a filter on attributes that an index lacks, if the statement names partition keys.
+
+    In other statements, the filter treats these attributes as missing.
+    """
+    if index is None or index.attributes is None:
+        return
+    missing = [name for name in statement.tested_attributes if name not in index.attributes]
+    if missing and statement.partitions(index.schema.names[0], None) is not None:
+        raise invalid_parameter(
+            f"Secondary index {index.name} does not project one or more filter attributes:"
+            f" [{', '.join(missing)}]"
+        )
 
 
 def _select(
     call: ApiCall, request: ExecuteStatement, statement: Statement, table: DynamoTable
 ) -> Steps[dict[str, Any]]:
     """Return one page of a SELECT. Uses Query if WHERE names partition keys, and Scan otherwise."""
-    position = _page_position(request)
-    index = None
-    if statement.index_name:
-        try:
-            index = yield from index_of(call, table, statement.index_name)
-        except Failure as failure:
-            if failure.status >= 500:
-                raise
-            raise invalid(failure.message.removesuffix(f": {statement.index_name}")) from None
+    index = yield from _index_of(call, statement, table)
+    _check_filter(statement, index)
     schema = table.schema if index is None else index.schema
-    partitions = _partitions(statement, schema)
-    if not 0 <= position.partition < len(partitions or [None]):
-        raise invalid(WRONG_TOKEN)  # The table's key schema has changed since the token was issued.
+    projected = None if index is None else index.attributes
+    reads, position = _reads_and_position(request, statement, schema)
     rows: list[msgspec.Raw] = []
     response: dict[str, Any] = {"Items": rows}
     remaining, size = request.limit, 0
@@ -211,33 +260,34 @@ def _select(
             "ReturnConsumedCapacity": request.return_consumed_capacity,
         }
         expressions = Expressions()
-        if index is not None and index.attributes is not None:
-            attribute_names = statement.attributes(index.attributes)
+        if projected is not None:
+            attribute_names = statement.attributes(projected)
             page_request["ProjectionExpression"] = ", ".join(
                 [expressions.text((n,)) for n in attribute_names]
             )
-        if partitions is not None:
+        if reads is not None:
             descending = dict(statement.order).get(schema.names[-1], False)
             page_request["ScanIndexForward"] = not descending
             page_request["KeyConditionExpression"] = expressions.text(
-                partitions[position.partition]
+                reads[position.read].condition
             )
         page_request["ExpressionAttributeNames"] = expressions.names
         page_request["ExpressionAttributeValues"] = expressions.values
         raw = yield from _run_operation(
-            call, query.scan if partitions is None else query.query, page_request
+            call, query.scan if reads is None else query.query, page_request
         )
-        page = yield from call.compute(raw, partial(_read, raw, statement))
+        page = yield from call.compute(raw, partial(_read, raw, statement, projected))
         rows += page.items
         size += len(raw)
-        position.start = page.last_evaluated_key
+        is_single_item = index is None and reads is not None and reads[position.read].is_full_key
+        position.start = None if is_single_item else page.last_evaluated_key
         if page.consumed_capacity is not None:
             response["ConsumedCapacity"] = _sum(
                 page.consumed_capacity, response.get("ConsumedCapacity")
             )
         if position.start is None:
-            position.partition += 1
-            if partitions is None or position.partition == len(partitions):
+            position.read += 1
+            if reads is None or position.read == len(reads):
                 return response
         if remaining is not None:
             remaining -= page.scanned_count
@@ -271,25 +321,26 @@ class _Page(msgspec.Struct, rename="pascal"):
     consumed_capacity: dict[str, Any] | None = None
 
 
-def _read(raw: bytes, statement: Statement) -> _Page:
-    """Decode a Query or Scan response, and apply the statement's WHERE clause and columns."""
+def _read(raw: bytes, statement: Statement, projected: Collection[str] | None) -> _Page:
+    """Decode a Query or Scan response, and apply the statement's WHERE clause and columns.
+
+    WHERE sees only the ``projected`` attributes, even if a local index has fetched further columns.
+    """
     page = msgspec.json.decode(raw, type=_Page)
     raw_items, page.items = page.items, []
     for raw_item in raw_items:
         item: Item = msgspec.json.decode(raw_item)
-        if statement.where is None or statement.where.holds(item):
+        tested = item if projected is None else {n: v for n, v in item.items() if n in projected}
+        if statement.where is None or statement.where.holds(tested):
             page.items.append(msgspec.Raw(encode(statement.row(item))))
     return page
 
 
-def _partitions(statement: Statement, schema: KeySchema) -> list[Test] | None:
-    """Return one key condition per partition key, in reading order, or None if a Scan is needed."""
-    keys = [*schema.names, None]
-    partitions = None
-    if len(schema.hashes) == 1:
-        partitions = statement.partitions(str(keys[0]), keys[1])
+def _apply_order(statement: Statement, schema: KeySchema, reads: list[KeyRead] | None) -> None:
+    """Validate the ORDER BY clause, and sort the reads if it names the partition key."""
+    keys = schema.names
     for name, descending in statement.order:
-        if partitions is None:
+        if reads is None:
             raise invalid(
                 "Must have at least one non-optional hash key condition in WHERE clause when using"
                 " ORDER BY clause."
@@ -299,12 +350,11 @@ def _partitions(statement: Statement, schema: KeySchema) -> list[Test] | None:
                 f"Variable reference {name} in ORDER BY clause must be part of the primary key"
             )
         if name == keys[0]:
-            partitions.sort(key=_partition_value, reverse=descending)
-    return partitions
+            reads.sort(key=_partition_value, reverse=descending)
 
 
-def _partition_value(condition: Test) -> Any:
-    equal = condition.operands[0]
+def _partition_value(read: KeyRead) -> Any:
+    equal = read.condition.operands[0]
     assert isinstance(equal, Test)
     value = equal.operands[1]
     assert isinstance(value, dict)
@@ -343,7 +393,7 @@ def batch_execute_statement(call: ApiCall) -> Steps[bytes]:
         except Failure as failure:
             if failure.code not in CODES_WITH_TABLE_NAME:
                 response.clear()
-            response["Error"] = {"Code": failure.code, "Message": failure.message, **failure.fields}
+            response["Error"] = call.as_in_aws(failure).summary()
         responses.append(response)
     return encode({"Responses": responses} | totals.response_members())
 
@@ -356,7 +406,7 @@ def _check_items_differ(call: ApiCall, statements: Sequence[Statement | Failure]
     item_keys = []
     for statement in statements:
         try:
-            if isinstance(statement, Statement):
+            if isinstance(statement, Statement) and not statement.index_name:
                 table = yield from call.api.catalog.find(call, statement.table, AccessLevel.READ)
                 schema = table.schema
                 if statement.item is not None:
@@ -382,13 +432,12 @@ def _run_batch_statement(
         answer = yield from _write(call, request, statement, table, capacity_mode)
         totals.add(table.name, answer)
         return answer.get("Attributes")
+    if (yield from _index_of(call, statement, table)) is not None:
+        raise invalid(BATCH_NEEDS_KEY)
     try:
         key = statement.key(table.schema.names)
     except Failure:
-        raise invalid(
-            "Select statements within BatchExecuteStatement must specify the primary key in the"
-            " where clause."
-        ) from None
+        raise invalid(BATCH_NEEDS_KEY) from None
     get_request = {
         "TableName": table.name,
         "Key": key,
@@ -419,6 +468,11 @@ def execute_transaction(call: ApiCall) -> Steps[bytes]:
                 " supported in ExecuteTransaction."
             )
         table = yield from call.api.catalog.find(call, statement.table, AccessLevel.READ)
+        if statement.index_name:
+            raise invalid(
+                f"Validation failed in TransactStatements[{number}]: Reads on indices are not"
+                " supported within transactions."
+            )
         statements.append(statement)
         if statement.kind == "SELECT":
             get = {"TableName": table.name, "Key": statement.key(table.schema.names)}

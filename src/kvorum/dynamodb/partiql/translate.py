@@ -4,7 +4,7 @@ A statement either reads one table or index, or writes a single item whose full 
 specifies.
 """
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final, NamedTuple
 
 from kvorum.dynamodb.errors import invalid
@@ -43,10 +43,16 @@ class Statement(NamedTuple):
                 row[_column(path)] = value
         return row
 
-    def attributes(self, names: Iterable[str]) -> list[str]:
-        """Return the names of the attributes to read. For ``SELECT *``, return ``names``."""
-        columns = [str(path[0]) for path in self.columns] or names
-        return list(dict.fromkeys([*columns, *(self.where.attributes if self.where else ())]))
+    def attributes(self, projected: Collection[str]) -> list[str]:
+        """Return the attributes to read from an index that includes only ``projected``."""
+        columns = [str(path[0]) for path in self.columns] or projected
+        tested = [name for name in self.tested_attributes if name in projected]
+        return list(dict.fromkeys([*columns, *tested]))
+
+    @property
+    def tested_attributes(self) -> list[str]:
+        """The top-level attributes that the WHERE clause uses."""
+        return [str(name) for name in self.where.attributes] if self.where else []
 
     def key(self, names: list[str]) -> Item:
         """Return the primary key that WHERE specifies. Raises ``Failure`` if it is incomplete."""
@@ -67,9 +73,11 @@ class Statement(NamedTuple):
         The items that these conditions select must still be filtered by the WHERE clause.
         """
         tests = self._tests()
-        values = next(filter(None, (_values_of(partition_key, test) for test in tests)), None)
+        values = next(filter(None, (values_of(partition_key, test) for test in tests)), None)
         if values is None:
             return None
+        if len(values) > PARTITIONS_MAX:
+            raise invalid(f"A statement can name at most {PARTITIONS_MAX} partition keys")
         narrower = [test for test in tests if _is_range_of(sort_key, test)][:1]
         return [
             OperatorCall("AND", (OperatorCall("=", ((partition_key,), value)), *narrower))
@@ -140,7 +148,7 @@ def _column(path: Path) -> str:
     return str(path[last]) + "".join(f"[{index}]" for index in path[last + 1 :])
 
 
-def _values_of(name: str, test: OperatorCall) -> list[Value]:
+def values_of(name: str, test: OperatorCall) -> list[Value]:
     """Return the values that a condition allows for an attribute, or [] if it lists none."""
     values: list[Value] = []
     for alternative in joined_by("OR", test):
@@ -151,8 +159,6 @@ def _values_of(name: str, test: OperatorCall) -> list[Value]:
                 return []
             if value not in values:
                 values.append(value)
-            if len(values) > PARTITIONS_MAX:
-                raise invalid(f"A statement can name at most {PARTITIONS_MAX} partition keys")
     return values
 
 

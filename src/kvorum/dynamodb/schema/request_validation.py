@@ -47,6 +47,7 @@ SHOWN_MAX: Final = 2000  # The maximum number of characters of a value that an e
 ELEMENTS_SHOWN_MAX: Final = 200
 # Prefix of an ARN, which a request may use instead of a table name.
 ARN: Final = "arn:aws:dynamodb:"
+ACCOUNT: Final = "000000000000"  # The AWS account in all ARNs that kvorum returns.
 ENUM: Final = "enum value set"
 RETURNED: Final = ("ALL_OLD", "UPDATED_OLD", "ALL_NEW", "UPDATED_NEW", "NONE")
 _NAMES: Final[dict[type, str]] = {str: "String", int: "Integer", bool: "Boolean", float: "Double"}
@@ -246,6 +247,10 @@ def _is_limited(kind: Any) -> bool:
 
 def _is_list(kind: Any) -> bool:
     return get_origin(get_args(kind)[0]) is list
+
+
+def table_arn(region: str, name: str) -> str:
+    return f"{ARN}{region}:{ACCOUNT}:table/{name}"
 
 
 def table_named(name: str) -> str:

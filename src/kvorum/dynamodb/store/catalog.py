@@ -252,6 +252,7 @@ class DynamoTable:
         self, record: TableRecord, table_id: bytes, indexes: list[SecondaryIndex], read_at: int
     ) -> None:
         self.id = table_id  # The id of the native table that stores the items.
+        self.record = record
         self.name = record.name
         self.schema = record.schema
         self.indexes = indexes
@@ -453,6 +454,10 @@ class Catalog:
         if record.version:  # Leaders do not check writes without a version.
             self._open[record.name] = table
         return table
+
+    def cached(self, name: str) -> DynamoTable | None:
+        """Return a table if it is open, however old its description is."""
+        return self._open.get(name)
 
     def forget(self, name: str) -> None:
         """Remove a table from the cache, so that its description is read again on next use."""

@@ -20,10 +20,18 @@ from kvorum.dynamodb.schema.request_types import (
     NamedTable,
     UpdateTable,
 )
-from kvorum.dynamodb.schema.request_validation import decode, refuse, table_named, validation_error
+from kvorum.dynamodb.schema.request_validation import (
+    ACCOUNT,
+    decode,
+    refuse,
+    table_arn,
+    table_named,
+    validation_error,
+)
 from kvorum.dynamodb.store.catalog import UPDATE_ATTEMPTS, IndexRecord, TableRecord, not_found
 from kvorum.dynamodb.streams.shard_order import expire_orders
 from kvorum.dynamodb.tables import deleted_tables
+from kvorum.dynamodb.tables.alternatives import not_supported
 from kvorum.dynamodb.tables.backfill import fill_if_small
 from kvorum.dynamodb.tables.index_definitions import (
     check_defined,
@@ -51,7 +59,6 @@ from kvorum.model.users import AccessLevel
 
 T = TypeVar("T", bound=request_types.Shape)
 TableRequestT = TypeVar("TableRequestT", CreateTable, UpdateTable)
-ACCOUNT: Final = "000000000000"
 LISTED_MAX: Final = 100
 TAGS_MAX: Final = 50
 # Minimum interval between two changes of a table's time-to-live setting.
@@ -79,7 +86,7 @@ def _read_table_request(call: ApiCall, kind: type[TableRequestT]) -> Steps[Table
     parameters = msgspec.json.decode(call.body or b"{}")
     for name in UNSUPPORTED_PARAMETERS:
         if parameters.get(name):
-            raise invalid(f"kvorum does not support {name}. Remove it from the request")
+            raise invalid(not_supported(name))
     return request
 
 
@@ -261,7 +268,7 @@ def table_description(call: ApiCall, record: TableRecord, status: str) -> dict[s
 
 
 def arn_of(call: ApiCall, name: str) -> str:
-    return f"arn:aws:dynamodb:{call.client.region()}:{ACCOUNT}:table/{name}"
+    return table_arn(call.client.region(), name)
 
 
 # Operations.
@@ -493,7 +500,7 @@ def describe_time_to_live(call: ApiCall) -> Steps[bytes]:
 def _is_valid_tag_character(character: str) -> bool:
     # Marks (category M) are allowed, because some letters consist of a base character and combining
     # marks.
-    return character in "+-=._:/" or character.isspace() or category(character)[0] in "LMN"
+    return character in "+-=._:/@" or character.isspace() or category(character)[0] in "LMN"
 
 
 def with_tags(tags: dict[str, str], added: list[request_types.Tag]) -> dict[str, str]:
@@ -503,9 +510,12 @@ def with_tags(tags: dict[str, str], added: list[request_types.Tag]) -> dict[str,
     for character in "".join([tag.key + tag.value for tag in added]):
         if not _is_valid_tag_character(character):
             raise invalid(
-                "Tags may contain only letters, digits, white space and + - = . _ : /, but not "
+                "Tags may contain only letters, digits, white space and + - = . _ : / @, but not "
                 f"{character!r}"
             )
+    for key, count in Counter([tag.key for tag in added]).items():
+        if count > 1:
+            raise invalid_parameter(f"Duplicate Tag Keys provided as input: {key}")
     merged = tags | {tag.key: tag.value for tag in added}
     if len(merged) > TAGS_MAX:
         raise invalid(f"A table can have at most {TAGS_MAX} tags")

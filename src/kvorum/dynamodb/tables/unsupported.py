@@ -20,30 +20,18 @@ from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.schema import request_types
 from kvorum.dynamodb.schema.request_validation import decode
 from kvorum.dynamodb.store.catalog import TableRecord, not_found
+from kvorum.dynamodb.tables.alternatives import not_supported
 from kvorum.dynamodb.tables.operations import change, checked_name
 from kvorum.dynamodb.tables.tags import table_name_in_arn
 from kvorum.features.backup.reader import BackupReader
 from kvorum.model.users import MONITOR, AccessLevel
 
 RECOVERY_DAYS: Final = 35  # The default point-in-time recovery period.
-NO_BACKUPS_MESSAGE: Final = (
-    "Backups are not available through the DynamoDB API. Use kvorum backup to back up the cluster"
-)
 # A restore is only promised to have the writes, and so the tables, that are this much older.
 RESTORE_DELAY_SECONDS: Final = 2
-# The commands that replace the backup operations which have no handler.
-COMMANDS: Final = {
-    "DeleteBackup": "kvorum backup --keep",
-    "DescribeBackup": "kvorum backup list",
-    "DescribeExport": "kvorum export",
-    "DescribeImport": "kvorum import",
-    "ExportTableToPointInTime": "kvorum export",
-    "ImportTable": "kvorum import",
-    "RestoreTableFromBackup": "kvorum restore",
-}
 
 
-def _record(
+def existing_table(
     call: ApiCall, table_name: str | None, missing: str = RESOURCE_NOT_FOUND
 ) -> Steps[TableRecord]:
     """Return a table's description, or raise the ``Failure`` named by ``missing``."""
@@ -66,7 +54,7 @@ def describe_continuous_backups(call: ApiCall) -> Steps[bytes]:
     """DescribeContinuousBackups: report the times that the backup service last reported."""
     request = decode(request_types.NamedTable, call.body)
     return _described(
-        call, (yield from _record(call, request.table_name, "TableNotFoundException"))
+        call, (yield from existing_table(call, request.table_name, "TableNotFoundException"))
     )
 
 
@@ -111,8 +99,8 @@ def _described(call: ApiCall, record: TableRecord) -> bytes:
 def create_backup(call: ApiCall) -> Steps[bytes]:
     """CreateBackup: always fails, because backups are made with ``kvorum backup``."""
     request = decode(request_types.CreateBackup, call.body)
-    yield from _record(call, request.table_name, "TableNotFoundException")
-    raise Failure("ContinuousBackupsUnavailableException", NO_BACKUPS_MESSAGE)
+    yield from existing_table(call, request.table_name, "TableNotFoundException")
+    raise Failure("ContinuousBackupsUnavailableException", not_supported("CreateBackup"))
 
 
 def restore_table_to_point_in_time(call: ApiCall) -> Steps[bytes]:
@@ -120,7 +108,7 @@ def restore_table_to_point_in_time(call: ApiCall) -> Steps[bytes]:
     yield from ()
     raise Failure(
         "PointInTimeRecoveryUnavailableException",
-        f"{NO_BACKUPS_MESSAGE} with --continuous, and kvorum restore --at TIME to restore a table",
+        not_supported("RestoreTableToPointInTime"),
     )
 
 
@@ -135,7 +123,7 @@ def _empty_list(member: str) -> Operation:
     return listed
 
 
-# Insights and policies.
+# Insights, Kinesis and policies.
 
 
 def describe_contributor_insights(call: ApiCall) -> Steps[bytes]:
@@ -150,22 +138,26 @@ def update_contributor_insights(call: ApiCall) -> Steps[bytes]:
 
 def _insights(call: ApiCall) -> Steps[bytes]:
     request = decode(request_types.ContributorInsights, call.body)
-    record = yield from _record(call, request.table_name)
+    record = yield from existing_table(call, request.table_name)
     index = request.index_name
     if index is not None and all(candidate.name != index for candidate in record.indexes):
         raise not_found(f"{record.name}/index/{index}")
     if request.contributor_insights_action == "ENABLE":
-        raise invalid("kvorum does not support Contributor Insights, so they cannot be enabled")
+        raise invalid(not_supported("ContributorInsights"))
     response = {"TableName": record.name, "ContributorInsightsStatus": "DISABLED"}
     return encode(response | ({} if index is None else {"IndexName": index}))
+
+
+def describe_kinesis_streaming_destination(call: ApiCall) -> Steps[bytes]:
+    """DescribeKinesisStreamingDestination: always reports that there is no destination."""
+    record = yield from existing_table(call, decode(request_types.NamedTable, call.body).table_name)
+    return encode({"TableName": record.name, "KinesisDataStreamDestinations": []})
 
 
 def put_resource_policy(call: ApiCall) -> Steps[bytes]:
     """PutResourcePolicy: always fails, because access rights are managed with ``kvorum user``."""
     yield from _resource(call)
-    raise invalid(
-        "kvorum does not support resource policies. Use kvorum user to grant rights on tables"
-    )
+    raise invalid(not_supported("PutResourcePolicy"))
 
 
 def get_resource_policy(call: ApiCall) -> Steps[bytes]:
@@ -184,7 +176,7 @@ def delete_resource_policy(call: ApiCall) -> Steps[bytes]:
 def _resource(call: ApiCall) -> Steps[str]:
     """Return the ARN that a request names. Raises ``Failure`` if its table does not exist."""
     arn = decode(request_types.NamedResource, call.body).resource_arn
-    yield from _record(call, table_name_in_arn(arn.partition("/stream/")[0]))
+    yield from existing_table(call, table_name_in_arn(arn.partition("/stream/")[0]))
     return arn
 
 
@@ -193,6 +185,7 @@ OPERATIONS: Final[dict[bytes, Operation]] = {
     b"DeleteResourcePolicy": delete_resource_policy,
     b"DescribeContinuousBackups": describe_continuous_backups,
     b"DescribeContributorInsights": describe_contributor_insights,
+    b"DescribeKinesisStreamingDestination": describe_kinesis_streaming_destination,
     b"GetResourcePolicy": get_resource_policy,
     b"ListBackups": _empty_list("BackupSummaries"),
     b"ListContributorInsights": _empty_list("ContributorInsightsSummaries"),

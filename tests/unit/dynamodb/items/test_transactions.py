@@ -388,3 +388,12 @@ def test_transfers_preserve_total_balance_under_random_interleaving_and_crashes(
         UpdateExpression="SET n = :n",
         ExpressionAttributeValues={":n": {"N": "0"}},
     )
+
+
+def test_read_omits_an_item_of_which_the_projection_matches_nothing() -> None:
+    client, key = DynamoNode().boto3(), {"id": {"S": "a"}}
+    client.create_table(**table("items", "id"))
+    client.put_item(TableName="items", Item=key)
+    get = {"TableName": "items", "Key": key, "ProjectionExpression": "absent"}
+    assert client.transact_get_items(TransactItems=[{"Get": get}])["Responses"] == [{}]
+    assert client.get_item(**get)["Item"] == {}

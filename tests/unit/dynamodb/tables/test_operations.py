@@ -101,12 +101,12 @@ def test_table_settings_and_tags_are_validated_and_stored(client: Any) -> None:
 
 
 def test_resource_policy_and_replica_updates_are_rejected_as_unsupported(client: Any) -> None:
-    assert "does not support ResourcePolicy" in refused(
+    assert "ResourcePolicy is not supported" in refused(
         create, client=client, name="guarded", ResourcePolicy="{}"
     )
     create(client, "local")
     updates = [{"Create": {"RegionName": "eu-west-1"}}]
-    assert "does not support ReplicaUpdates" in refused(
+    assert "ReplicaUpdates is not supported" in refused(
         client.update_table, TableName="local", ReplicaUpdates=updates
     )
 
@@ -254,3 +254,13 @@ def test_invalid_table_definition_is_rejected(
     client: Any, options: dict[str, Any], text: str
 ) -> None:
     assert text in refused(create, client=client, name="wrong", **options)
+
+
+def test_tag_may_contain_an_email_address_but_its_key_must_be_unique(client: Any) -> None:
+    tags = [{"Key": "Owner", "Value": "team@example.com"}]
+    create(client, "owned", Tags=tags)
+    created = client.describe_table(TableName="owned")["Table"]
+    assert client.list_tags_of_resource(ResourceArn=created["TableArn"])["Tags"] == tags
+    assert "Duplicate" in refused(
+        client.tag_resource, ResourceArn=created["TableArn"], Tags=tags * 2
+    )

@@ -71,6 +71,8 @@ def test_describing_or_disabling_unsupported_feature_succeeds(client: Any) -> No
         assert response.get("IndexName") == name.get("IndexName")
     client.update_contributor_insights(TableName="tab", ContributorInsightsAction="DISABLE")
     client.delete_resource_policy(ResourceArn=arn)
+    destinations = client.describe_kinesis_streaming_destination(TableName="tab")
+    assert destinations["KinesisDataStreamDestinations"] == []
 
 
 ARN = "arn:aws:dynamodb:eu-west-1:000000000000:table/"
@@ -102,12 +104,22 @@ REFUSED: list[tuple[str, dict[str, Any], str]] = [
     (
         "update_contributor_insights",
         {"TableName": "tab", "ContributorInsightsAction": "ENABLE"},
-        "ValidationException.* does not support Contributor Insights",
+        "ValidationException.* is not supported.* kvorum top",
     ),
     (
         "put_resource_policy",
         {"ResourceArn": f"{ARN}tab", "Policy": "{}"},
         "ValidationException.* kvorum user to grant rights",
+    ),
+    (
+        "enable_kinesis_streaming_destination",
+        {"TableName": "tab", "StreamArn": ARN},
+        "is not supported.* kvorum trigger",
+    ),
+    (
+        "update_table",
+        {"TableName": "tab", "ReplicaUpdates": [{"Create": {"RegionName": "us-east-1"}}]},
+        "is not supported.* kvorum serve --region",
     ),
     ("get_resource_policy", {"ResourceArn": f"{ARN}tab"}, "PolicyNotFoundException"),
     ("get_resource_policy", {"ResourceArn": f"{ARN}none"}, "ResourceNotFoundException"),
@@ -118,5 +130,6 @@ REFUSED: list[tuple[str, dict[str, Any], str]] = [
 def test_operation_that_needs_unsupported_feature_is_rejected(
     client: Any, operation: str, request_: dict[str, Any], text: str
 ) -> None:
-    with pytest.raises(ClientError, match=text):
+    with pytest.raises(ClientError, match=text) as caught:
         getattr(client, operation)(**request_)
+    assert "NotFound" in text or "is not supported" in str(caught.value)
