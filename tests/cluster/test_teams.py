@@ -53,19 +53,32 @@ def test_bulk_calls_and_a_trigger_finish_under_a_limit_on_work(cluster, resoluti
         assert len({change.sort_key for change in delivered}) == len(VALUES)
 
 
-@pytest.mark.long
-def test_admin_port_shows_a_shared_table_only_to_a_reader_of_all_tables(cluster):
-    key, _ = add_user(cluster)
+def browse(cluster, key, target):
+    """Return the status and the body of a response of the admin port to the user shop."""
     context = ssl.create_default_context(cadata=b"".join(read_ca(cluster.secure)))
     headers = {"Authorization": b"Basic " + b64encode(f"shop.1:{key}".encode())}
+    with closing(HTTPSConnection(str(cluster.processes["a"].admin), context=context)) as http:
+        http.request("GET", target, headers=headers)
+        response = http.getresponse()
+        return response.status, response.read()
 
-    def status():
-        with closing(HTTPSConnection(str(cluster.processes["a"].admin), context=context)) as http:
-            http.request("GET", f"/api/keys?table={DEAD_LETTERS}", headers=headers)
-            return http.getresponse().status
 
+@pytest.mark.long
+def test_admin_port_shows_a_user_only_its_own_records_in_a_shared_table(cluster):
+    key, _ = add_user(cluster)
     with cluster.connect() as admin:
-        admin.create_table(DEAD_LETTERS, resolution="atomic")
-        assert status() == 403
-        admin.change_user("shop", "set", rights={"*": "read"})
-        assert status() == 200
+        admin.create_table(DEAD_LETTERS)
+        admin.table(DEAD_LETTERS).set_many({"orders/mail": b"v", "salaries/mail": b"v"})
+    status, body = browse(cluster, key, f"/api/keys?table={DEAD_LETTERS}")
+    assert (status, b"orders/mail" in body, b"salaries" in body) == (200, True, False)
+    assert browse(cluster, key, f"/api/key?table={DEAD_LETTERS}&key=salaries/mail")[0] == 403
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("limit", [{"bytes": 1000}, {"work": 5}])
+def test_records_that_a_user_reads_on_the_admin_port_count_against_its_limit(cluster, limit):
+    key, _ = add_user(cluster, **limit)
+    with cluster.connect() as admin:
+        admin.create_table("orders")
+        admin.table("orders").set("k", bytes(250_000))  # Reading this uses up more than 10 s.
+    assert [browse(cluster, key, "/api/key?table=orders&key=k")[0] for _ in range(2)] == [200, 429]

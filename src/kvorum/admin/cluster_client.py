@@ -6,10 +6,12 @@ Statuses are cached briefly, so that many open pages do not multiply the load on
 """
 
 import asyncio
-from typing import TYPE_CHECKING, Final
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvorum.client.async_client import AsyncClient
 from kvorum.client.inspection_results import Statuses, answers_in
+from kvorum.client.net.credentials import format_connection_url, read_connection_config
 from kvorum.client.ops.control_requests import make_status_request
 from kvorum.errors import NotAllowed
 from kvorum.model.cluster.topology import Topology
@@ -22,6 +24,23 @@ if TYPE_CHECKING:
 STATUS_TIMEOUT_SECONDS: Final = 1.5
 TIMEOUT_SECONDS: Final = 10.0
 STATUS_CACHE_SECONDS: Final = 0.5
+# A client is closed when it has not been used for between one and two of these periods. Each user
+# has one, and its key may have been revoked meanwhile.
+IDLE_SECONDS: Final = 60.0
+
+
+class _ClientKey(NamedTuple):
+    timeout_seconds: float
+    credentials: tuple[str, str] | None
+    # How often the cluster file (the TLS certificates and keys) has been reloaded. After a reload,
+    # new requests use new connections, while requests in flight finish on the old connections.
+    reloads: int
+
+
+@dataclass
+class _OpenClient:
+    client: AsyncClient
+    is_used: bool = True  # Whether the client was used in the current period.
 
 
 class Cluster:
@@ -32,10 +51,8 @@ class Cluster:
         self._address = address
         self._software = software
         self._security = security
-        # The cached clients, keyed by their timeout and by the number of times that the cluster
-        # file (the TLS certificates and keys) has been reloaded. After a reload, new requests use
-        # new connections, while requests in flight finish on the old connections.
-        self._clients: dict[tuple[float, int], AsyncClient] = {}
+        self._clients: dict[_ClientKey, _OpenClient] = {}
+        self._closers: set[asyncio.Task[None]] = set()
         self._connecting = asyncio.Lock()
         self._status_task: asyncio.Task[tuple[Topology, Statuses]] | None = None
         self._status_requested_at = 0.0
@@ -70,35 +87,50 @@ class Cluster:
         answers = await client.runtime.run_many(requests, True)
         return {member.name: answer for member, answer in zip(members, answers, strict=True)}
 
-    async def client(self) -> AsyncClient:
-        """Return a client with the normal timeout. Raises ``KvorumError`` if no
-        node is reachable.
-        """
-        return await self._connected(TIMEOUT_SECONDS)
+    async def client(self, credentials: tuple[str, str] | None = None) -> AsyncClient:
+        """Return a client with a user's name and key, or else with the node's own credentials.
 
-    async def _connected(self, timeout_seconds: float) -> AsyncClient:
+        Raises ``KvorumError`` if no node is reachable.
+        """
+        return await self._connected(TIMEOUT_SECONDS, credentials)
+
+    async def _connected(
+        self, timeout_seconds: float, credentials: tuple[str, str] | None = None
+    ) -> AsyncClient:
         security = self._security
         async with self._connecting:
-            client_key = timeout_seconds, 0 if security is None else security.new_files
-            if client_key not in self._clients:
+            key = _ClientKey(timeout_seconds, credentials, security.new_files if security else 0)
+            if key not in self._clients:
                 secure = "" if security is None else str(security.file)
-                self._clients[client_key] = await self._new_client(
-                    timeout_seconds, secure
-                ).connect()
-                # Close the clients that predate the last two reloads of the TLS certificates. These
-                # clients have no requests in flight, because reloads are at least 10 s apart.
-                for older in [key for key in self._clients if key[1] < client_key[1] - 1]:
-                    await self._clients.pop(older).close()
-            return self._clients[client_key]
+                client = await self._new_client(timeout_seconds, secure, credentials).connect()
+                self._clients[key] = _OpenClient(client)
+                self._closers.add(closer := asyncio.create_task(self._close_when_idle(key)))
+                closer.add_done_callback(self._closers.discard)
+            self._clients[key].is_used = True
+            return self._clients[key].client
 
-    def _new_client(self, timeout_seconds: float, secure: str) -> AsyncClient:
+    def _new_client(
+        self, timeout_seconds: float, secure: str, credentials: tuple[str, str] | None = None
+    ) -> AsyncClient:
+        address = self._address
+        if credentials is not None:
+            ca = read_connection_config(address, secure).ca
+            address = format_connection_url(address, ca, *credentials)
         return AsyncClient(
-            self._address, timeout_seconds=timeout_seconds, software=self._software, secure=secure
+            address, timeout_seconds=timeout_seconds, software=self._software, secure=secure
         )
 
+    async def _close_when_idle(self, key: _ClientKey) -> None:
+        entry = self._clients[key]
+        while entry.is_used:
+            entry.is_used = False
+            await asyncio.sleep(IDLE_SECONDS)
+        await self._clients.pop(key).client.close()
+
     async def close(self) -> None:
-        if self._status_task is not None:
-            self._status_task.cancel()
-            await asyncio.gather(self._status_task, return_exceptions=True)
-        for client in self._clients.values():
-            await client.close()
+        tasks = [task for task in (self._status_task, *self._closers) if task is not None]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        for entry in list(self._clients.values()):
+            await entry.client.close()

@@ -116,7 +116,7 @@ async def show_keys(api: "Api", request: Request) -> HttpResponse:
     query = request.query
     prefix = decoded(query.get("prefix", ""), query.get("encoding", "text"), "prefix")
     start = _decode_cursor(query["after"]) if query.get("after") else b""
-    client = await api.cluster.client()
+    client = await api.cluster.client(request.credentials)
     name = query.get("table", DEFAULT_TABLE)
     if api.means_dynamodb_table(name):
         items = await item_browser.describe(client, name)
@@ -137,7 +137,7 @@ async def show_records(api: "Api", request: Request) -> HttpResponse:
     encoding = query.get("encoding", "text")
     limit = int_parameter("limit", query, 1, RECORDS_MAX, RECORDS_DEFAULT)
     reverse = int_parameter("reverse", query, 0, 1, 0)
-    client = await api.cluster.client()
+    client = await api.cluster.client(request.credentials)
     start, end = (
         decoded(query[bound], encoding, bound) if query.get(bound) else None
         for bound in ("start", "end")
@@ -162,7 +162,7 @@ async def show_records(api: "Api", request: Request) -> HttpResponse:
 async def delete(api: "Api", request: Request) -> HttpResponse:
     """Delete the versions of a key that the browser has read. Concurrent writes are kept."""
     body: DeleteWish = request.body
-    client = await api.cluster.client()
+    client = await api.cluster.client(request.credentials)
     stored = await client.table(body.table).delete(
         decoded(body.key, body.encoding, "key"),
         context_from_text(body.context),
@@ -174,7 +174,7 @@ async def delete(api: "Api", request: Request) -> HttpResponse:
 async def change(api: "Api", request: Request) -> HttpResponse:
     """Apply the difference between ``before`` and ``after`` to a map, set or counter."""
     body: ChangeWish = request.body
-    client = await api.cluster.client()
+    client = await api.cluster.client(request.credentials)
     full_key = (
         decoded(body.key, body.encoding, "key"),
         decoded(body.sort_key, body.encoding, "sort_key"),

@@ -190,7 +190,7 @@ class Api:
     async def top(self, request: Request) -> HttpResponse:
         seconds = int_parameter("seconds", request.query, 1, TOP_SECONDS_MAX, LIVE_SECONDS)
         limit = int_parameter("limit", request.query, 1, KEYS_MAX, KEYS_DEFAULT)
-        client = await self.cluster.client()
+        client = await self.cluster.client(request.credentials)
         measurement = Measurement(client.topology, seconds, limit)
         call: Any = client.runtime.new_call()
         client.runtime.submit(measurement.requests, call)
@@ -199,13 +199,13 @@ class Api:
 
     async def explain(self, request: Request) -> HttpResponse:
         requested = _requested_key(request)
-        client = await self.cluster.client()
+        client = await self.cluster.client(request.credentials)
         answer = await client.explain(requested.table, requested.key, sort_key=requested.sort_key)
         return json_response(explain_document(requested.shown, client.topology, answer))
 
     async def key(self, request: Request) -> HttpResponse:
         requested = _requested_key(request)
-        client = await self.cluster.client()
+        client = await self.cluster.client(request.credentials)
         found = await client.table(requested.table).get(requested.key, sort_key=requested.sort_key)
         longest = max(map(len, found.values), default=0)
         if longest > SHOWN_BYTES_MAX:
@@ -217,7 +217,7 @@ class Api:
 
     async def put_key(self, request: Request) -> HttpResponse:
         body: PutWish = request.body
-        client = await self.cluster.client()
+        client = await self.cluster.client(request.credentials)
         stored = await client.table(body.table).put(
             decoded(body.key, body.key_encoding, "key"),
             decoded(body.value, body.value_encoding, "value"),

@@ -8,7 +8,7 @@ from typing import Any, Final
 import msgspec
 
 from kvorum.client.ops.control_requests import make_top_request, make_topology_request
-from kvorum.errors import KvorumError, NoNodeReachable
+from kvorum.errors import KvorumError, NoNodeReachable, NotAllowed
 from kvorum.http.openapi_schemas import Bytes, bytes_document
 from kvorum.model.cluster.topology import Topology
 from kvorum.text_encoding import cut_text
@@ -67,7 +67,10 @@ class Measurement:
         self.requests.append(make_topology_request())  # Finds the members that have joined.
 
     def report(self, topology: Topology) -> Top:
-        """Merge the results of the finished requests. ``topology`` is the client's latest."""
+        """Merge the results of the finished requests. ``topology`` is the client's latest.
+
+        Raises ``NotAllowed`` if no node has reported, and the user lacks the right.
+        """
         answers: dict[str, TopAnswer] = {}
         missing = {
             member.name: "it has only just joined the cluster"
@@ -81,6 +84,9 @@ class Measurement:
                 missing[name] = "it is unreachable or not responding"
             except KvorumError as error:
                 missing[name] = str(error)
+        for request in self.requests:
+            if isinstance(request.error, NotAllowed) and not answers:
+                raise request.error
         return top_document(answers, missing, self._seconds, self._limit)
 
 

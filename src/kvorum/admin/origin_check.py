@@ -1,4 +1,4 @@
-"""Access control for the admin port, including protection against cross-site requests.
+"""Protects the admin port against cross-site requests.
 
 A cluster without TLS has no authentication, so a malicious web page in an operator's browser could
 otherwise use the port. Browsers reveal where a request comes from, and a request is refused in
@@ -10,9 +10,7 @@ these cases:
 - Its ``Origin`` is not the port's own origin.
 - Its ``Sec-Fetch-Site`` says that another site made the request.
 
-In a cluster with TLS, the browser also prompts for a user name and key, and the user needs the
-right for each request. Response headers forbid loading resources from other origins and showing the
-page in a frame.
+Response headers forbid loading resources from other origins and showing the page in a frame.
 """
 
 import socket
@@ -21,9 +19,6 @@ from typing import Final
 
 from kvorum.http.errors import HttpProblem
 from kvorum.http.headers import Headers
-from kvorum.model.tables import DEFAULT_TABLE
-from kvorum.model.users import EVERYTHING, MONITOR, AccessLevel
-from kvorum.protocol.request_handlers import RequiredRight
 
 # Sent with every response. The page may load only resources from this port, and no inline code.
 SECURITY_HEADERS: Final = (
@@ -40,19 +35,6 @@ SECURITY_HEADERS: Final = (
 # Values of Sec-Fetch-Site that are rejected. "same-site" is rejected because it also covers pages
 # that are served from another port of the same host.
 FOREIGN_SITES: Final = (b"cross-site", b"same-site")
-# The path of the health checks. It needs no authentication, because orchestrators and load
-# balancers have no credentials.
-HEALTH: Final = "/health"
-# Paths that read or change table data. They require a right on the table, and not just the
-# "monitor" right.
-DATA_PATHS: Final = (
-    "/api/key",
-    "/api/explain",
-    "/api/keys",
-    "/api/records",
-    "/api/delete",
-    "/api/elements",
-)
 
 
 def refuse_other_sites(method: str, path: str, headers: Headers) -> None:
@@ -76,16 +58,3 @@ def known_names(names: Iterable[str]) -> frozenset[str]:
     """Return the accepted values of ``Host``: the given names and the machine's host name."""
     machine = socket.gethostname()
     return frozenset(name.lower().rstrip(".") for name in (machine, *names) if name)
-
-
-def required_right(method: str, path: str, query: dict[str, str]) -> RequiredRight:
-    """Return the access right that a request needs: "monitor", unless it accesses data."""
-    if path == "/api/top":  # It reveals keys of every table.
-        return RequiredRight(AccessLevel.ADMIN, EVERYTHING)
-    if path not in DATA_PATHS:
-        return RequiredRight(AccessLevel.READ, MONITOR)
-    if method != "GET":
-        # The table's name is in the request body, which has not been read yet, so require write
-        # access to all tables.
-        return RequiredRight(AccessLevel.WRITE, EVERYTHING)
-    return RequiredRight(AccessLevel.READ, query.get("table", DEFAULT_TABLE))

@@ -105,6 +105,9 @@ class AdminOperation(NamedTuple):
     errors: tuple[int, ...] = ()  # Error statuses in addition to those that any request can get.
     takes: type | None = None  # The type of the request body.
     media_types: tuple[str, ...] = (JSON,)
+    # Whether the handler sends all its requests with the user's credentials, so that the nodes
+    # apply that user's rights and limits. Any other operation needs the right to monitor.
+    acts_as_user: bool = False
 
 
 def _page(file: str, media_type: str) -> AdminOperation:
@@ -278,12 +281,24 @@ ROUTES: Final[dict[str, dict[str, AdminOperation]]] = {
     },
     "/api/top": {
         "GET": AdminOperation(
-            "top", "Measure the busiest keys and tables", Top, Api.top, _TOP, _CLUSTER_ERRORS
+            "top",
+            "Measure the busiest keys and tables",
+            Top,
+            Api.top,
+            _TOP,
+            _CLUSTER_ERRORS,
+            acts_as_user=True,
         )
     },
     "/api/keys": {
         "GET": AdminOperation(
-            "keys", "List the keys of a table", Keys, show_keys, _KEYS, _READ_ERRORS
+            "keys",
+            "List the keys of a table",
+            Keys,
+            show_keys,
+            _KEYS,
+            _READ_ERRORS,
+            acts_as_user=True,
         )
     },
     "/api/records": {
@@ -294,6 +309,7 @@ ROUTES: Final[dict[str, dict[str, AdminOperation]]] = {
             show_records,
             _RECORDS,
             _READ_ERRORS,
+            acts_as_user=True,
         )
     },
     "/api/delete": {
@@ -305,6 +321,7 @@ ROUTES: Final[dict[str, dict[str, AdminOperation]]] = {
             (),
             _WRITE_ERRORS,
             DeleteWish,
+            acts_as_user=True,
         )
     },
     "/api/elements": {
@@ -316,10 +333,13 @@ ROUTES: Final[dict[str, dict[str, AdminOperation]]] = {
             (),
             _WRITE_ERRORS,
             ChangeWish,
+            acts_as_user=True,
         )
     },
     "/api/key": {
-        "GET": AdminOperation("key", "Read a key", Found, Api.key, _ONE_KEY, _READ_ERRORS),
+        "GET": AdminOperation(
+            "key", "Read a key", Found, Api.key, _ONE_KEY, _READ_ERRORS, acts_as_user=True
+        ),
         "POST": AdminOperation(
             "put_key",
             "Write a value, replacing the versions that an earlier read returned",
@@ -328,6 +348,7 @@ ROUTES: Final[dict[str, dict[str, AdminOperation]]] = {
             (),
             _WRITE_ERRORS,
             PutWish,
+            acts_as_user=True,
         ),
     },
     "/api/explain": {
@@ -338,6 +359,7 @@ ROUTES: Final[dict[str, dict[str, AdminOperation]]] = {
             Api.explain,
             _ONE_KEY,
             _READ_ERRORS,
+            acts_as_user=True,
         )
     },
 }

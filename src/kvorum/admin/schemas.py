@@ -45,6 +45,8 @@ class Request(NamedTuple):
     headers: Headers
     query: dict[str, str]  # The query parameters by name.
     body: Any = None  # The decoded body, if the operation has one.
+    # The name and key with which the user has logged in, or None if the port needs no credentials.
+    credentials: tuple[str, str] | None = None
 
 
 class Live(msgspec.Struct, forbid_unknown_fields=True):

@@ -16,17 +16,15 @@ import structlog
 from kvorum.admin.cluster_client import Cluster
 from kvorum.admin.handlers import Api
 from kvorum.admin.origin_check import (
-    HEALTH,
     SECURITY_HEADERS,
     known_names,
     refuse_other_sites,
-    required_right,
 )
 from kvorum.admin.routes import ROUTES, AdminOperation, query_of
 from kvorum.admin.schemas import BODY_BYTES_MAX, Request, answer_problem, body_of, problem_of
 from kvorum.client.net.addresses import Address
 from kvorum.errors import KvorumError
-from kvorum.http.basic_auth import admit, raise_if_refused
+from kvorum.http.basic_auth import admit, credentials_in
 from kvorum.http.connection import HttpConnection
 from kvorum.http.errors import HttpProblem
 from kvorum.http.exchange import FixedExchange, HttpExchange, HttpResponse
@@ -34,13 +32,20 @@ from kvorum.http.headers import Headers, accepts_gzip, host_of, is_local_host
 from kvorum.http.request_parser import DISCARDED_BODY_BYTES_MAX
 from kvorum.http.server import HttpServer
 from kvorum.model.cluster.host_checks import is_loopback
+from kvorum.model.rate_limits import BYTES, WORK
+from kvorum.model.users import MONITOR, AccessLevel
 from kvorum.overrides import override
 from kvorum.protocol.internal_errors import (
     report_error,
 )
+from kvorum.protocol.request_handlers import ANY_USER, RequiredRight
 from kvorum.server.process import RunningNode
 
 CONNECTIONS_MAX: Final = 200
+# The path of the health checks. It needs no authentication, because orchestrators and load
+# balancers have no credentials.
+HEALTH: Final = "/health"
+MONITORING: Final = RequiredRight(AccessLevel.READ, MONITOR)
 
 
 class CoroutineExchange(HttpExchange):
@@ -134,14 +139,10 @@ class AdminPort(HttpServer):
         is_health = path.startswith(HEALTH)
         operation = ROUTES.get(path, {}).get(route_method)
         query = {} if operation is None else query_of(path, operation, encoded)
-        if self.access is not None and not is_health:
-            need = required_right(route_method, path, query)
-            if (caller := admit(self.access, connection, headers, need)) is not None:
-                # This port reads with the node's own credentials, so no record would be hidden.
-                raise_if_refused(self.access.table_refusal(caller, need))
+        credentials = None if is_health else self._log_in(connection, headers, operation)
         if operation is None:
             return self._answer_other(connection, route_method, path)
-        request = Request(headers, query)
+        request = Request(headers, query, credentials=credentials)
         start_lock = self._health_start_lock if is_health else self._start_lock
         exchange = CoroutineExchange(
             connection, partial(self._answer, operation, request), start_lock
@@ -150,6 +151,20 @@ class AdminPort(HttpServer):
         if operation.takes is not None:
             exchange.body_bytes_max = BODY_BYTES_MAX
         return exchange
+
+    def _log_in(
+        self, connection: HttpConnection, headers: Headers, operation: AdminOperation | None
+    ) -> tuple[str, str] | None:
+        """Admit a request, and return its credentials, if any. Raises ``HttpProblem``."""
+        if self.access is None:
+            return None
+        if operation is not None and operation.acts_as_user:
+            # The native port checks the rights and counts the requests. A user who has exceeded
+            # another limit is refused here already, because a listing would wait for the limit.
+            caller = admit(self.access, connection, headers, ANY_USER, (BYTES, WORK))
+        else:
+            caller = admit(self.access, connection, headers, MONITORING)
+        return None if caller is None else credentials_in(headers[b"authorization"])
 
     def _answer_other(self, connection: HttpConnection, method: str, path: str) -> HttpExchange:
         """Respond to OPTIONS, and refuse unknown paths and methods."""

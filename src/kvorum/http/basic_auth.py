@@ -45,12 +45,7 @@ def admit(
             "an access key was sent without TLS, so others may have read it: use https, and "
             "replace the access key",
         )
-    scheme, _, encoded = header.strip().partition(b" ")
-    try:
-        login = a2b_base64(encoded) if scheme.lower() == b"basic" else b""
-    except Base64Invalid:
-        login = b""
-    name, _, key = login.decode("utf-8", "replace").partition(":")
+    name, key = credentials_in(header)
     try:
         caller = access.log_in(name, key, connection.peer_name())
     except Overloaded as error:
@@ -60,6 +55,17 @@ def admit(
     connection.tenant = user_tenant(caller.user)
     check(access, caller, need, limits)
     return caller
+
+
+def credentials_in(header: bytes) -> tuple[str, str]:
+    """Return the name and key in an Authorization header. Both are empty if it is malformed."""
+    scheme, _, encoded = header.strip().partition(b" ")
+    try:
+        login = a2b_base64(encoded) if scheme.lower() == b"basic" else b""
+    except Base64Invalid:
+        login = b""
+    name, _, key = login.decode("utf-8", "replace").partition(":")
+    return name, key
 
 
 def check(

@@ -58,7 +58,7 @@ def test_statuses_include_tls_and_plaintext_nodes_during_tls_migration(
     assert answered == [True, True, plain_too]
 
 
-def test_clients_with_outdated_certificates_are_closed(
+def test_clients_are_replaced_with_the_certificates_and_closed_when_idle(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     open_now: list[FakeClient] = []
@@ -72,17 +72,22 @@ def test_clients_with_outdated_certificates_are_closed(
             open_now.remove(self)
 
     monkeypatch.setattr(cluster, "AsyncClient", CountedClient)
+    monkeypatch.setattr(cluster, "IDLE_SECONDS", 0)
 
     async def ask() -> list[int]:
         security: Any = SimpleNamespace(file="cluster.pem", plain_too=False, new_files=0)
         cluster_client = cluster.Cluster("a:1", "", security)
         counts = []
-        for number in range(5):
+        for number in (0, 0, 1):
             security.new_files = number
             await cluster_client.client()
             counts.append(len(open_now))
+        for _ in range(5):
+            latest = await cluster_client.client()
+            await asyncio.sleep(0)
+        assert open_now == [latest]
         await cluster_client.close()
         return counts
 
-    assert asyncio.run(ask()) == [1, 2, 2, 2, 2]
+    assert asyncio.run(ask()) == [1, 1, 2]
     assert open_now == []

@@ -58,7 +58,7 @@ class FakeCluster:
         self._one = harness
         self._table = table
 
-    async def client(self) -> Any:
+    async def client(self, credentials: object = None) -> Any:
         return SimpleNamespace(topology=self.topology, table=lambda name: self._table)
 
     async def statuses(self) -> Any:

@@ -6,11 +6,8 @@ from typing import cast
 import pytest
 
 from kvorum.admin.cluster_client import Cluster
-from kvorum.admin.origin_check import required_right
 from kvorum.admin.server import AdminPort
 from kvorum.client.net.addresses import Address
-from kvorum.model.users import EVERYTHING, MONITOR, AccessLevel
-from kvorum.protocol.request_handlers import RequiredRight
 from tests.support.fakes.admin import ask, idle_node
 from tests.support.fakes.recording import OneNode
 from tests.support.processes.http import HttpResponse
@@ -71,24 +68,3 @@ def test_response_headers_set_a_strict_browser_security_policy() -> None:
         assert response.headers["content-security-policy"].startswith("default-src 'none'; ")
         assert response.headers["x-frame-options"] == "DENY"
         assert response.headers["cache-control"] == "no-store"
-
-
-@pytest.mark.parametrize("path", ["/api/key", "/api/explain", "/api/keys", "/api/records"])
-def test_reading_data_requires_read_access_to_the_table(path: str) -> None:
-    assert required_right("GET", path, {"table": "carts", "key": "a"}) == RequiredRight(
-        AccessLevel.READ, "carts"
-    )
-    assert required_right("GET", path, {}) == RequiredRight(AccessLevel.READ, "default")
-
-
-@pytest.mark.parametrize("path", ["/api/key", "/api/delete", "/api/elements"])
-def test_changing_data_requires_write_access(path: str) -> None:
-    assert required_right("POST", path, {}) == RequiredRight(AccessLevel.WRITE, EVERYTHING)
-
-
-def test_pages_that_do_not_touch_data_require_monitoring_access() -> None:
-    assert (
-        required_right("GET", "/browse", {})
-        == required_right("GET", "/", {})
-        == RequiredRight(AccessLevel.READ, MONITOR)
-    )

@@ -17,7 +17,7 @@ from kvorum.admin.hot_keys import (
 from kvorum.cli.framework.common_options import DEFAULT_NODES, Nodes, connect_to
 from kvorum.cli.framework.output import BOLD, YELLOW, Styled, out
 from kvorum.client.sync_client import Client
-from kvorum.errors import CommandFailed, NotAllowed
+from kvorum.errors import CommandFailed
 from kvorum.wire.messages.hot_keys import MEASUREMENT_SECONDS_MAX
 
 RATE_COLUMNS: Final = (">share", ">reads/s", ">writes/s")
@@ -75,11 +75,7 @@ def _measure(client: Client, seconds: float, limit: int) -> Top:
     call = client.runtime.new_call()
     client.runtime.submit(measurement.requests, call)
     client.runtime.wait(call, measurement.requests)
-    report = measurement.report(client.topology)
-    for request in measurement.requests:
-        if isinstance(request.error, NotAllowed) and not report.reported:
-            raise request.error
-    return report
+    return measurement.report(client.topology)
 
 
 def _show(report: Top, is_live: bool) -> None:

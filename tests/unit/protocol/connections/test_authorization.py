@@ -4,8 +4,6 @@ from typing import get_args
 
 import pytest
 
-from kvorum.admin import origin_check as admin
-from kvorum.admin import routes as admin_routes
 from kvorum.client.ops.requests import decode_failure
 from kvorum.errors import NOT_ALLOWED, THROTTLED
 from kvorum.model.consumers import ConsumerId
@@ -304,22 +302,6 @@ def test_every_rest_route_requires_the_expected_right() -> None:
             target.method = method
             rights[method] = rest_need_of(target)
         assert rights == REST_RIGHTS[number], number
-
-
-def test_every_admin_route_requires_the_expected_right() -> None:
-    for path, methods in admin_routes.ROUTES.items():
-        for method in methods:
-            if path.startswith(admin.HEALTH):
-                continue  # Health checks need no credentials.
-            wanted = WATCHING
-            if path in admin.DATA_PATHS:
-                wanted = T if method == "GET" else RequiredRight(AccessLevel.WRITE, EVERYTHING)
-            if path == "/api/top":
-                wanted = RequiredRight(AccessLevel.ADMIN, EVERYTHING)
-            assert admin.required_right(method, path, {"key": "k", "table": "t"}) == wanted
-    assert admin.required_right("GET", "/api/key", {"key": "k"}) == RequiredRight(
-        AccessLevel.READ, "default"
-    )
 
 
 def test_keys_derived_from_an_old_secret_work_until_that_secret_is_removed() -> None:
