@@ -3,6 +3,7 @@
 SHELL := /bin/bash
 BIN := .venv/bin
 SEEDS ?= 100
+ROWS ?=
 MINUTES ?= 60
 # The tests run fixed seeds. "make sim" and "make torture" start from a fresh one unless FROM is given.
 FRESH_SEED := $(shell echo $$((RANDOM * 32768 + RANDOM)))
@@ -12,7 +13,7 @@ STAGES ?=
 PYTHONS ?= $(shell for minor in 11 12 13 14; do \
 	python3.$$minor -c 'import sys; print(sys.executable)' 2>/dev/null; done)
 
-.PHONY: setup demo test test-all lint types format sim soak bench docs build coverage system-packages torture clean
+.PHONY: setup demo test test-all lint types format sim costs soak bench docs build coverage system-packages torture clean
 
 # "make demo" and "make sim" install only the runtime dependencies. The development tools are
 # installed by the first target that needs them.
@@ -52,6 +53,10 @@ format: setup
 
 sim: $(RUNS)
 	@$(BIN)/kvorum simulate --seeds $(SEEDS) --from $(FROM)
+
+# Rewrites the stored costs of everyday operations, or of those that match the pattern ROWS.
+costs: setup
+	@$(BIN)/python -m tests.costs --write --rows '$(value ROWS)'
 
 # All features together on compiled nodes, with faults. See docs/internals/testing.md.
 soak: setup

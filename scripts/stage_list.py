@@ -113,6 +113,13 @@ STAGES = (
         compiled=True,
         background=True,
     ),
+    Stage(
+        "costs",
+        Tier.CI,
+        commands=(("python", "-m", "tests.costs"),),
+        compiled=True,
+        background=True,
+    ),
     Stage("platforms", commands=((*TYPECHECK, "darwin", "win32"),), background=True),
     # These tests patch mistakes into the code, which requires pure Python.
     Stage(
