@@ -32,6 +32,7 @@ nav:
       - Lookups and cascading deletes: lookups.md
       - Redis commands: redis.md
       - DynamoDB API: dynamodb.md
+      - Testing DynamoDB programs: dynamodb-testing.md
       - Import and export: import.md
       - Testing with failures: testing.md
   - Run a cluster:

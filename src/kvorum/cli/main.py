@@ -48,6 +48,10 @@ def _run(words: Sequence[str]) -> int:
     rest = words[len(name.split()) :]
     if isinstance(entry, Command):
         command = entry.load()
+        if name == "dynamodb":
+            from kvorum.cli.local.dynamodb_local import translate
+
+            rest = translate(rest)
         values = _parsed(name, command, rest)
         if values is not None:
             from kvorum.cli.framework.output import (

@@ -58,7 +58,7 @@ COMPILED: Final = {
 }
 
 # No compiled module imports these packages, so they can change without requiring a recompilation.
-INDEPENDENT: Final = ("admin", "cli", "evaluate", "rest", "sessions", "testing")
+INDEPENDENT: Final = ("admin", "cli", "emulator", "evaluate", "rest", "sessions", "testing")
 
 
 def compiled_modules() -> list[Path]:

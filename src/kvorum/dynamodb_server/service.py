@@ -11,6 +11,7 @@ from typing import Final, Self
 from kvorum.client.net.addresses import Address
 from kvorum.config import NodeConfig
 from kvorum.counters import DynamoCounts
+from kvorum.dynamodb.api_call import Operation
 from kvorum.dynamodb.api_state import ApiState
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.routes import SERVICES, unknown_operation
@@ -130,9 +131,13 @@ class DynamoApi(HttpServer):
         if method == b"OPTIONS" and b"origin" in headers:
             return FixedExchange(connection, self._preflight_response(headers))
         service, _, name = headers.get(b"x-amz-target", b"").partition(b".")
-        operation = SERVICES.get(service, {}).get(name)
+        operation = self.operation(service, name)
         counts = self._counts_of(UNKNOWN_OPERATION if operation is None else name.decode())
         return DynamoExchange(self, connection, headers, operation or unknown_operation, counts)
+
+    def operation(self, service: bytes, name: bytes) -> Operation | None:
+        """Return the operation that a request names, if there is one. The emulator extends this."""
+        return SERVICES.get(service, {}).get(name)
 
     def _preflight_response(self, headers: Headers) -> HttpResponse:
         """Respond to a CORS preflight request, which asks whether a web page may call this port."""

@@ -1,22 +1,23 @@
 """One in-memory node with the DynamoDB API, behind the pytest fixture ``kvorum_dynamodb``."""
 
 import os
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
+from http.client import HTTPConnection
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
-from kvorum.cli.data.dynamodb_tables import run_operation
-from kvorum.cli.node.child_processes import LocalCluster, NodeProcess
-from kvorum.client.sync_client import Client
-from kvorum.errors import BadRequest, UnknownTable
-from kvorum.model.tables import DEFAULT_TABLE
+from kvorum.build_info import started_by
+from kvorum.cli.node.child_processes import LocalCluster, NodePorts, NodeProcess
+from kvorum.client.net.addresses import Address
+from kvorum.errors import CommandFailed
+from kvorum.model.cluster.topology import Member
+from kvorum.overrides import override
 from kvorum.testing.processes import running
 
-# The number of partitions. It is small because a Scan has to read every partition.
-PARTITIONS: Final = 4
+TIMEOUT_SECONDS: Final = 120.0
 DEFAULT_REGION: Final = "us-east-1"
 # Environment variables that are unset during a test, because they would make an SDK use real
 # credentials or ignore the node's endpoint.
@@ -35,6 +36,7 @@ class DynamoDB:
 
     def __init__(self, node: NodeProcess) -> None:
         self._node = node
+        self.kept_tables: set[str] = set()  # The tables that ``reset`` leaves as they are.
 
     @property
     def endpoint_url(self) -> str:
@@ -60,6 +62,7 @@ class DynamoDB:
             "AWS_SECRET_ACCESS_KEY": "testing",
             "AWS_REGION": region or DEFAULT_REGION,
             "AWS_DEFAULT_REGION": region or DEFAULT_REGION,
+            **_without_proxy(self._node.member.host),
         }
 
     def load(
@@ -74,42 +77,114 @@ class DynamoDB:
 
         load_seeds(read_seeds(Path(folder), parameters), self.address)
 
+    def strict(self, enabled: bool = True, *, without: str | Sequence[str] = ()) -> None:
+        """Switch strict mode on or off until the next reset. ``without`` omits behaviors."""
+        names = [without] if isinstance(without, str) else [*without]
+        self._control("PUT", "strict", enabled=enabled, without=names)
+
+    def settle(self) -> None:
+        """In strict mode, behave as if all earlier calls had been made long ago."""
+        self._control("POST", "settle")
+
+    def expire(self) -> int:
+        """Delete the expired items that strict mode has kept, and return their number."""
+        return int(self._control("POST", "expire")["deleted"])
+
+    def fault(
+        self,
+        operation: str | Sequence[str] = (),
+        *,
+        table: str = "",
+        skip: int = 0,
+        count: int | None = 1,
+        attempts: int | None = None,
+        error: str = "",
+        reason: str = "",
+        delay_ms: int = 0,
+        unprocessed: int = 0,
+        applied: bool = False,
+    ) -> None:
+        """Add a fault rule, which affects ``count`` matching calls after the first ``skip``.
+
+        The SDK's retries belong to the same call. They fail too, unless ``attempts`` limits the
+        number of affected attempts. Raises ``ValueError`` if the rule is invalid.
+        """
+        selection = {"operation": operation, "table": table, "skip": skip, "count": count}
+        failure = {"error": error, "reason": reason, "applied": applied, "attempts": attempts}
+        self._control(
+            "POST", "faults", **selection, **failure, delay_ms=delay_ms, unprocessed=unprocessed
+        )
+
+    def faults(self) -> list[dict[str, Any]]:
+        """Return the fault rules. The key ``affected`` counts the calls that each has hit."""
+        return list(self._control("GET", "faults")["faults"])
+
+    def clear_faults(self) -> None:
+        """Remove all fault rules."""
+        self._control("DELETE", "faults")
+
+    def explanations(self) -> list[str]:
+        """Return what strict mode and fault rules have done to calls, with the latest last."""
+        return [
+            f"[{one['cause']}] {one['text']}" + (f" ({one['count']} times)" * (one["count"] > 1))
+            for one in self._control("GET", "explanations")["explanations"]
+        ]
+
+    def table_names(self) -> list[str]:
+        """Return the names of all tables."""
+        return list(self._control("GET", "tables")["tables"])
+
+    def empty(self, *tables: str) -> None:
+        """Delete all items of these tables, or of all tables if none is named."""
+        self._control("POST", "empty", tables=tables or None)
+
     def reset(self) -> None:
-        """Delete all tables, even protected ones, and all else that a test has stored."""
-        with Client(self.address, secure="") as client:
-            while names := _table_names(client):
-                for name in names:
-                    _delete_table(client, name)
-            # The native tables include the DynamoDB catalog, with the streams of deleted tables and
-            # the tokens of transactions, and the tables with the state of triggers and locks.
-            for table in client.tables():
-                if table.name != DEFAULT_TABLE:
-                    with suppress(UnknownTable):  # DeleteTable may have dropped it since.
-                        client.drop_table(table.name)
-            for consumer in client.consumers():
-                client.drop_consumer(consumer.table, consumer.name)
-            default = client.table(DEFAULT_TABLE)
-            default.delete_many([(record.key, record.sort_key) for record in default.records()])
+        """Delete all that a test has stored or configured, except for the ``kept_tables``."""
+        self._control("POST", "reset", keep=self.kept_tables)
+
+    def _control(self, method: str, route: str, **request: object) -> dict[str, Any]:
+        address = self._node.dynamodb
+        assert address is not None
+        # Unlike urllib, this connection ignores the proxy that the environment may name.
+        with closing(HTTPConnection(address.host, address.port, TIMEOUT_SECONDS)) as connection:
+            body = msgspec.json.encode(request) if request else None
+            connection.request(method, f"/kvorum/{route}", body)
+            response = connection.getresponse()
+            document: dict[str, Any] = msgspec.json.decode(response.read())
+        if response.status != 200:
+            raise (ValueError if response.status < 500 else CommandFailed)(document["message"])
+        return document
 
 
-def _table_names(client: Client) -> list[str]:
-    names: list[str] = msgspec.json.decode(run_operation(client, "ListTables", {}))["TableNames"]
-    return names
+def _without_proxy(host: str) -> dict[str, str]:
+    """Return the variables that make SDKs reach a host directly, even if HTTP_PROXY is set."""
+    exempt = os.environ.get("no_proxy") or os.environ.get("NO_PROXY") or ""
+    if exempt != "*" and host not in exempt.split(","):
+        exempt = f"{exempt},{host}".lstrip(",")
+    return {"NO_PROXY": exempt, "no_proxy": exempt}
 
 
-def _delete_table(client: Client, name: str) -> None:
-    table = {"TableName": name}
-    try:
-        run_operation(client, "DeleteTable", table, writes=True)
-    except BadRequest:
-        unprotect = table | {"DeletionProtectionEnabled": False}
-        run_operation(client, "UpdateTable", unprotect, writes=True)
-        run_operation(client, "DeleteTable", table, writes=True)
+class _Emulator(LocalCluster):
+    """A single process of ``kvorum dynamodb``, which makes its own topology."""
+
+    @override
+    def _add(self, member: Member, origin: list[str], ports: NodePorts) -> NodeProcess:
+        listen = Address(member.host, ports.dynamodb)
+        options = [f"--listen={listen}", f"--port={member.port}", "--admin=off"]
+        command = [*started_by("kvorum"), "dynamodb", *options]
+        node = NodeProcess(member, command, self.folder / member.name, self._parent, ports)
+        self.processes[member.name] = node
+        return node
+
+    @override
+    def start(self) -> None:
+        for node in self.processes.values():
+            node.start()
 
 
 @contextmanager
 def dynamodb_node() -> Iterator[DynamoDB]:
     """Run a node on free ports of the loopback interface until the block ends."""
-    with running(LocalCluster, 1, "memory", n=1, partitions=PARTITIONS, dynamodb=True) as cluster:
+    with running(_Emulator, 1, "memory", n=1, partitions=1, dynamodb=True) as cluster:
         (node,) = cluster.processes.values()
         yield DynamoDB(node)

@@ -9,15 +9,17 @@ from typing import TYPE_CHECKING, Any, Final
 
 import pytest
 
+from kvorum.testing import dynamodb_plugin
+
 if TYPE_CHECKING:
     from kvorum.testing.cluster import Cluster
-    from kvorum.testing.dynamodb import DynamoDB
     from kvorum.testing.processes import Processes
 
 LINES_SHOWN: Final = 40  # The number of most recent steps that the report of a failed test shows.
 
 
-def pytest_addoption(parser: pytest.Parser) -> None:
+def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
+    pluginmanager.register(dynamodb_plugin)
     parser.getgroup("kvorum").addoption(
         "--kvorum-seed",
         type=int,
@@ -63,30 +65,6 @@ def kvorum_processes(request: pytest.FixtureRequest) -> Iterator["Processes"]:
 
     with Processes(**_options(request, "nodes", "engine")) as processes:
         yield processes
-
-
-@pytest.fixture(scope="session")
-def _kvorum_dynamodb_node() -> Iterator["DynamoDB"]:
-    """The node that all tests of one worker process share."""
-    from kvorum.testing.dynamodb import dynamodb_node
-
-    with dynamodb_node() as node:
-        yield node
-
-
-@pytest.fixture
-def kvorum_dynamodb(_kvorum_dynamodb_node: "DynamoDB") -> Iterator["DynamoDB"]:
-    """A DynamoDB API without tables. AWS clients that are created during the test use it."""
-    from kvorum.testing.dynamodb import UNSET_VARIABLES
-
-    # The monkeypatch fixture is not used here, because a test may call its ``undo``.
-    with pytest.MonkeyPatch.context() as patch:
-        for name in UNSET_VARIABLES:
-            patch.delenv(name, raising=False)
-        for name, value in _kvorum_dynamodb_node.variables().items():
-            patch.setenv(name, value)
-        yield _kvorum_dynamodb_node
-    _kvorum_dynamodb_node.reset()
 
 
 def _options(request: pytest.FixtureRequest, *known: str) -> dict[str, Any]:

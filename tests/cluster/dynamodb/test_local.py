@@ -139,6 +139,7 @@ def test_loading_tables_resumes_after_a_failure_and_skips_complete_tables(tmp_pa
     ("file", "text", "option", "message"),
     [
         ("notes.txt", "", "--listen=0.0.0.0", "--allow-insecure-network"),
+        ("notes.txt", "", "--without=capacity", "--strict"),
         ("other.items.json", "{}", "--json", "other.table.json"),
         ("other.table.json", "[", "--json", "not a valid JSON table definition"),
         ("other.table.json", "{}", "--json", "KeySchema"),
@@ -177,3 +178,13 @@ def test_template_and_model_are_loaded_with_their_items(tmp_path, monkeypatch):
         with pytest.raises(CommandFailed) as failure:
             node.load(model)
         assert_mentions(str(failure.value), "music.json", "songs", "item 2")
+
+
+def test_command_accepts_the_arguments_of_dynamodb_local(tmp_path):
+    api, unused, *others = free_ports(4)
+    local = ["-Xmx1G", "-jar", "DynamoDBLocal.jar", "-sharedDb", "-dbPath", tmp_path, "-port", api]
+    for expected in ([], ["carts"]):
+        with serving((api, *others), f"--listen=127.0.0.1:{unused}", *local) as client:
+            assert client.list_tables()["TableNames"] == expected
+            if not expected:
+                client.create_table(**table("carts", "user"))

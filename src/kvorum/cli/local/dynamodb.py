@@ -4,22 +4,23 @@ import asyncio
 import os
 import socket
 from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from threading import Thread
 from typing import Annotated, Final
 
-from kvorum.admin.server import AdminPort
 from kvorum.cli.framework.common_options import directory
 from kvorum.cli.framework.error_handling import using
-from kvorum.cli.local.dynamodb_seeds import load_seeds, read_seeds
 from kvorum.cli.local.initial_topology import FIRST_PORT, HOST, local_topology
 from kvorum.cli.node.child_processes import TOPOLOGY_FILE
 from kvorum.cli.node.port_checks import Listener, check_no_port_conflicts
+from kvorum.cli.node.serve import ParentDescriptor, ReadyDescriptor, report_ready
 from kvorum.cli.node.settings import SettingsFile, read_address, read_config, write_atomically
 from kvorum.client.net.addresses import Address
 from kvorum.client.net.credentials import SECURE_VARIABLE
 from kvorum.dynamodb_server.runtime import add_native_port
-from kvorum.dynamodb_server.service import DynamoApi
+from kvorum.emulator.behaviors import Behavior, behaviors_without
+from kvorum.emulator.service import EmulatorApi
 from kvorum.errors import SettingsInvalid
 from kvorum.model.cluster.host_checks import is_loopback
 from kvorum.model.cluster.topology import (
@@ -78,7 +79,26 @@ NativePortNumber = Annotated[
     {"min": 1, "max": 65535},
 ]
 AdminAddress = Annotated[
-    str, "--admin HOST[:PORT]", "The address for health checks, metrics and the admin page."
+    str,
+    "--admin HOST[:PORT]",
+    "The address for health checks, metrics and the admin page, or off.",
+]
+Strict = Annotated[
+    bool,
+    "--strict",
+    "Behave as badly as AWS is allowed to, for example with stale reads, short pages and "
+    "unprocessed items, so that mistakes in programs show at once. The log explains each case.",
+]
+Without = Annotated[
+    list[str] | None,
+    "--without BEHAVIOR",
+    f"With --strict: switch off one of {', '.join(Behavior)}. Repeat the option for each one.",
+]
+ListenPort = Annotated[
+    int | None,
+    "--listen-port PORT",
+    "Replace the port of --listen, as DynamoDB Local's -port does.",
+    {"min": 1, "max": 65535, "hidden": True},
 ]
 
 
@@ -91,6 +111,11 @@ def dynamodb(
     admin: AdminAddress = "127.0.0.1:7490",
     config: SettingsFile = None,
     parameter: Parameters = None,
+    strict: Strict = False,
+    without: Without = None,
+    listen_port: ListenPort = None,
+    parent_fd: ParentDescriptor = -1,
+    ready_fd: ReadyDescriptor = -1,
 ) -> int:
     """Run a single node with the DynamoDB API until Ctrl-C, as a replacement for DynamoDB Local.
 
@@ -99,12 +124,18 @@ def dynamodb(
 
     With --load, requests wait until all tables are loaded. Tables that already exist in --data are
     not loaded again.
+
+    The arguments of DynamoDB Local, such as -inMemory, -sharedDb, -dbPath, -port and -cors, are
+    accepted too.
     """
+    behaviors = _behaviors(strict, without or [])
+    api = read_address("--dynamodb", listen)
     addresses = {
         "--port": Address(HOST, port),
-        "--listen": read_address("--dynamodb", listen),
-        "--admin": read_address("--admin", admin),
+        "--listen": Address(api.host, listen_port or api.port),
     }
+    if admin != "off":
+        addresses["--admin"] = read_address("--admin", admin)
     check_no_port_conflicts([Listener(option, address) for option, address in addresses.items()])
     for option, address in addresses.items():
         if not is_loopback(address.host) and not allow_insecure_network:
@@ -113,23 +144,21 @@ def dynamodb(
                 "who connects could read and write all data. To accept this risk, add "
                 "--allow-insecure-network"
             )
-    for assignment in parameter or ():
-        if load is None or "=" not in assignment:
-            raise SettingsInvalid(f"--parameter {assignment} needs --load and the form NAME=VALUE")
-    parameters = dict(assignment.split("=", 1) for assignment in parameter or ())
-    seeds = [] if load is None else read_seeds(load, parameters)
+    loader = _loader(load, parameter or [], str(addresses["--port"]))
     # Ignore KVORUM_SECURE. This node does not use TLS, so the variable must be meant for another
     # cluster.
     os.environ.pop(SECURE_VARIABLE, None)
-    loader = _Loader(lambda: load_seeds(seeds, str(addresses["--port"])))
     # The admin port opens after the DynamoDB port, and the DynamoDB port opens after the tables are
     # loaded. The admin port's health check therefore succeeds only when loading has finished.
     services = [
-        Service(addresses["--listen"], lambda node, address: _LoadedApi(node, address, loader)),
-        Service(addresses["--admin"], AdminPort),
+        Service(addresses["--listen"], partial(_LoadedApi, behaviors=behaviors, loader=loader))
     ]
+    if "--admin" in addresses:
+        from kvorum.admin.server import AdminPort  # Imported here, so that tests start faster.
+
+        services.append(Service(addresses["--admin"], AdminPort))
     exit_code = 0
-    with Signals() as signals:
+    with Signals(has_parent=parent_fd >= 0) as signals:
         settings = read_config(config)
         topology = _topology(data, port, settings.engine)
         options = NodeOptions(
@@ -140,12 +169,39 @@ def dynamodb(
             services=services,
             allow_insecure_network=allow_insecure_network,
             founding=data is None or not has_data(data / NODE),
+            parent_fd=parent_fd,
+            on_ready=partial(report_ready, ready_fd),
             extensions=[add_native_port],
         )
         exit_code = run_node(options, topology, signals)
-    if loader.error is not None:
+    if loader is not None and loader.error is not None:
         raise loader.error
     return exit_code
+
+
+def _behaviors(strict: bool, without: list[str]) -> frozenset[Behavior]:
+    if without and not strict:
+        raise SettingsInvalid(
+            "--without switches off a behavior of strict mode, so it needs --strict"
+        )
+    try:
+        return behaviors_without(without) if strict else frozenset()
+    except ValueError as error:
+        raise SettingsInvalid(f"--without: {error}") from None
+
+
+def _loader(load: Path | None, assignments: list[str], address: str) -> "_Loader | None":
+    """Read the files of ``--load``, and return the thread that creates their tables."""
+    for assignment in assignments:
+        if load is None or "=" not in assignment:
+            raise SettingsInvalid(f"--parameter {assignment} needs --load and the form NAME=VALUE")
+    if load is None:
+        return None
+    # Imported here, so that a node without tables to load starts faster.
+    from kvorum.cli.local.dynamodb_seeds import load_seeds, read_seeds
+
+    seeds = read_seeds(load, dict(assignment.split("=", 1) for assignment in assignments))
+    return _Loader(lambda: load_seeds(seeds, address))
 
 
 def _topology(data: Path | None, port: int, engine: str) -> Topology:
@@ -182,11 +238,18 @@ class _Loader(Thread):
                 self.error = error
 
 
-class _LoadedApi(DynamoApi):
+class _LoadedApi(EmulatorApi):
     """The DynamoDB API server. Connections wait in the listen backlog until loading finishes."""
 
-    def __init__(self, node: RunningNode, address: Address, loader: _Loader) -> None:
-        super().__init__(node.driver, node.config, is_loopback(address.host))
+    def __init__(
+        self,
+        node: RunningNode,
+        address: Address,
+        behaviors: frozenset[Behavior],
+        loader: _Loader | None,
+    ) -> None:
+        loopback = is_loopback(address.host)
+        super().__init__(node.driver, node.config, loopback, node.member.address, behaviors)
         self._loader = loader
 
     @override
@@ -194,11 +257,13 @@ class _LoadedApi(DynamoApi):
         self, node: RunningNode, address: Address, listening: Sequence[socket.socket]
     ) -> None:
         stop_wanted = node.driver.env.stop_wanted
-        self._loader.start()
-        while self._loader.is_alive() and not stop_wanted.is_set():
-            await asyncio.sleep(POLL_SECONDS)
-        self._loader.is_abandoned = True
-        if self._loader.error is not None:
-            stop_wanted.set()
+        await self.prepare()
+        if (loader := self._loader) is not None:
+            loader.start()
+            while loader.is_alive() and not stop_wanted.is_set():
+                await asyncio.sleep(POLL_SECONDS)
+            loader.is_abandoned = True
+            if loader.error is not None:
+                stop_wanted.set()
         if not stop_wanted.is_set():
             await super().open(node, address, listening)

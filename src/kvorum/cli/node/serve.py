@@ -209,7 +209,7 @@ def serve(
             founding,
             cut_file,
             parent_fd,
-            lambda: _report_ready(ready_fd),
+            lambda: report_ready(ready_fd),
             extensions=[add_native_port],
         )
         document = read_topology(topology) if topology is not None else None
@@ -307,7 +307,8 @@ def _explain_already_running(data: Path | None) -> Iterator[None]:
         raise
 
 
-def _report_ready(ready_fd: int) -> None:
+def report_ready(ready_fd: int) -> None:
+    """Tell the parent process, if it has passed ``--ready-fd``, that the node is listening."""
     if ready_fd < 0:
         return
     with suppress(BrokenPipeError):  # The parent process may have exited.

@@ -56,7 +56,7 @@ def batch_get_item(call: ApiCall) -> Steps[bytes]:
     """Handle BatchGetItem."""
     call.is_batch = True
     body = call.body
-    request, checked = yield from call.compute(body, partial(_checked_gets, body))
+    request, checked = yield from call.compute(body, partial(checked_gets, body))
     reads: dict[str, BulkRead] = {}
     for name, table_request in request.request_items.items():
         reads[name] = yield from _reads_of(call, name, table_request, checked[name])
@@ -126,7 +126,8 @@ def _parts_of(items_by_table: dict[str, list[msgspec.Raw]], others: dict[str, An
     return parts
 
 
-def _checked_gets(body: bytes) -> tuple[BatchGetItem, dict[str, ReadProjection]]:
+def checked_gets(body: bytes) -> tuple[BatchGetItem, dict[str, ReadProjection]]:
+    """Validate a BatchGetItem as far as possible without its tables."""
     request = decode(BatchGetItem, body)
     if not request.request_items:
         raise validation_error(
@@ -188,7 +189,7 @@ def batch_write_item(call: ApiCall) -> Steps[bytes]:
     """Handle BatchWriteItem."""
     call.is_batch = True
     body = call.body
-    request = yield from call.compute(body, partial(_checked_writes, body))
+    request = yield from call.compute(body, partial(checked_writes, body))
     totals = CapacityTotals(
         request.request_items,
         request.return_consumed_capacity,
@@ -202,7 +203,7 @@ def batch_write_item(call: ApiCall) -> Steps[bytes]:
         tables[name] = yield from call.api.catalog.find(call, name, AccessLevel.WRITE)
 
     def orders() -> list[ItemWrite]:
-        return [_item_write(tables[name], write, totals.options) for name, write in requested]
+        return [item_write(tables[name], write, totals.options) for name, write in requested]
 
     item_writes = yield from call.compute(body, orders)
     if len({(entry.table.id, entry.storage_key) for entry in item_writes}) < len(item_writes):
@@ -258,7 +259,8 @@ def _next_writes(writes: list[ItemWrite]) -> list[ItemWrite]:
     return writes
 
 
-def _checked_writes(body: bytes) -> BatchWriteItem:
+def checked_writes(body: bytes) -> BatchWriteItem:
+    """Validate a BatchWriteItem as far as possible without its tables."""
     request = decode(BatchWriteItem, body)
     if not request.request_items:
         raise invalid("The requestItems parameter is required for BatchWriteItem")
@@ -281,7 +283,7 @@ def _check_write(write: WriteRequest, size: int) -> None:
         checked_item(write.delete_request.key)
 
 
-def _item_write(table: DynamoTable, write: WriteRequest, options: dict[str, Any]) -> ItemWrite:
+def item_write(table: DynamoTable, write: WriteRequest, options: dict[str, Any]) -> ItemWrite:
     """Convert one write of a batch to the request for the item's Raft leader."""
     if write.delete_request is not None:
         delete = DeleteItem(table_name=table.name, key=write.delete_request.key, **options)

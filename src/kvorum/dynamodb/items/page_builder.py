@@ -10,6 +10,7 @@ from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.expressions.conditions import Condition
 from kvorum.dynamodb.expressions.document_paths import Projection
 from kvorum.dynamodb.expressions.key_conditions import KeyCondition
+from kvorum.dynamodb.hooks import PageView
 from kvorum.dynamodb.items.pagination import position_key
 from kvorum.dynamodb.leader_functions import decode_item, encode, json_of
 from kvorum.dynamodb.runtime import Steps
@@ -37,6 +38,7 @@ class PageBuilder:
         condition: Condition | None,
         projection: Projection | None,
         keys: KeyCondition | None = None,
+        view: PageView | None = None,
     ) -> None:
         """``keys`` is needed only if the scanned range can contain items that do not match it."""
         self.table = table
@@ -48,6 +50,8 @@ class PageBuilder:
         self._filter = condition
         self._projection = projection
         self._keys = keys
+        self._view = view
+        self._is_cut_short = False  # Whether the view has ended the page.
         # The attributes that the index includes, or None for all.
         self._projected = None if index is None else index.attributes
         used = {name for part in (condition, projection) if part for name in part.attributes}
@@ -73,6 +77,8 @@ class PageBuilder:
         self._fetched_units = 0.0
         self._last = b""  # The JSON of the last evaluated item.
         self._last_key: Item | None = None
+        if self._view is not None:
+            self._view.restart()
 
     @property
     def attributes_used(self) -> dict[str, None] | None:
@@ -85,6 +91,21 @@ class PageBuilder:
 
     def add(self, call: ApiCall, values: list[bytes]) -> Steps[None]:
         """Evaluate stored items until the page is full."""
+        view = self._view
+        if view is None:
+            return self._add(call, values)
+        return self._add_from_view(call, view, view.replace(values))
+
+    def _add_from_view(self, call: ApiCall, view: PageView, values: list[bytes]) -> Steps[None]:
+        while values and not self.is_full:
+            room = len(values) if view.items_max is None else view.items_max - self._scanned_count
+            if room:
+                yield from self._add(call, values[:room])
+                values = values[room:]
+            else:
+                self.is_full = self._is_cut_short = True
+
+    def _add(self, call: ApiCall, values: list[bytes]) -> Steps[None]:
         if self._decoded or self._is_exact:
             times = 1 if self._filter is None else 1 + len(self._filter.calls) // CALLS_AT_ONCE
             for group in _in_groups(values):
@@ -154,7 +175,9 @@ class PageBuilder:
 
     def response(self, call: ApiCall) -> Steps[bytes]:
         """Return the response, with LastEvaluatedKey if more items may follow."""
-        request, index = self._request, self.index
+        request, index, view = self._request, self.index, self._view
+        if view is not None:
+            yield from self._add_from_view(call, view, view.remaining())
         response: dict[str, Any] = {"Count": self._count, "ScannedCount": self._scanned_count}
         if request.select != "COUNT":
             response["Items"] = self._items
@@ -162,6 +185,8 @@ class PageBuilder:
             names = self.table.schema.names + (index.schema.names if index else [])
             key = yield from call.compute(self._last, partial(attributes_in, self._last, names))
             self._last_key = {name: key[name] for name in names}
+        if view is not None:
+            view.on_end(self._last_key, self._is_cut_short)
         if self._last_key is not None:
             response["LastEvaluatedKey"] = self._last_key
         units = read_units(self._size, request.consistent_read)

@@ -30,7 +30,6 @@ from kvorum.dynamodb.schema.request_types import (
     ExecuteTransaction,
     PutItem,
     UpdateItem,
-    Write,
 )
 from kvorum.dynamodb.schema.request_validation import decode
 from kvorum.dynamodb.store.catalog import DynamoTable, SecondaryIndex
@@ -39,11 +38,18 @@ from kvorum.dynamodb.tables.backfill import index_of
 from kvorum.model.users import AccessLevel
 from kvorum.thresholds import ITEM_PAGE_BYTES
 
-WRITES: Final[dict[str, type[Write]]] = {
-    "INSERT": PutItem,
-    "UPDATE": UpdateItem,
-    "DELETE": DeleteItem,
+# The operations to which statements are translated.
+OPERATIONS: Final[dict[str, Operation]] = {
+    "DeleteItem": partial(items.write_item, kind=DeleteItem),
+    "GetItem": items.get_item,
+    "PutItem": partial(items.write_item, kind=PutItem),
+    "Query": query.query,
+    "Scan": query.scan,
+    "TransactGetItems": transactions.transact_get_items,
+    "TransactWriteItems": transactions.transact_write_items,
+    "UpdateItem": partial(items.write_item, kind=UpdateItem),
 }
+WRITES: Final = {"INSERT": "PutItem", "UPDATE": "UpdateItem", "DELETE": "DeleteItem"}
 DUPLICATE: Final = "Duplicate primary key exists in table"
 # The member of TransactWriteItem that corresponds to each kind of statement.
 TRANSACT_MEMBERS: Final = {
@@ -97,13 +103,14 @@ def _read_statement(call: ApiCall, request: BatchStatementRequest) -> Steps[Stat
     return (yield from call.in_thread(read) if is_long else call.compute(call.body, read))
 
 
-def _run_operation(call: ApiCall, operation: Operation, request: dict[str, Any]) -> Steps[bytes]:
-    """Run another API operation and return its response.
+def _run_operation(call: ApiCall, name: str, request: dict[str, Any]) -> Steps[bytes]:
+    """Run one of the ``OPERATIONS`` and return its response.
 
     Members of ``request`` that are None or {} are omitted.
     """
-    call.body = encode({name: value for name, value in request.items() if value not in (None, {})})
-    return (yield from operation(call))
+    call.body = encode({key: value for key, value in request.items() if value not in (None, {})})
+    operation, hooks = OPERATIONS[name], call.api.hooks
+    return operation(call) if hooks is None else hooks.run_statement(call, name, operation)
 
 
 # Writes.
@@ -121,11 +128,7 @@ def _write(
     item_request["ReturnConsumedCapacity"] = capacity
     try:
         answer: dict[str, Any] = msgspec.json.decode(
-            (
-                yield from _run_operation(
-                    call, partial(items.write_item, kind=WRITES[statement.kind]), item_request
-                )
-            )
+            (yield from _run_operation(call, WRITES[statement.kind], item_request))
         )
     except Failure as failure:
         if statement.kind != "INSERT" or failure.name != "ConditionalCheckFailedException":
@@ -186,7 +189,7 @@ def _reads_and_position(
     sort_name = schema.ranges[0].name if schema.ranges else None
     partitions = statement.partitions(schema.names[0], sort_name)
     # The possible lists of reads, by the digest in their tokens. New statements use the last one.
-    plans = {digest[:8]: partitions and [KeyRead(condition) for condition in partitions]}
+    plans = {digest[:8]: None if partitions is None else [*map(KeyRead, partitions)]}
     # Compatibility with 278733f: it always reads whole partitions, and would misread this position.
     if (keys := key_reads(statement, schema)) is not None:
         plans[digest[8:16]] = keys
@@ -273,9 +276,7 @@ def _select(
             )
         page_request["ExpressionAttributeNames"] = expressions.names
         page_request["ExpressionAttributeValues"] = expressions.values
-        raw = yield from _run_operation(
-            call, query.scan if reads is None else query.query, page_request
-        )
+        raw = yield from _run_operation(call, "Scan" if reads is None else "Query", page_request)
         page = yield from call.compute(raw, partial(_read, raw, statement, projected))
         rows += page.items
         size += len(raw)
@@ -444,7 +445,7 @@ def _run_batch_statement(
         "ConsistentRead": request.consistent_read,
         "ReturnConsumedCapacity": capacity_mode,
     }
-    response = msgspec.json.decode((yield from _run_operation(call, items.get_item, get_request)))
+    response = msgspec.json.decode((yield from _run_operation(call, "GetItem", get_request)))
     totals.add(table.name, response)
     item: Item | None = response.get("Item")
     if item is None or statement.where is None or not statement.where.holds(item):
@@ -493,7 +494,7 @@ def execute_transaction(call: ApiCall) -> Steps[bytes]:
         "ReturnConsumedCapacity": request.return_consumed_capacity,
         "ClientRequestToken": None if all(reads) else request.client_request_token,
     }
-    operation = transactions.transact_get_items if all(reads) else transactions.transact_write_items
+    operation = "TransactGetItems" if all(reads) else "TransactWriteItems"
     try:
         answer = msgspec.json.decode((yield from _run_operation(call, operation, members)))
     except Failure as failure:

@@ -329,6 +329,7 @@ class Catalog:
         self._node = node
         self._last = node.feature(AtomicTables).last_descriptions
         self._open: dict[str, DynamoTable] = {}
+        self.postpones_expiry = False  # Whether items are written without their expiry times.
         # The version number (epoch) of the cluster topology when the cached tables were read.
         self._epoch = self._node.ring.topology.epoch
 
@@ -451,9 +452,16 @@ class Catalog:
             index_id = yield from self._ensure_storage_table(call, record.entries_in(index))
             indexes.append(SecondaryIndex(index, record, index_id, gigabytes))
         table = DynamoTable(record, table_id, indexes, read_at)
+        if self.postpones_expiry:
+            table.expiry = ""
         if record.version:  # Leaders do not check writes without a version.
             self._open[record.name] = table
         return table
+
+    def postpone_expiry(self, is_postponed: bool) -> None:
+        """Set whether items outlive their time to live, which only the emulator allows."""
+        self.postpones_expiry = is_postponed
+        self._open.clear()
 
     def cached(self, name: str) -> DynamoTable | None:
         """Return a table if it is open, however old its description is."""

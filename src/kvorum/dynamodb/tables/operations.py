@@ -274,9 +274,8 @@ def arn_of(call: ApiCall, name: str) -> str:
 # Operations.
 
 
-def create_table(call: ApiCall) -> Steps[bytes]:
-    """CreateTable: store the table's description, and create its storage tables."""
-    request = yield from _read_table_request(call, CreateTable)
+def _checked_definition(request: CreateTable) -> TableRecord:
+    """Return a new table with its keys, indexes and tags, but without an id or other settings."""
     name = checked_name(request.table_name, is_new=True)
     billing = request.billing_mode or "PROVISIONED"
     _check_billing(request, billing)
@@ -285,23 +284,29 @@ def create_table(call: ApiCall) -> Steps[bytes]:
     indexes = index_records(request, keys, billing)
     definitions = _types_of_keys(request.attribute_definitions or [], keys, indexes)
     tags = with_tags({}, request.tags or [])
+    return TableRecord(
+        name, "", 0.0, definitions, keys, tags=tags, indexes=indexes, last_index=len(indexes)
+    )
+
+
+def defined_table(request: CreateTable) -> TableRecord:
+    """Return the table that a request defines, without an id or a stream. Raises ``Failure``."""
+    return _with_settings(_checked_definition(request), request, 0.0, is_new=True)
+
+
+def create_table(call: ApiCall) -> Steps[bytes]:
+    """CreateTable: store the table's description, and create its storage tables."""
+    request = yield from _read_table_request(call, CreateTable)
+    initial = _checked_definition(request)
+    name = initial.name
     catalog = call.api.catalog
     _, record = yield from catalog.read(call, name, AccessLevel.ADMIN)
     if record is not None and not call.is_retry:
         raise _already_exists(name)
     if record is None:
         yield from deleted_tables.check_name_reusable(call, name)
-        env = call.env
-        initial = TableRecord(
-            name,
-            str(UUID(bytes=call.next_put_id(), version=4)),
-            env.wall // 1000 / 1000,
-            definitions,
-            keys,
-            tags=tags,
-            indexes=indexes,
-            last_index=len(indexes),
-        )
+        initial.id = str(UUID(bytes=call.next_put_id(), version=4))
+        initial.created = call.env.wall // 1000 / 1000
         record = _with_settings(initial, request, initial.created, is_new=True)
         if request.stream_specification is not None and request.stream_specification.stream_enabled:
             ends = yield from call.api.catalog.log_ends(call)

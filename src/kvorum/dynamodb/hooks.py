@@ -1,0 +1,57 @@
+"""The points at which ``kvorum.emulator`` changes what operations do. Clusters have no hooks."""
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from typing import Any
+
+from kvorum.dynamodb.runtime import Steps
+from kvorum.dynamodb.schema.attribute_values import Item
+from kvorum.dynamodb.schema.request_types import Page
+from kvorum.dynamodb.store.catalog import DynamoTable, SecondaryIndex
+
+
+class PageView(ABC):
+    """Decides which items one page of a Query or Scan sees, and how many it may evaluate."""
+
+    # The page ends before it evaluates more items than this. None stands for the usual limits.
+    items_max: int | None = None
+
+    @abstractmethod
+    def restart(self) -> None:
+        """Prepare to receive the page's items from the beginning."""
+
+    @abstractmethod
+    def replace(self, values: list[bytes]) -> list[bytes]:
+        """Return the items to evaluate in place of the next stored ones, in reading order."""
+
+    @abstractmethod
+    def remaining(self) -> list[bytes]:
+        """Return the items that follow the last stored item of the range."""
+
+    @abstractmethod
+    def on_end(self, last_key: Item | None, is_cut_short: bool) -> None:
+        """Receive the page's LastEvaluatedKey, and whether ``items_max`` has ended the page."""
+
+
+class Hooks(ABC):
+    """What an emulator adds to the operations of its port."""
+
+    @abstractmethod
+    def run_statement(
+        self, call: Any, name: str, operation: Callable[[Any], Steps[bytes]]
+    ) -> Steps[bytes]:
+        """Run the operation ``name``, to which a PartiQL statement has been translated.
+
+        ``call`` is an ``ApiCall``. That class depends on this module, and cannot be imported here.
+        """
+
+    @abstractmethod
+    def page_view(
+        self,
+        request: Page,
+        table: DynamoTable,
+        index: SecondaryIndex | None,
+        bounds: tuple[bytes, bytes],
+        reverse: bool,
+    ) -> PageView:
+        """Return the view for a page that reads between two engine keys."""

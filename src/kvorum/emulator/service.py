@@ -1,0 +1,77 @@
+"""The DynamoDB port of the emulator."""
+
+import asyncio
+from typing import Final
+
+from kvorum.config import NodeConfig
+from kvorum.counters import DynamoCounts
+from kvorum.dynamodb.api_call import ApiCall, Operation
+from kvorum.dynamodb.routes import SERVICES
+from kvorum.dynamodb.runtime import CallbackClient
+from kvorum.dynamodb_server.exchange import DynamoExchange
+from kvorum.dynamodb_server.service import ORIGIN_REFUSED, DynamoApi
+from kvorum.emulator.behaviors import Behavior
+from kvorum.emulator.control import Control
+from kvorum.emulator.routes import Emulator
+from kvorum.errors import CommandFailed
+from kvorum.http.connection import HttpConnection
+from kvorum.http.exchange import FixedExchange, HttpExchange
+from kvorum.http.headers import Headers
+from kvorum.overrides import override
+from kvorum.server.node_driver import NodeDriver
+
+CONTROL_PREFIX: Final = b"/kvorum/"
+TABLE_SERVICE: Final = b"DynamoDB_20120810"
+
+
+class EmulatorApi(DynamoApi):
+    """The DynamoDB API with the emulator's additions, and the routes that control them."""
+
+    def __init__(
+        self,
+        driver: NodeDriver,
+        config: NodeConfig,
+        loopback: bool,
+        native_address: str,
+        behaviors: frozenset[Behavior],
+    ) -> None:
+        super().__init__(driver, config, loopback)
+        self.emulator = Emulator(driver.node, lambda: self.clients_open)
+        names = {name.decode() for operations in SERVICES.values() for name in operations}
+        names.update(self.emulator.operations)
+        self._control = Control(self.emulator, native_address, behaviors, names)
+
+    async def prepare(self) -> None:
+        """Switch on the initial behaviors, before the port opens. Raises ``CommandFailed``."""
+        done = asyncio.Future[tuple[int, bytes]]()
+        client = CallbackClient(lambda status, body: done.set_result((status, body)), "", 1)
+        self.runtime.defer(ApiCall(self.state, self._control.start, client).begin)
+        status, body = await done
+        if status != 200:
+            raise CommandFailed(f"the stored tables could not be prepared: {body.decode()}")
+
+    @override
+    def refuse(self) -> None:
+        self.emulator.faults.clear()  # Delayed calls must not hold up the shutdown.
+        super().refuse()
+
+    @override
+    def operation(self, service: bytes, name: bytes) -> Operation | None:
+        text = name.decode("latin-1")
+        own = self.emulator.operations.get(text) if service == TABLE_SERVICE else None
+        operation = own or super().operation(service, name)
+        return operation and self.emulator.wrap(text, operation)
+
+    @override
+    def exchange(
+        self, connection: HttpConnection, method: bytes, url: bytes, headers: Headers
+    ) -> HttpExchange:
+        if not url.startswith(CONTROL_PREFIX) or method == b"OPTIONS":
+            return super().exchange(connection, method, url, headers)
+        # These requests need no special header, so any web page could send one without a preflight.
+        origin = headers.get(b"origin", b"").decode("latin-1")
+        if origin and self.config.dynamodb_cors_origin not in ("*", origin):
+            return FixedExchange(connection, ORIGIN_REFUSED)
+        route = (method + b" " + url).decode("latin-1").rstrip("/")
+        operation = self._control.routes.get(route, self._control.unknown_route)
+        return DynamoExchange(self, connection, headers, operation, DynamoCounts())

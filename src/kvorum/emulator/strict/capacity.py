@@ -1,0 +1,114 @@
+"""Enforces the provisioned throughput of tables and global indexes, in capacity units.
+
+A call is admitted while its tables have any capacity left, and is charged afterwards with the units
+that its response reports.
+"""
+
+from collections import defaultdict
+from typing import Final
+
+from kvorum.dynamodb.errors import Failure
+from kvorum.dynamodb.items.batch import batch_throttled
+from kvorum.dynamodb.items.transactions import cancelled
+from kvorum.dynamodb.schema.attribute_values import size_of
+from kvorum.dynamodb.schema.request_validation import table_named
+from kvorum.dynamodb.store.catalog import IndexRecord, TableRecord
+from kvorum.dynamodb.store.consumed_capacity import read_units, write_units
+from kvorum.dynamodb.throttling import throttled
+from kvorum.emulator.behaviors import Behavior
+from kvorum.emulator.explanations import Explanations
+from kvorum.emulator.item_calls import BATCHES, TRANSACTIONS, Document, ItemCall, Part
+from kvorum.emulator.strict.token_bucket import TokenBucket
+from kvorum.protocol.environment import Environment
+
+BURST_SECONDS: Final = 300  # AWS keeps unused capacity for this long.
+GLOBAL: Final = "GlobalSecondaryIndexes"
+DETAILS: Final = ("Table", GLOBAL, "LocalSecondaryIndexes")
+
+
+def is_provisioned(items: ItemCall) -> bool:
+    """Return whether any table of a call has provisioned throughput."""
+    return any(part.table.record.billing == "PROVISIONED" for part in items.parts)
+
+
+class Capacity:
+    """The unused capacity of all tables and global indexes."""
+
+    def __init__(self, env: Environment, explanations: Explanations) -> None:
+        self._env = env
+        self._explanations = explanations
+        # By the id of the table, the name of the index if any, and whether it counts writes.
+        self._buckets = defaultdict[tuple[str, str, bool], TokenBucket](TokenBucket)
+
+    def clear(self) -> None:
+        self._buckets.clear()
+
+    def admit(self, items: ItemCall, region: str) -> list[Part]:
+        """Return the parts of a batch that exceed the capacity.
+
+        Raises ``Failure`` if no part of the call may run.
+        """
+        failures: list[Failure | None] = []
+        planned = defaultdict[str, float](float)  # The units of the admitted parts, by table.
+        for part in items.parts:
+            record = part.table.record
+            failures.append(self._refusal(items, record, planned[record.id], region))
+            if items.name in BATCHES and failures[-1] is None:
+                planned[record.id] += (
+                    write_units(size_of(part.item))
+                    if items.is_write
+                    else read_units(0, part.member.consistent_read)
+                )
+        first = next(filter(None, failures), None)
+        if first is None:
+            return []
+        if items.name in TRANSACTIONS:
+            raise cancelled([one.summary() if one else {"Code": "None"} for one in failures])
+        if all(failures):
+            raise batch_throttled(first) if items.name in BATCHES else first
+        return [part for part, failure in zip(items.parts, failures, strict=True) if failure]
+
+    def _refusal(
+        self, items: ItemCall, record: TableRecord, planned: float, region: str
+    ) -> Failure | None:
+        if record.billing != "PROVISIONED":
+            return None
+        # A write needs capacity in the table and all its global indexes, and a read in its source.
+        indexes = [index for index in record.indexes if index.is_global]
+        limits: list[TableRecord | IndexRecord] = [record, *indexes]
+        if not items.is_write:
+            limits = [index for index in indexes if index.name == items.index_name] or [record]
+        for limit in limits:
+            index = "" if limit is record else limit.name
+            units = limit.write_units if items.is_write else limit.read_units
+            bucket = self._buckets[record.id, index, items.is_write]
+            available = bucket.available(self._env.now, units, units * BURST_SECONDS)
+            if units and available <= (0 if index else planned):
+                owner = f"the index {index}" if index else "the table"
+                self._explanations.add(
+                    Behavior.CAPACITY,
+                    f"{items.name} on {record.name} was throttled, because {owner} has "
+                    f"{'Write' if items.is_write else 'Read'}CapacityUnits={units} and its burst "
+                    "capacity is used up; provision more, use PAY_PER_REQUEST, or slow down",
+                )
+                return throttled(record, region, items.is_write, index)
+        return None
+
+    def charge(self, items: ItemCall, response: Document, wanted: str | None) -> None:
+        """Charge the ConsumedCapacity of a response, and reduce it to the ``wanted`` detail."""
+        records = {part.table.name: part.table.record for part in items.parts}
+        consumed = response.get("ConsumedCapacity", [])
+        for entry in consumed if isinstance(consumed, list) else [consumed]:
+            table_id = records[table_named(entry["TableName"])].id
+            units = {name: one["CapacityUnits"] for name, one in entry.get(GLOBAL, {}).items()}
+            units[""] = entry["CapacityUnits"] - sum(units.values())
+            for index, amount in units.items():
+                self._buckets[table_id, index, items.is_write].take(amount)
+            for detail in DETAILS if wanted == "TOTAL" else ():
+                entry.pop(detail, None)
+        if wanted in (None, "NONE"):
+            response.pop("ConsumedCapacity", None)
+
+    def charge_failed_condition(self, items: ItemCall) -> None:
+        """Charge the smallest amount that AWS charges for a write whose condition was false."""
+        self._buckets[items.parts[0].table.record.id, "", True].take(1)

@@ -1,0 +1,181 @@
+"""The DynamoDB part of the pytest plugin: its fixtures, its options and the strict marker.
+
+Like ``plugin.py``, it imports the rest of this package only when a test needs the node.
+"""
+
+from collections.abc import Generator, Iterator
+from contextlib import ExitStack, contextmanager
+from typing import TYPE_CHECKING, Any, Final
+
+import pytest
+
+if TYPE_CHECKING:
+    from kvorum.testing.dynamodb import DynamoDB
+
+NODE: Final = pytest.StashKey["DynamoDB"]()
+AUTOSTART: Final = "kvorum_dynamodb_autostart"
+SESSION_FIXTURE: Final = "kvorum_dynamodb_session"
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.getgroup("kvorum").addoption(
+        "--kvorum-strict",
+        action="store_true",
+        help="let the DynamoDB node behave as badly as AWS is allowed to",
+    )
+    parser.getgroup("kvorum").addoption(
+        "--kvorum-without",
+        action="append",
+        default=[],
+        metavar="BEHAVIOR",
+        help="switch off a behavior of the DynamoDB node's strict mode, such as short-pages",
+    )
+    parser.addini(
+        AUTOSTART,
+        "start the DynamoDB node and set the AWS variables before any test module is imported",
+        type="bool",
+        default=False,
+    )
+
+
+def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+    """Start the node before even ``conftest.py`` can import a module that creates a client."""
+    if early_config.getini(AUTOSTART):
+        stack = ExitStack()
+        early_config.add_cleanup(stack.close)
+        stack.enter_context(_environment(stack.enter_context(_running(early_config))))
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line(
+        "markers",
+        "kvorum_strict(enabled=True, without=()): let the DynamoDB node behave as badly as AWS is "
+        "allowed to in this test",
+    )
+    if without := config.getoption("--kvorum-without"):
+        from kvorum.emulator.behaviors import behaviors_without
+
+        try:
+            behaviors_without(without)
+        except ValueError as error:
+            raise pytest.UsageError(f"--kvorum-without: {error}") from None
+
+
+@contextmanager
+def _running(config: pytest.Config) -> Iterator["DynamoDB"]:
+    """Run the node that all tests of one worker process share, unless it is running already."""
+    from kvorum.testing.dynamodb import dynamodb_node
+
+    if NODE in config.stash:
+        yield config.stash[NODE]
+        return
+    with dynamodb_node() as node:
+        config.stash[NODE] = node
+        try:
+            yield node
+        finally:
+            del config.stash[NODE]
+
+
+@contextmanager
+def _environment(node: "DynamoDB") -> Iterator[None]:
+    from kvorum.testing.dynamodb import UNSET_VARIABLES
+
+    # The monkeypatch fixture is not used here, because a test may call its ``undo``.
+    with pytest.MonkeyPatch.context() as patch:
+        for name in UNSET_VARIABLES:
+            patch.delenv(name, raising=False)
+        for name, value in node.variables().items():
+            patch.setenv(name, value)
+        yield
+
+
+@pytest.fixture(scope="session")
+def _kvorum_dynamodb_node(pytestconfig: pytest.Config) -> Iterator["DynamoDB"]:
+    with _running(pytestconfig) as node:
+        yield node
+
+
+@pytest.fixture
+def kvorum_dynamodb(_kvorum_dynamodb_node: "DynamoDB") -> Iterator["DynamoDB"]:
+    """A DynamoDB API that is reset after the test. AWS clients created during the test use it."""
+    with _environment(_kvorum_dynamodb_node):
+        yield _kvorum_dynamodb_node
+    _kvorum_dynamodb_node.reset()
+
+
+@pytest.fixture(scope="session")
+def kvorum_dynamodb_session(_kvorum_dynamodb_node: "DynamoDB") -> Iterator["DynamoDB"]:
+    """The same API for fixtures of any scope. The tables that they create last as long as they."""
+    with _environment(_kvorum_dynamodb_node):
+        yield _kvorum_dynamodb_node
+
+
+@pytest.fixture(autouse=True)
+def _kvorum_dynamodb_reset(request: pytest.FixtureRequest) -> None:
+    """Reset the node also after a test that uses it only through a longer-lived fixture."""
+    if SESSION_FIXTURE in request.fixturenames:
+        request.getfixturevalue("kvorum_dynamodb")
+
+
+# The hooks below use the older style of wrapper, because pluggy before 1.2 supports no other.
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_fixture_setup(request: Any) -> Generator[None, Any, None]:
+    """Keep the tables that a fixture with a wider scope than a test creates, until its teardown."""
+    node = request.config.stash.get(NODE, None)
+    if node is None or request.scope == "function":
+        yield
+        return
+    before, created = node.table_names(), set[str]()
+
+    def release() -> None:
+        node.kept_tables -= created
+        if created and NODE in request.config.stash:
+            node.reset()
+
+    request.addfinalizer(release)  # It is added first, so it runs after the fixture's teardown.
+    yield
+    created.update({*node.table_names()} - {*before} - node.kept_tables)
+    node.kept_tables |= created
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, None]:
+    """Apply strict mode to the test itself, but not to its fixtures, whose data counts as old."""
+    node = item.config.stash.get(NODE, None)
+    marker = item.get_closest_marker("kvorum_strict")
+    if node is not None and _uses_node(item):
+        arguments, options = (marker.args, marker.kwargs) if marker else ((), {})
+        if marker is not None or item.config.getoption("--kvorum-strict"):
+            _set_strict(node, item.config.getoption("--kvorum-without"), *arguments, **options)
+            yield
+            node.strict(False)
+            return
+    yield
+
+
+def _set_strict(
+    node: "DynamoDB", never: list[str], /, enabled: bool = True, without: str | list[str] = ""
+) -> None:
+    node.strict(enabled, without=[*never, *([without] if isinstance(without, str) else without)])
+
+
+def _uses_node(item: pytest.Item) -> bool:
+    return "_kvorum_dynamodb_node" in getattr(item, "fixturenames", ())
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
+    """Add what strict mode and fault rules have done to the report of a failed test."""
+    report = (yield).get_result()
+    node = item.config.stash.get(NODE, None)
+    if report.failed and report.when != "teardown" and node is not None and _uses_node(item):
+        try:
+            text = "\n".join(node.explanations())
+        except OSError as error:
+            text = f"The node does not respond: {error}"
+        if text:
+            title = "what kvorum's DynamoDB node did on purpose (the latest is last)"
+            report.sections.append((title, text))
