@@ -6,14 +6,12 @@ name: kvorum-dynamodb
 
 services:
   dynamodb:
-    image: kvorum
-    build: {context: ../.., dockerfile: deploy/Containerfile}
+    image: kvorum-dynamodb
+    build: {context: ../.., dockerfile: deploy/Containerfile, target: dynamodb}
     init: true # As process 1, the node would miss a signal that arrives while it is starting.
-    entrypoint: [kvorum, dynamodb]
     command:
-      - --listen=0.0.0.0:8000
-      - --allow-insecure-network
       - --load=/tables
+      # To find mistakes in your program, add --strict.
       # To keep the tables across restarts, add --data=/var/lib/kvorum and a named volume there.
     ports: ["127.0.0.1:8000:8000"]
     volumes: ["./tables:/tables:ro"]

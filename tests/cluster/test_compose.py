@@ -164,7 +164,8 @@ def test_dynamodb_service_is_reachable_by_name_and_has_its_tables_loaded(project
     ((name, service),) = yaml.safe_load((folder / "dynamodb.yaml").read_text())["services"].items()
     ((source, mount, _),) = [volume.split(":") for volume in service["volumes"]]
     command = [word.replace(mount, str(folder / source)) for word in service["command"]]
-    container = project.run(name, service | {"command": command, "volumes": []})
+    image = {"entrypoint": json.loads(texts_of("ENTRYPOINT")[1]), "volumes": []}
+    container = project.run(name, service | image | {"command": command})
     connect = "import socket; socket.create_connection(('dynamodb', 8000)).close()"
     wait_until(lambda: project.python(connect), "the port does not open")
     # The first response must already have all items, although the port opens before the load.

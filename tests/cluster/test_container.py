@@ -141,6 +141,7 @@ def test_container_image_matches_its_documentation() -> None:
     assert user[-1] == "kvorum"
     assert user[user.index("--uid") + 1] == texts_of("USER")[0]
     assert user[user.index("--home-dir") + 1] == data, "the user could not write there"
-    bases = {text.split()[0] for text in texts_of("FROM")}
+    assert texts_of("FROM")[-1] == "node", "the default target is not the node"
+    bases = {text.split()[0] for text in texts_of("FROM")} - {"node"}
     python = f"python:{sys.version_info.major}.{sys.version_info.minor}"
     assert bases == {python, f"{python}-slim"}, "the first has a compiler"

@@ -15,7 +15,7 @@ from kvorum.admin.metrics import describe
 from kvorum.cli.data.backup import backup
 from kvorum.cli.framework.parser import parameters_of, parse
 from kvorum.cli.node.serve import serve
-from tests.support.processes.container import CONTAINERFILE, instructions
+from tests.support.processes.container import CONTAINERFILE, instructions, texts_of
 from tests.support.requirements import requires
 
 DEPLOY = Path(__file__).parents[2] / "deploy"
@@ -162,6 +162,7 @@ def test_container_runs_one_node_as_a_non_root_user() -> None:
         "HEALTHCHECK",
         "ENTRYPOINT",
         "ENV",
+        "WORKDIR",
     }
     container_instructions = instructions()
     assert {name for name, _ in container_instructions} <= known
@@ -176,7 +177,7 @@ def test_container_runs_one_node_as_a_non_root_user() -> None:
             assert isinstance(json.loads(text), list), f"{name} needs no shell"
     check = json.loads(by_name["HEALTHCHECK"].partition("CMD ")[2])
     compile(check[2], "healthcheck", "exec")
-    _check_command(json.loads(by_name["ENTRYPOINT"])[1:])
+    _check_command(json.loads(texts_of("ENTRYPOINT")[0])[1:])
 
 
 def test_one_compose_service_builds_the_image_for_all_services() -> None:
