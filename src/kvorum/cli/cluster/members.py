@@ -23,6 +23,7 @@ from kvorum.admin.rebalance_progress import (
     seconds_to_move,
     transfers_by_member,
 )
+from kvorum.cli.cluster.node_statuses import statuses_of
 from kvorum.cli.cluster.primary_region_progress import promotion_progress_text
 from kvorum.cli.cluster.remove_region import Incomplete, declare_lost_and_report
 from kvorum.cli.framework.common_options import (
@@ -109,7 +110,7 @@ def leave(
             topology = client.learn_topology()
             refuse_leave(topology, target, undo, fewer_copies)
             if not undo and not ignore_disk_space:
-                check_disk_space(topology, client.statuses(), target)
+                check_disk_space(topology, statuses_of(client), target)
             if not undo:
                 _warn_of_too_few_nodes(client, target)
         epoch = client.change_member(
@@ -343,7 +344,7 @@ def plan(
     """Preview how much data would move if nodes joined or left, without changing anything."""
     with connect_to(nodes) as client:
         topology = client.learn_topology()
-        statuses = client.statuses()
+        statuses = statuses_of(client)
     members = _members_after(topology, gone or [], new or [], zone)
     moves: dict[int, int] = {}
     reports: list[PlacementReport] = []

@@ -8,6 +8,7 @@ from typing import Annotated, Final
 
 from kvorum.admin.json_views import duration_text
 from kvorum.admin.region_status import Region, regions_of
+from kvorum.cli.cluster.node_statuses import statuses_of
 from kvorum.cli.framework.output import YELLOW, Styled, out, require_consent
 from kvorum.client.inspection_results import Statuses
 from kvorum.client.sync_client import Client
@@ -30,7 +31,7 @@ def declare_lost_and_report(
 ) -> None:
     """Declare the named regions lost, and print the result."""
     topology = client.learn_topology()
-    epoch = declare_lost(client, topology, client.statuses(), regions, yes, incomplete)
+    epoch = declare_lost(client, topology, statuses_of(client), regions, yes, incomplete)
     staying = _surviving(topology, regions)
     members = [member for member in topology.members if member.region in staying]
     primary = primary_region_of(members, topology.voters)

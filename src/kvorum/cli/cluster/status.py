@@ -41,6 +41,7 @@ from kvorum.admin.status import (
 )
 from kvorum.build_info import COMPILE_ADVICE, is_pure
 from kvorum.cli.cluster.disk_space import show_disk_space
+from kvorum.cli.cluster.node_statuses import statuses_of
 from kvorum.cli.data.tables import size_cells
 from kvorum.cli.framework.common_options import DEFAULT_NODES, Nodes, connect_to
 from kvorum.cli.framework.error_handling import OK, REFUSED
@@ -49,7 +50,7 @@ from kvorum.cli.framework.time_arguments import Duration
 from kvorum.client.inspection_results import Statuses, TableDescription, answers_in
 from kvorum.client.sync_client import Client
 from kvorum.counters import MEANINGS
-from kvorum.errors import TRANSIENT_ERRORS, KvorumError, NotAllowed, SettingsInvalid
+from kvorum.errors import TRANSIENT_ERRORS, KvorumError, SettingsInvalid
 from kvorum.model.cluster.regions import HOME, region_name
 from kvorum.model.cluster.topology import Topology
 from kvorum.wire.messages import UNEQUAL, StatusAnswer
@@ -127,9 +128,8 @@ def _check_once(nodes: str) -> RestartCheck:
     # node.
     try:
         with connect_to(nodes) as client:
-            statuses = client.statuses()
+            statuses = statuses_of(client)
             topology = client.topology
-            _check_rights(statuses)
             return check_restart(topology, statuses, client.tables())
     except TRANSIENT_ERRORS as error:
         return RestartCheck(False, [f"the state of the cluster is unknown: {error}"])
@@ -137,9 +137,8 @@ def _check_once(nodes: str) -> RestartCheck:
 
 def _show_status(nodes: str, counters: bool, members: bool) -> None:
     with connect_to(nodes) as client:
-        statuses = client.statuses()
+        statuses = statuses_of(client)
         topology = client.topology
-        _check_rights(statuses)
         tables = client.tables()
         consumers = _consumers_of(client, tables)
     documents = [table_document(table, topology) for table in tables]
@@ -224,13 +223,6 @@ def _show_slow_nodes(statuses: Statuses) -> None:
             f"{', '.join(witnesses)}; check its CPU and disk, and the event stalled in its log"
         )
         out.note(Styled(text, YELLOW))
-
-
-def _check_rights(statuses: Statuses) -> None:
-    """Raise ``NotAllowed`` if no node returned a status and at least one denied access."""
-    refused = [answer for answer in statuses.values() if isinstance(answer, NotAllowed)]
-    if refused and not answers_in(statuses):
-        raise refused[0]
 
 
 def _coverage_text(topology: Topology, coverage: list[int]) -> str:
