@@ -13,7 +13,12 @@ import pytest
 from tests.support.processes.cluster import RunningCluster, shared_cluster
 
 # Files that are not marked ``long``, so that they run for every change.
-QUICK = {"test_internal_errors.py", "test_restarts.py", "test_runbooks_coverage.py"}
+QUICK = {
+    "test_internal_errors.py",
+    "test_restarts.py",
+    "test_rights.py",
+    "test_runbooks_coverage.py",
+}
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
