@@ -18,7 +18,7 @@ from typing import Any, Final
 from kvorum.errors import FAILURES, NOT_ALLOWED, NotAllowed, Overloaded, Refused, Throttled, code_of
 from kvorum.model.consumers import INTERNAL_PREFIX, consumer_of
 from kvorum.model.rate_limits import REQUESTS, USER_LIMITS, WORK
-from kvorum.model.table_owners import is_truncated, owner_of
+from kvorum.model.table_owners import is_truncated, owner_of, owner_of_name
 from kvorum.model.tables import CONSUMERS, DEAD_LETTERS, is_dynamodb_storage, is_internal
 from kvorum.model.users import (
     EVERYTHING,
@@ -201,16 +201,16 @@ class Access(CallerPolicy):
 
         If ``need`` names an internal table, the right must cover the table that it belongs to.
         """
-        level, name = need
+        level, name = need.level, need.tables
         if name.startswith(INTERNAL_PREFIX) and (consumer := consumer_of(name)) is not None:
             # A consumer's internal tables contain keys of the table that it follows.
             followed = right_for_table(self._node, AccessLevel.READ, consumer.table_id)
             positions = RequiredRight(AccessLevel.WRITE, CONSUMERS)
             return self.table_refusal(caller, followed) or self.refusal(caller, positions)
-        if (table := self._tables.by_name(name)) is not None and (owner := owner_of(table)) != name:
+        if owner_of_name(name) != name and (table := self._tables.by_name(name)) is not None:
             if level == AccessLevel.WRITE and is_dynamodb_storage(table):
                 level = AccessLevel.ADMIN  # Such a write would bypass the API's validation.
-            need = RequiredRight(level, owner)
+            need = RequiredRight(level, owner_of(table))
         return self.public_refusal(caller, need)
 
     def public_refusal(self, caller: Caller, need: RequiredRight) -> NotAllowed | None:
