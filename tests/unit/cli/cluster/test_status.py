@@ -1,10 +1,13 @@
 """How ``kvorum status`` shows replica convergence, software versions and table sizes."""
 
+from types import SimpleNamespace
+
 import msgspec
 import pytest
 
 from kvorum.build_info import is_pure
-from kvorum.cli.cluster.status import _check_rights, _equality_text, _software_text, _tables_text
+from kvorum.cli.cluster.node_statuses import statuses_of
+from kvorum.cli.cluster.status import _equality_text, _software_text, _tables_text
 from kvorum.client.inspection_results import TableDescription
 from kvorum.errors import NoNodeReachable, NotAllowed
 from kvorum.wire.messages import NOT_COMPARED, UNEQUAL
@@ -67,6 +70,6 @@ def test_unknown_record_count_is_not_shown_as_empty(records: int | None, text: s
 def test_missing_permission_is_reported_instead_of_unreachable_nodes() -> None:
     refused, absent = NotAllowed("shop may nothing"), NoNodeReachable("Connection refused")
     with pytest.raises(NotAllowed):
-        _check_rights({"a": absent, "b": refused})
-    _check_rights({"a": OneNode().node.status(0), "b": refused})
-    _check_rights({"a": absent})
+        statuses_of(SimpleNamespace(statuses=lambda: {"a": absent, "b": refused}))
+    statuses_of(SimpleNamespace(statuses=lambda: {"a": OneNode().node.status(0), "b": refused}))
+    statuses_of(SimpleNamespace(statuses=lambda: {"a": absent}))
