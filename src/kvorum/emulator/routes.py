@@ -10,6 +10,7 @@ from kvorum.emulator.backups import Backups
 from kvorum.emulator.explanations import Explanations
 from kvorum.emulator.faults import Faults
 from kvorum.emulator.item_calls import STATEMENTS, WRITES
+from kvorum.emulator.replica_settings import replica_operations
 from kvorum.emulator.settings_store import SettingsStore
 from kvorum.emulator.strict.mode import StrictMode
 from kvorum.emulator.table_operations import TableOperations
@@ -35,6 +36,7 @@ class Emulator:
         self.operations = (
             table_settings.operations()
             | TableOperations(self.settings, table_settings).operations()
+            | replica_operations(self.settings)
             | Backups(self._pause, self.settings).operations()
         )
 

@@ -16,6 +16,14 @@ from kvorum.dynamodb.runtime import Steps
 from kvorum.emulator.records import SETTINGS_KEY, delete_records, read_records, write_record
 
 
+class ReplicaSettings(msgspec.Struct, omit_defaults=True):
+    """The settings of a replica that are independent of those of the original table."""
+
+    recovery_days: int = 0  # 0 if point-in-time recovery is disabled.
+    is_protected: bool = False
+    tags: dict[str, str] = {}
+
+
 class Settings(msgspec.Struct, omit_defaults=True):
     """The settings of one table. The innermost dictionaries are members of responses."""
 
@@ -27,6 +35,7 @@ class Settings(msgspec.Struct, omit_defaults=True):
     destinations: dict[str, dict[str, str]] = {}  # By the ARN of the Kinesis stream.
     # The regions of a global table, including the original one. All serve the same items.
     replicas: dict[str, dict[str, Any]] = {}
+    of_replicas: dict[str, ReplicaSettings] = {}  # By region, without the original one.
     consistency: str = "EVENTUAL"  # The MultiRegionConsistency of a global table.
     restore: dict[str, Any] = {}  # The RestoreSummary of a table that came from a backup.
 
@@ -60,10 +69,12 @@ class SettingsStore:
         """Let ``edit`` modify a table's settings or raise ``Failure``, and return the result."""
 
         def steps() -> Steps[Settings]:
-            settings = deepcopy((yield from self.of(call, table_id)))
+            old = yield from self.of(call, table_id)
+            settings = deepcopy(old)
             edit(settings)
-            yield from write_record(call, (SETTINGS_KEY, table_id.encode()), encode(settings))
-            (yield from self.all(call))[table_id] = settings
+            if settings != old:
+                yield from write_record(call, (SETTINGS_KEY, table_id.encode()), encode(settings))
+                (yield from self.all(call))[table_id] = settings
             return settings
 
         call.outlive_connection()

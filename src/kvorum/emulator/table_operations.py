@@ -12,12 +12,15 @@ from kvorum.dynamodb.api_call import ApiCall, Operation
 from kvorum.dynamodb.errors import invalid
 from kvorum.dynamodb.leader_functions import encode
 from kvorum.dynamodb.runtime import Steps
+from kvorum.dynamodb.schema import request_types
 from kvorum.dynamodb.schema.request_types import Name, NamedTable, Shape
 from kvorum.dynamodb.schema.request_validation import decode, table_arn
+from kvorum.dynamodb.store.catalog import TableRecord
 from kvorum.dynamodb.tables import operations as tables
 from kvorum.dynamodb.tables.unsupported import existing_table
 from kvorum.emulator.item_calls import Document
-from kvorum.emulator.settings_store import Settings, SettingsStore
+from kvorum.emulator.replica_settings import run_in_region
+from kvorum.emulator.settings_store import ReplicaSettings, Settings, SettingsStore
 from kvorum.emulator.table_settings import TableSettings, check_policy
 
 # An UpdateTable with no other members than these changes nothing but replicas.
@@ -96,7 +99,7 @@ class TableOperations:
     def _update(self, call: ApiCall) -> Steps[bytes]:
         request = decode(UpdateTable, call.body)
         if not request.replica_updates:
-            return (yield from self._with_settings(call, (yield from tables.update_table(call))))
+            return (yield from self._with_settings(call, (yield from self._update_table(call))))
         record = yield from existing_table(call, request.table_name)
         if _remove_member(call, "ReplicaUpdates").keys() - REPLICA_MEMBERS:
             raise invalid("Replica modification must be the only operation in the request")
@@ -106,8 +109,20 @@ class TableOperations:
 
         yield from self._store.change(call, record.id, edit)
         self._store.log_once("Replicas are stored, but all regions use the same table, without lag")
-        response = encode({"TableDescription": tables.table_description(call, record, "UPDATING")})
-        return (yield from self._with_settings(call, response))
+        return (yield from self._with_settings(call, _updating(call, record)))
+
+    def _update_table(self, call: ApiCall) -> Steps[bytes]:
+        """Run an UpdateTable. If it only sets the deletion protection, it may be for a replica."""
+        request = decode(request_types.UpdateTable, call.body)
+        if msgspec.to_builtins(request).keys() != {"TableName", "DeletionProtectionEnabled"}:
+            return (yield from tables.update_table(call))
+        record = yield from existing_table(call, request.table_name)
+
+        def protect(body: bytes, replica: ReplicaSettings) -> bytes:
+            replica.is_protected = bool(request.deletion_protection_enabled)
+            return _updating(call, record)
+
+        return (yield from run_in_region(self._store, tables.update_table, protect, call))
 
     def _with_settings(self, call: ApiCall, body: bytes) -> Steps[bytes]:
         """Add the replicas and the RestoreSummary to a response that describes a table."""
@@ -118,6 +133,8 @@ class TableOperations:
         settings = yield from self._store.of(call, table["TableId"])
         if settings.restore:
             table["RestoreSummary"] = settings.restore
+        if (own := settings.of_replicas.get(call.client.region())) is not None:
+            table["DeletionProtectionEnabled"] = own.is_protected
         if settings.replicas:
             table["GlobalTableVersion"] = "2019.11.21"
             table["MultiRegionConsistency"] = settings.consistency
@@ -144,8 +161,11 @@ def _update_replicas(settings: Settings, request: UpdateTable, own_region: str) 
                 "Replica specified in the Replica Update or Replica Delete action of the request"
                 " was not found."
             )
+        if replica is update.create:
+            settings.of_replicas[region] = ReplicaSettings()
         if replica is update.delete:
             del replicas[region]
+            settings.of_replicas.pop(region, None)
         else:
             replicas[region] = replicas.get(region, {}) | _described(replica)
     settings.replicas = replicas if len(replicas) > 1 else {}
@@ -165,6 +185,10 @@ def _remove_member(call: ApiCall, name: str) -> Document:
     others = {key: value for key, value in members.items() if key != name and value is not None}
     call.body = encode(others)
     return others
+
+
+def _updating(call: ApiCall, record: TableRecord) -> bytes:
+    return encode({"TableDescription": tables.table_description(call, record, "UPDATING")})
 
 
 def _table_id(response: bytes) -> str:

@@ -202,7 +202,9 @@ class DynamoNode(HttpNode):
             while self.api.maintenance._is_in_round:
                 self.run_for(0.001)
 
-    def boto3(self, service: str = "dynamodb", *, checked: bool = True) -> Any:
+    def boto3(
+        self, service: str = "dynamodb", *, checked: bool = True, region: str = "eu-west-1"
+    ) -> Any:
         """Return a boto3 client whose requests go to this node.
 
         ``checked=False`` turns off boto3's parameter validation, so that it sends invalid requests.
@@ -211,7 +213,7 @@ class DynamoNode(HttpNode):
         client = boto3.client(
             service,
             endpoint_url="http://localhost:1",
-            region_name="eu-west-1",
+            region_name=region,
             aws_access_key_id="key",
             aws_secret_access_key="secret",
             config=Config(parameter_validation=checked, retries={"max_attempts": 0}),

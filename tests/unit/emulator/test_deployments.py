@@ -93,6 +93,23 @@ def test_replica_is_described_until_it_is_deleted(node):
     assert "Replicas" not in update("Delete")["TableDescription"]
 
 
+def test_replica_has_its_own_recovery_protection_and_tags(node):
+    node.db.update_table(**THINGS, ReplicaUpdates=[{"Create": {"RegionName": "us-west-2"}}])
+    expected = {node.db: True, node.boto3(region="us-west-2"): False}
+    for db, is_on in expected.items():
+        arn = db.describe_table(**THINGS)["Table"]["TableArn"]
+        recovery = {"PointInTimeRecoveryEnabled": is_on}
+        db.update_continuous_backups(**THINGS, PointInTimeRecoverySpecification=recovery)
+        db.update_table(**THINGS, DeletionProtectionEnabled=is_on)
+        db.tag_resource(ResourceArn=arn, Tags=[{"Key": "on", "Value": str(is_on)}])
+    for db, is_on in expected.items():
+        described = db.describe_table(**THINGS)["Table"]
+        assert described["DeletionProtectionEnabled"] == is_on
+        assert ("RecoveryPeriodInDays" in str(db.describe_continuous_backups(**THINGS))) == is_on
+        tags = db.list_tags_of_resource(ResourceArn=described["TableArn"])["Tags"]
+        assert tags == [{"Key": "on", "Value": str(is_on)}]
+
+
 def back_up(node, name="first"):
     return node.db.create_backup(**THINGS, BackupName=name)["BackupDetails"]["BackupArn"]
 
