@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from kvorum.testing.dynamodb import DynamoDB
 
 NODE: Final = pytest.StashKey["DynamoDB"]()
+USES_NODE: Final = pytest.StashKey[bool]()  # Set for the tests that have the fixture.
 AUTOSTART: Final = "kvorum_dynamodb_autostart"
 SESSION_FIXTURE: Final = "kvorum_dynamodb_session"
 
@@ -97,8 +98,11 @@ def _kvorum_dynamodb_node(pytestconfig: pytest.Config) -> Iterator["DynamoDB"]:
 
 
 @pytest.fixture
-def kvorum_dynamodb(_kvorum_dynamodb_node: "DynamoDB") -> Iterator["DynamoDB"]:
+def kvorum_dynamodb(
+    _kvorum_dynamodb_node: "DynamoDB", request: pytest.FixtureRequest
+) -> Iterator["DynamoDB"]:
     """A DynamoDB API that is reset after the test. AWS clients created during the test use it."""
+    request.node.stash[USES_NODE] = True
     with _environment(_kvorum_dynamodb_node):
         yield _kvorum_dynamodb_node
     _kvorum_dynamodb_node.reset()
@@ -112,9 +116,9 @@ def kvorum_dynamodb_session(_kvorum_dynamodb_node: "DynamoDB") -> Iterator["Dyna
 
 
 @pytest.fixture(autouse=True)
-def _kvorum_dynamodb_reset(request: pytest.FixtureRequest) -> None:
-    """Reset the node also after a test that uses it only through a longer-lived fixture."""
-    if SESSION_FIXTURE in request.fixturenames:
+def _kvorum_dynamodb_implied(request: pytest.FixtureRequest) -> None:
+    """Add the fixture to a test that has only the strict marker or a longer-lived fixture."""
+    if SESSION_FIXTURE in request.fixturenames or request.node.get_closest_marker("kvorum_strict"):
         request.getfixturevalue("kvorum_dynamodb")
 
 
@@ -125,7 +129,7 @@ def _kvorum_dynamodb_reset(request: pytest.FixtureRequest) -> None:
 def pytest_fixture_setup(request: Any) -> Generator[None, Any, None]:
     """Keep the tables that a fixture with a wider scope than a test creates, until its teardown."""
     node = request.config.stash.get(NODE, None)
-    if node is None or request.scope == "function":
+    if node is None or request.scope == "function" or SESSION_FIXTURE not in request.fixturenames:
         yield
         return
     before, created = node.table_names(), set[str]()
@@ -144,16 +148,14 @@ def pytest_fixture_setup(request: Any) -> Generator[None, Any, None]:
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, None]:
     """Apply strict mode to the test itself, but not to its fixtures, whose data counts as old."""
-    node = item.config.stash.get(NODE, None)
-    marker = item.get_closest_marker("kvorum_strict")
-    if node is not None and _uses_node(item):
-        arguments, options = (marker.args, marker.kwargs) if marker else ((), {})
-        if marker is not None or item.config.getoption("--kvorum-strict"):
-            _set_strict(node, item.config.getoption("--kvorum-without"), *arguments, **options)
-            yield
-            node.strict(False)
-            return
+    config, marker = item.config, item.get_closest_marker("kvorum_strict")
+    if USES_NODE not in item.stash or not (marker or config.getoption("--kvorum-strict")):
+        yield
+        return
+    arguments, options = (marker.args, marker.kwargs) if marker else ((), {})
+    _set_strict(config.stash[NODE], config.getoption("--kvorum-without"), *arguments, **options)
     yield
+    config.stash[NODE].strict(False)
 
 
 def _set_strict(
@@ -162,18 +164,13 @@ def _set_strict(
     node.strict(enabled, without=[*never, *([without] if isinstance(without, str) else without)])
 
 
-def _uses_node(item: pytest.Item) -> bool:
-    return "_kvorum_dynamodb_node" in getattr(item, "fixturenames", ())
-
-
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     """Add what strict mode and fault rules have done to the report of a failed test."""
     report = (yield).get_result()
-    node = item.config.stash.get(NODE, None)
-    if report.failed and report.when != "teardown" and node is not None and _uses_node(item):
+    if report.failed and report.when != "teardown" and USES_NODE in item.stash:
         try:
-            text = "\n".join(node.explanations())
+            text = "\n".join(item.config.stash[NODE].explanations())
         except OSError as error:
             text = f"The node does not respond: {error}"
         if text:
