@@ -69,6 +69,11 @@ class Control:
         yield from self._emulator.strict.configure(call, self._initial_behaviors)
         return b"{}"
 
+    def stop(self, call: ApiCall) -> Steps[bytes]:
+        """Switch off all behaviors."""
+        yield from self._emulator.strict.configure(call, frozenset())
+        return b"{}"
+
     def unknown_route(self, call: ApiCall) -> Steps[bytes]:
         yield from ()
         raise invalid(f"There is no such route. Use one of {', '.join(self.routes)}")

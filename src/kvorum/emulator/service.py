@@ -55,8 +55,18 @@ class EmulatorApi(DynamoApi):
         self.emulator.faults.clear()  # Delayed calls must not hold up the shutdown.
         super().refuse()
 
+    def _is_only_node(self) -> bool:
+        """Return whether no other node has joined. If one has, the port serves the plain API."""
+        if len(self.driver.node.ring.topology.members) == 1:
+            return True
+        if self.emulator.strict.behaviors:
+            ApiCall(self.state, self._control.stop).begin()
+        return False
+
     @override
     def operation(self, service: bytes, name: bytes) -> Operation | None:
+        if not self._is_only_node():
+            return super().operation(service, name)
         text = name.decode("latin-1")
         own = self.emulator.operations.get(text) if service == TABLE_SERVICE else None
         operation = own or super().operation(service, name)
@@ -66,7 +76,7 @@ class EmulatorApi(DynamoApi):
     def exchange(
         self, connection: HttpConnection, method: bytes, url: bytes, headers: Headers
     ) -> HttpExchange:
-        if not url.startswith(CONTROL_PREFIX) or method == b"OPTIONS":
+        if not url.startswith(CONTROL_PREFIX) or method == b"OPTIONS" or not self._is_only_node():
             return super().exchange(connection, method, url, headers)
         # These requests need no special header, so any web page could send one without a preflight.
         origin = headers.get(b"origin", b"").decode("latin-1")

@@ -9,6 +9,7 @@ from contextlib import closing, contextmanager
 
 import boto3
 import pytest
+from botocore.exceptions import ClientError
 
 from kvorum.cli.node.child_processes import free_ports
 from kvorum.errors import CommandFailed
@@ -188,3 +189,30 @@ def test_command_accepts_the_arguments_of_dynamodb_local(tmp_path):
             assert client.list_tables()["TableNames"] == expected
             if not expected:
                 client.create_table(**table("carts", "user"))
+
+
+@pytest.mark.long
+def test_emulation_ends_when_another_node_joins():
+    *ports, second = free_ports(4)
+    join = [f"--join=127.0.0.1:{ports[1]}", f"--listen=127.0.0.1:{second}", "--engine=memory"]
+    with serving(ports, "--strict") as client:
+        client.create_table(**table("carts", "user"))
+        carts = {"TableName": "carts"}
+        arn = client.describe_table(**carts)["Table"]["TableArn"]
+
+        def refuses_policies():
+            try:
+                client.put_resource_policy(ResourceArn=arn, Policy="{}")
+            except ClientError as error:
+                return "is not supported" in str(error)
+            return False
+
+        assert not refuses_policies()
+        with subprocess.Popen([*KVORUM, "serve", "--name=b", *join]) as other:
+            try:
+                wait_until(refuses_policies, "the cluster accepts a policy")
+                for user in "abc":
+                    client.put_item(**carts, Item={"user": {"S": user}})
+                assert client.scan(**carts)["Count"] == 3
+            finally:
+                other.terminate()
