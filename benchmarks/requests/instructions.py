@@ -1,11 +1,13 @@
 """Count instructions and system calls per request. Instruction counts do not depend on load.
 
-1. The three nodes of ``coordination.py`` run under valgrind. Only the functions that handle
-   requests, batches and responses are counted. The client, which runs in the same process, is
-   excluded, and so are system calls, event loops and the disk.
-2. A real single-node cluster runs under valgrind and receives requests on 64 connections at once.
+1. Three nodes with flushed LMDB files run under valgrind (``flushed_nodes.py``). Only this part
+   includes the checks of reads, large keys and a low request rate.
+2. The three in-memory nodes of ``coordination.py`` run under valgrind. Only the functions that
+   handle requests, batches and responses are counted. The client, which runs in the same process,
+   is excluded, and so are system calls, event loops and the disk.
+3. A real single-node cluster runs under valgrind and receives requests on 64 connections at once.
    This count covers all user-space work, including connections and the event loop.
-3. Three real nodes run under load while their reads, writes and sleeps are counted. Each read is
+4. Three real nodes run under load while their reads, writes and sleeps are counted. Each read is
    one event loop callback, and a node sleeps when no more input is waiting. Lower counts therefore
    mean that more requests share a loop iteration.
 """
@@ -21,15 +23,19 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from mypyc.namegen import make_module_translation_map
 from rich.console import Console
 
+from benchmarks.harness.c_programs import FLAGS
 from benchmarks.harness.clusters import HELLO, kvorum_cluster
+from benchmarks.harness.installations import copy_package
 from benchmarks.harness.load import Load, Step
 from benchmarks.harness.micro_cases import BATCH, VALUE
+from benchmarks.harness.progress import reporting
 from benchmarks.harness.results import ROOT, append, show
+from benchmarks.requests import flushed_nodes
 from kvorum.compiler.modules import compiled_modules
 from kvorum.model.quorum import Durability
 from kvorum.model.tables import DEFAULT_TABLE_ID
@@ -42,6 +48,7 @@ from kvorum.wire.framing import GET_OK, PUT_OK, WELCOME
 from scripts import compiled
 
 FIGURE: Final = "Instructions per request, summed over all nodes"
+FLUSHED: Final = "Instructions per request on flushed LMDB files, summed over three nodes"
 SYSTEM_CALLS: Final = "System calls and sleeps per request"
 PERCENTS: Final = {"puts": 100, "gets": 0}
 CONNECTIONS: Final = 256
@@ -57,6 +64,62 @@ gc.disable()  # Collections would happen at different points in each run.
 with getattr(coordination, sys.argv[1]).prepare() as repeat:
     repeat(int(sys.argv[2]))
 """
+
+
+class Plan(NamedTuple):
+    """The parameters of the cases with flushed LMDB files."""
+
+    build: Path | None = None  # A kvorum package. The default is the compiled working tree.
+    baseline: Path | None = None
+    records: int = flushed_nodes.RECORDS
+    only: tuple[str, ...] = ()
+
+    def chosen(self) -> list[flushed_nodes.Case]:
+        """Return the cases whose name contains all texts in ``only``."""
+        return [
+            case for case in flushed_nodes.CASES if all(text in case.name for text in self.only)
+        ]
+
+
+def measure_flushed(plan: Plan, package: Path) -> dict[str, int]:
+    """Return the instructions per request of each case, beyond those of idle nodes."""
+    with tempfile.TemporaryDirectory(prefix="kvorum-bench-") as name:
+        folder, cases = Path(name), plan.chosen()
+        library, source = folder / "callgrind.so", copy_package(package, folder / "source")
+        code = Path(__file__).with_name("callgrind.c")
+        subprocess.run(["gcc", *FLAGS, "-shared", "-fPIC", "-o", library, code], check=True)
+        command = ["valgrind", "--quiet", "--tool=callgrind", "--instr-atstart=no"]
+        command += ["--collect-atstart=no", f"--callgrind-out-file={folder}/profile"]
+        command += [sys.executable, "-m", flushed_nodes.__name__, str(library), name]
+        command += [str(plan.records), *(case.name for case in cases)]
+        environment = os.environ | {"PYTHONPATH": f"{source}:{ROOT}", "PYTHONHASHSEED": "0"}
+        subprocess.run(command, env=environment, check=True)
+        totals = dict(_total(file.read_text()) for file in folder.glob("profile.*"))
+    return {
+        case.name: (totals[case.name] - totals[f"idle after {case.name}"]) // case.requests
+        for case in cases
+    }
+
+
+def _total(profile: str) -> tuple[str, int]:
+    """Return the label of a callgrind profile, and its number of instructions."""
+    label = re.search(r"^desc: Trigger: Client Request: (.*)", profile, re.MULTILINE)
+    total = re.search(r"^totals: (\d+)", profile, re.MULTILINE)
+    assert label is not None
+    assert total is not None
+    return label[1], int(total[1])
+
+
+def _flushed_rows(plan: Plan) -> list[dict[str, Any]]:
+    counts = measure_flushed(plan, plan.build or compiled.folder() / "kvorum")
+    rows: list[dict[str, Any]] = [
+        {"figure": FLUSHED, "operation": name, "instructions": count}
+        for name, count in counts.items()
+    ]
+    if plan.baseline is not None:
+        for row, old in zip(rows, measure_flushed(plan, plan.baseline).values(), strict=True):
+            row |= {"baseline": old, "ratio": row["instructions"] / old}
+    return rows
 
 
 def measure(case: str, source: Path) -> int:
@@ -190,8 +253,19 @@ def _collected(output: str) -> int:
     return int(match[1])
 
 
-def run(console: Console, results: Path) -> list[dict[str, Any]]:
+def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
     """Run the benchmark, print and save the results, and return them."""
+    with reporting(console, "flushed LMDB files"):
+        rows = _flushed_rows(plan)
+    show(FLUSHED, rows, console)
+    # The other parts depend on the internals of the working tree.
+    if not (plan.only or plan.build or plan.baseline):
+        rows += _run_other_parts(console)
+    append("instructions", rows, results)
+    return rows
+
+
+def _run_other_parts(console: Console) -> list[dict[str, Any]]:
     source = compiled.folder()
     rows = [
         {"figure": FIGURE, "operation": case, "instructions": measure(case, source)}
@@ -207,5 +281,4 @@ def run(console: Console, results: Path) -> list[dict[str, Any]]:
         row for engine in ("memory", "lmdb") for row in measure_system_calls(source, engine)
     ]
     show(SYSTEM_CALLS, system_calls, console)
-    append("instructions", rows + system_calls, results)
     return rows + system_calls
