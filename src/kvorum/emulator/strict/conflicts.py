@@ -21,8 +21,8 @@ from kvorum.emulator.item_calls import SINGLE_WRITES, TRANSACTIONS, ItemCall
 from kvorum.emulator.strict.token_bucket import TokenBucket
 
 POLL_SECONDS: Final = 0.001
-HOLD_US: Final = 25_000  # Roughly the duration of a transaction in AWS.
-BUDGET_US: Final = 3 * HOLD_US
+HOLD_US: Final = 25_000  # On a busy machine, threads miss each other if the hold is half as long.
+BUDGET_US: Final = 2 * HOLD_US
 BUDGET_US_PER_SECOND: Final = 50_000
 ONGOING: Final = "Transaction is ongoing for the item"
 
@@ -71,7 +71,7 @@ class Conflicts:
         while call.env.now < began + HOLD_US and not transaction.has_conflicted:
             yield from call.pause(POLL_SECONDS)
             # With a single connection, a second one may be about to open. That is less likely than
-            # a call on an open connection, so most of the budget is saved for later.
+            # a call on an open connection, so part of the budget is saved for later.
             if self._connections() == 1 and available < BUDGET_US:
                 return
         budget.take(min(call.env.now - began, HOLD_US))
