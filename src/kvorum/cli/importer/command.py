@@ -7,7 +7,7 @@ interrupted import resumes where it stopped (see ``resume_point.py``).
 import gc
 import sys
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from contextlib import contextmanager
 from itertools import islice
 from typing import Annotated, BinaryIO, Final
@@ -23,6 +23,7 @@ from kvorum.cli.framework.common_options import (
 )
 from kvorum.cli.framework.error_handling import using
 from kvorum.cli.framework.output import out, records_text
+from kvorum.cli.importer.csv_records import Escape
 from kvorum.cli.importer.data_warnings import DataWarnings
 from kvorum.cli.importer.dynamodb_items import ItemReader, ItemWriter, check_columns, read_types
 from kvorum.cli.importer.files import data_files
@@ -80,6 +81,12 @@ Format = Annotated[
 Encoding = Annotated[
     str, "--encoding NAME", "The character encoding of the file, if it is neither UTF-8 nor UTF-16."
 ]
+QuoteEscape = Annotated[
+    Escape | None,
+    "--escape",
+    'How CSV cells contain a quote: as "" (double) or as \\" (backslash). By default, this is '
+    "detected from the first such cell.",
+]
 
 
 def import_records(
@@ -93,6 +100,7 @@ def import_records(
     numbers: Numbers = "",
     format: Format = None,
     encoding: Encoding = "",
+    escape: QuoteEscape = None,
     from_start: Annotated[
         bool, "--from-start", "Start over instead of resuming an interrupted import."
     ] = False,
@@ -126,11 +134,11 @@ def import_records(
             partition_key = items.keys[0][0] if key is None else key
             columns = choose_columns(partition_key, sort_key, None, expires_at, numbers)
             check_columns(items, columns, has_value=value is not None)
-            target = _ItemTarget(client, items, columns)
+            target = _ItemTarget(client, items, columns, escape)
         else:
             columns = choose_columns(key, sort_key, value, expires_at, numbers)
-            target = _RecordTarget(client, table, columns)
-        choices = repr((format, encoding, columns)).encode()
+            target = _RecordTarget(client, table, columns, escape)
+        choices = (repr((format, encoding, columns)) + (escape or "")).encode()
         identity = b"\0".join((client.topology.cluster_id, target.table_id, choices))
         imports: list[_FileImport] = []
         for data_file in files:
@@ -141,16 +149,17 @@ def import_records(
     # skips the finished files.
     for finished in imports:
         finished.resume_point.remove()
-    _report(imports)
+    _report(imports, {file, *(more_files or ())})
 
 
 class _RecordTarget:
     """A native table as the destination of an import."""
 
-    def __init__(self, client: Client, name: str, columns: Columns) -> None:
+    def __init__(self, client: Client, name: str, columns: Columns, escape: Escape | None) -> None:
         self._client = client
         self._name = name
         self._columns = columns
+        self._escape = escape
         settings = _table_named(client, name)
         if settings.resolution == Resolution.ATOMIC and is_storage_name(name):
             raise BadRequest(native_write_refusal(name))
@@ -158,7 +167,7 @@ class _RecordTarget:
         self.table_id = settings.id
 
     def rows(self, lines: Iterator[str], kind: FormatName | None, warnings: DataWarnings) -> Rows:
-        return read_rows(lines, kind, self._columns, warnings)
+        return read_rows(lines, kind, self._columns, warnings, self._escape)
 
     def loading(
         self, done: ImportProgress, show: ProgressCallback, notify: NoteCallback
@@ -169,15 +178,19 @@ class _RecordTarget:
 class _ItemTarget:
     """A DynamoDB table as the destination of an import."""
 
-    def __init__(self, client: Client, table: ItemTable, columns: Columns) -> None:
+    def __init__(
+        self, client: Client, table: ItemTable, columns: Columns, escape: Escape | None
+    ) -> None:
         self._client = client
         self._table = table
         self._types = read_types(client, table)
         self._numbers = columns.numbers
+        self._escape = escape
         self.table_id = table.storage.encode()
 
     def rows(self, lines: Iterator[str], kind: FormatName | None, warnings: DataWarnings) -> Rows:
-        return ItemReader(self._table, self._types, self._numbers, warnings).rows(lines, kind)
+        reader = ItemReader(self._table, self._types, self._numbers, warnings)
+        return reader.rows(lines, kind, self._escape)
 
     def loading(
         self, done: ImportProgress, show: ProgressCallback, notify: NoteCallback
@@ -193,7 +206,7 @@ class _FileImport:
 
     def __init__(self, file: str, identity: bytes) -> None:
         """``identity`` identifies the cluster, table and options that saved progress must match."""
-        self._file = file
+        self.file = file
         self.name = "standard input" if file == "-" else file
         self.resume_point = ResumePoint(file if file != "-" else "", identity)
         self.progress = ImportProgress()
@@ -209,7 +222,7 @@ class _FileImport:
     ) -> None:
         """Write the rows of the file, skipping those that an interrupted import already wrote."""
         name, resume_point = self.name, self.resume_point
-        with _open_input(self._file) as stream:
+        with _open_input(self.file) as stream:
             if not from_start:
                 self.progress = _previous_progress(name, resume_point, stream)
             counted = CountedFile(stream)
@@ -283,8 +296,12 @@ def _print_warnings(name: str, warnings: DataWarnings, has_refused_rows: bool) -
         )
 
 
-def _report(imports: list[_FileImport]) -> None:
-    """Print the outcome of all files. Raises ``CommandFailed`` if any row was rejected."""
+def _report(imports: list[_FileImport], named: Container[str]) -> None:
+    """Print the outcome of all files. Raises ``CommandFailed`` if any row was rejected.
+
+    ``named`` has the paths that the user gave.
+    """
+    has_rows = any(one.progress.rows for one in imports)
     total = ImportProgress()
     left_out: Counter[str] = Counter()
     problems: list[dict[str, object]] = []
@@ -304,6 +321,12 @@ def _report(imports: list[_FileImport]) -> None:
             {**where, "line": warning.line, "cause": warning.text, "rows": warning.rows}
             for warning in file_import.warnings.all()
         ]
+        # Some files in the folder of a DynamoDB export are normally empty.
+        if not done.rows and (file_import.file in named or not has_rows):
+            out.note(f"{file_import.name} contains no records")
+            warnings.append(
+                {**where, "line": 1, "cause": "the file contains no records", "rows": 0}
+            )
         refusals += [f"{file_import.name}, line {line}: {cause}" for line, cause in done.problems]
     for refusal in refusals[1:PROBLEMS_SHOWN]:
         out.note(refusal)

@@ -13,6 +13,7 @@ from typing import Any, Final
 from msgspec import DecodeError, Raw
 from msgspec.json import decode
 
+from kvorum.cli.importer.csv_records import Escape
 from kvorum.cli.importer.data_warnings import DataWarnings
 from kvorum.cli.importer.foreign_formats import JSON_NUMBER, typed_collection
 from kvorum.cli.importer.readers import BadRow, read_table
@@ -31,6 +32,7 @@ def read_items(
     numbers: tuple[str, ...],
     scalars: Container[str],
     warnings: DataWarnings,
+    escape: Escape | None,
 ) -> Iterator[tuple[int, Cells] | BadRow]:
     """Yield each row with its line number.
 
@@ -43,7 +45,7 @@ def read_items(
     has_types = all(column in header for column in typed_keys)
     is_from_console = _QUOTED_HEADER.fullmatch(header) is not None
     needed = typed_keys if has_types else [*dict.fromkeys([*keys, *numbers])]
-    for record in read_table(chain([header], lines), (), needed).rows:
+    for record in read_table(chain([header], lines), (), needed, warnings, escape).rows:
         if isinstance(record, BadRow):
             yield record
             continue

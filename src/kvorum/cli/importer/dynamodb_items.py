@@ -12,6 +12,7 @@ from msgspec.json import Decoder, encode
 
 from kvorum.cli.data.dynamodb_tables import new_call_id, run_operation
 from kvorum.cli.data.export import FormatName
+from kvorum.cli.importer.csv_records import Escape
 from kvorum.cli.importer.data_warnings import DataWarnings
 from kvorum.cli.importer.dynamodb_csv import Cells, read_items
 from kvorum.cli.importer.foreign_formats import (
@@ -100,7 +101,9 @@ class ItemReader:
         self._numbers = numbers
         self._warnings = warnings
 
-    def rows(self, lines: Iterator[str], kind: FormatName | None) -> Iterator[Row | BadRow]:
+    def rows(
+        self, lines: Iterator[str], kind: FormatName | None, escape: Escape | None = None
+    ) -> Iterator[Row | BadRow]:
         """Yield a row for each item. The row's only value is the item in DynamoDB JSON."""
         first = list(islice(lines, 1))
         if first and _ION.match(first[0]):
@@ -114,7 +117,9 @@ class ItemReader:
         records: Iterator[tuple[int, Fields | Cells] | BadRow]
         if file_format == "csv":
             scalars = {*self._types.keys, self._types.expiry}
-            records = read_items(lines, self._key_types, self._numbers, scalars, self._warnings)
+            records = read_items(
+                lines, self._key_types, self._numbers, scalars, self._warnings, escape
+            )
         else:
             records = read_documents(lines, self._warnings, self._items_in)
         for record in records:

@@ -15,6 +15,7 @@ from typing import Any, Final, NamedTuple
 from msgspec import DecodeError, Raw
 from msgspec.json import Decoder
 
+from kvorum.cli.importer.csv_records import CsvRecords, Escape, Records
 from kvorum.cli.importer.data_warnings import DataWarnings
 from kvorum.cli.importer.foreign_formats import Fields, continuation_field, records_in
 from kvorum.errors import CommandFailed, SettingsInvalid
@@ -55,6 +56,10 @@ _JSON_AFTER_TEXT: Final = re.compile(r'\s*([^,;\t|"[{]*[^,;\t|"[{\s])\s*\[?\s*\{
 DELIMITERS: Final = ",;\t|"
 # The CSV header must be within this many lines. Titles and empty rows may precede it.
 HEADER_LINES_MAX: Final = 20
+# Cells that are unlikely to be the name of a column: numbers, dates, UUIDs and e-mail addresses.
+_DATA_CELL: Final = re.compile(
+    r"[-+]?\d[\d.,:/+TZ -]*|[0-9a-fA-F]{8}(?:-?[0-9a-fA-F]{4}){4,}|[^@\s]+@[^@\s]+"
+)
 # Matches strings and brackets, which are enough to find the end of a JSON document.
 _JSON_TOKENS: Final = re.compile(r'"[^"\\]*+(?:\\.[^"\\]*+)*+"?|[][{}]', re.DOTALL)
 # The characters that may separate documents, including the record separator of RFC 7464.
@@ -246,11 +251,19 @@ class CsvTable(NamedTuple):
     rows: Iterator[tuple[int, dict[str, str]] | BadRow]
 
 
-def read_table(lines: Iterator[str], known: Sequence[str], needed: Collection[str]) -> CsvTable:
+def read_table(
+    lines: Iterator[str],
+    known: Sequence[str],
+    needed: Sequence[str],
+    warnings: DataWarnings,
+    escape: Escape | None = None,
+    loose: Collection[str] = (),
+) -> CsvTable:
     """Find the CSV header, skipping titles and empty rows, and read the rows after it.
 
-    The header is the first line that contains all ``needed`` names. The ``known`` names are matched
-    regardless of case, and a space matches an underscore.
+    The header is the first line that contains all ``needed`` names, of which the first is the
+    key's. The ``known`` and ``loose`` names are matched regardless of case, and a space matches an
+    underscore. Only the ``known`` names replace the header's spelling.
     """
     csv.field_size_limit(CELL_MAX)
     top = list(islice(lines, HEADER_LINES_MAX))
@@ -259,7 +272,7 @@ def read_table(lines: Iterator[str], known: Sequence[str], needed: Collection[st
         for delimiter in DELIMITERS:
             cells = _first_row(top[above:], delimiter)
             names = [canonical_names.get(_normalize_name(cell), cell.strip()) for cell in cells]
-            if not set(needed).issubset(names):
+            if _missing_columns(names, needed, loose):
                 continue
             while not names[-1]:
                 names.pop()
@@ -267,9 +280,29 @@ def read_table(lines: Iterator[str], known: Sequence[str], needed: Collection[st
                 raise CommandFailed(f"line {above + 1}: two columns are named {duplicates[0]!r}")
             # Tables that were typed by hand often have a space after each delimiter.
             spaced = all(cell.startswith(" ") for cell in cells[1:] if cell)
-            rows = _rows(chain(top[above:], lines), above, names, delimiter, spaced)
-            return CsvTable(above + 1, names, rows)
-    raise CommandFailed(_missing_header_message(top, canonical_names, needed))
+            if _looks_like_data(needed[0]):
+                text = "this line was used as the header, and not imported, but it looks like data"
+                warnings.note("header", above + 1, text)
+            records = CsvRecords(delimiter, spaced, warnings).read(
+                chain(top[above:], lines), above + 1, escape
+            )
+            return CsvTable(above + 1, names, _rows(records, names, delimiter))
+    raise CommandFailed(_missing_header_message(top, canonical_names, needed, loose))
+
+
+def columns_named(name: str, names: Collection[str]) -> list[str]:
+    """Return the column with exactly this name, or else those that differ only in spelling."""
+    if name in names:
+        return [name]
+    return [other for other in names if _normalize_name(other) == _normalize_name(name)]
+
+
+def _missing_columns(names: list[str], needed: Sequence[str], loose: Collection[str]) -> list[str]:
+    return [
+        name
+        for name in needed
+        if not (columns_named(name, names) if name in loose else name in names)
+    ]
 
 
 def _first_row(lines: list[str], delimiter: str) -> list[str]:
@@ -284,7 +317,7 @@ def _normalize_name(name: str) -> str:
 
 
 def _missing_header_message(
-    top: list[str], canonical_names: dict[str, str], needed: Collection[str]
+    top: list[str], canonical_names: dict[str, str], needed: Sequence[str], loose: Collection[str]
 ) -> str:
     """Return the error message for a file without a usable header.
 
@@ -297,13 +330,13 @@ def _missing_header_message(
         if match := _JSON_AFTER_TEXT.match(text):
             return f"the JSON on line {number} is preceded by {match[1][:40]!r}. Remove that text"
     rows = (
-        (number, _first_row([line], delimiter))
+        (number, delimiter, _first_row([line], delimiter))
         for number, line in enumerate(top, 1)
         for delimiter in DELIMITERS
     )
-    line, names = max(rows, key=lambda row: len([*filter(str.strip, row[1])]))
-    present = {canonical_names.get(_normalize_name(name), name.strip()) for name in names}
-    missing = [name for name in needed if name not in present]
+    line, delimiter, names = max(rows, key=lambda row: len([*filter(str.strip, row[2])]))
+    present = [canonical_names.get(_normalize_name(name), name.strip()) for name in names]
+    missing = _missing_columns(present, needed, loose)
     # Some names match, so this line is almost certainly the header.
     if len(missing) < len(needed) and "value" not in missing:
         return (
@@ -312,10 +345,22 @@ def _missing_header_message(
     text = f"no header with the columns {listed(needed)} was found. Line {line} has {listed(names)}"
     if len(names) == 1:
         return f"{text}; cells must be separated by a comma, semicolon, tab or |"
-    text += f"; to use the first column as the key, add --key {quote(names[0])}"
-    if "value" in needed:
-        text += ". If that line is data, insert the header line 'key,value' above it"
-    return text
+    choose_key = f"to use the first column as the key, add --key {quote(names[0].strip())}"
+    below = _first_row(top[line:], delimiter)
+    if not any(map(_looks_like_data, names)) and any(map(_looks_like_data, below)):
+        return f"{text}; {choose_key}"
+    # If the line is data, --key would drop it, and turn its cells into the names of all fields.
+    if len(names) == len(needed):
+        add_header = f"insert the header line {delimiter.join(needed)!r} above it"
+    else:
+        add_header = f"insert a header line above it that names the {len(names)} columns"
+    if _looks_like_data(names[0]):
+        return f"{text}, which looks like data; {add_header}"
+    return f"{text}. If that line is data, {add_header}. If it is the header: {choose_key}"
+
+
+def _looks_like_data(cell: str) -> bool:
+    return _DATA_CELL.fullmatch(cell.strip()) is not None
 
 
 def listed(names: Collection[str]) -> str:
@@ -325,20 +370,11 @@ def listed(names: Collection[str]) -> str:
 
 
 def _rows(
-    lines: Iterator[str], above: int, names: list[str], delimiter: str, spaced: bool
+    records: Records, names: list[str], delimiter: str
 ) -> Iterator[tuple[int, dict[str, str]] | BadRow]:
-    reader = csv.reader(lines, delimiter=delimiter, skipinitialspace=spaced, strict=True)
-    next(reader)
     width = len(names)
     is_kvorum_export = "encoding" in names
-    while True:
-        line = above + reader.line_num + 1
-        try:
-            cells = next(reader, None)
-        except csv.Error as error:
-            raise CommandFailed(f"line {line}: {error}; is a quote missing?") from None
-        if cells is None:
-            return
+    for line, cells in islice(records, 1, None):
         if len(cells) != width and (len(cells) < width or any(cells[width:])):
             if "".join(cells).strip():
                 yield BadRow(

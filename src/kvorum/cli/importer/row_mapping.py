@@ -11,12 +11,14 @@ from msgspec import DecodeError, Raw
 from msgspec.json import decode, encode, format
 
 from kvorum.cli.data.export import CELLS, FormatName, cell_bytes, without_quote
+from kvorum.cli.importer.csv_records import Escape
 from kvorum.cli.importer.data_warnings import DataWarnings
 from kvorum.cli.importer.foreign_formats import Field, Fields
 from kvorum.cli.importer.readers import (
     BEGINS_JSON,
     NOT_UTF8,
     BadRow,
+    columns_named,
     listed,
     read_documents,
     read_table,
@@ -109,7 +111,11 @@ def choose_columns(
 
 
 def read_rows(
-    lines: Iterator[str], kind: FormatName | None, columns: Columns, warnings: DataWarnings
+    lines: Iterator[str],
+    kind: FormatName | None,
+    columns: Columns,
+    warnings: DataWarnings,
+    escape: Escape | None = None,
 ) -> Iterator[Row | BadRow]:
     """Return the rows of a text. If ``kind`` is None, the format is detected.
 
@@ -119,7 +125,7 @@ def read_rows(
     if file_format is None:
         return iter(())
     if file_format == "csv":
-        return _merge_siblings(_read_csv(lines, columns, warnings))
+        return _merge_siblings(_read_csv(lines, columns, warnings, escape))
     return _read_json(lines, columns, warnings)
 
 
@@ -164,11 +170,14 @@ def _read_json(
 
 
 def _read_csv(
-    lines: Iterator[str], columns: Columns, warnings: DataWarnings
+    lines: Iterator[str], columns: Columns, warnings: DataWarnings, escape: Escape | None
 ) -> Iterator[tuple[Row | BadRow, int]]:
     """Yield each CSV row with its sibling number, which is 0 if the row is not a sibling."""
     needed = [columns.key, columns.value or columns.key, *columns.chosen, *columns.numbers]
-    table = read_table(lines, columns.known, [*dict.fromkeys(needed)])
+    needed = [*dict.fromkeys(needed)]
+    table = read_table(lines, columns.known, needed, warnings, escape, columns.numbers)
+    numbers = [column for name in columns.numbers for column in columns_named(name, table.names)]
+    columns = columns._replace(numbers=tuple(numbers))
     others = [name for name in table.names if name and name not in columns.known]
     if others and not columns.chosen:
         raise CommandFailed(f"line {table.line}: {_unknown_fields_message(others)}")

@@ -72,6 +72,21 @@ def test_import_of_a_scan_without_its_last_page_is_partial(terminal, tmp_path):
     assert terminal.stdout.startswith(b"ok: 2 ")
 
 
+@pytest.mark.parametrize("text", ["", "\n", "key,value\n", "[]"])
+def test_import_warns_about_a_file_without_records(terminal, tmp_path, text):
+    (empty := tmp_path / "empty.csv").write_text(text)
+    assert terminal.run("import", str(empty)) == 0
+    assert_mentions(terminal.stderr, "empty.csv", "no records")
+
+
+def test_import_takes_the_way_of_escaping_quotes_as_an_option(terminal, tmp_path):
+    (file := tmp_path / "paths.csv").write_text("key,value\npath,a\\\\b\n")
+    for options, expected in (((), rb"a\\b"), (("--escape", "backslash"), rb"a\b")):
+        assert terminal.run("import", str(file), *options) == 0
+        assert terminal.run("get", "path") == 0
+        assert terminal.stdout.strip() == expected
+
+
 def test_interrupted_import_resumes_where_it_stopped(
     terminal: Terminal, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

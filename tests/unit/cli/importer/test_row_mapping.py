@@ -2,6 +2,7 @@
 
 import gzip
 import io
+import re
 from typing import Any
 
 import pytest
@@ -244,11 +245,6 @@ def test_invalid_csv_row_is_reported_with_its_line_number() -> None:
             select_columns("id", numbers="price"),
             "line 1 lacks .*'price'.*'id'",
         ),
-        (
-            b"id,PRICE\na,1\n",
-            select_columns("id", numbers="price"),
-            "line 1 lacks .*'price'.*'id', 'PRICE'",
-        ),
         (b"Key,Name\na,1\n", select_columns(), "--key Key"),
         (b"a,1\nb,2\n", select_columns(), "the header line 'key,value' above it"),
         (b"a: 1\n", select_columns(), "separated by a comma"),
@@ -450,3 +446,34 @@ def test_json_objects_and_arrays_are_accepted_as_values() -> None:
         [RowValue(b'{"name":"Ann"}', "application/json", 0)],
         [RowValue(b"[1,2.0]", "application/json", 0)],
     ]
+
+
+def test_numbers_matches_the_header_as_key_does_and_keeps_its_spelling() -> None:
+    columns = select_columns("item_id", numbers="unit_price")
+    assert read_pairs(b"Item ID,Unit Price\na,1.5\n", columns) == {"a": '{"Unit Price":1.5}'}
+    assert read_pairs(b"id,N,n\na,1,2\n", select_columns("id", numbers="n")) == {
+        "a": '{"N":"1","n":2}'
+    }
+
+
+@pytest.mark.parametrize(
+    ("data", "key", "advice"),
+    [
+        (b"alice,book\nbob,pen\n", None, ["insert the header line 'key,value'", "--key alice"]),
+        (b"alice;3\nbob;4\n", None, ["insert the header line 'key;value'", "--key alice"]),
+        (b"17,Ann,3\n18,Ben,4\n", "id", ["insert a header line"]),
+        (b"ann@example.com,Ann\n", None, ["insert the header line 'key,value'"]),
+        (b"sku,price\nbook,3\n", None, ["--key sku"]),
+    ],
+)
+def test_first_advice_for_a_possibly_missing_header_drops_no_row(data, key, advice) -> None:
+    with pytest.raises(CommandFailed) as raised:
+        read(data, select_columns(key))
+    pattern = r"insert \w+ header line(?: '\S+')?|--key \S+"
+    assert re.findall(pattern, str(raised.value)) == advice
+
+
+def test_key_column_whose_name_looks_like_data_gets_a_warning() -> None:
+    warnings = DataWarnings()
+    read(b"17,Ann\n18,Ben\n", select_columns("17"), warnings=warnings)
+    assert warnings.has("header")
