@@ -9,6 +9,7 @@ from tests.support.kubernetes.tools import apply, follow_manual, render, sync_li
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1800)]
 # No machine can run such pods, which saves time in tests that concern only their number.
 NO_NODES = "resources.requests.cpu=99"
+FORCE = ("--server-side=false", "--force-replace")
 
 
 def test_argo_cd_starts_a_cluster_and_keeps_its_guards(cluster: Installation) -> None:
@@ -48,6 +49,39 @@ def check_rollback(cluster: Installation) -> None:
 def test_rollback_keeps_the_size(cluster: Installation, server_side: bool) -> None:
     cluster.install(NO_NODES, server_side=server_side)
     check_rollback(cluster)
+
+
+def test_replacing_the_stateful_set_is_refused_and_deletes_no_pod(cluster: Installation) -> None:
+    cluster.install(NO_NODES, server_side=False)
+    cluster.scale(4)
+    cluster.wait_for("pods", lambda: len(cluster.pods()) == 4)
+    pods = cluster.pod_ids()
+    with pytest.raises(RuntimeError, match="one pod"):
+        cluster.upgrade("image.tag=v2", *FORCE)
+    assert (cluster.size(), cluster.pod_ids()) == (4, pods)
+    cluster.upgrade("replicas=1")
+    assert cluster.size() == 1
+    cluster.scale(2)
+    cluster.scale(1)
+
+
+def test_pods_restore_the_size_of_a_replaced_or_recreated_stateful_set(
+    cluster: Installation,
+) -> None:
+    cluster.install("sizePolicy=false", *SHARED_CORES, server_side=False)
+    cluster.wait_until_settled(3)
+    cluster.scale(4)
+    cluster.wait_until_settled(4)
+    members = [member.id for member in cluster.topology().members]
+    cluster.upgrade("backup.keep=7d", *FORCE)
+    cluster.wait_until_settled(4)
+    assert "kvorum-3" in cluster.events("ScaledBack")
+
+    cluster.kubectl("delete", STATEFUL_SET, "--cascade=foreground")
+    cluster.upgrade("backup.keep=8d")
+    cluster.wait_until_settled(4)
+    assert [member.id for member in cluster.topology().members] == members
+    assert not cluster.events("Scaling")
 
 
 @pytest.mark.parametrize("tool", ["server", "client", "autoscaled", "kubectl"])

@@ -47,6 +47,11 @@ zones:
   # counts as a zone, unless Kubernetes copies that label to the pod.
   readFromNodes: true
 
+# Create a ValidatingAdmissionPolicy that refuses to reset the StatefulSet to one pod, as
+# `helm upgrade --force` would. This needs cluster-wide rights too, so it follows zones.readFromNodes
+# unless you set it.
+sizePolicy: null
+
 backup: # Continuous backups.
   enabled: false
   keep: 35d

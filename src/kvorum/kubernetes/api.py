@@ -18,6 +18,7 @@ GROUPS: Final = {
     "leases": "/apis/coordination.k8s.io/v1",
     "jobs": "/apis/batch/v1",
 }
+FIELD_MANAGER: Final = "kvorum"
 MERGE: Final = "merge-patch+json"
 APPLY: Final = "apply-patch+yaml"
 
@@ -62,7 +63,7 @@ class Api:
         """Become an owner of these fields by a server-side apply, which may create the object."""
         version = GROUPS[path.partition("/")[0]].removeprefix("/apis/")
         body = {"apiVersion": version, "kind": kind} | fields
-        return self.request("PATCH", f"{path}?fieldManager=kvorum", body, APPLY)
+        return self.request("PATCH", f"{path}?fieldManager={FIELD_MANAGER}", body, APPLY)
 
     def request(
         self, method: str, path: str, body: Object | None = None, media_type: str = "json"

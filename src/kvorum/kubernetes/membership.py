@@ -47,7 +47,10 @@ def lacks_quorum(topology: Topology, absent: Container[int]) -> bool:
 def reconcile(api: Api, client: Client, pods: StatefulSet, events: Events) -> None:
     """Compare the topology with the replica count once, and request the changes."""
     topology = client.learn_topology()
-    if pods.replicas and _bring_back_quorum(api, topology, pods, events):
+    if pods.replicas and (
+        _restore_size(api, topology, pods, events)
+        or _bring_back_quorum(api, topology, pods, events)
+    ):
         return
     for name, action in needed_changes(topology, pods):
         try:
@@ -59,6 +62,24 @@ def reconcile(api: Api, client: Client, pods: StatefulSet, events: Events) -> No
             return
         change = "is leaving" if action == "leave" else "stays in"
         events.report("Scaling", f"{name} {change} the cluster at {pods.replicas} replicas")
+
+
+def _restore_size(api: Api, topology: Topology, pods: StatefulSet, events: Events) -> bool:
+    """Include all members again if the StatefulSet has lost its size (see ``sizing.py``)."""
+    if pods.initial_replicas is None:
+        return False
+    names = [member.name for member in topology.staying if pods.manages(member)]
+    replicas = max([pods.initial_replicas, *map(pods.replicas_to_include, names)])
+    if replicas <= pods.replicas:
+        return False
+    api.update(f"statefulsets/{pods.name}/scale", pods.version, {"spec": {"replicas": replicas}})
+    events.report(
+        "ScaledBack",
+        f"the StatefulSet was replaced or created again, so it was scaled to {replicas} replicas "
+        f"for the members {', '.join(names)}. To change the size, use kubectl scale",
+        is_warning=True,
+    )
+    return True
 
 
 def _bring_back_quorum(api: Api, topology: Topology, pods: StatefulSet, events: Events) -> bool:

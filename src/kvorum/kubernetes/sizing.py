@@ -3,6 +3,9 @@
 The chart does not render ``spec.replicas``, because every rollback or sync would then undo the work
 of the autoscaler or of ``kubectl scale``. Kubernetes therefore creates one pod, which sets the
 initial size. Later, the chart's Job changes the size only if the value has changed.
+
+A StatefulSet that is replaced or created again also has one replica. If its cluster exists, the
+chart's value could be too small, so ``membership.py`` takes the size from the members instead.
 """
 
 import json
@@ -10,10 +13,9 @@ from http import HTTPStatus
 from typing import Final
 
 from kvorum.kubernetes.api import Api, ApiError, Object, annotations_of, version_of
-from kvorum.kubernetes.stateful_set import ordinal_of, pods_of
+from kvorum.kubernetes.stateful_set import INITIAL, claims_of, has_default_size, ordinal_of, pods_of
 
-# The chart renders the first two annotations, and the Job writes the third.
-INITIAL: Final = "kvorum/initial-replicas"
+# The chart renders the first annotation, and the Job writes the second.
 RENDERED: Final = "kvorum/replicas"
 APPLIED: Final = "kvorum/applied-replicas"
 LAST_APPLIED_MANIFEST: Final = "kubectl.kubernetes.io/last-applied-configuration"
@@ -29,11 +31,14 @@ def _intended_size(item: Object) -> int:
     return replicas
 
 
-def set_initial_size(api: Api, name: str) -> int:
-    """Scale a StatefulSet that the chart has just created. Return the replica count."""
+def set_initial_size(api: Api, name: str, *, is_member: bool = False) -> int:
+    """Scale a StatefulSet that the chart has just created. Return the intended replica count.
+
+    ``is_member`` says that this pod's volume belongs to an existing cluster.
+    """
     item = api.get(f"statefulsets/{name}")
     size = _intended_size(item)
-    if size != item["spec"]["replicas"]:
+    if size != item["spec"]["replicas"] and not (is_member and size):
         api.update(f"statefulsets/{name}/scale", version_of(item), {"spec": {"replicas": size}})
     return size
 
@@ -50,7 +55,10 @@ def apply_replicas(api: Api, name: str, value: int, *, is_autoscaled: bool, by_h
             # kubectl updates the StatefulSet before the Job runs. With Helm, the Job's own record
             # would be wrong instead, because a rollback runs no Job.
             previous = annotations.get(APPLIED, previous)
-        size = _intended_size(item) if is_autoscaled or previous == str(value) else value
+        keeps_size = is_autoscaled or previous == str(value)
+        size: int | None = _intended_size(item) if keeps_size else value
+        if keeps_size and size and has_default_size(item) and _has_earlier_cluster(api, item):
+            size = None  # The pods restore the size.
         is_first_apply = not by_helm and APPLIED not in annotations
         if is_first_apply and item["spec"]["replicas"] == 1 and len(pods := pods_of(api, name)) > 1:
             # Compatibility with data of 2fed12b: kubectl has reset the size that its chart had
@@ -60,6 +68,9 @@ def apply_replicas(api: Api, name: str, value: int, *, is_autoscaled: bool, by_h
         metadata = {"annotations": _without_applied_size(annotations) | record}
         spec = {"replicas": size}
         try:
+            if size is None:
+                api.update(path, version_of(item), {"metadata": metadata})
+                return
             item = api.update(path, version_of(item), {"metadata": metadata, "spec": spec})
             # Become an owner of the field. Otherwise, a server-side apply that no longer lists the
             # field would reset it to 1.
@@ -70,6 +81,15 @@ def apply_replicas(api: Api, name: str, value: int, *, is_autoscaled: bool, by_h
                 raise
         else:
             return
+
+
+def _has_earlier_cluster(api: Api, item: Object) -> bool:
+    """Return whether a StatefulSet was replaced, or has found the volumes of an earlier one."""
+    metadata = item["metadata"]
+    return metadata["generation"] > 1 or any(
+        claim["metadata"]["creationTimestamp"] < metadata["creationTimestamp"]
+        for claim in claims_of(api, metadata["name"])
+    )
 
 
 def _without_applied_size(annotations: dict[str, str]) -> dict[str, str]:

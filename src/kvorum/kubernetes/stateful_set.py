@@ -2,10 +2,13 @@
 
 import re
 from dataclasses import dataclass
+from typing import Final
 
 from kvorum.client.net.addresses import DEFAULT_PORT, Address
-from kvorum.kubernetes.api import Api, Object, is_deleted, version_of
+from kvorum.kubernetes.api import FIELD_MANAGER, Api, Object, annotations_of, is_deleted, version_of
 from kvorum.model.cluster.topology import Member
+
+INITIAL: Final = "kvorum/initial-replicas"  # An annotation that the chart renders.
 
 
 def set_name_of(pod: str) -> str:
@@ -36,6 +39,20 @@ def _numbered(items: list[Object], prefix: str) -> list[Object]:
     return sorted(found, key=lambda item: ordinal_of(item["metadata"]["name"]))
 
 
+def has_default_size(item: Object) -> bool:
+    """Return whether the chart's StatefulSet has one replica although nobody has asked for that.
+
+    The chart omits the size, so Kubernetes sets it to 1 when the object is created or replaced.
+    """
+    if item["spec"]["replicas"] != 1 or INITIAL not in annotations_of(item):
+        return False
+    return not any(
+        "f:replicas" in owner.get("fieldsV1", {}).get("f:spec", {})
+        for owner in item["metadata"].get("managedFields", ())
+        if owner.get("subresource") == "scale" or owner.get("manager") == FIELD_MANAGER
+    )
+
+
 @dataclass(frozen=True)
 class StatefulSet:
     """The state of a StatefulSet at one moment."""
@@ -45,6 +62,8 @@ class StatefulSet:
     replicas: int  # 0 also if the StatefulSet is being deleted.
     first_ordinal: int = 0
     version: str = ""
+    # The chart's initial size while ``replicas`` is only Kubernetes' default, and otherwise None.
+    initial_replicas: int | None = None
 
     @classmethod
     def of_pod(cls, api: Api, pod: str) -> "StatefulSet":
@@ -52,7 +71,8 @@ class StatefulSet:
         item = api.get(f"statefulsets/{name}")
         replicas = 0 if is_deleted(item) else item["spec"]["replicas"]
         first = item["spec"].get("ordinals", {}).get("start", 0)
-        return cls(name, api.namespace, replicas, first, version_of(item))
+        initial = int(annotations_of(item)[INITIAL]) if has_default_size(item) else None
+        return cls(name, api.namespace, replicas, first, version_of(item), initial)
 
     def manages(self, member: Member) -> bool:
         """Return whether a member runs in this StatefulSet, unlike one on a separate machine."""

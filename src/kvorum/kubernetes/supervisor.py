@@ -110,7 +110,8 @@ class Supervisor:
     def _prepare(self) -> str:
         """Prepare the data directory. Return why the node cannot start yet, or ""."""
         try:
-            if not set_initial_size(self._api, set_name_of(self._name)):
+            is_member = bool(self._data.owner())
+            if not set_initial_size(self._api, set_name_of(self._name), is_member=is_member):
                 return "the StatefulSet is scaled to 0"
         except ApiError:
             # A member must be able to restart without the API. ``_serve`` sets the size later.
@@ -152,7 +153,7 @@ class Supervisor:
 
     def _serve(self, node: NodeProcess) -> None:
         """Configure the node and reconcile the membership, until it exits or SIGTERM arrives."""
-        is_configured, is_sized, began = False, False, time.monotonic()
+        is_configured, began = False, time.monotonic()
         reconcile_at = began
         while self._terminated_at is None and node.exit_code() is None:
             time.sleep(POLL_SECONDS)
@@ -164,8 +165,6 @@ class Supervisor:
                     is_configured = self._configure()
             if time.monotonic() >= reconcile_at:
                 with self._attempt("WaitingToScale"):
-                    if not is_sized:
-                        is_sized = bool(set_initial_size(self._api, set_name_of(self._name)))
                     pods = StatefulSet.of_pod(self._api, self._name)
                     if pods.replicas_to_include(self._name) <= RECONCILING_PODS:
                         reconcile(self._api, self._client(), pods, self._events)
@@ -214,13 +213,16 @@ class Supervisor:
             raise
         if termination is Termination.IMMEDIATE:
             return ""
-        if time.monotonic() - self._terminated_at < DEREGISTRATION_SECONDS:
+        is_deregistered = time.monotonic() - self._terminated_at >= DEREGISTRATION_SECONDS
+        # The pods that usually reconcile may all be terminating too. A lost size is restored at
+        # once, because an autoscaler would replace it with its minimum.
+        pods = StatefulSet.of_pod(self._api, self._name)
+        if is_deregistered or pods.initial_replicas is not None:
+            with self._attempt("WaitingToScale"):
+                reconcile(self._api, self._client(), pods, self._events)
+        if not is_deregistered:
             self._survey()
             return "load balancers are removing this pod"
-        # The pods that usually reconcile may all be terminating too.
-        pods = StatefulSet.of_pod(self._api, self._name)
-        with self._attempt("WaitingToScale"):
-            reconcile(self._api, self._client(), pods, self._events)
         if termination is Termination.RESTART:
             since = self._cut_off_since
             was_cut_off = since is not None and time.monotonic() - since > CUT_OFF_SECONDS

@@ -9,9 +9,10 @@ from kvorum.client.sync_client import Client
 from kvorum.kubernetes.api import Api
 from kvorum.kubernetes.events import Events
 from kvorum.kubernetes.membership import lacks_quorum, needed_changes, reconcile
-from kvorum.kubernetes.stateful_set import StatefulSet, address_of
+from kvorum.kubernetes.stateful_set import INITIAL, StatefulSet, address_of
 from kvorum.model.cluster.topology import Member, Topology, make_topology
 from tests.support.disk_statuses import statuses_with
+from tests.support.fakes.kubernetes_api import FakeApi
 from tests.support.members import some_topology
 from tests.support.mentions import assert_mentions
 
@@ -67,3 +68,15 @@ def test_scale_down_stops_at_the_first_node_whose_data_does_not_fit() -> None:
     reconcile(create_autospec(Api), client, StatefulSet("db", "shop", 3), events)
     client.change_member.assert_called_once_with("db-4", "leave")
     assert_mentions(" ".join(events.report.call_args.args), "ScalingRefused", "db-3", "disks")
+
+
+@pytest.mark.parametrize(
+    ("initial", "states", "expected"), [(3, ("", ""), 5), (3, ("", "leaving"), 4), (6, (), 6)]
+)
+def test_lost_size_is_restored_and_no_member_leaves(initial, states, expected) -> None:
+    api, client = FakeApi(), create_autospec(Client)
+    api.add("statefulsets/db", {"replicas": 1}, annotations={INITIAL: str(initial)})
+    client.learn_topology.return_value = with_states("", "", "", *states)
+    reconcile(api, client, StatefulSet.of_pod(api, "db-0"), create_autospec(Events))
+    assert StatefulSet.of_pod(api, "db-0").replicas == expected
+    client.change_member.assert_not_called()

@@ -2,7 +2,8 @@
 
 import pytest
 
-from kvorum.kubernetes.sizing import APPLIED, INITIAL, RENDERED, apply_replicas, set_initial_size
+from kvorum.kubernetes.sizing import APPLIED, RENDERED, apply_replicas, set_initial_size
+from kvorum.kubernetes.stateful_set import INITIAL, StatefulSet
 from tests.support.fakes.kubernetes_api import FakeApi
 
 PATH = "statefulsets/db"
@@ -51,3 +52,31 @@ def test_job_undoes_a_reset_by_kubectl_only_at_the_first_upgrade() -> None:
         api.add(PATH, {"replicas": 1}, generation=4, annotations={RENDERED: "3"} | record)
         apply_replicas(api, "db", 3, is_autoscaled=False, by_helm=False)
         assert api.get(PATH)["spec"]["replicas"] == expected
+
+
+@pytest.mark.parametrize(
+    ("owner", "expected"),
+    [
+        ({"manager": "helm"}, 3),
+        ({"manager": "kubectl", "subresource": "scale"}, None),
+        ({"manager": "kvorum"}, None),
+    ],
+)
+def test_one_replica_is_the_default_unless_somebody_has_scaled_to_it(owner, expected) -> None:
+    api = FakeApi()
+    fields = [owner | {"fieldsV1": {"f:spec": {"f:replicas": {}}}}]
+    api.add(PATH, {"replicas": 1}, annotations={INITIAL: "3"}, managedFields=fields)
+    assert StatefulSet.of_pod(api, "db-0").initial_replicas == expected
+
+
+@pytest.mark.parametrize("generation", [1, 5], ids=["created again", "replaced"])
+def test_value_of_the_chart_does_not_size_an_existing_cluster(generation) -> None:
+    api = FakeApi()
+    api.add("persistentvolumeclaims/data-db-0", creationTimestamp="2030-01-01")
+    annotations = {INITIAL: "3", RENDERED: "3"}
+    metadata = {"generation": generation, "creationTimestamp": "2030-01-02"}
+    api.add(PATH, {"replicas": 1}, annotations=annotations, **metadata)
+    apply_replicas(api, "db", 3, is_autoscaled=False, by_helm=False)
+    set_initial_size(api, "db", is_member=True)
+    assert StatefulSet.of_pod(api, "db-0").initial_replicas == 3
+    assert api.get(PATH)["metadata"]["annotations"][APPLIED] == "3"
