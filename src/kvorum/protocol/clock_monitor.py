@@ -45,10 +45,6 @@ CLOCKS_MAX: Final = 31  # Maximum number of peers whose clocks are stored.
 ROUND_TRIP_MAX_US: Final = 2_000_000
 # Smaller differences and jumps are not corrected, so that the time does not jitter.
 TOLERANCE_US: Final = 250_000
-WAITING_FOR_CLOCKS: Final = (
-    "this node is comparing its clock with those of the other nodes; try again, and check the "
-    "clocks if this lasts"
-)
 
 
 class TimeBasis(Enum):

@@ -1,7 +1,8 @@
 """Decides what a request does when an attempt fails: wait, resend, move or fail.
 
 - A request that a node has shed has written nothing. It is resent with backoff until its timeout.
-- A request that a node cannot serve moves to another node.
+- A request that a node cannot serve moves to another node. If none serves it, but one has only just
+  started, the request begins again after a pause, until its timeout.
 - A repeatable request also moves if its response is overdue or its outcome is unknown. A put first
   waits until the abandoned attempt has expired (``wire/put_deadlines.py``).
 - Any other put with an unknown outcome is resent only to the same process of the same node, which
@@ -22,10 +23,20 @@ from kvorum.client.core.routing import Routes
 from kvorum.client.core.slow_nodes import BACKLOG_MIN, HEDGE_AFTER_US
 from kvorum.client.core.transfers import longest_wait_us
 from kvorum.client.ops.requests import RETRY_ATTEMPT_TIMEOUT_US, Get, Put, Request
-from kvorum.errors import EXPIRED, NOT_OWNER, OVERLOADED, QUORUM_NOT_MET, TOO_MANY_IN_FLIGHT
+from kvorum.errors import (
+    CONSUMERS_UNKNOWN,
+    EXPIRED,
+    NOT_OWNER,
+    OVERLOADED,
+    QUORUM_NOT_MET,
+    TOO_MANY_IN_FLIGHT,
+    USERS_UNKNOWN,
+    WAITING_FOR_CLOCKS,
+)
 from kvorum.wire.put_deadlines import time_to_start
 
 RESEND_DELAY_US: Final = 50_000  # The pause before resending a put whose outcome is unknown.
+START_POLL_US: Final = 200_000  # The pause of a request that waits for a node to finish its start.
 # The pauses of a request that is shed repeatedly double between these bounds.
 BACKOFF_FIRST_US: Final = 50_000
 BACKOFF_MAX_US: Final = 1_000_000
@@ -72,6 +83,13 @@ def setback_of(code: int, text: str, wait_ms: int) -> Setback:
     if code in (OVERLOADED, QUORUM_NOT_MET, NOT_OWNER):
         return Setback.UNAVAILABLE
     return Setback.INVALID
+
+
+def is_starting(code: int, text: str) -> bool:
+    """Return whether a refusal comes from a node that will serve the request in a moment."""
+    return code == OVERLOADED and (
+        WAITING_FOR_CLOCKS in text or USERS_UNKNOWN in text or CONSUMERS_UNKNOWN in text
+    )
 
 
 def attempt_lifetime(put: Put[Any], connection: NodeConnection, now: int) -> int:

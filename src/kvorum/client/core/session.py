@@ -29,10 +29,12 @@ from kvorum.client.core.node_connection import (
 )
 from kvorum.client.core.pending_requests import LATENCY_FLOOR_US, PendingRequests
 from kvorum.client.core.retry_policy import (
+    START_POLL_US,
     Action,
     RetryPolicy,
     Setback,
     attempt_lifetime,
+    is_starting,
     setback_of,
 )
 from kvorum.client.core.send_window import SendWindow
@@ -772,6 +774,7 @@ class ClientSession(PendingRequests):
         failures = request.own_failures()
         failures.refusal = error = error_of(code, text, wait_ms)
         failures.refused_at = self.io.now
+        failures.met_starting_node |= is_starting(code, text)
         if code == QUORUM_NOT_MET and is_fencing_refusal(text):
             connection.quorum_failed_at = FENCED
         request.mark_unsent()
@@ -851,6 +854,10 @@ class ClientSession(PendingRequests):
             self._send(request, other)
         elif now < request.state_until and self.routes.may_be_reached(request):
             self._park(request, State.FAILING_OVER, request.state_until)
+        elif request.failures.met_starting_node and request.deadline - now > 2 * START_POLL_US:
+            request.failures.met_starting_node = False
+            request.failures.tried = list(request.failures.timed_out)
+            self._park(request, State.PAUSED, now + START_POLL_US)
         else:
             assert request.failures.refusal is not None
             self.fail_request(request, request.failures.refusal)

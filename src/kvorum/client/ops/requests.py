@@ -111,8 +111,8 @@ class FailedAttempts:
     """The connections and errors of the failed attempts of one request."""
 
     __slots__ = (
-        "doubt_reason", "late_refusal", "numbers", "refusal", "refused_at", "shed", "timed_out",
-        "tried", "unanswered",
+        "doubt_reason", "late_refusal", "met_starting_node", "numbers", "refusal", "refused_at",
+        "shed", "timed_out", "tried", "unanswered",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -128,6 +128,7 @@ class FailedAttempts:
         self.doubt_reason = ""  # The message of the last response that reported an unknown outcome.
         # The reason in the last refusal that arrived after the request had moved to another node.
         self.late_refusal = ""
+        self.met_starting_node = False  # Whether a node in ``tried`` had only just started.
 
 
 # Shared by all requests without a failed attempt, and never changed.

@@ -27,6 +27,7 @@ from kvorum.errors import (
     OVERLOADED,
     QUORUM_NOT_MET,
     TOO_MANY_IN_FLIGHT,
+    WAITING_FOR_CLOCKS,
     Conflict,
 )
 from kvorum.features.atomic import prefetch
@@ -92,7 +93,6 @@ from kvorum.model.records.stored_record import (
 )
 from kvorum.model.tables import TableSettings
 from kvorum.overrides import override
-from kvorum.protocol.clock_monitor import WAITING_FOR_CLOCKS
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel, begin_request, record_latency
 from kvorum.protocol.feature import PendingWrites, TableKind

@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
-from kvorum.errors import BadRequest, Overloaded
+from kvorum.errors import WAITING_FOR_CLOCKS, BadRequest, Overloaded
 from kvorum.features.backup.last_backup import LastBackup
 from kvorum.features.backup.last_restorable import LastRestorable
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
@@ -25,7 +25,6 @@ from kvorum.model.records.hint import stored_record_of_hint
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, with_local_dot
 from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import RECORD_READ, Task
-from kvorum.protocol.clock_monitor import WAITING_FOR_CLOCKS
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature, MessageHandler

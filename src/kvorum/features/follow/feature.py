@@ -4,7 +4,14 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final
 
-from kvorum.errors import BadRequest, Overloaded, QuorumNotMet, Refused, UnknownTable
+from kvorum.errors import (
+    CONSUMERS_UNKNOWN,
+    BadRequest,
+    Overloaded,
+    QuorumNotMet,
+    Refused,
+    UnknownTable,
+)
 from kvorum.features.follow.backlog import COMPONENT, Backlog
 from kvorum.features.follow.catalog import Catalog
 from kvorum.features.follow.survey import Surveys
@@ -166,7 +173,7 @@ class Consumers(Feature):
 
     def _on_drop(self, client: ClientChannel, request: ConsumerDrop) -> None:
         if not self._core.tables.are_known:
-            raise Overloaded("this node has just started and may not know all consumers; retry")
+            raise Overloaded(CONSUMERS_UNKNOWN)
         consumer = self._named(request.table_id, request.name)
         if self.catalog.receipts_of(consumer) is None:
             client.send(encode(self._describe(request.request, [])))

@@ -15,7 +15,16 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from kvorum.errors import FAILURES, NOT_ALLOWED, NotAllowed, Overloaded, Refused, Throttled, code_of
+from kvorum.errors import (
+    FAILURES,
+    NOT_ALLOWED,
+    USERS_UNKNOWN,
+    NotAllowed,
+    Overloaded,
+    Refused,
+    Throttled,
+    code_of,
+)
 from kvorum.model.consumers import INTERNAL_PREFIX, consumer_of
 from kvorum.model.rate_limits import REQUESTS, USER_LIMITS, WORK
 from kvorum.model.table_owners import is_truncated, owner_of, owner_of_name
@@ -88,10 +97,6 @@ NO_LOGIN: Final = (
 WRONG_LOGIN: Final = (
     "invalid credentials: the key is wrong or was revoked, or the user was removed. An "
     "administrator can create a new key with `kvorum user key NAME --new`"
-)
-USERS_UNKNOWN: Final = (
-    "this node has not received the list of users from the other nodes yet; retry, or use "
-    "another node"
 )
 
 
