@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import threading
+import weakref
 from collections.abc import Callable
 from inspect import iscoroutinefunction
 from types import TracebackType
@@ -11,7 +12,7 @@ from typing import TYPE_CHECKING, Final, Self
 
 from kvorum.client import arguments
 from kvorum.client.arguments import Lifetime
-from kvorum.client.locks.lease import Lease
+from kvorum.client.locks.lease import Lease, logger
 from kvorum.client.locks.renewal import Renewal
 from kvorum.errors import BadRequest, LockLost, LockTimeout
 from kvorum.overrides import override
@@ -21,6 +22,20 @@ if TYPE_CHECKING:
 
 SHORTEST_TTL_US: Final = 1_000_000
 TURN_POLL_US: Final = 10_000
+FORGOTTEN: Final = (
+    "the object that holds the lock %r was garbage collected without a release(), so the lock "
+    "is renewed until its client is closed. Keep the object, or use it in a `with` statement"
+)
+OTHER_OBJECT: Final = (
+    "release() did nothing, because the lock %r is held by another object of this client. "
+    "Call release() on the object that has acquired the lock"
+)
+
+
+def _warn_if_held(lease: Lease | None, message: str) -> None:
+    # This is not a Python warning, which a filter could turn into an exception.
+    if lease is not None and lease.remaining_us:
+        logger.warning(message, lease.key)
 
 
 class Lock:
@@ -65,7 +80,8 @@ class Lock:
         self._turn = threading.Lock()
         # The process id, and the thread or task.
         self._turn_owner: tuple[int, object] | None = None
-        self._needs_release = False
+        # Exists from ``acquire`` to ``release``, and warns if this object is collected meanwhile.
+        self._release_reminder: weakref.finalize[..., Self] | None = None
 
     @override
     def __repr__(self) -> str:
@@ -148,7 +164,9 @@ class Lock:
             is_acquired = lease.acquire(None if deadline is None else deadline - runtime.now())
         finally:
             if is_acquired:
-                self._lease, self._needs_release = lease, True
+                self._lease = runtime.lock_leases[self._table, self.name] = lease
+                self._release_reminder = weakref.finalize(self, _warn_if_held, lease, FORGOTTEN)
+                self._release_reminder.atexit = False
             else:
                 self._end_turn()
         return is_acquired
@@ -162,10 +180,12 @@ class Lock:
 
     def release(self) -> None:
         """Release the lock, if it was acquired. Raises ``LockLost`` if it was lost meanwhile."""
-        lease = self._lease
-        if lease is None or not self._needs_release:
+        lease, reminder = self._lease, self._release_reminder
+        if lease is None or reminder is None:
+            _warn_if_held(self._runtime.lock_leases.get((self._table, self.name)), OTHER_OBJECT)
             return
-        self._needs_release = False
+        self._release_reminder = None
+        reminder.detach()
         try:
             lease.release()
         finally:

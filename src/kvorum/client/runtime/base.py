@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, Any, NoReturn
+from weakref import WeakValueDictionary
 
 from kvorum.client.locks.observed_versions import ObservedVersions
 from kvorum.client.ops.bulk_window import BulkWindow
@@ -40,6 +41,8 @@ class BaseRuntime(ABC):
         # finished. Always empty in the blocking client.
         self.starting_feeds: dict[Any, None] = {}
         self.observed_leases = ObservedVersions()
+        # The latest lease of each lock, by table and name. Its renewal keeps a held lease alive.
+        self.lock_leases: WeakValueDictionary[tuple[str, str], Any] = WeakValueDictionary()
 
     @abstractmethod
     def session(self) -> ClientSession:

@@ -1,6 +1,7 @@
 """``client.lock`` and the lease under it, in both clients, on simulated time."""
 
 import asyncio
+import gc
 import itertools
 import threading
 import time
@@ -13,6 +14,7 @@ from kvorum.client.locks.lease import Lease
 from kvorum.client.runtime.base import BaseRuntime
 from kvorum.model.tables import LEASES, LOCKS
 from kvorum.testing import Cluster
+from tests.support.mentions import assert_mentions
 from tests.support.requirements import requires
 
 SECOND = 1_000_000
@@ -337,3 +339,36 @@ def test_consumer_does_not_rely_on_its_lease_after_a_suspend(client, monkeypatch
 def test_real_clients_time_leases_with_the_clock_that_includes_suspends(client, monkeypatch):
     monkeypatch.setattr(time, "clock_gettime_ns", {time.CLOCK_BOOTTIME: 7_000}.get)
     assert BaseRuntime.lease_now(client.runtime) == 7
+
+
+def test_forgotten_lock_is_logged_and_stays_held(cluster, client, caplog):
+    assert client.lock("report", ttl_seconds=2).acquire(blocking=False)
+    gc.collect()
+    client.lock("report").release()
+    collected, released = caplog.messages
+    assert_mentions(collected, "'report'", "garbage collected")
+    assert_mentions(released, "'report'", "another object")
+    cluster.sleep(5)
+    assert not cluster.client("b").lock("report").acquire(timeout=3)
+
+
+def test_forgotten_lock_of_a_task_is_logged(cluster, caplog):
+    async def work():
+        async with kvorum.aconnect() as client:
+            await client.lock("report").acquire()
+            gc.collect()
+            await client.lock("report").release()
+
+    asyncio.run(work())
+    assert len([text for text in caplog.messages if "'report'" in text]) == 2
+
+
+def test_released_lock_causes_no_warning(client, caplog):
+    with client.lock("report") as lock:
+        client.lock("other").release()
+        client.lock("report", table="others").release()
+    lock.release()
+    client.lock("report").release()
+    del lock
+    gc.collect()
+    assert not caplog.messages
