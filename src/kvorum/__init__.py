@@ -111,8 +111,8 @@ _LAZY_IMPORTS: Final = {
     ),
 }
 
-# Factories that ``connect`` and ``aconnect`` call instead of each client class. The simulated
-# cluster of ``kvorum.testing`` registers its clients here.
+# Factories that ``connect`` and ``aconnect`` call instead of each client class. Each cluster of
+# ``kvorum.testing`` registers its own here.
 made_by: dict[type, Any] = {}
 
 

@@ -86,10 +86,13 @@ class KvorumCache(BaseCache):
     @property
     def _connection(self) -> _Connection:
         """Connect on first use, so that Django can start while the cluster is unavailable."""
-        # With ``made_by`` in the key, each simulated test cluster gets a new client.
-        key = (self._location, self._name, *self._options.items(), kvorum.made_by.get(Client))
+        test_cluster = kvorum.made_by.get(Client)  # Each one needs a new client.
+        key = (test_cluster, self._location, self._name, *self._options.items())
         connection = _connections.get(key)
         if connection is None:
+            for other in [*_connections]:
+                if other[0] not in (None, test_cluster):
+                    _connections.pop(other, None)  # This closes the client of an earlier test.
             opened = self._connect()
             connection = _connections.setdefault(key, opened)
             if connection is not opened:  # Another thread was faster.

@@ -25,8 +25,6 @@ class AsyncTable(AsyncTableCalls[V]):
     write can raise ``OutcomeUnknown``.
     """
 
-    __slots__ = ()
-
     # Hidden from type checkers, so that they report these operations as errors.
     if not TYPE_CHECKING:
 

@@ -362,7 +362,7 @@ def live_versions(found: Found[Any]) -> list[Value]:
 class AnyTable(Generic[V]):
     """The base class of ``Table`` and ``AsyncTable``. ``name`` is the table's name."""
 
-    __slots__ = ("_values", "name")
+    # Tables have no ``__slots__``, so that tests can patch the methods of one table.
 
     def __init__(self, name: str, values: Codec[V]) -> None:
         self.name = name

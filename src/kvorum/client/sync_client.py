@@ -24,8 +24,6 @@ class Table(TableCalls[V]):
     write can raise ``OutcomeUnknown``.
     """
 
-    __slots__ = ()
-
     def __setitem__(self, key: Key, value: V) -> None:
         """Replace the value of a key, like ``set``."""
         self.set(key, value)

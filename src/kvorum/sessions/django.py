@@ -28,8 +28,7 @@ NON_JSON_PREFIX = b"\0"
 def _connected(name: str, serializer: type[Any], made_by: object) -> SessionTable:
     """Return the session table. The first call connects to the cluster.
 
-    ``made_by`` is only part of the cache key, so that each simulated test cluster gets a new
-    client.
+    ``made_by`` is only part of the cache key, so that each test cluster gets a new client.
     """
     return SessionTable(kvorum.connect(), name, settings.SESSION_COOKIE_AGE, _codec(serializer()))
 

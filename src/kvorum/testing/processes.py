@@ -3,11 +3,13 @@
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from types import TracebackType
 from typing import Final, Self, TypeVar
 
+import kvorum
 from kvorum.cli.framework.error_handling import IN_USE, NodeFailed
 from kvorum.cli.local.scale import node_name
 from kvorum.cli.node.child_processes import LocalCluster, NodePorts, NodeProcess, free_ports
@@ -121,6 +123,10 @@ class Processes:
         self._cluster = self._running.__enter__()
         self._nodes_before = os.environ.get(NODES_VARIABLE)
         os.environ[NODES_VARIABLE] = ",".join(self.addresses)
+        # Django's backends reconnect when the factory changes. The addresses could be the same as
+        # in the previous test.
+        self._factories_before = dict(kvorum.made_by)
+        kvorum.made_by[Client] = partial(kvorum.made_by.get(Client, Client))
         return self
 
     def __exit__(
@@ -129,6 +135,8 @@ class Processes:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
+        kvorum.made_by.clear()
+        kvorum.made_by.update(self._factories_before)
         if self._nodes_before is None:
             del os.environ[NODES_VARIABLE]
         else:

@@ -62,3 +62,32 @@ def test_plugin_provides_a_cluster_fixture_and_reports_seed_and_trace(tmp_path: 
     command += ["--kvorum-trace", "-k", "happened"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert "a: member_dead {'member': 'b'" in done.stdout
+
+
+DJANGO_TESTS = """
+import pytest
+from django.conf import settings
+
+CACHES = {"default": {"BACKEND": "kvorum.django_cache.KvorumCache"}}
+settings.configure(SECRET_KEY="x", CACHES=CACHES)
+from django.core.cache import cache
+from kvorum.sessions.django import SessionStore
+
+@pytest.mark.kvorum(nodes=1)
+@pytest.mark.parametrize("number", range(3))
+def test_site(request, number):
+    request.getfixturevalue("kvorum_processes" if number else "kvorum_cluster")
+    assert cache.get_or_set("visits", number) == number
+    session = SessionStore()
+    session["user"] = number
+    session.save()
+    assert SessionStore(session.session_key)["user"] == number
+"""
+
+
+@pytest.mark.long
+def test_backends_of_django_use_the_cluster_of_each_test(tmp_path: Path) -> None:
+    (tmp_path / "test_theirs.py").write_text(DJANGO_TESTS)
+    command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "-W", "error"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert "3 passed in" in done.stdout, done.stdout

@@ -49,8 +49,6 @@ if TYPE_CHECKING:
 class AsyncTableCalls(AnyTable[V]):
     """The methods that read and write the records of one table."""
 
-    __slots__ = ("_runtime",)
-
     def __init__(self, runtime: AsyncRuntime, name: str, values: Codec[V]) -> None:
         AnyTable.__init__(self, name, values)
         self._runtime = runtime

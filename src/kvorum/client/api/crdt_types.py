@@ -75,8 +75,6 @@ class _Contents(Protocol[R]):
 class AnyElementTable(Generic[E]):
     """The part of ``ElementTable`` that is the same in both clients."""
 
-    __slots__ = ("_kind", "_name", "_runtime", "_table", "_values")
-
     _table_class: ClassVar[type]
 
     def __init__(
@@ -124,7 +122,6 @@ class ElementTable(AnyElementTable[E]):
     ``dict`` or ``int``.
     """
 
-    __slots__ = ()
     _table_class = TableCalls
 
     def keys(self, *, prefix: Key = b"") -> Iterator[Any]:
@@ -174,7 +171,6 @@ class ElementTable(AnyElementTable[E]):
 class AsyncElementTable(AnyElementTable[E]):
     """The asyncio form of ``ElementTable``."""
 
-    __slots__ = ()
     _table_class = AsyncTableCalls
 
     def keys(self, *, prefix: Key = b"") -> AsyncIterator[Any]:
@@ -238,8 +234,6 @@ class AnyElements(Generic[V]):
     A change is never retried on another node, because applying it twice could undo a later change.
     For example, a duplicate add would bring back an element that another client has since removed.
     """
-
-    __slots__ = ("_key", "_runtime", "_sort_key", "_table", "_values")
 
     # The table type (``resolution``) that this class needs. Tables of other types refuse its
     # changes.
@@ -369,8 +363,6 @@ def _json_value(data: bytes, content_type: str) -> Any:
 
 
 class AnySet(AnyElements[V]):
-    __slots__ = ()
-
     _kind = b"set"
 
     def _contents(self, found: Found[V]) -> set[V]:
@@ -378,8 +370,6 @@ class AnySet(AnyElements[V]):
 
 
 class AnyMap(AnyElements[V]):
-    __slots__ = ()
-
     _kind = b"map"
 
     def _contents(self, found: Found[V]) -> dict[str, V]:
@@ -387,8 +377,6 @@ class AnyMap(AnyElements[V]):
 
 
 class AnyCounter(AnyElements[int]):
-    __slots__ = ()
-
     _kind = b"counter"
 
     def _contents(self, found: Found[int]) -> int:
@@ -557,8 +545,6 @@ class Map(AnyMap[V], MutableMapping[str, V]):
 class Counter(AnyCounter):
     """The counter under one key, as returned by ``client.counters(name)[key]``."""
 
-    __slots__ = ()
-
     _runtime: Runtime
 
     def read(self, *, after: Context | None = None) -> int:
@@ -589,8 +575,6 @@ class AsyncSet(AnySet[V]):
 
     It does not support ``in``, ``len`` or iteration. Call ``read`` to get a plain set.
     """
-
-    __slots__ = ()
 
     _runtime: AsyncRuntime
 
@@ -640,8 +624,6 @@ class AsyncMap(AnyMap[V]):
     It does not support indexing or iteration. Call ``read`` to get a plain dict.
     """
 
-    __slots__ = ()
-
     _runtime: AsyncRuntime
 
     async def read(self, *, after: Context | None = None) -> dict[str, V]:
@@ -683,8 +665,6 @@ class AsyncMap(AnyMap[V]):
 
 class AsyncCounter(AnyCounter):
     """The counter under one key, as returned by ``client.counters(name)[key]`` with asyncio."""
-
-    __slots__ = ()
 
     _runtime: AsyncRuntime
 
