@@ -245,10 +245,7 @@ class Found(Generic[V]):
             raise BadRequest("only a table with resolution map has fields; read .value instead")
         versions = sorted(self._versions, key=lambda version: (version.clock, version.dot))
         stored = dict(unpack_field(entry.data) for entry in versions if not entry.tombstone)
-        return {
-            name.decode("utf-8", "surrogateescape"): self._decode(data)
-            for name, data in stored.items()
-        }
+        return dict(self._decode_field(name, data) for name, data in stored.items())
 
     @property
     def deleted(self) -> bool:
@@ -260,10 +257,7 @@ class Found(Generic[V]):
         """All current versions with their metadata, including tombstones."""
         values: Iterator[Any]
         if self.resolution is Resolution.MAP and self._codec is not BYTES:
-            values = (
-                {name.decode("utf-8", "surrogateescape"): self._decode(data)}
-                for name, data in map(unpack_field, self.data)
-            )
+            values = (dict([self._decode_field(*unpack_field(data))]) for data in self.data)
         else:
             values = iter(self.values)
         return tuple(
@@ -290,19 +284,36 @@ class Found(Generic[V]):
         """The ids of the puts and deletes that wrote the current versions."""
         return tuple(version.put_id for version in self._versions)
 
-    def _decode(self, data: bytes) -> V:
+    def _decode(self, data: bytes, field: str | None = None) -> V:
         try:
             value: V = self._codec.decode(data)
         except Exception as error:
-            key = self._key.decode("utf-8", "backslashreplace")
-            raise UndecodableValue(
-                f"the value of key {key!r} cannot be decoded: {error}; the raw bytes are in the "
-                "attribute .data",
-                data,
-                self.context,
-                key if key.encode() == self._key else self._key,
-            ) from error
+            raise self._undecodable(data, error, field) from error
         return value
+
+    def _decode_field(self, name: bytes, data: bytes) -> tuple[str, V]:
+        field = name.decode("utf-8", "surrogateescape")
+        return field, self._decode(data, field)
+
+    def _undecodable(
+        self, data: bytes, cause: Exception, field: str | None = None
+    ) -> UndecodableValue:
+        key = self._key.decode("utf-8", "backslashreplace")
+        is_element = self.resolution is Resolution.SET
+        part = "an element" if is_element else "the value"
+        if field is not None:
+            part = f"the field {field!r}"
+        error = UndecodableValue(
+            f"{part} of key {key!r} cannot be decoded: {cause}; the raw bytes are in the "
+            "attribute .data" + (". To remove it, pass this error to discard()" * is_element),
+            data,
+            self.context,
+            key if key.encode() == self._key else self._key,
+        )
+        error.field = field
+        if is_element:
+            error.content_type = live_versions(self)[self.data.index(data)].content_type
+        return error
 
     def __bool__(self) -> bool:
         return bool(self.data)
@@ -346,12 +357,19 @@ def oldest_first(found: Found[V]) -> list[Sibling[V]]:
 
 
 def elements_of(found: Found[V]) -> set[V]:
-    """Return the elements of a set. Lists are converted to tuples, so that they are hashable."""
-    return {cast(V, _hashable(value)) for value in found.values}
+    """Return the elements of a set. Raises ``UndecodableValue`` if one is not hashable."""
+    elements: set[Any] = set()
+    for data, value in zip(found.data, found.values, strict=True):
+        try:
+            elements.add(as_element(value))
+        except (TypeError, RecursionError) as error:
+            raise found._undecodable(data, error) from error
+    return elements
 
 
-def _hashable(value: object) -> object:
-    return tuple(map(_hashable, value)) if isinstance(value, list) else value
+def as_element(value: object) -> object:
+    """Convert lists to tuples, so that they are hashable."""
+    return tuple(map(as_element, value)) if isinstance(value, list) else value
 
 
 def live_versions(found: Found[Any]) -> list[Value]:

@@ -43,8 +43,8 @@ from kvorum.client.arguments import (
 from kvorum.client.ops import requests
 from kvorum.client.ops.control_requests import make_get_after
 from kvorum.client.ops.requests import Request
-from kvorum.client.results import Found, Stored, elements_of, oldest_first
-from kvorum.errors import BadRequest
+from kvorum.client.results import Found, Stored, as_element, elements_of, oldest_first
+from kvorum.errors import BadRequest, UndecodableValue
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.crdt_set_map import (
     NAME_BYTES_MAX,
@@ -289,13 +289,41 @@ class AnyElements(Generic[V]):
         return f"{type(self).__name__}({self._table!r}, {self._key!r})"
 
 
-def set_change(values: Codec[V], add: Iterable[V], remove: Iterable[V]) -> bytes:
-    """Encode a change of a set. Raises ``BadRequest`` if an element cannot be encoded."""
+def set_change(
+    values: Codec[V],
+    add: Iterable[V],
+    remove: Iterable[V | UndecodableValue],
+    *,
+    for_python: bool = False,
+) -> bytes:
+    """Encode a change of a set. Raises ``BadRequest`` if an element cannot be encoded.
+
+    The sets of HTTP clients may contain JSON objects, but those ``for_python`` may not.
+    """
     kind = _element_content_type(values)
-    parts = [encode_element_removal(kind, values.encoded(element)) for element in remove]
-    return b"".join(
-        parts + [encode_element_write(kind, values.encoded(element)) for element in add]
-    )
+    parts = [
+        encode_element_removal(element.content_type, element.data)
+        if isinstance(element, UndecodableValue)
+        else encode_element_removal(kind, values.encoded(element))
+        for element in remove
+    ]
+    for element in add:
+        data = values.encoded(element)
+        if for_python and not (values is JSON and type(element) in (str, int)):
+            _check_readable(values, element, data)
+        parts.append(encode_element_write(kind, data))
+    return b"".join(parts)
+
+
+def _check_readable(values: Codec[V], element: V, data: bytes) -> None:
+    """Refuse an element that would make every later read of its set fail."""
+    try:
+        hash(as_element(values.decode(data)))
+    except Exception as error:  # An application's codec may raise anything.
+        raise BadRequest(
+            f"the {type(element).__name__} was not added, because it could not be read back as an "
+            f"element of a set: {error}. Use tuples and frozen classes, or store it in a map"
+        ) from error
 
 
 def _element_content_type(values: Codec[Any]) -> bytes:
@@ -404,7 +432,7 @@ class Set(AnySet[V], MutableSet[V]):
     def change(
         self,
         add: Iterable[V] = (),
-        remove: Iterable[V] = (),
+        remove: Iterable[V | UndecodableValue] = (),
         *,
         ttl_seconds: Lifetime | None = None,
     ) -> Stored[V] | None:
@@ -417,7 +445,7 @@ class Set(AnySet[V], MutableSet[V]):
         the change may or may not have been applied.
         """
         self._cached = None
-        change = set_change(self._values, add, remove)
+        change = set_change(self._values, add, remove, for_python=True)
         return self._runtime.run(self._change(change, ttl_seconds)) if change else None
 
     @override
@@ -426,8 +454,11 @@ class Set(AnySet[V], MutableSet[V]):
         self.change(elements)
 
     @override
-    def discard(self, *elements: V) -> None:
-        """Remove elements in one request. Elements that are not in the set are ignored."""
+    def discard(self, *elements: V | UndecodableValue) -> None:
+        """Remove elements in one request. Elements that are not in the set are ignored.
+
+        To remove an element that cannot be decoded, pass the error that reading it has raised.
+        """
         self.change(remove=elements)
 
     @override
@@ -588,7 +619,7 @@ class AsyncSet(AnySet[V]):
     async def change(
         self,
         add: Iterable[V] = (),
-        remove: Iterable[V] = (),
+        remove: Iterable[V | UndecodableValue] = (),
         *,
         ttl_seconds: Lifetime | None = None,
     ) -> Stored[V] | None:
@@ -600,7 +631,7 @@ class AsyncSet(AnySet[V]):
         Returns a ``Stored``, or None if there was nothing to change. Raises ``OutcomeUnknown`` if
         the change may or may not have been applied.
         """
-        change = set_change(self._values, add, remove)
+        change = set_change(self._values, add, remove, for_python=True)
         if not change:
             return None
         return await self._runtime.run(self._change(change, ttl_seconds))
@@ -609,8 +640,11 @@ class AsyncSet(AnySet[V]):
         """Add elements in one request. See ``change``."""
         await self.change(elements)
 
-    async def discard(self, *elements: V) -> None:
-        """Remove elements in one request. Elements that are not in the set are ignored."""
+    async def discard(self, *elements: V | UndecodableValue) -> None:
+        """Remove elements in one request. Elements that are not in the set are ignored.
+
+        To remove an element that cannot be decoded, pass the error that reading it has raised.
+        """
         await self.change(remove=elements)
 
     async def clear(self) -> None:

@@ -35,7 +35,7 @@ from kvorum.client.arguments import (
 )
 from kvorum.client.ops.request_state import DONE, UNROUTED, State
 from kvorum.client.results import LEVEL_NAMES, Ack, Found, Stored
-from kvorum.errors import Conflict, KvorumError, OutcomeUnknown, Refused, TooLarge
+from kvorum.errors import BadRequest, Conflict, KvorumError, OutcomeUnknown, Refused, TooLarge
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.record import Value, bare_value_at, value_end
 from kvorum.model.tables import DEFAULT_TABLE, DEFAULT_TABLE_ID
@@ -463,7 +463,7 @@ class Put(Request[Stored[V]]):
     @override
     def read(self, payload: bytes, message: ClientAnswer | None) -> Stored[V]:
         if payload[0] == GET_OK and self.flags & CHANGE:
-            return decode_sum(payload, self.put_id, self.codec)
+            return decode_sum(payload, self.put_id, self.codec, self.partition_key)
         if payload[0] != PUT_OK:
             raise MessageInvalid(f"unexpected response type {payload[0]:#x} for a put")
         if self.brief:
@@ -536,6 +536,13 @@ def make_add(
     codec: Codec[Any] = BYTES,
 ) -> Put[Any]:
     """Return a request that adds to the number under a key of an atomic table."""
+    try:
+        codec.decode(b"1")
+    except Exception as error:  # An application's codec may raise anything.
+        raise BadRequest(
+            f"add() stores a number, which the table's codec could not read back: {error}. Open "
+            "the table with values=kvorum.JSON"
+        ) from error
     bounds = ["" if bound is None else number_text(bound) for bound in (at_least, at_most)]
     put = make_delete(table, key, None, sort_key, options)
     put.flags |= CHANGE
@@ -625,9 +632,9 @@ def _members_of(encoded: bytes) -> tuple[int, ...]:
     return unpack(f"<{len(encoded) >> 1}H", encoded)
 
 
-def decode_sum(payload: bytes, put_id: bytes, codec: Codec[Any]) -> Stored[Any]:
+def decode_sum(payload: bytes, put_id: bytes, codec: Codec[Any], key: bytes) -> Stored[Any]:
     """Decode the response to an atomic add: the sum, and the nodes that have it on disk."""
-    found = decode_found(payload, codec)
+    found = decode_found(payload, codec, key)
     acks = tuple([Ack(member, "disk", False) for member in found.replicas])
     return Stored(found.context, acks, len(acks), found.coordinator, put_id, found.value)
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import pickle
 from collections.abc import Callable, Iterator
 from datetime import timedelta
 from pathlib import Path
@@ -12,6 +13,7 @@ import pytest
 import kvorum
 from kvorum.cli import main
 from kvorum.cli.framework import common_options
+from kvorum.client.api.crdt_types import set_change
 from kvorum.testing import Cluster
 
 
@@ -245,3 +247,34 @@ def test_command_line_supports_crdt_tables(
         run("export", str(tmp_path / "carts.csv"), "--table", table, code=1)
     assert run("get", "dave", "--table", "carts") == '{"book": 2, "pen": "2"}'
     assert run("get", "dave", "--table", "tags") == '["vip"]'
+
+
+@pytest.mark.parametrize(
+    ("values", "element"), [(kvorum.JSON, [{"sku": "lamp"}]), (kvorum.TEXT, "not JSON")]
+)
+def test_unreadable_element_names_its_key_and_can_be_removed(cluster, values, element) -> None:
+    client = cluster.client()
+    table = client.sets("tags")
+    tags = table["odd"]
+    tags.add("book")
+    client.runtime.run(tags._change(set_change(values, [element], ())))  # As the HTTP API does.
+    for read in (tags.read, lambda: table.get_many(["odd"]), lambda: [*table.items(prefix="odd")]):
+        with pytest.raises(kvorum.UndecodableValue) as raised:
+            read()
+        assert (raised.value.key, raised.value.data) == ("odd", values.encoded(element))
+    tags.discard(pickle.loads(pickle.dumps(raised.value)))
+    assert tags.read() == {"book"}
+    tags.clear()
+
+
+def test_unreadable_field_is_named_and_can_be_removed(cluster) -> None:
+    client = cluster.client()
+    cart = client.maps("carts")["odd"]
+    cart["book"] = 1
+    client.maps("carts", values=kvorum.TEXT)["odd"]["pen"] = "not JSON"
+    with pytest.raises(kvorum.UndecodableValue) as raised:
+        cart.read()
+    assert (raised.value.key, raised.value.field) == ("odd", "pen")
+    del cart[raised.value.field]
+    assert cart.read() == {"book": 1}
+    cart.clear()
