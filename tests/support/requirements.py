@@ -21,6 +21,10 @@ import pytest
 
 REASON_PREFIX = "requires "
 HAPROXY = shutil.which("haproxy") or "/usr/sbin/haproxy"
+NEWEST_HAPROXY = os.environ.get("KVORUM_TEST_NEWEST_HAPROXY", "/opt/kvorum-haproxy") + "/haproxy"
+CONDA_PYTHON = (
+    os.environ.get("KVORUM_TEST_CONDA_PYTHON", "/opt/kvorum-conda-python") + "/bin/python"
+)
 KUBERNETES_PROGRAMS = os.environ.get("KVORUM_TEST_KUBERNETES", "/opt/kvorum-kubernetes") + "/bin"
 # The variable with the folder of the running control plane (see ``tests/support/kubernetes``).
 KUBERNETES_STATE = "KVORUM_TEST_CONTROL_PLANE"
@@ -79,15 +83,15 @@ def _check_tmpfs_mounts() -> str:
         )
 
 
-def _check_loop_mounts() -> str:
+def _check_loop_mounts(file_system: str = "ext4", size: int = 4 << 20) -> str:
     with TemporaryDirectory() as folder:
         image = Path(folder, "image")
         mounted = Path(folder, "mounted")
         mounted.mkdir()
         with image.open("wb") as file:
-            file.truncate(4 << 20)
+            file.truncate(size)
         return (
-            _try("mkfs.ext4", "-q", str(image))
+            _try(f"mkfs.{file_system}", "-q", str(image))
             or _try("mount", "-o", "loop", str(image), str(mounted))
             or _try("umount", str(mounted))
         )
@@ -119,11 +123,15 @@ CHECKS: dict[str, Check] = {
     "packet-filter": _runs("iptables --version", "nsenter --version"),
     "tmpfs-mounts": _check_tmpfs_mounts,
     "loop-mounts": _check_loop_mounts,
+    "xfs": lambda: _check_loop_mounts("xfs", 300 << 20),
+    "btrfs": lambda: _check_loop_mounts("btrfs", 128 << 20),
     "fuse": _runs("pkg-config fuse3", "test -w /dev/fuse"),
     "compiler": _runs("gcc --version"),
     "go": _runs("go version"),
     "mariadb": _check_mariadb,
     "haproxy": lambda: _try(HAPROXY, "-v"),
+    "newest-haproxy": lambda: _try(NEWEST_HAPROXY, "-v"),
+    "conda-python": lambda: _try(CONDA_PYTHON, "--version"),
     "kubernetes": lambda: _try(f"{KUBERNETES_PROGRAMS}/helm", "version"),
     "control-plane": lambda: (
         "" if KUBERNETES_STATE in os.environ else "run python -m tests.support.kubernetes"

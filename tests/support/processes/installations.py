@@ -11,8 +11,8 @@ ROOT = Path(__file__).parents[3]
 class Environment:
     """A new, empty virtual environment. Its commands run in the directory that contains it."""
 
-    def __init__(self, folder: Path) -> None:
-        subprocess.run([sys.executable, "-m", "venv", "--without-pip", folder], check=True)
+    def __init__(self, folder: Path, python: str = sys.executable) -> None:
+        subprocess.run([python, "-m", "venv", "--without-pip", folder], check=True)
         self.folder = folder
         self.python = folder / "bin" / "python"
         self.kvorum = folder / "bin" / "kvorum"
