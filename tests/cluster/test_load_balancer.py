@@ -16,15 +16,22 @@ import pytest
 from kvorum.client.net.credentials import pem_of, read_connection_config
 from kvorum.server.tls.certificates import issue, new_cluster
 from tests.support.processes.cluster import running_cluster
-from tests.support.requirements import HAPROXY, requires
+from tests.support.requirements import HAPROXY, NEWEST_HAPROXY, requires
 from tests.support.waiting import wait_until
 
 CONFIGURATION = Path(__file__).parents[2] / "deploy" / "haproxy" / "haproxy.cfg"
 TABLES = ("siblings", "lww", "atomic")
+BOTH_VERSIONS = pytest.mark.parametrize(
+    "program",
+    [
+        pytest.param(HAPROXY, id="oldest", marks=requires("haproxy")),
+        pytest.param(NEWEST_HAPROXY, id="newest", marks=requires("newest-haproxy")),
+    ],
+)
 
 
 @contextmanager
-def haproxy(cluster, folder, check_timeout="30s"):
+def haproxy(program, cluster, folder, check_timeout="30s"):
     """Run the shipped configuration with the cluster's addresses, and yield its port."""
     with create_server(("127.0.0.1", 0)) as listening:
         text = CONFIGURATION.read_text().replace("inter 2s", "inter 200ms")
@@ -33,7 +40,7 @@ def haproxy(cluster, folder, check_timeout="30s"):
         for name, node in cluster.processes.items():
             text += f"    server {name} {node.http} port {node.admin.port}\n"
         (folder / "haproxy.cfg").write_text(text)
-        command = [HAPROXY, "-db", "-n", "100", "-f", folder / "haproxy.cfg"]
+        command = [program, "-db", "-n", "100", "-f", folder / "haproxy.cfg"]
         variables = {"KVORUM_TLS": str(folder)} if cluster.secure else {}
         with subprocess.Popen(command, env=variables, pass_fds=[listening.fileno()]) as process:
             try:
@@ -43,8 +50,8 @@ def haproxy(cluster, folder, check_timeout="30s"):
 
 
 @pytest.mark.long
-@requires("haproxy")
-def test_rolling_restart_causes_no_error_behind_haproxy(tmp_path):
+@BOTH_VERSIONS
+def test_rolling_restart_causes_no_error_behind_haproxy(program, tmp_path):
     stopped, rounds, errors = threading.Event(), Counter(), []
 
     def write_and_read(port, number):
@@ -76,7 +83,7 @@ def test_rolling_restart_causes_no_error_behind_haproxy(tmp_path):
         with cluster.connect() as client:
             for table in TABLES:
                 client.create_table(table, resolution=table)
-        with haproxy(cluster, tmp_path) as port, ThreadPoolExecutor(6) as pool:
+        with haproxy(program, cluster, tmp_path) as port, ThreadPoolExecutor(6) as pool:
             clients = [pool.submit(write_and_read, port, number) for number in range(6)]
             try:
                 wait_for_traffic()
@@ -93,10 +100,10 @@ def test_rolling_restart_causes_no_error_behind_haproxy(tmp_path):
 
 
 @pytest.mark.long
-@requires("haproxy")
+@BOTH_VERSIONS
 @pytest.mark.parametrize("fault", ["stop", "pause"])
 def test_haproxy_with_tls_ends_the_requests_of_a_frozen_node_but_not_of_a_stopping_one(
-    tmp_path, fault
+    program, tmp_path, fault
 ):
     keys, file = new_cluster(), tmp_path / "cluster.pem"
     file.write_bytes(keys.encode())
@@ -105,6 +112,9 @@ def test_haproxy_with_tls_ends_the_requests_of_a_frozen_node_but_not_of_a_stoppi
     trust = ssl.create_default_context(cadata=keys.trusted)
     login = read_connection_config("127.0.0.1", str(file))
     headers = {"Authorization": b"Basic " + b64encode(f"{login.user}:{login.key}".encode())}
+    # The name that clients use is not in the nodes' certificates. A node on a loopback address
+    # accepts no other host names than localhost, but it accepts any IP address.
+    headers["Host"] = "192.0.2.1"
 
     with (
         running_cluster(
@@ -116,7 +126,7 @@ def test_haproxy_with_tls_ends_the_requests_of_a_frozen_node_but_not_of_a_stoppi
             http=True,
             secure=str(file),
         ) as cluster,
-        haproxy(cluster, tmp_path, "3s" if fault == "pause" else "30s") as port,
+        haproxy(program, cluster, tmp_path, "3s" if fault == "pause" else "30s") as port,
         ExitStack() as connections,
     ):
 
