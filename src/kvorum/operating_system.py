@@ -2,6 +2,8 @@
 
 Nodes run on Linux and macOS. Clients, the client commands and the simulated test cluster also run
 on Windows. Code that needs a call which one of these systems lacks uses a function of this module.
+Linux's newer calls can be missing too, from a Python that was built for an old C library, as those
+of conda-forge and uv are. Test for such a call itself, not for the system.
 
 Every command imports this module. To keep startup fast, modules that are slow to import are
 imported inside the functions that need them. So are modules that do not exist on every system.
@@ -230,10 +232,10 @@ def path_of_descriptor(descriptor: int) -> str:
 def private_file(data: bytes) -> Iterator[str]:
     """Yield the path of a temporary file with ``data``, for a library that reads only files.
 
-    On Linux the file exists only in memory. Elsewhere it is on disk, readable only by this user,
-    so secrets in it should be encrypted.
+    Where possible, the file exists only in memory, so that no folder needs to be writable.
+    Otherwise it is on disk, readable only by this user, so secrets in it should be encrypted.
     """
-    if sys.platform == "linux":
+    if sys.platform == "linux" and hasattr(os, "memfd_create"):
         with open(os.memfd_create("kvorum"), "wb") as file:
             file.write(data)
             file.flush()

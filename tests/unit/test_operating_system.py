@@ -1,4 +1,4 @@
-"""The macOS branches of ``operating_system``, with its system calls replaced by recorders."""
+"""The branches of ``operating_system`` for other systems, with their calls replaced or removed."""
 
 import errno
 import fcntl
@@ -7,6 +7,7 @@ import resource
 import socket
 import sys
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
@@ -98,3 +99,10 @@ def test_macos_does_not_take_over_the_port_of_another_program(calls):
                 operating_system.bind_server_socket(server, address)
         operating_system.bind_server_socket(server, address)
     assert calls == [address]
+
+
+def test_private_file_needs_no_memfd_create(monkeypatch):
+    monkeypatch.delattr(os, "memfd_create", raising=False)
+    with operating_system.private_file(b"key") as path:
+        assert Path(path).read_bytes() == b"key"
+    assert not Path(path).exists()
