@@ -32,6 +32,10 @@ O_NOFOLLOW: Final[int] = getattr(os, "O_NOFOLLOW", 0)
 # macOS reports no hard limit on open files, but may refuse a soft limit above this one (OPEN_MAX).
 MACOS_OPEN_FILES_MAX: Final = 10_240
 MACOS_PATH_BYTES_MAX: Final = 1024
+# Linux's requests for the attributes of a file, and the attribute that ``chattr +C`` sets.
+FS_IOC_GETFLAGS: Final = 0x80086601
+FS_IOC_SETFLAGS: Final = 0x40086602
+FS_NOCOW_FL: Final = 0x00800000
 READ_AHEAD_BYTES: Final = 128 << 10  # Linux may ignore the rest of a larger request.
 TOOL_TIMEOUT_SECONDS: Final = 10.0
 INSTALL_COMPILER: Final = (
@@ -215,6 +219,54 @@ def free_disk_bytes(path: str | os.PathLike[str]) -> int:
     import shutil
 
     return shutil.disk_usage(path).free
+
+
+def file_system_type(path: str | os.PathLike[str]) -> str:
+    """Return Linux's name for the file system of a path, such as "xfs", or "" if it is unknown."""
+    # The device number would not do, because each subvolume of btrfs has its own.
+    with suppress(OSError), _opened(path) as descriptor:
+        with open(f"{PROC}/self/fdinfo/{descriptor}", "rb") as file:
+            mount_id = [line.split()[1] for line in file if line.startswith(b"mnt_id:")]
+        with open(f"{PROC}/self/mountinfo", "rb") as file:
+            for fields in map(bytes.split, file):
+                if fields[:1] == mount_id:
+                    return os.fsdecode(fields[fields.index(b"-") + 1])
+    return ""
+
+
+def copies_on_write(path: str | os.PathLike[str]) -> bool:
+    """Return whether a file or folder is on btrfs, and lacks the attribute of ``chattr +C``."""
+    if sys.platform == "linux" and file_system_type(path) == "btrfs":
+        with suppress(OSError), _opened(path) as descriptor:
+            return not _attributes_of(descriptor) & FS_NOCOW_FL
+    return False
+
+
+def disable_copy_on_write(folder: str | os.PathLike[str]) -> None:
+    """Make btrfs overwrite the future files of a folder in place, if this user may do so."""
+    if sys.platform == "linux" and copies_on_write(folder):
+        import fcntl
+
+        with suppress(OSError), _opened(folder) as descriptor:
+            attributes = _attributes_of(descriptor) | FS_NOCOW_FL
+            fcntl.ioctl(descriptor, FS_IOC_SETFLAGS, attributes.to_bytes(4, sys.byteorder))
+
+
+if sys.platform == "linux":
+
+    def _attributes_of(descriptor: int) -> int:
+        import fcntl
+
+        return int.from_bytes(fcntl.ioctl(descriptor, FS_IOC_GETFLAGS, bytes(4)), sys.byteorder)
+
+
+@contextmanager
+def _opened(path: str | os.PathLike[str]) -> Iterator[int]:
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        yield descriptor
+    finally:
+        os.close(descriptor)
 
 
 def path_of_descriptor(descriptor: int) -> str:

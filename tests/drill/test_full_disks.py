@@ -1,4 +1,4 @@
-"""Three nodes fill their ext4 disks and restart. Each remedy that status names then works."""
+"""Three nodes fill their disks and restart. Each remedy that status names then works."""
 
 import os
 import shutil
@@ -15,7 +15,7 @@ from kvorum.errors import KvorumError
 from tests.support.command_line import kvorum
 from tests.support.mentions import assert_mentions
 from tests.support.processes.cluster import running_cluster
-from tests.support.processes.ext4 import Disk
+from tests.support.processes.disks import WITHOUT_RESERVED_BLOCKS, Disk
 from tests.support.processes.ports import free_port_range
 from tests.support.requirements import requires
 from tests.support.waiting import wait_for
@@ -26,17 +26,19 @@ DISK_BYTES = 128 << 20
 VALUE_BYTES = 40_000
 RESTART_SECONDS = 30
 TIMEOUT_SECONDS = 120
+FILE_SYSTEMS = ["ext4", *(pytest.param(name, marks=requires(name)) for name in ("xfs", "btrfs"))]
 
 
 @contextmanager
-def on_ext4(engine, images, size=DISK_BYTES):
+def on_disks(file_system, engine, images, size=DISK_BYTES):
     with ExitStack() as mounts:
 
         def mount_disks(cluster):
             for name in "abc":
                 cluster.data_dir(name).mkdir(parents=True, exist_ok=True)
-                disk = Disk(images / name, cluster.data_dir(name), size)
+                disk = Disk(images / name, cluster.data_dir(name), size, file_system)
                 disk.mount()
+                cluster.processes[name]._command[:0] = WITHOUT_RESERVED_BLOCKS
                 mounts.callback((images / name).unlink)
                 mounts.callback(disk.unmount)
                 mounts.callback(cluster.kill, name)
@@ -97,8 +99,12 @@ def assert_writes_resume(client):
 
 @pytest.mark.parametrize("remedy", ["delete keys", "let them expire", "drop a table", "add nodes"])
 @pytest.mark.parametrize("engine", ["lmdb", "rocksdb"])
-def test_full_cluster_restarts_and_recovers(engine, remedy, tmp_path):
-    with on_ext4(engine, tmp_path) as cluster, cluster.connect(timeout_seconds=30) as client:
+@pytest.mark.parametrize("file_system", FILE_SYSTEMS)
+def test_full_cluster_restarts_and_recovers(file_system, engine, remedy, tmp_path):
+    with (
+        on_disks(file_system, engine, tmp_path) as cluster,
+        cluster.connect(timeout_seconds=30) as client,
+    ):
         began = time.monotonic()
         kept = [key for name in "klmnopqrst" for key in write(client, "default", batch(name))]
         # No value may expire before the disks are full, however slow the machine is.
@@ -129,8 +135,14 @@ def test_full_cluster_restarts_and_recovers(engine, remedy, tmp_path):
             assert_stored(client, "logs", logs)
 
 
-def test_ballast_lets_a_table_be_dropped_after_another_program_has_filled_the_disks(tmp_path):
-    with on_ext4("lmdb", tmp_path, 2 * DISK_BYTES) as cluster, cluster.connect() as client:
+@pytest.mark.parametrize("file_system", FILE_SYSTEMS)
+def test_ballast_lets_a_table_be_dropped_after_another_program_has_filled_the_disks(
+    file_system, tmp_path
+):
+    with (
+        on_disks(file_system, "lmdb", tmp_path, 2 * DISK_BYTES) as cluster,
+        cluster.connect() as client,
+    ):
         client.create_table("logs")
         kept = write(client, "default", batch("kept"))
         fill(cluster)

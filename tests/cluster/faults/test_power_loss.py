@@ -24,7 +24,7 @@ import pytest
 from kvorum.model.quorum import DurabilityName
 from tests.support.processes.broken_node import break_nodes
 from tests.support.processes.cluster import RunningCluster, running_cluster
-from tests.support.processes.ext4 import Disk
+from tests.support.processes.disks import Disk
 from tests.support.processes.writers import Writers
 from tests.support.requirements import requires
 from tests.support.waiting import wait_until

@@ -1,5 +1,7 @@
 """How much room a store has, with each kind of engine."""
 
+import os
+import zlib
 from random import Random
 
 import pytest
@@ -131,3 +133,12 @@ def test_ballast_grows_with_the_store_and_is_released_in_two_halves(tmp_path, mo
     assert [size_at(64, free) for free in (1000, 0, 0, 1000, 0)] == [8, 4, 4, 8, 4]
     ballast.release_for_start(tmp_path)
     assert size_at(64, 4) == 0
+
+
+def test_ballast_is_incompressible_where_fallocate_only_makes_a_sparse_file(tmp_path, monkeypatch):
+    def like_zfs(descriptor, start, size):
+        os.ftruncate(descriptor, start + size)
+
+    monkeypatch.setattr(os, "posix_fallocate", like_zfs, raising=False)
+    ballast.Ballast(tmp_path, Volume().meter)._resize(MB)
+    assert len(zlib.compress((tmp_path / ballast.BALLAST_FILE).read_bytes())) >= MB

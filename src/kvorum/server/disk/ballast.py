@@ -3,8 +3,12 @@
 The reserve of ``storage/space.py`` is merely free space, which any program can take. The node then
 gives up half of its ballast. It keeps the other half for its next start, because a program that is
 still writing would take that too. The file grows with the store, so small clusters have none.
+
+The ballast cannot help if the freed blocks go to ext4's reserve for root, or under a quota that
+``statvfs`` does not show, because the node then takes the freed space for new data at once.
 """
 
+import errno
 import os
 from contextlib import suppress
 from pathlib import Path
@@ -14,6 +18,7 @@ from typing import Final
 import structlog
 
 from kvorum.operating_system import free_disk_bytes
+from kvorum.storage.engines.compaction_space import BLOCK_BYTES
 from kvorum.storage.space import RESERVE_DIVISOR, SMALL_RESERVE_BYTES, SpaceMeter
 
 BALLAST_FILE: Final = "ballast"
@@ -40,6 +45,7 @@ class Ballast:
         self._thread: Thread | None = None
         self._is_halved = False
         self._last_error = ""
+        self._failed_size = 0  # The size to which the file last failed to grow.
 
     def check(self) -> None:
         """Resize the file if necessary. That happens in a thread, because it can block."""
@@ -65,24 +71,43 @@ class Ballast:
         wanted = wanted - wanted % STEP_BYTES if wanted >= BYTES_MIN else 0
         if min(free, meter.room) - max(wanted - size, 0) < 2 * meter.reserve:
             return size
+        if size < wanted == self._failed_size:
+            return size
         self._is_halved = False
         # The store's size varies with each flush, which should not shrink the file.
         return size if wanted <= size <= 2 * wanted else wanted
 
     def _resize(self, size: int) -> None:
         try:
-            with self._file.open("ab") as file:
-                if size < file.tell():
-                    file.truncate(size)
-                elif hasattr(os, "posix_fallocate"):
-                    os.posix_fallocate(file.fileno(), 0, size)
-                else:
-                    while file.tell() < size:
-                        file.write(bytes(min(STEP_BYTES, size - file.tell())))
+            # Not in append mode, for which the C library cannot emulate ``fallocate``.
+            with open(os.open(self._file, os.O_RDWR | os.O_CREAT, 0o600), "r+b", 0) as file:
+                end = file.seek(0, os.SEEK_END)
+                try:
+                    if size > end:
+                        _allocate(file.fileno(), end, size)
+                    end = size
+                finally:
+                    file.truncate(end)  # A failed attempt must not keep the last free blocks.
         except OSError as error:
+            self._failed_size = size
             self._report(error)
 
     def _report(self, error: OSError) -> None:
         if str(error) != self._last_error:
             self._last_error = str(error)
             structlog.get_logger("kvorum").warning("ballast_failed", reason=str(error))
+
+
+def _allocate(descriptor: int, start: int, end: int) -> None:
+    """Make a part of a file take disk space. Raises ``OSError``."""
+    if hasattr(os, "posix_fallocate"):
+        try:
+            os.posix_fallocate(descriptor, start, end - start)
+        except OSError as error:
+            if error.errno not in (errno.EOPNOTSUPP, errno.EINVAL):
+                raise
+        if os.fstat(descriptor).st_blocks * BLOCK_BYTES >= end:
+            return
+    # ZFS only pretends to allocate blocks, and zeros would be compressed away.
+    while start < end:
+        start += os.pwrite(descriptor, os.urandom(min(STEP_BYTES, end - start)), start)

@@ -15,7 +15,13 @@ from typing import Final
 from kvorum.config import NodeConfig
 from kvorum.errors import KvorumError, NotNow, SettingsInvalid
 from kvorum.model.cluster.topology import Member, Topology, encode_topology
-from kvorum.operating_system import has_file_open, sync_directory
+from kvorum.operating_system import (
+    copies_on_write,
+    disable_copy_on_write,
+    file_system_type,
+    has_file_open,
+    sync_directory,
+)
 from kvorum.protocol.replicas.record_summary import update_summary
 from kvorum.server.crash_marker import CrashMarker
 from kvorum.server.disk.ballast import release_for_start
@@ -51,6 +57,7 @@ from kvorum.storage.synced_position import SYNCED_FILE, read_synced_position
 STORE_FOLDER: Final = "store"
 ENGINE_FOLDER: Final = "engine"
 TOPOLOGY_FILE: Final = "topology.json"
+NETWORK_FILE_SYSTEMS: Final = frozenset(("nfs", "nfs4", "cifs", "smb3"))
 
 
 class DataDamaged(SettingsInvalid):
@@ -219,6 +226,10 @@ def open_data(
         if report.is_in_place and not tolerates_damage:
             raise DirectoryDamaged(report.reason)
         name = _choose_engine(data, folder, name, report.engine)
+        # With copy-on-write, every overwrite needs free space, so deletes would fill the disk.
+        # Folders that are created later inherit the attribute.
+        for path in (data, data / STORE_FOLDER, engine_folder(data, name)):
+            disable_copy_on_write(path)
         crash_marker.check_after_crash(find_engine(name), str(engine_folder(data, name)))
         crash_marker.begin()
         engine = _open_engine(data, name, folder, config.engine_url)
@@ -287,6 +298,29 @@ def used_folder(data: Path, name: str) -> Path:
     if file and not (folder / file).exists():
         raise FileNotFoundError(f"{folder / file} is missing")
     return folder
+
+
+def file_system_warning(data: Path, name: str) -> str:
+    """Return why the file system is a risk for a data directory with this engine, or ""."""
+    engine, file = engine_folder(data, name), find_engine(name).capabilities.file
+    types = {file_system_type(folder) for folder in (data / STORE_FOLDER, engine)}
+    if shares := types & NETWORK_FILE_SYSTEMS:
+        return (
+            f"{data} is on a network share ({min(shares)}), where locks, syncs and memory-mapped "
+            "files may not work as the node expects. Use a block device with ext4 or XFS"
+        )
+    if "zfs" in types:
+        return (
+            f"{data} is on ZFS, where every overwrite needs free space, so the node may not "
+            "recover from a full disk. Keep the dataset from filling up, or use ext4 or XFS"
+        )
+    # RocksDB never overwrites its files.
+    if file and name != "rocksdb" and copies_on_write(engine / file):
+        return (
+            f"btrfs copies {engine / file} on write, so overwrites and deletes can fill the disk "
+            "and crash the node. See 'File systems' in the manual for how to convert the file"
+        )
+    return ""
 
 
 def _choose_engine(data: Path, folder: DiskFolder, wanted: str, replaced: str) -> str:

@@ -94,3 +94,13 @@ def test_rename_that_cannot_be_synced_is_a_permanent_failure(engine, monkeypatch
         finish(engine)
     assert not isinstance(raised.value, EngineFull)
     assert contents(engine) == KEPT
+
+
+def test_blocks_beyond_the_end_of_the_file_are_reusable_but_cause_no_compaction(
+    engine, monkeypatch
+):
+    finish(engine)
+    before, extra = engine.stats(), 10 << 20
+    monkeypatch.setattr(engine, "_file_space", lambda: (before.used_bytes + extra, extra))
+    assert engine.stats().reusable_bytes >= extra
+    assert not engine.compact(False)
