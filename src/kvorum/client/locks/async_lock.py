@@ -81,7 +81,7 @@ class AsyncLock:
         # The process id, and the thread or task.
         self._turn_owner: tuple[int, object] | None = None
         # Exists from ``acquire`` to ``release``, and warns if this object is collected meanwhile.
-        self._release_reminder: weakref.finalize[..., Self] | None = None
+        self._release_reminder: weakref.finalize[..., AsyncLock] | None = None
 
     @override
     def __repr__(self) -> str:
