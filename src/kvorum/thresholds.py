@@ -109,6 +109,8 @@ EVICTED_HINTS_MAX: Final = Constant("evicted_hints_max", 64, (1,))
 MISSED_KEYS_BYTES_MAX: Final = Threshold("missed_keys_bytes_max", ())
 # A query counts as a bulk transfer if the peer sends at least this many records in response.
 BULK_RECORDS_MIN: Final = Constant("bulk_records_min", 64, (1, 3))
+# A restore sends this many records of a partition as a run. Fewer are cheaper to send as puts.
+RESTORE_RUN_RECORDS: Final = Constant("restore_run_records", 24, (2,))
 # A node sends about this many bytes of records for one query, which bounds both nodes' memory.
 REPAIR_BYTES_MAX: Final = Constant("repair_bytes_max", 4 << 20, (1, 2_000))
 # A Merkle leaf that keeps changing during a comparison is skipped until the next comparison. After

@@ -4,8 +4,9 @@ A restored table has a new id, so its keys have new positions on the ring, and t
 backup's files is of no use. The records are therefore sorted (``restore_order.py``), grouped by
 their new partitions, and sent as runs (``features/backup/run_writer.py``).
 
-A record is sent as a put if its run was not stored for any reason, if it is too large for a run, or
-if its table is atomic. Only puts are retried and report errors.
+A record is sent as a put if its run was not stored for any reason, if its partition has too few
+records for a run, if it is too large for one, or if its table is atomic. Only puts are retried and
+report errors.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -24,6 +25,7 @@ from kvorum.errors import TRANSIENT_ERRORS, CommandFailed, KvorumError
 from kvorum.model.key_hashing import SORT_KEY_OFFSET, begin_hash, blake2b
 from kvorum.model.records.merge import dot_set_of, encode, values_by_dot
 from kvorum.retry import ProgressTimeout
+from kvorum.thresholds import RESTORE_RUN_RECORDS
 from kvorum.wire.client_frames import TOMBSTONE, WHOLE_RECORD
 from kvorum.wire.messages.backup import RUN_BYTES_MAX, RUN_ROWS_MAX, RestoreAnswer, RestoreQuery
 
@@ -92,9 +94,8 @@ class RecordWriter:
                 self._write_puts(table, [row for group in groups for row in group])
 
     def _write_runs(self, table: str, runs: list[list[BackupRow]]) -> None:
-        # A put is cheaper than a run of one record, and has no size limit of its own.
-        remaining = [run[0] for run in runs if len(run) == 1]
-        runs = [run for run in runs if len(run) > 1]
+        remaining = [row for run in runs if not _is_worth_a_run(run) for row in run]
+        runs = list(filter(_is_worth_a_run, runs))
         for first in range(0, len(runs), RUNS_PER_STEP):
             step = runs[first : first + RUNS_PER_STEP]
             requests = [_run_request(table, run) for run in step]
@@ -156,6 +157,13 @@ def _runs(rows: list[BackupRow]) -> Iterator[list[BackupRow]]:
         run.append(row)
         run_bytes += size
     yield run
+
+
+def _is_worth_a_run(run: list[BackupRow]) -> bool:
+    """Return whether records are cheaper to send as a run, which has a high fixed cost."""
+    return RESTORE_RUN_RECORDS.is_reached_by(len(run)) or (
+        len(run) > 1 and 2 * sum(map(_size_of, run)) > RUN_BYTES_MAX
+    )
 
 
 def _size_of(row: BackupRow) -> int:

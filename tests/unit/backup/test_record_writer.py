@@ -18,6 +18,7 @@ from kvorum.features.backup.run_writer import RunWriter
 from kvorum.model.key_hashing import SORT_KEY_OFFSET
 from kvorum.model.records.stored_record import partition_key_of, record_of
 from kvorum.testing import Cluster
+from kvorum.thresholds import RESTORE_RUN_RECORDS
 from kvorum.wire.messages.backup import RUN_BYTES_MAX, RUN_ROWS_MAX
 from tests.unit.backup.test_backups import process_of
 
@@ -47,6 +48,11 @@ def source(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Records]:
         return path, stored_at(cluster, "a")
 
 
+@pytest.fixture(autouse=True)
+def short_runs(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(RESTORE_RUN_RECORDS, "value", 2)
+
+
 @pytest.fixture
 def backup(source: tuple[Path, Records]) -> Iterator[Backup]:
     with closing(Backup(source[0])) as backup:
@@ -64,6 +70,16 @@ def test_restore_needs_no_puts_and_survives_a_power_loss_of_all_nodes(
         cluster.lose_power("abc", at_once=True)
         cluster.start("abc", at_once=True)
         assert [stored_at(cluster, node) for node in "abc"] == [source[1]] * 3
+
+
+def test_restore_uses_puts_for_partitions_with_few_records(
+    source: tuple[Path, Records], backup: Backup, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.undo()
+    with Cluster() as cluster:
+        assert Restore(cluster.client(), backup).run().records == len(VALUES)
+        assert 30 <= count_puts(cluster, "abc") <= 40
+        assert stored_at(cluster, "a") == source[1]
 
 
 def test_restore_uses_puts_while_an_owner_is_down(
