@@ -5,7 +5,6 @@ from typing import Final
 
 import pytest
 
-from kvorum.admin import restart_check
 from kvorum.admin.restart_check import check_restart
 from kvorum.model.tables import TableSettings
 from kvorum.protocol.anti_entropy.sessions import AntiEntropy
@@ -19,10 +18,8 @@ OUTAGES: Final[dict[str, Callable[[Cluster], object]]] = {
 }
 
 
-def missing_when_check_passes(outage: str, patch: pytest.MonkeyPatch) -> int:
+def missing_when_check_passes(outage: str) -> int:
     """Return how many missed writes node c lacks then. Another key is written all the time."""
-    # A real catch-up can outlast the time for which the check distrusts a node after its start.
-    patch.setattr(restart_check, "STARTUP_GRACE_US", 0)
     with Cluster(3) as cluster, cluster.client() as client:
         table, world = client.table("default"), cluster._world
         OUTAGES[outage](cluster)
@@ -43,10 +40,8 @@ def missing_when_check_passes(outage: str, patch: pytest.MonkeyPatch) -> int:
 
 @pytest.mark.long
 @pytest.mark.parametrize("outage", OUTAGES)
-def test_restart_check_waits_for_missed_writes(
-    outage: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    assert missing_when_check_passes(outage, monkeypatch) == 0
+def test_restart_check_waits_for_missed_writes(outage: str) -> None:
+    assert missing_when_check_passes(outage) == 0
 
 
 @pytest.mark.long
@@ -58,4 +53,4 @@ def test_trusting_a_reconnected_peer_is_caught(monkeypatch: pytest.MonkeyPatch) 
         anti_entropy.sessions[member].uncompared.clear()
 
     monkeypatch.setattr(AntiEntropy, "on_open", trust)
-    assert missing_when_check_passes("clean restart", monkeypatch) > 0
+    assert missing_when_check_passes("clean restart") > 0

@@ -55,7 +55,7 @@ def check_restart(topology: Topology, statuses: Statuses, tables: Tables) -> Res
             reasons.append(f"node {name} is {error_text(status)}")
         else:
             obstacles = [
-                *_node_obstacles(status),
+                *_node_obstacles(topology, status),
                 *(damage_text(status, one) for one in status.damage if one.is_unrepaired),
                 *_epoch_obstacles(topology, status),
                 *_peer_obstacles(status, unreachable),
@@ -94,7 +94,7 @@ def temporary_obstacles(topology: Topology, statuses: Statuses) -> list[str]:
         if member.id in replicas and member.name not in answers
     ]
     for name, status in answers.items():
-        obstacles = [*_node_obstacles(status), *_peer_obstacles(status, unreachable)]
+        obstacles = [*_node_obstacles(topology, status), *_peer_obstacles(status, unreachable)]
         reasons += [f"node {name} {obstacle}" for obstacle in obstacles]
     return reasons
 
@@ -120,15 +120,15 @@ def _epoch_obstacles(topology: Topology, status: StatusAnswer) -> Iterator[str]:
         )
 
 
-def _node_obstacles(status: StatusAnswer) -> Iterator[str]:
+def _node_obstacles(topology: Topology, status: StatusAnswer) -> Iterator[str]:
     if not status.writable and not status.uses_reserve:
         yield f"refuses writes: {status.unwritable_reason}"
     if status.sync_hung:
         yield hung_disk_text(status)
     yield from (damage_text(status, one) for one in status.damage if one.stage == "refilling")
-    if status.uptime < STARTUP_GRACE_US:
-        # A node that has just started can report itself as healthy although it has missed writes.
-        # It finds out about missed writes only after it has heard from its peers.
+    if status.uptime < STARTUP_GRACE_US and len(topology.regions) > 1:
+        # A node that has just started finds out about writes that it has missed in other regions
+        # only after it has heard from them. For its own region, see ``_peer_obstacles``.
         yield f"started less than {duration_text(STARTUP_GRACE_US)} ago"
     if status.partitions_not_ready:
         yield f"does not serve {counted(status.partitions_not_ready, 'partition')} yet"

@@ -69,7 +69,6 @@ def test_restart_is_safe_in_a_healthy_cluster(topology: Topology) -> None:
     ("changes", "expected"),
     [
         ({"writable": False, "unwritable_reason": "disk full"}, "refuses writes: disk full"),
-        ({"uptime": 1}, "started less than 5 s ago"),
         ({"topology_epoch": 9}, "uses version 9 of the cluster topology"),
         ({"partitions_not_ready": 1}, "does not serve 1 partition yet"),
         ({"partitions_behind": 2}, "is catching up in 2 partitions"),
@@ -85,6 +84,12 @@ def test_restart_is_safe_in_a_healthy_cluster(topology: Topology) -> None:
 def test_any_degraded_node_makes_a_restart_unsafe(changes: dict[str, Any], expected: str) -> None:
     [reason] = reasons(ONE_REGION, healthy(ONE_REGION, **changes))
     assert re.match(f"node a {expected}", reason)
+
+
+def test_recent_start_is_an_obstacle_only_with_several_regions() -> None:
+    assert reasons(ONE_REGION, healthy(ONE_REGION, uptime=1)) == []
+    [reason] = reasons(TWO_REGIONS, healthy(TWO_REGIONS, uptime=1))
+    assert reason.startswith("node a started less than 5 s")
 
 
 def test_unreachable_node_in_another_region_is_reported_once() -> None:

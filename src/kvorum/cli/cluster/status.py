@@ -39,6 +39,7 @@ from kvorum.admin.status import (
     states_of,
     status_document,
 )
+from kvorum.backoff import Backoff
 from kvorum.build_info import COMPILE_ADVICE, is_pure
 from kvorum.cli.cluster.disk_space import show_disk_space
 from kvorum.cli.cluster.node_statuses import statuses_of
@@ -56,7 +57,9 @@ from kvorum.model.cluster.topology import Topology
 from kvorum.wire.messages import UNEQUAL, StatusAnswer
 
 TABLES_SHOWN: Final = 5
-CHECK_INTERVAL_SECONDS: Final = 1.0
+# The pause between two restart checks starts short, because a node is often ready almost at once.
+CHECK_PAUSE_FIRST_US: Final = 50_000
+CHECK_PAUSE_MAX_US: Final = 1_000_000
 STYLES: Final[dict[NodeState, str]] = {
     "no answer": RED,
     "takes no writes": RED,
@@ -106,10 +109,11 @@ def status(
 def _check(nodes: str, wait_seconds: float) -> int:
     """Repeat the restart check until it passes or the time is up, and return the exit code."""
     deadline = monotonic() + wait_seconds
+    backoff = Backoff(CHECK_PAUSE_FIRST_US, CHECK_PAUSE_MAX_US)
     result = _check_once(nodes)
     while not result.safe and (remaining := deadline - monotonic()) > 0:
         out.progress(f"waiting: {result.reasons[0]}")
-        sleep(min(CHECK_INTERVAL_SECONDS, remaining))
+        sleep(min(backoff.next_pause_seconds(), remaining))
         result = _check_once(nodes)
     out.json(result)
     if result.safe:
