@@ -4,11 +4,15 @@ Every node knows how many records it holds (``protocol/replicas/table_stats.py``
 asked to list the tables queries the other members of its region, adds up their counts, and divides
 by the number of replicas. If a member does not respond, the total is extrapolated from the others,
 because keys are spread evenly. The result is then marked as an estimate.
+
+While partitions move, future and former owners hold records too. Each node then scales its counts
+down to the partitions that it owns, and the result is an estimate as well.
 """
 
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from kvorum.model.merkle import LEAVES, spans_of
 from kvorum.model.tables import TableSettings
 from kvorum.protocol.peer_queries import NoResponse
 from kvorum.protocol.replicas.record_store import RecordStore
@@ -58,14 +62,31 @@ class RecordCounter:
         self._counted_at = shared.env.now
         query = TablesUpdate(0, [], wants_sizes=True)
         local_members = [member for member in shared.peer_ids if not shared.ring.is_remote(member)]
-        table_stats = self._records.table_stats
-        own = TablesUpdated(0, table_stats.sizes(), table_stats.is_estimate)
+        own = self.report(0)
         shared.queries.ask_all(
             dict.fromkeys(local_members, query),
             TablesUpdated,
             RESPONSE_TIMEOUT_US,
             lambda results: self._finish({shared.me: own, **results}),
         )
+
+    def report(self, number: int) -> TablesUpdated:
+        """Return the sizes of the tables in the partitions that this node owns."""
+        table_stats = self._records.table_stats
+        sizes, share = table_stats.sizes(), self._owned_share()
+        if sizes is None or share == 1:
+            return TablesUpdated(number, sizes, table_stats.is_estimate)
+        scaled = [
+            (table, round(records * share), round(size * share)) for table, records, size in sizes
+        ]
+        return TablesUpdated(number, scaled, True)
+
+    def _owned_share(self) -> float:
+        """Estimate which share of this node's records is in the partitions that it owns."""
+        me, ring, trees = self._shared.me, self._shared.ring, self._records.trees
+        others = [number for number in ring.unsettled() if not ring.is_owner(me, number)]
+        unowned = sum(trees.count_nonempty(*span) for span in spans_of(sorted(others), ring.shift))
+        return max(1 - unowned / max(trees.count_nonempty(0, LEAVES), 1), 0) if unowned else 1
 
     def _finish(self, results: dict[int, TablesUpdated | NoResponse]) -> None:
         """Compute the totals, and run the waiting callbacks."""
@@ -152,9 +173,10 @@ class RecordCounter:
                 partition for partition in counted if ring.partition_range(partition)[1] <= end
             ]
         sizes: list[tuple[bytes, int, int]] = []
+        owned_share = self._owned_share()
         for table in tables if counted else ():
             records, size = table_stats.of(table.id)
-            share = ring.partitions / len(counted)
+            share = owned_share * ring.partitions / len(counted)
             if records or share == 1:
                 sizes.append((table.id, round(records * share), round(size * share)))
         return sizes

@@ -125,7 +125,6 @@ class Tables:
         background: BackgroundScheduler,
     ) -> None:
         self._shared = shared
-        self._records = records
         self._version_writer = version_writer
         self._lease = lease
         store, ring = shared.store, shared.ring
@@ -246,8 +245,7 @@ class Tables:
         self.learn(update.tables, update.users)
         if not update.wants_sizes:
             return TablesUpdated(update.number)
-        table_stats = self._records.table_stats
-        return TablesUpdated(update.number, table_stats.sizes(), table_stats.is_estimate)
+        return self.counting.report(update.number)
 
     def learn(self, tables: Sequence[TableSettings], users: Sequence[AclRegister] = ()) -> None:
         """Merge table settings and user records, and store and broadcast those that are new."""
