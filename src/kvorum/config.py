@@ -63,7 +63,7 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     exchange_interval_ms: int = 5_000
     scrub_interval_s: int = 7 * 24 * 3600
 
-    # Background work, which slows down when the 99th percentile of request latency nears the limit.
+    # Background work, which uses the time that requests leave free.
     background_latency_limit_ms: int = 20
     background_share_min_percent: int = 5
     background_share_moves_percent: int = 30
@@ -214,7 +214,7 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         ),
         "background_latency_limit_ms": (
             "Target for the 99th percentile of request latency. The node slows down background "
-            "work when the latency reaches half of this value."
+            "work when that work raises the latency above half of this value."
         ),
         "background_share_min_percent": (
             "Minimum share of the node's time for background work, such as anti-entropy."

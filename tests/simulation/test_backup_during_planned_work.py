@@ -8,6 +8,7 @@ import pytest
 from kvorum.backup.continuous.base_schedule import BaseSchedule
 from kvorum.backup.continuous.timeline import Timeline
 from kvorum.features.atomic.raft.log_drain import LogDrain
+from kvorum.features.rebalancing.transitions import MoveTransitions
 from kvorum.simulator.faults.membership_changes import add_member, decommission
 from kvorum.simulator.plans.plan import SECOND, PlannedWork
 from kvorum.simulator.runtime.machine import Machine
@@ -112,10 +113,12 @@ def test_poll_that_spans_the_replacement_of_most_owners_leaves_no_gap(monkeypatc
         keep_writing(scene)
         scene.poll(4)
         leaving = world.ring.owners(0)
-        for member in leaving:
-            decommission(world, world.machines[member])
-        scene.wait(20, lambda: len({*world.ring.next_owners(0)} - {*leaving}) == 3)
-        scene.poll()
+        with monkeypatch.context() as patch:
+            patch.setattr(MoveTransitions, "_is_ready", lambda *_: False)  # Delay the cutover.
+            for member in leaving:
+                decommission(world, world.machines[member])
+            scene.wait(20, lambda: len({*world.ring.next_owners(0)} - {*leaving}) == 3)
+            scene.poll()
         assert world.ring.owners(0) == leaving
         with monkeypatch.context() as patch:
             patch.setattr(LogDrain, "remaining", undrained)

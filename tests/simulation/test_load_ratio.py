@@ -10,7 +10,6 @@ from kvorum.config import NodeConfig
 from kvorum.features.load import busy_meter, key_sampler
 from kvorum.features.load.feature import LoadMonitor
 from kvorum.model.quorum import Durability
-from kvorum.protocol.background_scheduler import BackgroundScheduler
 from kvorum.simulator.faults.membership_changes import add_member
 from kvorum.simulator.plans.plan import FIRST_CLIENT, SECOND, Plan, TablePlan
 from kvorum.simulator.runtime.client_io import SimulatedIoAdapter
@@ -71,21 +70,17 @@ def test_all_nodes_ask_for_growth_unless_the_load_is_one_key():
     assert set(traffic.scrape()) == {(3, 5, "cpu")}
 
 
-@pytest.mark.parametrize(("rate", "needed", "is_urgent"), [(20, 5, True), (2, 3, False)])
-def test_join_holds_the_ratio_and_is_urgent_only_under_load(monkeypatch, rate, needed, is_urgent):
-    calls = []
-    monkeypatch.setattr(BackgroundScheduler, "set_urgent", lambda _, urgent: calls.append(urgent))
+@pytest.mark.parametrize(("rate", "needed"), [(20, 5), (2, 3)])
+def test_join_holds_the_ratio(rate, needed):
     traffic = Traffic()
     traffic.run(6, rate)
-    assert not any(calls)
     add_member(traffic.world)
-    assert traffic.run(20, rate)[-3:] == [
-        (4, 4, "rebalancing"),
-        (4, 4, "measuring"),
-        (4, needed, "cpu"),
-    ]
-    assert any(calls) == is_urgent
-    assert not any(calls[-8:])
+    traffic.world.schedule.run_until(
+        traffic.world.schedule.now + SECOND,
+        lambda: not traffic.world.process(1).node.ring.is_stable,
+    )
+    assert traffic.scrape()[0] == (4, 4, "rebalancing")
+    assert traffic.run(20, rate)[-2:] == [(4, 4, "measuring"), (4, needed, "cpu")]
 
 
 def test_region_does_not_shrink_while_a_node_refuses_requests():

@@ -166,6 +166,8 @@ def anti_entropy_predates_the_write(stage: Stage) -> None:
         if diff and diff.waiting and diff.reached == diff.position(mover.partition):
             break
         stage.play("pass 1ms")
+    # Like the diff of a replica that is catching up, this one must not be replaced for the move.
+    mover.process(1).node.anti_entropy.sessions[2].is_diff_required = True
     stage.play("cut b > a", "pass 3ms", "put b k=1", "pass 20ms")
     connection = mover.process(2).peers._connectors[1, ROLE_DATA].connection
     connection.end()  # This also discards the data in flight.

@@ -18,7 +18,7 @@ import pytest
 from kvorum.config import NodeConfig
 from kvorum.model.quorum import Durability
 from kvorum.protocol.background_scheduler import (
-    IDLE_RESET_US,
+    QUIET_US,
     SAMPLE_WINDOW_US,
     BackgroundScheduler,
     Task,
@@ -42,6 +42,9 @@ UNIT_COST: Final = 10
 FLOOR_PERCENT: Final = 2
 PRELOAD_PAUSE: Final = 400
 CLIENTS: Final = 3
+NO_IDLE_SHARE: Final = NodeConfig(
+    background_share_min_percent=FLOOR_PERCENT, background_share_idle_percent=0
+)
 
 
 class TimedClient(SimulatedClient):
@@ -118,8 +121,6 @@ class LoadedCluster:
             self.world.schedule.after(number * PRELOAD_PAUSE, self._work, "blind", number)
         self.run(self._records * PRELOAD_PAUSE + SECOND)
         assert not self.world.busy
-        for process in self.world.running:
-            process.env.latencies.clear()  # Start as if the cluster had been idle for a long time.
 
     def _work(self, kind: str, key: int) -> None:
         self._sent += 1
@@ -210,7 +211,6 @@ def test_latency_stays_under_the_threshold_while_an_empty_node_is_refilled() -> 
     cluster = LoadedCluster(RECORDS, RATE)
     cluster.replace_disk(LOST)
     unloaded = cluster.until_caught_up(LOST, CATCH_UP_TIMEOUT_US)
-    assert [cluster.background(member).share for member in (1, 2)] == [cluster.share_max] * 2
 
     cluster.begin_load()
     cluster.run(2 * SECOND)
@@ -261,7 +261,7 @@ def test_p99_latency_less_than_doubles_while_a_node_joins() -> None:
 
 @pytest.mark.long
 def test_background_work_slows_down_under_load_and_recovers_afterwards() -> None:
-    cluster = LoadedCluster(100, 500)
+    cluster = LoadedCluster(100, 500, config=NO_IDLE_SHARE)
     for member in MEMBERS:
         cluster.background(member).wake(EndlessTask())
     cluster.run(2 * SECOND)
@@ -286,7 +286,7 @@ def test_background_work_slows_down_under_load_and_recovers_afterwards() -> None
 
     cluster.end_load()
     # The last requests may be too few to evaluate before their sample window ends.
-    cluster.run(SAMPLE_WINDOW_US + IDLE_RESET_US)
+    cluster.run(SAMPLE_WINDOW_US + QUIET_US)
     assert cluster.shares == [cluster.share_max] * 3
 
 

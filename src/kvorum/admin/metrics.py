@@ -530,7 +530,7 @@ COMPUTED: Final = (
         "gauge",
         (),
         "99th percentile of the latency of client requests; the node slows down background work "
-        "when this latency rises. Absent if there are too few requests",
+        "that raises it. Absent if there are too few requests",
         _unlabeled(_background_latency),
     ),
     MetricDefinition(

@@ -4,7 +4,7 @@ Replicas move only within a region, so placements and plans are computed on the 
 (see ``model/cluster/regions.py``).
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, Literal
 
 import msgspec
@@ -17,11 +17,18 @@ from kvorum.model.cluster.topology import Topology
 from kvorum.model.placement.legacy_fallbacks import entries_with_fallbacks
 from kvorum.model.placement.rebalance import PartitionPlacement, rebalance
 from kvorum.model.placement.report import PlacementReport, combine_reports, evaluate_placement
-from kvorum.wire.messages import StatusAnswer
+from kvorum.wire.messages import Bottleneck, StatusAnswer
 
-# The number of records per second that a node typically receives during rebalancing. This is half
-# of the maximum rate that a node allows for background work.
-TYPICAL_RECORDS_PER_SECOND: Final = 15_000
+# The records per second that a compiled node typically receives beside a light load. Estimates use
+# this rate until a node has measured its own.
+TYPICAL_RECORDS_PER_SECOND: Final = 30_000
+BOTTLENECK_TEXTS: Final[Mapping[str, str]] = {
+    Bottleneck.DISK: "the disk of {}",
+    Bottleneck.NETWORK: "the network of {}",
+    Bottleneck.LOAD: "the load on {}",
+    Bottleneck.SHARE: "the share of time for background work on {}",
+    Bottleneck.CPU: "the CPU of {}",
+}
 
 
 def present_placement(topology: Topology) -> list[PartitionPlacement]:
@@ -73,8 +80,12 @@ def replicas_in_transit(topology: Topology) -> int:
 
 def average_per_replica(statuses: Statuses, field: Literal["records", "used_bytes"]) -> float:
     """Return the average number of records or bytes in one replica of a partition."""
-    answers = answers_in(statuses).values()
-    replicas = sum(answer.partitions_owned for answer in answers)
+    answers = list(answers_in(statuses).values())
+    # A node that is receiving data has an unknown part of its replicas.
+    answers = [
+        one for one in answers if not (one.partitions_behind or one.partitions_coming)
+    ] or answers
+    replicas = sum(answer.partitions_owned + answer.partitions_kept for answer in answers)
     return sum(getattr(answer, field) for answer in answers) / replicas if replicas else 0.0
 
 
@@ -85,6 +96,38 @@ def seconds_to_move(copies: Mapping[int, int], statuses: Statuses) -> float:
         * average_per_replica(statuses, "records")
         / TYPICAL_RECORDS_PER_SECOND
     )
+
+
+def _records_to_receive(answer: StatusAnswer, per_replica: float) -> float:
+    """Estimate how many records a node still lacks in the replicas that are catching up.
+
+    The number of finished replicas would be a poor measure. A replica is finished only when it has
+    been compared with all owners, which happens to most of them at the end of a move.
+    """
+    replicas = answer.partitions_owned + answer.partitions_coming + answer.partitions_kept
+    unfinished = max(answer.partitions_behind, answer.partitions_coming - answer.partitions_filled)
+    return max(min(replicas * per_replica - answer.records, unfinished * per_replica), 0)
+
+
+def seconds_to_finish(answers: Iterable[StatusAnswer], statuses: Statuses) -> float:
+    """Estimate when these nodes will have all their records, from the rates that they measure."""
+    per_replica = average_per_replica(statuses, "records")
+    return max(
+        (
+            _records_to_receive(answer, per_replica)
+            / (answer.transfer_rate if answer.transfer_rate > 0 else TYPICAL_RECORDS_PER_SECOND)
+            for answer in answers
+        ),
+        default=0,
+    )
+
+
+def _bottleneck_text(answers: Mapping[str, StatusAnswer]) -> str:
+    """Name the first kind of bottleneck that any node reports, with all nodes that report it."""
+    for bottleneck, text in BOTTLENECK_TEXTS.items():
+        if names := [name for name, one in answers.items() if one.transfer_limit == bottleneck]:
+            return text.format(", ".join(names))
+    return ""
 
 
 def partitions_catching_up(answer: StatusAnswer) -> int:
@@ -153,6 +196,10 @@ class Moves(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # Dead members without which the transfers cannot finish, because another owner has lost data.
     irreplaceable: tuple[str, ...]
     paused: tuple[str, ...]  # Members whose incoming transfers wait for disk space.
+    receiving: tuple[str, ...]  # Members that have recently received records in a transfer.
+    # Members that lack records of a transfer, but have received none recently.
+    stalled: tuple[str, ...]
+    limited_by: str  # What keeps the transfers from being faster, if that is known.
 
 
 def moves_of(topology: Topology, statuses: Statuses) -> Moves:
@@ -162,10 +209,8 @@ def moves_of(topology: Topology, statuses: Statuses) -> Moves:
     for entry in topology.partitions:
         for owner in entry.owners:
             owned[owner] += 1
-    remaining = {
-        answer.member: answer.partitions_coming - answer.partitions_filled
-        for answer in answers.values()
-    }
+    receiving = tuple(name for name, answer in answers.items() if answer.transfer_rate > 0)
+    per_replica = average_per_replica(statuses, "records")
     leaving = [member for member in topology.members if member.state == "leaving"]
     unreachable = [member.id for member in topology.members if member.name not in answers]
     gone = _gone(topology, unreachable)
@@ -192,9 +237,16 @@ def moves_of(topology: Topology, statuses: Statuses) -> Moves:
             if member.region not in unreachable_regions
         ),
         sum(len(entry.keepers) for entry in topology.partitions),
-        round(seconds_to_move(remaining, statuses)),
+        round(seconds_to_finish(answers.values(), statuses)),
         tuple(sorted({name for answer in answers.values() for name in answer.irreplaceable})),
         tuple(name for name, answer in answers.items() if answer.partitions_paused),
+        receiving,
+        tuple(
+            name
+            for name, answer in answers.items()
+            if answer.transfer_rate == 0 and _records_to_receive(answer, per_replica) > per_replica
+        ),
+        _bottleneck_text(answers) if receiving else "",
     )
 
 
@@ -210,20 +262,30 @@ def moves_text(moves: Moves) -> str:
         )
     if moves.coming:
         replicas = counted(moves.coming, "partition replica")
-        outlook = f"{rough_duration_text(moves.seconds)} left"
-        if moves.paused:
-            outlook = f"waiting for disk space on {', '.join(moves.paused)}"
-        if moves.irreplaceable:
-            outlook = f"waiting until you start or force-remove {', '.join(moves.irreplaceable)}"
-        parts.append(f"{moves.filled:,} of {replicas} transferred, {outlook}")
+        parts.append(f"{moves.filled:,} of {replicas} transferred, {_outlook_text(moves)}")
     if moves.kept:
         parts.append(
             "verifying that the new owners have all data "
             f"({counted(moves.kept, 'partition replica')} left)"
         )
     if moves.missing:
-        parts.append(f"{counted(moves.missing, 'partition replica')} unreachable or catching up")
+        text = f"{counted(moves.missing, 'partition replica')} unreachable or catching up"
+        if (moves.receiving or moves.stalled) and not moves.coming:
+            text += f" ({_outlook_text(moves)})"
+        parts.append(text)
     return "; ".join(parts)
+
+
+def _outlook_text(moves: Moves) -> str:
+    """Say when the transfers will end, or what they are waiting for."""
+    if moves.irreplaceable:
+        return f"waiting until you start or force-remove {', '.join(moves.irreplaceable)}"
+    if moves.paused:
+        return f"waiting for disk space on {', '.join(moves.paused)}"
+    if moves.stalled:
+        return f"no records are arriving at {', '.join(moves.stalled)}"
+    left = f"{rough_duration_text(moves.seconds)} left"
+    return f"{left}, limited by {moves.limited_by}" if moves.limited_by else left
 
 
 def rough_duration_text(seconds: float) -> str:

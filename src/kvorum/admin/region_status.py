@@ -6,9 +6,8 @@ import msgspec
 
 from kvorum.admin.json_views import counted, duration_text
 from kvorum.admin.rebalance_progress import (
-    partitions_catching_up,
     rough_duration_text,
-    seconds_to_move,
+    seconds_to_finish,
 )
 from kvorum.admin.replication_lag import lag_into, last_lag_into
 from kvorum.client.inspection_results import Statuses, answers_in
@@ -133,8 +132,7 @@ def _state_text(
         return "unreachable"
     if complete == topology.ring_size:
         return ""
-    incomplete = {member: partitions_catching_up(answer) for member, answer in responding.items()}
-    remaining = rough_duration_text(seconds_to_move(incomplete, statuses))
+    remaining = rough_duration_text(seconds_to_finish(responding.values(), statuses))
     return f"catching up, {remaining} left; other regions serve some reads"
 
 

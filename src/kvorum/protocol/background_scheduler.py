@@ -1,33 +1,28 @@
-"""Runs background work within a time budget that adapts to the latency of client requests.
+"""Runs background work in the time that client requests leave free.
 
-Hinted handoff, anti-entropy, tombstone reaping, scrubbing, key listings, backups, and the cleanup
-of stale replicas and dropped tables are all *tasks*. A task works in small steps, and states
-their size in **units**, which it counts from the records and bytes that it handles. In the
+Hinted handoff, anti-entropy, rebalancing, tombstone reaping, scrubbing, key listings, backups, and
+the cleanup of stale replicas and dropped tables are all *tasks*. A task works in small steps, and
+states their size in **units**, which it counts from the records and bytes that it handles. In the
 simulator, a unit costs one microsecond. A server measures the CPU time of each step, charges that
 time, and learns from it how many units of each task fit into the next step.
 
-**The share.** Tasks may use a certain share of the node's time. Twice a second, the share is
-adjusted according to the 99th percentile latency of recent requests (Dynamo paper, section 6.5).
-The target is half of ``background_latency_limit_ms``, because the node sees only part of the
-latency that a client sees.
+**The share.** Tasks may use a certain share of the node's time (Dynamo paper, section 6.5). Beside
+requests, it starts at its minimum and doubles ten times a second, for as long as the tasks do not
+make requests queue up:
 
-- Above the target, the share is at least halved, down to a minimum at which the work still makes
-  progress.
-- Below the target, the share grows by 1/16, or by 1/4 if the latency is below half of the target.
-  It grows only if the tasks have used most of it, because an unused share says nothing about its
-  effect on clients.
-- If there are no requests, the share is at its maximum.
-- After an idle period, work starts with the minimum share if there are requests.
+- **For the event loop.** A request waits for at most one short step, unless the loop is nearly
+  always busy. Tasks may therefore fill the loop's time up to ``BUSY_MAX``. Waiting for a core
+  within an iteration counts as busy, so the share also shrinks on an overloaded machine.
+- **For a disk, the network or a peer.** These queues show only in the latency of requests. Its
+  target is half of ``background_latency_limit_ms``, because the node sees only part of the latency
+  that a client sees. The share is halved if a tenth of the requests exceed the target, and take
+  twice as long as they did with hardly any background work. Requests that are slow anyway, such as
+  large batches, thus do not reduce the share, because that would not help them.
 
-**Idle nodes.** If the tasks keep a node busy for a whole interval in which it serves no get or put,
-neither as a coordinator nor as a replica, the node is *idle*. The share then rises to
-``background_share_idle_percent``, and steps are larger. The first request ends this at once, and
-waits for at most one such step.
-
-**Urgent work.** In a saturated cluster, latency stays above the target however small the share is,
-and only the completion of a join can lower it. ``features/load/`` then raises the minimum share to
-``background_share_moves_percent``. Steps grow too, because a saturated node has long iterations,
-and one short step in each would not add up to that share.
+**Bounds.** The settings ``background_share_*`` bound the result. The maximum is higher while the
+node serves no get or put, neither as a coordinator nor as a replica. The first request ends that at
+once. The minimum is higher while partitions move and requests keep the node busy, because only the
+completion of a join can relieve a saturated cluster.
 
 **Charges.** Background work also causes work outside its own steps, such as storing the records
 that this node has requested. That work is charged to the budget too. Otherwise two nodes that each
@@ -36,15 +31,17 @@ send as much as their budget allows would overload the node that receives.
 One iteration does at most ``STEP_US_MAX`` of background work, and the next step waits until the
 share has earned enough time. On a busy machine every iteration is late. The time that was earned
 during such a delay is kept, because repairs would otherwise almost stop, but it is spent in steps
-of the usual length. Only a task with deadlines, such as expiry, gets a longer step, for the
-maximum share of the delay.
+of the usual length. Steps are longer only where short ones would not add up to the minimum share of
+a move, and for a task with deadlines, such as expiry, which gets the maximum share of the delay.
 """
 
 from abc import ABC, abstractmethod
 from collections import deque
+from collections.abc import Iterator
 from typing import Final
 
 from kvorum.protocol.shared_state import SharedState
+from kvorum.wire.messages import Bottleneck
 
 # Maximum amount of background work in one event loop iteration. One unit is about one microsecond.
 STEP_UNITS_MAX: Final = 400
@@ -52,7 +49,7 @@ IDLE_STEP_UNITS_MAX: Final = 4_000  # The same limit while the node serves no re
 # The limits of the measured CPU time of a step, with and without requests.
 STEP_US_MAX: Final = 1_000
 IDLE_STEP_US_MAX: Final = 2_000
-URGENT_STEP_US_MAX: Final = 10_000
+LONG_STEP_US_MAX: Final = 10_000  # The limit for a step that makes up for a late iteration.
 # The assumed cost of a unit, until a task has been measured, and the range that is believed. A
 # task that seems dearer has a fixed cost for each call, which smaller steps would only multiply.
 UNIT_NS_FIRST: Final = 4_000
@@ -68,25 +65,23 @@ PAUSE_MIN_US: Final = 500  # Minimum pause between two runs of background work.
 # most this many microseconds of the delay earn budget.
 DELAY_CREDIT_MAX_US: Final = 100_000
 # Interval between adjustments of the share of the node's time that background work may use.
-ADJUST_INTERVAL_US: Final = 500_000
+ADJUST_INTERVAL_US: Final = 100_000
+QUIET_US: Final = 500_000  # After this time without requests, the node is idle.
+# After this time without background work, the share starts again at its minimum.
+RESTART_US: Final = 1_000_000
+BOTTLENECK_US: Final = 2_000_000  # How long a bottleneck is reported after it was last observed.
+SAMPLE_WINDOW_MIN_US: Final = 500_000  # Latency is evaluated at most this often.
 SAMPLES_MIN: Final = 50  # Number of latency samples needed to estimate the 99th percentile.
 # After this time, the 99th percentile latency is estimated even if there are fewer than
 # ``SAMPLES_MIN`` samples.
 SAMPLE_WINDOW_US: Final = 10_000_000
-# If no background work has run for this long, the latency samples are discarded, because they say
-# nothing about the effect of the new work.
-IDLE_RESET_US: Final = 2 * ADJUST_INTERVAL_US
 # Maximum number of background task steps in one event loop iteration, however cheap the steps are.
 STEPS_PER_ITERATION_MAX: Final = 64
 # The share of a node's time that background work may use is expressed in thousandths, so this value
 # means 100%.
 FULL_SHARE: Final = 1_000
-# If request latency is well below its target, the share of time for background work grows by 1/4 (a
-# right shift by 2).
-FAST_GROWTH_SHIFT: Final = 2
-# If request latency is just below its target, the share of time for background work grows by 1/16
-# (a right shift by 4).
-SLOW_GROWTH_SHIFT: Final = 4
+# Requests and background work together may keep the event loop busy for this share of the time.
+BUSY_MAX: Final = 800
 
 # Estimated costs of background work, in units of about one microsecond.
 RECORD_READ: Final = 3  # The cost of looking up, verifying and hashing one record.
@@ -122,6 +117,16 @@ class Task(ABC):
         raise error
 
 
+def take_steps(steps: Iterator[int], allowance: int) -> int:
+    """Run a generator that yields costs until the allowance is used up. Return the total cost."""
+    spent = 0
+    for cost in steps:
+        spent += cost
+        if spent >= allowance:
+            break
+    return max(spent, 1)
+
+
 class BackgroundScheduler:
     """Runs the background tasks of one node round-robin, within the budget."""
 
@@ -130,13 +135,18 @@ class BackgroundScheduler:
         env, config = shared.env, shared.config
         self._target = config.background_latency_limit_ms * 1000 // 2
         self._usual_floor = config.background_share_min_percent * FULL_SHARE // 100
-        self._floor = self._usual_floor
         self._share_max = config.background_share_max_percent * FULL_SHARE // 100
+        moves_floor = config.background_share_moves_percent * FULL_SHARE // 100
+        self._moves_floor = max(min(moves_floor, self._share_max), self._usual_floor)
         self._idle_share = max(
             config.background_share_idle_percent * FULL_SHARE // 100, self._share_max
         )
+        # The bounds of the share that currently apply.
+        self._floor, self._ceiling = self._usual_floor, self._share_max
+        self.is_moving = False  # Whether partitions are moving, as the rebalancing feature says.
         self._active: deque[Task] = deque()
         self._armed = False
+        self._is_running = True  # False from a pause of ``RESTART_US`` to the next adjustment.
         self._due = 0  # The time for which the next run is scheduled.
         self._tokens = 0
         self._unit_ns: dict[type[Task], int] = {}  # The measured cost of each task's units.
@@ -145,7 +155,11 @@ class BackgroundScheduler:
         self.last_task = ""
         self._refilled_at = env.now
         self._adjusted_at = env.now
-        self._gathered_since = env.now
+        # When the first of the current latency samples could be taken, and ``used`` at that time.
+        self._gathered_since, self._used_before_samples = env.now, 0
+        # The 90th percentile latency of the last period with hardly any background work.
+        self._undisturbed_p90 = 0
+        self._share_for_latency = self._share_max  # The largest share that the latency allows.
         self.share = self._share_max  # The current budget, in thousandths of the node's time.
         # The 99th percentile request latency when the budget was last adjusted, or -1 if there were
         # too few requests.
@@ -157,8 +171,10 @@ class BackgroundScheduler:
         self._charged = 0
         # The sum of ``spent`` and ``_charged`` when the background budget was last adjusted.
         self._used_at_adjustment = 0
-        # The result of ``_served`` when the background budget was last adjusted.
-        self._served_at_adjustment = 0
+        # ``Environment.busy_us`` and the result of ``_served`` at the same time.
+        self._busy_at_adjustment = self._served_at_adjustment = 0
+        self._has_requests_until = env.now + QUIET_US
+        self._bottleneck, self._bottleneck_until = Bottleneck.SHARE, env.now
 
     def wake(self, task: Task) -> None:
         """Schedule a task that has work to do."""
@@ -167,39 +183,29 @@ class BackgroundScheduler:
         self._active.append(task)
         if not self._armed:
             now = self._shared.env.now
-            if now - self._adjusted_at > IDLE_RESET_US:
-                self._restart_measurement(now)
+            self._is_running &= now - self._adjusted_at <= RESTART_US
             self._arm(now)
 
-    def set_urgent(self, is_urgent: bool) -> None:
-        """Raise the minimum share for the sake of moving partitions, or restore it."""
-        percent = self._shared.config.background_share_moves_percent if is_urgent else 0
-        self._floor = max(min(percent * FULL_SHARE // 100, self._share_max), self._usual_floor)
-        self.share = max(self.share, self._floor)
+    @property
+    def bottleneck(self) -> Bottleneck | None:
+        """What has recently kept the tasks from working faster, if it was their share."""
+        return self._bottleneck if self._shared.env.now < self._bottleneck_until else None
 
     @property
     def used(self) -> int:
         """The total time that background work has taken or caused, in microseconds."""
         return self.spent + self._charged
 
-    def _restart_measurement(self, now: int) -> None:
-        """Discard the latencies that were measured before the current background work began."""
-        latencies = self._shared.env.latencies
-        self.share = self._floor if latencies else self._share_max
-        latencies.clear()
-        self._adjusted_at = self._gathered_since = now
-        self._used_at_adjustment = self.used
-        self._served_at_adjustment = self._served()
-
     def _served(self) -> int:
-        """Return how many reads and writes of single records this node has served as a replica."""
+        """Return a number that grows with each request that this node coordinates or serves."""
         env = self._shared.env
         counters = env.counters
-        return counters.replica_gets + counters.replica_puts + counters.hints_taken - env.bulk_puts
+        as_replica = counters.replica_gets + counters.replica_puts + counters.hints_taken
+        return as_replica - env.bulk_puts + len(env.latencies)
 
     def _has_requests(self) -> bool:
         """Return whether this node has served a request since the share was last adjusted."""
-        return bool(self._shared.env.latencies) or self._served() != self._served_at_adjustment
+        return self._served() != self._served_at_adjustment
 
     def charge(self, units: int) -> None:
         """Charge the budget for work that tasks have caused outside their own steps."""
@@ -230,7 +236,7 @@ class BackgroundScheduler:
         if now - self._adjusted_at >= ADJUST_INTERVAL_US:
             self._adjust_share(now)
         elif self.share > self._share_max and self._has_requests():
-            self.share = self._share_max
+            self.share, self._ceiling = self._share_for_latency, self._share_max
             self._tokens = min(self._tokens, STEP_UNITS_MAX)
         self._refill(now)
         self.stepped_at = now
@@ -251,8 +257,8 @@ class BackgroundScheduler:
         left_us = IDLE_STEP_US_MAX if self.share > self._share_max else STEP_US_MAX
         # No call starts in the second half of a step, because a call can take longer than planned.
         reserve_us = left_us // 2
-        if self._floor > self._usual_floor:
-            left_us = max(left_us, min(self._tokens, URGENT_STEP_US_MAX))
+        if self.share == self._floor > self._usual_floor:
+            left_us = max(left_us, min(self._tokens, LONG_STEP_US_MAX))
         for _ in range(STEPS_PER_ITERATION_MAX):
             if self._tokens <= 0 or left_us < reserve_us or not active:
                 return
@@ -263,7 +269,7 @@ class BackgroundScheduler:
 
     def _make_up_for_delay(self, now: int) -> None:
         """Give the tasks with deadlines the maximum share of the time that this step is late."""
-        earned_us = min((now - self._due) * self._share_max // FULL_SHARE, URGENT_STEP_US_MAX)
+        earned_us = min((now - self._due) * self._share_max // FULL_SHARE, LONG_STEP_US_MAX)
         if earned_us > 2 * STEP_US_MAX and self._tokens > 0:
             for task in [task for task in self._active if task.has_deadlines]:
                 self._active.remove(task)
@@ -313,37 +319,55 @@ class BackgroundScheduler:
             self._tokens = min(self._tokens + earned, max(STEP_UNITS_MAX + overdue, self._tokens))
 
     def _adjust_share(self, now: int) -> None:
-        """Adjust the share of time for background work to the latencies of recent requests."""
-        self.share = min(self.share, self._share_max)
-        earned = (now - self._adjusted_at) * self.share // FULL_SHARE
-        used = self.used
-        used_since = used - self._used_at_adjustment
-        self._adjusted_at = now
-        self._used_at_adjustment = used
-        is_idle = not self._has_requests() and used_since * 4 >= earned
-        self._served_at_adjustment = self._served()
+        """Set the share to the time that requests have left free since the last adjustment."""
+        env, elapsed = self._shared.env, now - self._adjusted_at
+        busy = (env.busy_us - self._busy_at_adjustment) * FULL_SHARE // elapsed
+        used = (self.used - self._used_at_adjustment) * FULL_SHARE // elapsed
+        self._note_bottleneck(now, busy, used)
+        if self._has_requests():
+            self._has_requests_until = now + QUIET_US
+        window_us = SAMPLE_WINDOW_MIN_US if len(env.latencies) >= SAMPLES_MIN else SAMPLE_WINDOW_US
+        if now - self._gathered_since >= window_us:
+            self._evaluate_latencies(now)
+        is_busy = 2 * (busy - used) > FULL_SHARE
+        self._floor = self._moves_floor if self.is_moving and is_busy else self._usual_floor
+        if now < self._has_requests_until:
+            # Scaling also accounts for the time that tasks take without being charged for it.
+            scaled = self.share * BUSY_MAX // max(busy, BUSY_MAX // 2) if self._is_running else 0
+            self.share = max(min(scaled, self._share_for_latency), self._floor)
+            self._ceiling = self._share_max
+        else:
+            self.share = self._ceiling = self._idle_share
+        self._adjusted_at, self._is_running = now, True
+        self._used_at_adjustment = self.used
+        self._busy_at_adjustment, self._served_at_adjustment = env.busy_us, self._served()
+
+    def _note_bottleneck(self, now: int, busy: int, used: int) -> None:
+        """Remember what has limited the share, unless the tasks did not need a larger one."""
+        if 2 * used < self.share and busy < BUSY_MAX:
+            return
+        self._bottleneck_until = now + BOTTLENECK_US
+        if self.share < self._ceiling:
+            self._bottleneck = Bottleneck.LOAD
+        else:
+            self._bottleneck = Bottleneck.CPU if self.share == FULL_SHARE else Bottleneck.SHARE
+
+    def _evaluate_latencies(self, now: int) -> None:
+        """Halve the share that the latency allows if the tasks delay requests, or let it recover.
+
+        The 99th percentile is too noisy for this, because it is one of the few slowest samples.
+        """
         latencies = self._shared.env.latencies
-        if not latencies:
-            self._gathered_since = now
-            self.p99 = -1
-            self.share = self._idle_share if is_idle else self._share_max
-            return
-        target = self._target
-        samples = sorted(latencies)
-        p99 = samples[len(samples) * 99 // 100]
-        if len(samples) >= SAMPLES_MIN or now - self._gathered_since >= SAMPLE_WINDOW_US:
-            self.p99 = p99
-        elif p99 > target:
-            # There are too few latency samples to tell whether a slow request is an outlier, so
-            # wait for more.
-            return
+        latencies.sort()
+        self.p99 = latencies[len(latencies) * 99 // 100] if latencies else -1
+        p90 = latencies[len(latencies) * 9 // 10] if latencies else 0
+        used = (self.used - self._used_before_samples) * FULL_SHARE // (now - self._gathered_since)
+        if latencies and (used <= self._usual_floor or self.share == self._usual_floor):
+            self._undisturbed_p90 = p90
+        tolerated = max(self._target, 2 * self._undisturbed_p90)
+        if p90 > tolerated:
+            self._share_for_latency = max(min(self.share, self._share_max) // 2, self._usual_floor)
+        elif 4 * p90 <= 3 * tolerated:
+            self._share_for_latency = min(2 * self._share_for_latency, self._share_max)
         latencies.clear()
-        self._gathered_since = now
-        if p99 > target:
-            self.share = max(min(self.share // 2, self.share * target // p99), self._floor)
-        elif used_since * 2 >= earned:
-            # Give background work more time only if it has used most of its current share. If it
-            # has not, low request latency is no evidence that using the full share would be
-            # harmless.
-            rise = self.share >> (FAST_GROWTH_SHIFT if p99 * 2 <= target else SLOW_GROWTH_SHIFT)
-            self.share = min(self.share + max(rise, 1), self._share_max)
+        self._gathered_since, self._used_before_samples = now, self.used

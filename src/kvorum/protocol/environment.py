@@ -187,6 +187,8 @@ class Environment(ABC):
         self.counters = Counters()
         # How many of the records in ``counters.replica_puts`` arrived in bulk.
         self.bulk_puts = 0
+        # The total duration of all event loop iterations, including waits for a core within them.
+        self.busy_us = 0
         self.latencies: list[int] = []  # Latencies of recently completed requests, in microseconds.
         # Records longer than this many bytes are sent over a separate connection, so that they do
         # not delay small ones.

@@ -116,6 +116,7 @@ class NodeDriver:
         while env.dirty or self.dirty:
             self._flush()
         ended_at = monotonic_ns() // 1000
+        env.busy_us += ended_at - began_at
         if ended_at - began_at > STALL_US:
             input_us = handled_at - began_at - timers_us
             phases = {"input": input_us, "timers": timers_us, "output": ended_at - handled_at}

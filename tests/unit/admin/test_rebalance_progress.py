@@ -49,7 +49,7 @@ def test_progress_report_counts_replicas_by_transfer_state() -> None:
     joined = successor_of(first, 1, (*first.members, Member(5, "e", "127.0.0.1", 7405)))
     owned = sum(2 in entry.owners for entry in first.partitions)
     moves = moves_of(joined, statuses)
-    assert moves == Moves(("e",), (), (), 4, 1, 1 + owned, 0, 0, (), ())
+    assert moves == Moves(("e",), (), (), 4, 1, 1 + owned, 0, 0, (), (), (), (), "")
     assert_mentions(
         moves_text(moves),
         "e is joining",
@@ -67,6 +67,20 @@ def test_progress_report_counts_replicas_by_transfer_state() -> None:
     text = moves_text(moves_of(joined, stalled))
     assert_mentions(text, "1 of 4", "force-remove b")
     assert "seconds left" not in text
+
+
+def test_estimate_follows_the_measured_rate_and_names_the_bottleneck() -> None:
+    full = change(OneNode().connect().node.status(0), partitions_behind=0, partitions_owned=8)
+    statuses = {name: change(full, records=80_000) for name in "ab"}
+
+    def text_for(**fields: object) -> str:
+        refilling = change(full, partitions_behind=8, records=20_000, **fields)
+        return moves_text(moves_of(some_topology(3, partitions=8), {**statuses, "c": refilling}))
+
+    assert_mentions(text_for(transfer_rate=100, transfer_limit="disk"), "10 minutes", "disk of c")
+    assert_mentions(text_for(transfer_rate=2_000, transfer_limit="new kind"), "30 seconds left)")
+    assert_mentions(text_for(transfer_rate=0), "no records", "at c")
+    assert "left" not in text_for(transfer_rate=-1)
 
 
 def test_progress_report_lists_unreachable_nodes_that_block_a_leaving_node() -> None:

@@ -138,11 +138,11 @@ def test_region_report_shows_replication_lag_and_tombstone_growth(answer: Status
 
 
 def test_new_region_reports_estimated_time_to_catch_up(answer: StatusAnswer) -> None:
-    statuses = statuses_of(TWO_REGIONS, answer)
+    statuses = statuses_of(TWO_REGIONS, change(answer, records=8_000_000))
     for name in "bdf":
         status = statuses[name]
         assert isinstance(status, StatusAnswer)
-        statuses[name] = change(status, whole=b"\x07", partitions_behind=5, records=8_000_000)
+        statuses[name] = change(status, whole=b"\x07", partitions_behind=5, records=3_000_000)
     us = regions_of(TWO_REGIONS, statuses)[1]
     assert us.partitions_whole == 3
     assert us.text.endswith("minutes left; other regions serve some reads")

@@ -1,20 +1,21 @@
-"""Tests the background budget: small steps, and a time share that adapts to client latency."""
+"""Tests the background budget: small steps, and a time share that is what requests leave free."""
 
 import pytest
 
 from kvorum.config import NodeConfig
 from kvorum.protocol.background_scheduler import (
-    ADJUST_INTERVAL_US,
+    BUSY_MAX,
     FULL_SHARE,
-    IDLE_RESET_US,
     IDLE_STEP_UNITS_MAX,
     STEP_UNITS_MAX,
     BackgroundScheduler,
     Task,
 )
+from kvorum.wire.messages import Bottleneck
 from tests.support.fakes.recording import RecordingEnvironment, core_on
 
 SECOND = 1_000_000
+HALF_SECOND = SECOND // 2
 LATENCY_LIMIT_US = NodeConfig().background_latency_limit_ms * 1000
 TARGET_LATENCY_US = (
     LATENCY_LIMIT_US // 2
@@ -51,8 +52,11 @@ class SchedulerScenario:
         self.background = BackgroundScheduler(core)
         self.slices: list[int] = []  # The units spent in each event loop iteration.
 
-    def run(self, duration: int, latency: int = -1) -> None:
-        """Advance the clock, recording a client request with ``latency`` every millisecond."""
+    def run(self, duration: int, latency: int = -1, load: int = 0, slowdown: int = 1) -> None:
+        """Advance the clock, recording a client request with ``latency`` every millisecond.
+
+        Each request takes ``load`` microseconds of the event loop, and each unit ``slowdown``.
+        """
         end = self.env.now + duration
         while self.env.now < end:
             if latency >= 0:
@@ -60,6 +64,7 @@ class SchedulerScenario:
             self.env.now += 1_000
             before = self.background.spent
             self.timers.fire(self.env.now)
+            self.env.busy_us += load + slowdown * (self.background.spent - before)
             if self.background.spent > before:
                 self.slices.append(self.background.spent - before)
 
@@ -80,7 +85,7 @@ def test_background_work_runs_in_small_steps_and_uses_its_time_share():
 def busy_without_requests(config: NodeConfig | None = None) -> SchedulerScenario:
     scenario = SchedulerScenario(config)
     scenario.background.wake(FixedWork(10**12, step_cost=100))
-    scenario.run(ADJUST_INTERVAL_US + 2_000)
+    scenario.run(SECOND)
     scenario.slices.clear()
     return scenario
 
@@ -110,17 +115,9 @@ def test_first_request_ends_the_idle_share_at_once(counter: str):
         setattr(scenario.env.counters, counter, 1)
     else:
         scenario.env.latencies.append(LOW_LATENCY_US)
-    scenario.run(ADJUST_INTERVAL_US + 10_000)
+    scenario.run(HALF_SECOND // 2)
     assert scenario.background.share == MAX_SHARE
     assert max(scenario.slices) < 2 * STEP_UNITS_MAX
-
-
-def test_occasional_work_does_not_get_the_idle_share():
-    scenario = SchedulerScenario()
-    for _ in range(20):
-        scenario.background.wake(FixedWork(1_000))
-        scenario.run(SECOND // 10)
-        assert scenario.background.share == MAX_SHARE
 
 
 def test_zero_cost_steps_do_not_block_the_event_loop():
@@ -141,67 +138,81 @@ def test_zero_cost_steps_do_not_block_the_event_loop():
     assert 0 < task.steps < 200
 
 
-def test_high_latency_slows_background_work_but_never_stops_it():
-    scenario = SchedulerScenario()
-    scenario.background.wake(FixedWork(10**12))
-    scenario.run(ADJUST_INTERVAL_US, TARGET_LATENCY_US + 1)
-    assert scenario.background.share == MAX_SHARE // 2
-    scenario.run(10 * SECOND, TARGET_LATENCY_US + 1)
-    assert scenario.background.share == MIN_SHARE
+def busy_with_requests(latency: int = LOW_LATENCY_US, **settings: int) -> SchedulerScenario:
+    """Return a scheduler whose endless work began after requests with this latency."""
+    scenario = SchedulerScenario(NodeConfig(**settings))
+    scenario.run(SECOND + 1_000, latency)
+    scenario.background.wake(FixedWork(10**12, step_cost=50))
+    return scenario
+
+
+@pytest.mark.parametrize(
+    ("load", "share", "bottleneck"),
+    [
+        (100, MAX_SHARE, Bottleneck.SHARE),
+        (600, BUSY_MAX - 600, Bottleneck.LOAD),
+        (950, MIN_SHARE, Bottleneck.LOAD),
+    ],
+)
+def test_background_work_gets_the_time_that_requests_leave_free(load, share, bottleneck):
+    scenario = busy_with_requests()
+    scenario.run(5 * SECOND, LOW_LATENCY_US, load)
     spent = scenario.background.spent
-    scenario.run(SECOND, TARGET_LATENCY_US + 1)
-    assert (scenario.background.spent - spent) / SECOND > 0.5 * MIN_SHARE / FULL_SHARE
-    assert scenario.background.p99 == TARGET_LATENCY_US + 1
-
-
-def test_background_work_is_throttled_in_proportion_to_excess_client_latency():
-    scenario = SchedulerScenario()
-    scenario.background.wake(FixedWork(10**12))
-    scenario.run(ADJUST_INTERVAL_US, 4 * TARGET_LATENCY_US)
-    assert scenario.background.share == MAX_SHARE // 4
-
-
-def test_background_work_ramps_up_fast_at_low_latency_and_slowly_near_the_target():
-    scenario = SchedulerScenario()
-    scenario.background.wake(FixedWork(10**12))
-    scenario.run(2 * ADJUST_INTERVAL_US, TARGET_LATENCY_US + 1)
-    share = scenario.background.share
-    assert share == MAX_SHARE // 4
-    scenario.run(ADJUST_INTERVAL_US, LOW_LATENCY_US)
-    assert scenario.background.share == share + share // 4
-    share = scenario.background.share
-    scenario.run(ADJUST_INTERVAL_US, LOW_LATENCY_US + 1)
-    assert scenario.background.share == share + share // 16
-    scenario.run(4 * SECOND, LOW_LATENCY_US)
+    scenario.run(SECOND, LOW_LATENCY_US, load)
+    assert (scenario.background.spent - spent) / 1000 == pytest.approx(share, rel=0.1)
+    assert scenario.background.bottleneck is bottleneck
+    scenario.run(3 * HALF_SECOND, LOW_LATENCY_US, 100)
     assert scenario.background.share == MAX_SHARE
 
 
-def test_background_work_budget_does_not_grow_while_it_is_unused():
-    """The effect of an unused share on client latency is unknown, so raising it is not safe."""
-    scenario = SchedulerScenario()
+@pytest.mark.parametrize(("load", "share"), [(100, MAX_SHARE), (950, MIN_SHARE)])
+def test_work_beside_requests_starts_slowly_and_soon_has_its_share(load: int, share: int):
+    scenario = busy_with_requests()
+    scenario.run(1_000, LOW_LATENCY_US, load)
+    assert scenario.background.share == MIN_SHARE
+    scenario.run(HALF_SECOND, LOW_LATENCY_US, load)
+    assert scenario.background.share == share
 
-    class Rare(Task):
-        """A task that occasionally runs a very cheap step."""
 
-        done = False
+def test_share_shrinks_if_steps_wait_for_a_core():
+    scenario = busy_with_requests()
+    scenario.run(5 * SECOND, LOW_LATENCY_US, 200, slowdown=4)
+    assert scenario.background.share == pytest.approx((BUSY_MAX - 200) / 4, rel=0.1)
 
-        def work_for(self, allowance: int) -> int:
-            self.done = not self.done
-            return 1 if self.done else 0
 
-    task = Rare()
-    scenario.background.share = MAX_SHARE // 4
-    for _ in range(20):
-        scenario.background.wake(task)
-        scenario.run(SECOND // 10, LOW_LATENCY_US)
-    assert scenario.background.spent > 10
-    assert scenario.background.p99 == LOW_LATENCY_US
-    assert scenario.background.share == MAX_SHARE // 4
+def test_requests_that_are_slow_anyway_do_not_reduce_the_share():
+    scenario = busy_with_requests(10 * LATENCY_LIMIT_US)
+    for _ in range(6):
+        scenario.run(HALF_SECOND, 10 * LATENCY_LIMIT_US, 100)
+        assert scenario.background.share == MAX_SHARE
+    assert scenario.background.p99 == 10 * LATENCY_LIMIT_US
+
+
+@pytest.mark.parametrize("limit_ms", [20, 1000])
+def test_work_slows_down_if_it_pushes_latency_above_the_target(limit_ms: int):
+    """The requests wait for a disk that the work saturates, while the event loop is mostly idle."""
+    scenario = busy_with_requests(background_latency_limit_ms=limit_ms)
+    shares = []
+    for _ in range(500):
+        scenario.run(10_000, 100 * scenario.background.share)
+        shares.append(scenario.background.share)
+    assert {*shares[200:]} == {MAX_SHARE if limit_ms == 1000 else TARGET_LATENCY_US // 100}
+
+
+def test_share_recovers_if_slowing_down_does_not_lower_the_latency():
+    scenario = busy_with_requests()
+    scenario.run(SECOND, LOW_LATENCY_US)
+    shares = []
+    for _ in range(10):
+        scenario.run(HALF_SECOND, 10 * LATENCY_LIMIT_US)
+        shares.append(scenario.background.share)
+    assert MIN_SHARE in shares
+    assert shares[-2:] == [MAX_SHARE] * 2
 
 
 def test_work_caused_by_a_background_task_counts_toward_the_background_budget():
     """Otherwise two nodes that each stay within their share could overload the requesting node."""
-    scenario = SchedulerScenario()
+    scenario = SchedulerScenario(NodeConfig(background_share_max_percent=10))
     caused = 50
 
     class Asking(Task):
@@ -209,35 +220,18 @@ def test_work_caused_by_a_background_task_counts_toward_the_background_budget():
             scenario.background.charge(caused)
             return 10
 
-    scenario.background.share = MAX_SHARE // 4
     scenario.background.wake(Asking())
     scenario.run(SECOND // 4, LOW_LATENCY_US)
     share = scenario.background.spent * (10 + caused) // 10 * 4 * FULL_SHARE // SECOND
     assert 0.8 * MAX_SHARE // 4 < share < 1.1 * MAX_SHARE // 4
-    scenario.run(SECOND // 2, LOW_LATENCY_US)
-    assert scenario.background.share > MAX_SHARE // 4, "the share is used, so it may grow"
-
-
-@pytest.mark.long
-def test_background_work_restarts_slowly_after_a_pause_if_clients_are_active():
-    scenario = SchedulerScenario()
-    scenario.background.wake(FixedWork(10))
-    scenario.run(ADJUST_INTERVAL_US)
-    scenario.run(2 * IDLE_RESET_US, LOW_LATENCY_US)
-    assert scenario.background.share == MAX_SHARE
-    scenario.background.wake(FixedWork(10**12))
-    assert scenario.background.share == MIN_SHARE
-    scenario.run(20 * SECOND, LOW_LATENCY_US)
-    assert scenario.background.share == MAX_SHARE
 
 
 def test_background_work_budget_can_grow_from_its_minimum_of_one_percent():
-    scenario = SchedulerScenario(NodeConfig(background_share_min_percent=1))
-    scenario.background.wake(FixedWork(10**12))
-    scenario.run(10 * SECOND, TARGET_LATENCY_US + 1)
+    scenario = busy_with_requests(background_share_min_percent=1)
+    scenario.run(8 * SECOND, LOW_LATENCY_US, 1000)
     assert scenario.background.share == 10
-    scenario.run(3 * ADJUST_INTERVAL_US, TARGET_LATENCY_US)
-    assert 10 < scenario.background.share <= 13
+    scenario.run(3 * SECOND, LOW_LATENCY_US, 100)
+    assert scenario.background.share == MAX_SHARE
 
 
 class UnderestimatedWork(Task):
@@ -263,7 +257,7 @@ def test_measured_time_limits_the_steps_and_the_share_even_after_a_late_iteratio
     assert max(scenario.slices) <= 1_100
 
 
-def test_urgent_work_gets_its_share_although_iterations_are_long(monkeypatch):
+def test_move_gets_its_share_although_iterations_are_long(monkeypatch):
     scenario, task = SchedulerScenario(), FixedWork(10**9, step_cost=200)
     monkeypatch.setattr(scenario.env, "cpu_time", lambda: 10**9 - task.left)
     scenario.background.wake(task)
@@ -273,12 +267,13 @@ def test_urgent_work_gets_its_share_although_iterations_are_long(monkeypatch):
         for _ in range(1000):
             scenario.env.latencies += [10 * LATENCY_LIMIT_US] * 10
             scenario.env.now += 15_000
+            scenario.env.busy_us += 15_000
             scenario.timers.fire(scenario.env.now)
         return (scenario.background.spent - before) / (15 * SECOND)
 
-    scenario.background.set_urgent(True)
+    scenario.background.is_moving = True
     assert 0.27 < share_when_saturated() < 0.33
-    scenario.background.set_urgent(False)
+    scenario.background.is_moving = False
     assert share_when_saturated() < 0.06
 
 

@@ -1,6 +1,7 @@
 """Requests about the log that a backup sends to all nodes, apart from its polls."""
 
 from collections.abc import Collection, Iterable
+from functools import partial
 from typing import Any, Final
 
 from kvorum.backup.continuous.periods import GapCause, Period
@@ -49,6 +50,19 @@ def release_logs(
         for member in members
     ]
     return client.runtime.run_many(requests, True)
+
+
+def request_save(client: Client) -> None:
+    """Ask the running services to save a restore point after their next poll.
+
+    Errors are ignored, because a service that misses the request saves a few seconds later.
+    """
+    query = partial(LogQuery, 0, client.runtime.draw_id(), 0, wants_save=True)
+    requests = [
+        request_to(member.id, query(), LogAnswer, REPORT_TIMEOUT_US)
+        for member in client.topology.members
+    ]
+    client.runtime.run_many(requests, True)
 
 
 def members_without_log(client: Client) -> list[int]:

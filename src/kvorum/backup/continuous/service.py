@@ -119,6 +119,7 @@ class ContinuousBackup:
         self._unmerged = min((base.first_file for base in bases), default=self._log.number)
         self._poll_at = self._upkeep_at = client.runtime.now()
         self._save_at = self._poll_at + self._intervals.save_us
+        self._is_save_requested = False  # Whether an undo waits for the latest poll to be saved.
 
     @property
     def reported(self) -> datetime | None:
@@ -200,6 +201,11 @@ class ContinuousBackup:
         is_loss = self._judge.recorded_losses > losses
         if is_loss:
             self._follower.forget_catalog()
+        if self._is_save_requested:
+            self._is_save_requested, self._save_at = False, 0
+        elif any(answer.wants_save for answer in poll.answers.values()):
+            # A point can be restored only together with the following one, so poll again now.
+            self._is_save_requested, self._poll_at = True, 0
         if is_loss or (was_in_gap and not self._judge.is_in_gap):
             self._save_at = 0  # Make a loss of data or the end of a gap known at once.
 

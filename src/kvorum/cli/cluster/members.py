@@ -233,7 +233,7 @@ def watch_moves(
     text_of: Callable[[Topology, Statuses], str] = _moving_text,
 ) -> Topology:
     """Show rebalancing progress until ``is_over(topology)`` is true. Return that topology."""
-    printed_at = time.monotonic()
+    printed_at = began = time.monotonic()
     while True:
         topology = retry_transient(
             client.learn_topology,
@@ -250,7 +250,8 @@ def watch_moves(
         ):
             printed_at = time.monotonic()
             out.note(text)
-        time.sleep(POLL_INTERVAL_SECONDS)
+        # Poll often at first, so that the end of a short move is noticed soon.
+        time.sleep(min((time.monotonic() - began) / 4, POLL_INTERVAL_SECONDS))
 
 
 def remove(

@@ -9,6 +9,7 @@ from tempfile import TemporaryFile, gettempdir
 from typing import Annotated, Final, NamedTuple
 
 from kvorum.backup.changes import Change, Scope, changes_between
+from kvorum.backup.continuous.node_requests import request_save
 from kvorum.backup.continuous.timeline import RestorePoint, Timeline
 from kvorum.backup.data_file import BackupDamaged
 from kvorum.backup.files import describe_error
@@ -38,7 +39,7 @@ from kvorum.errors import CommandFailed, KvorumError, SettingsInvalid
 from kvorum.model.key_hashing import engine_key
 
 SECOND: Final = timedelta(seconds=1)
-SAVE_POLL_US: Final = 1_000_000
+SAVE_POLL_US: Final = 250_000
 
 
 def _not_empty(text: str) -> None:
@@ -245,6 +246,7 @@ def _end_of_period(since: Moment, until: Moment | None, is_unattended: bool) -> 
 
 def _pause(client: Client) -> None:
     out.progress("waiting until the backup service has saved the latest writes")
+    request_save(client)
     client.runtime.sleep(SAVE_POLL_US)
 
 

@@ -66,6 +66,7 @@ class LogServer(Task, Feature):
         self._leases_checked_at = core.env.now
         self._series_count = 0
         self._hasten_at = 0
+        self._asked_to_save: set[str] = set()  # The readers that have yet to learn of the request.
         self._started_at = core.env.now
         self._origin: LogPosition | None = None
         log, member = core.store.buffer.log, core.ring.member(core.me)
@@ -104,6 +105,8 @@ class LogServer(Task, Feature):
             )
         core = self._core
         log = core.store.buffer.log
+        if log is not None and query.wants_save:
+            self._asked_to_save = set(log.retention.readers.by_id)
         if log is None:
             client.send(encode(LogAnswer(query.request, LogState.NO_LOG, None, core.ring.epoch)))
         elif not query.lease_seconds:
@@ -115,6 +118,8 @@ class LogServer(Task, Feature):
             deadline = core.env.now + DRAIN_TIMEOUT_US
             answer = LogAnswer(query.request, LogState.UNBROKEN, None, core.ring.epoch)
             answer.first_epoch = core.ring.epoch
+            answer.wants_save = query.reader.hex() in self._asked_to_save
+            self._asked_to_save.discard(query.reader.hex())
             if EXPECTED_READER in log.retention.readers.by_id:
                 answer.origin, answer.age_us = self._origin, core.env.now - self._started_at
             self._hasten([])

@@ -1,8 +1,8 @@
-"""Measures this node's load, and learns that of its region, for autoscalers and for rebalancing.
+"""Measures this node's load, and learns that of its region, for autoscalers.
 
 Every node reports the sizing of its whole region (``sizing.py``), because a node alone cannot tell
-a hot key from general load. It queries its peers only while its metrics are being scraped or
-partitions are moving. In a large cluster, its permanent peers serve as a sample of the region.
+a hot key from general load. It queries its peers only while its metrics are being scraped. In a
+large cluster, its permanent peers serve as a sample of the region.
 
 Nothing is stored, and only the monotonic clock is used. A restore counts as load like any other
 writes, and a dropped table counts until its records have been deleted.
@@ -14,7 +14,7 @@ from typing import Final
 
 from kvorum.features.load.busy_meter import WINDOW_US, BusyMeter
 from kvorum.features.load.key_sampler import KeySampler
-from kvorum.features.load.sizing import FULL, Sizing, is_rebalancing, size_region
+from kvorum.features.load.sizing import FULL, Sizing, size_region
 from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.feature import Feature, MessageHandler
@@ -25,9 +25,6 @@ from kvorum.wire.messages.load import LoadQuery, LoadResponse
 
 QUERY_INTERVAL_US: Final = 5_000_000
 SCRAPE_INTERVAL_MAX_US: Final = 600_000_000  # The queries end this long after the last scrape.
-# Moves are urgent while any node is busier than this, in thousandths. The value must be below the
-# share that urgent moves leave for the requests of a saturated node.
-URGENT_BUSY: Final = 500
 
 
 class LoadMonitor(Feature):
@@ -88,15 +85,11 @@ class LoadMonitor(Feature):
         if core.env.counters.overloads > self._overloads:
             self._overloads, self._overloaded_until = core.env.counters.overloads, now + WINDOW_US
         self._sampler.advance(is_wanted=2 * self._meter.busy >= self._busy_target)
-        is_moving = not core.ring.is_stable and is_rebalancing(core.ring.view, self._down())
-        if not is_moving and now >= self._scraped_until:
+        if now >= self._scraped_until:
             self._peers.clear()
         elif now >= self._query_at:
             self._query_at = now + QUERY_INTERVAL_US
             self._query_peers()
-        # A new node is not busy itself, but the latency of its busy peers would slow it down too.
-        busiest = max([self._meter.busy, *(load.busy for load in self._peers.values())])
-        core.background.set_urgent(is_moving and busiest > min(URGENT_BUSY, self._busy_target))
 
     def _query_peers(self) -> None:
         core = self._core

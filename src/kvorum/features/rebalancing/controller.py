@@ -47,8 +47,8 @@ from kvorum.wire.messages.membership_changes import (
     RecoverQuery,
 )
 
-# How often each member reports its rebalancing progress, and how often the planner (the member that
-# plans partition moves) computes the next topology.
+# The longest time between two progress reports of a member, and between two rounds of the planner
+# (the member that plans partition moves).
 STEP_INTERVAL_US: Final = 500_000
 # Interval between checks for dead members that must be replaced.
 DEAD_CHECK_INTERVAL_US: Final = 5_000_000
@@ -112,6 +112,7 @@ class RebalanceController:
         self._wakes_at = -1
         # The version number (epoch) of the newest topology that is synced to this node's disk.
         self.stored = core.ring.epoch
+        core.catch_up.on_finished = self._reporter.report_soon
         self.wake()
 
     # Scheduling.
@@ -146,10 +147,17 @@ class RebalanceController:
         topology = core.ring.topology
         core.when_durable.then(partial(self._on_stored, topology.epoch))
         self._finish_edits()
+        if self._edits:
+            # Propose before the planner does, whose epochs can follow each other without a gap.
+            core.timers.at(core.env.now, self._try_edits)
         self.wake()
 
     def _on_stored(self, epoch: int) -> None:
         self.stored = max(self.stored, epoch)
+        if self._core.ring.member(self._core.me) is None:
+            self._finish_leaving()
+        else:
+            self._reporter.report_soon()
 
     @property
     def is_idle(self) -> bool:
@@ -183,9 +191,8 @@ class RebalanceController:
         if self._has_left:
             core.env.leave(REMOVED)
             return
-        self._reporter.start_report(self.planner)
-        if self.may_plan():
-            self._planner.plan()
+        self._reporter.start_report()
+        self._planner.on_timer()
         self._try_edits()
         self._try_recoveries()
         if not self.is_idle or self.edited_file.moved:
@@ -266,15 +273,26 @@ class RebalanceController:
         """Send this node's progress report to a member, which may be this node itself."""
         core = self._core
         if member == core.me:
-            self.reports[member] = word
+            self._add_report(member, word)
         else:
             core.env.send(member, MoveProgressReport(word))
 
     def on_report(self, member: int, message: MoveProgressReport) -> None:
         """Handle a member's progress report."""
-        self.reports[member] = message.progress
+        self._add_report(member, message.progress)
         self._try_recoveries()
         self.wake()
+
+    def _add_report(self, member: int, report: Word) -> None:
+        core, previous = self._core, self.reports.get(member)
+        self.reports[member] = report
+        # Wait for the reports of all members, because a round for each of them would be wasted.
+        if report != previous and all(
+            each.epoch >= core.ring.epoch
+            for sender, each in self.reports.items()
+            if sender not in core.members.gone and core.ring.member(sender) is not None
+        ):
+            self._planner.on_news()
 
     def liveness_report(self) -> Word:
         """Return an empty progress report, which merely shows that this node is alive."""

@@ -11,6 +11,7 @@ A node without this feature applies every topology that it learns of, but never 
 from collections.abc import Mapping
 from typing import Any
 
+from kvorum.features.load.sizing import is_rebalancing
 from kvorum.features.rebalancing.controller import RebalanceController
 from kvorum.features.rebalancing.disk_losses import DiskLosses
 from kvorum.features.rebalancing.forgetting import Forgetting
@@ -78,10 +79,15 @@ class Rebalancing(Feature):
 
     @override
     def on_message_handled(self) -> None:
+        self.paxos.vote_if_possible()
         self.controller.respond_to_chosen()
 
     @override
     def on_probe_interval(self) -> None:
+        core = self._core
+        core.background.is_moving = not core.ring.is_stable and is_rebalancing(
+            core.ring.view, core.members.gone
+        )
         self.controller.schedule_dead_check()
         self.disk_losses.release_survivors()
         self.forgetting.check()

@@ -3,10 +3,13 @@
 **Targets.** The target owners of each partition follow from the list of members. Computing them
 takes about a second in a large cluster, so it happens in a thread (``Environment.run_in_thread``).
 
-**Rounds.** The planner then examines the partitions that have not reached their targets, a few in
-each event loop iteration, and collects the next step of each. One epoch changes only a few
-assignments, because every member applies it within a single iteration, during which clients wait.
-The next epoch follows soon after.
+**Rounds.** The planner then examines the partitions that have not reached their targets, as
+background work, and collects the next step of each. One epoch changes only a few assignments,
+because every member applies it within a single iteration, during which clients wait.
+
+A round starts as soon as there is a new topology, target or progress report. Its result is proposed
+at once only if the epoch is full, or if no partition has to wait. Otherwise the steps are left to
+the controller's periodic round, so that a long transfer does not cause a stream of tiny epochs.
 """
 
 from collections import OrderedDict
@@ -24,6 +27,8 @@ from kvorum.model.cluster.topology import Member, PartitionEntry, Topology
 from kvorum.model.placement.legacy_fallbacks import entries_with_fallbacks
 from kvorum.model.placement.rebalance import PartitionPlacement, rebalance
 from kvorum.model.placement.validate import PlanInvalid, check_plan
+from kvorum.overrides import override
+from kvorum.protocol.background_scheduler import Task, take_steps
 from kvorum.protocol.core import Core
 
 if TYPE_CHECKING:
@@ -35,11 +40,10 @@ CHANGES_PER_EPOCH_MIN: Final = 64
 # shift by 6). Distributing a topology is expensive in such a cluster, so fewer and larger changes
 # are cheaper.
 CHANGES_SHIFT: Final = 6
-VISITS_MAX: Final = 64  # Maximum number of partitions examined in one event loop iteration.
-# While it computes the next topology, the planner pauses this long after each batch of partitions.
-STEP_PAUSE_US: Final = 4_000
-# Pause before computing another topology, if the last one reached the limit on changed partitions.
-NEXT_ROUND_PAUSE_US: Final = 50_000
+VISITS_MAX: Final = 64  # The number of partitions that are examined without a pause.
+VISIT_COST: Final = 4  # The cost of examining a partition, in units of background work.
+# The cost of applying a changed assignment. Charging it leaves time for requests between epochs.
+CHANGE_COST: Final = 100
 
 
 class Targets:
@@ -106,7 +110,7 @@ def without_disks(topology: Topology) -> tuple[Member, ...]:
     return tuple(msgspec.structs.replace(member, disk="") for member in topology.members)
 
 
-class Planner:
+class Planner(Task):
     """Computes and proposes new topologies while this node is in charge of partition moves."""
 
     def __init__(self, core: Core, planning: "RebalanceController") -> None:
@@ -123,9 +127,10 @@ class Planner:
         self._assignments = len(core.ring.topology.partitions)  # The number in all regions.
         # The generator that is computing the next topology, or None. The computation is spread over
         # many event loop iterations.
-        self._round: Iterator[None] | None = None
-        # Whether the last proposed topology reached the limit on changed partitions.
-        self._was_full = False
+        self._round: Iterator[int] | None = None
+        self._has_news = False  # Whether a round's inputs have changed since the last one began.
+        # Whether the next complete round proposes its steps however few they are.
+        self._is_periodic = False
 
     @property
     def is_done(self) -> bool:
@@ -141,7 +146,10 @@ class Planner:
     def on_topology(self, changed: list[int]) -> None:
         """Abandon the topology being computed, and queue the partitions that have changed."""
         self._round = None
-        ring, queue = self._core.ring, self._queue
+        core = self._core
+        if self._controller.may_plan():
+            core.background.charge(CHANGE_COST * min(len(changed), self._changes_max))
+        ring, queue = core.ring, self._queue
         total = len(ring.topology.partitions)
         if ring.remote_entries:
             # The topology lists the partition assignments of all regions one after another. These
@@ -152,14 +160,26 @@ class Planner:
             queue.pop(number, None)  # The assignment belonged to a region that has been removed.
         self._assignments = total
         queue.update(dict.fromkeys(changed))
-        if self._was_full:
-            self._core.timers.at(self._core.env.now + NEXT_ROUND_PAUSE_US, self.on_timer)
+        self.on_news()
+
+    def on_news(self) -> None:
+        """Start a round soon, because there is a new topology, target or progress report."""
+        if self._controller.may_plan():
+            self._has_news = True
+            self._core.background.wake(self)
 
     def on_timer(self) -> None:
-        if self._round is not None:
-            next(self._round, None)
-        elif self._was_full and self._controller.may_plan():
-            self.plan()
+        """Start the periodic round."""
+        self._is_periodic = True
+        self.on_news()
+
+    @override
+    def work_for(self, allowance: int) -> int:
+        if self._round is None and self._has_news:
+            self._has_news = False
+            if self._controller.may_plan():
+                self.plan()
+        return 0 if self._round is None else take_steps(self._round, allowance)
 
     def plan(self) -> None:
         """Start computing the next topology.
@@ -176,7 +196,6 @@ class Planner:
             return
         if self._round is None and self._has_targets(self._core.ring.topology, dead):
             self._round = self._make_epoch(dead)
-            next(self._round, None)
 
     def _advance_promotion(self) -> bool:
         """Propose the next step in promoting a region to primary.
@@ -214,9 +233,10 @@ class Planner:
             self._core.env.report("plan_refused", reason=str(targets.refused))
         self._targets = targets
         self._queue.update({number: None for number in targets.open if number < self._assignments})
+        self.on_news()
 
-    def _make_epoch(self, dead: tuple[int, ...]) -> Iterator[None]:
-        """Examine the queued partitions, a few per iteration, and propose their next steps."""
+    def _make_epoch(self, dead: tuple[int, ...]) -> Iterator[int]:
+        """Examine the queued partitions and propose their next steps, yielding the costs."""
         core, queue = self._core, self._queue
         topology = core.ring.topology
         lost = [member.id for member in topology.members if member.state == "lost"]
@@ -225,8 +245,7 @@ class Planner:
         changes = 0
         for visited in range(len(queue)):
             if visited and visited % VISITS_MAX == 0:
-                core.timers.at(core.env.now + STEP_PAUSE_US, self.on_timer)
-                yield
+                yield VISITS_MAX * VISIT_COST
             if changes >= self._changes_max:
                 break
             # The target placement can be recomputed while this generator is paused, but is never
@@ -241,7 +260,9 @@ class Planner:
             entries[number] = steps.next_entry(partition, entry, target, topology.epoch + 1)
             changes += entries[number] is not entry
         self._round = None
-        self._was_full = changes >= self._changes_max
+        if changes < min(self._changes_max, len(queue)) and not self._is_periodic:
+            return
+        self._is_periodic = False
         successor = successor_of(
             topology, core.me, self._with_disks(topology), tuple(entries), absent=dead
         )

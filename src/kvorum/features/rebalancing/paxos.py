@@ -98,6 +98,8 @@ class TopologyPaxos:
         topology = self._core.ring.topology
         self.voters = topology.voters or choose_voters(topology.members, ())
         self._attempt = None
+        # The latest ``Prepare`` that arrived during the wait after the start, with its sender.
+        self._postponed: tuple[int, Prepare] | None = None
         self._hash = topology_hash(topology)
         # Whether another member has a different topology with the same version number (epoch).
         self._is_forked = False
@@ -243,9 +245,17 @@ class TopologyPaxos:
             if region != core.ring.region
         )
 
+    def vote_if_possible(self) -> None:
+        """Respond to a postponed ``Prepare``, so that its proposer need not wait for a timeout."""
+        if self._postponed is not None:
+            self._on_prepare(*self._postponed)
+
     def _on_prepare(self, member: int, prepare: Prepare) -> None:
         if not self._may_vote:
+            is_starting = self._core.env.now < self._votes_from
+            self._postponed = (member, prepare) if is_starting else None
             return
+        self._postponed = None
         if prepare.ballot > self._vote.promised:
             self._vote.promised = prepare.ballot
         self._send_promise(member)

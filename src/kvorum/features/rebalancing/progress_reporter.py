@@ -11,15 +11,18 @@ an acknowledged write. It has *drained* the partition when, under the current as
 
 To establish the last point, the node sends each owner one record that the owner already has, and
 waits for the durable ack. That ack covers the owner's whole write-ahead log up to that record.
+
+A node reports periodically, and as soon as it has no anti-entropy left to wait for.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from kvorum.model.cluster.topology import Word
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, with_local_dot
 from kvorum.overrides import override
+from kvorum.protocol.background_scheduler import Task, take_steps
 from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.partition_state import WRITABLE_STATES, Partition, ReplicaRole
 from kvorum.protocol.replicas.record_sender import RecordSender
@@ -30,15 +33,18 @@ from kvorum.wire.batch_client import OK
 if TYPE_CHECKING:
     from kvorum.features.rebalancing.controller import RebalanceController
 
-VISITS_MAX: Final = 64  # Maximum number of partitions examined in one event loop iteration.
-# While it builds a progress report, the node pauses this long after each batch of partitions.
-STEP_PAUSE_US: Final = 4_000
+VISITS_MAX: Final = 64  # The number of partitions that are examined without a pause.
+VISIT_COST: Final = 4  # The cost of examining a partition, in units of background work.
+# A report that is not periodic waits until nothing has happened for this long. Epochs and
+# confirmations come in bursts, and a report after each of them would be wasted.
+QUIET_US: Final = 25_000
 
 
 class _DrainConfirmations:
     """The owners that have yet to confirm that a former owner's data is on their disks."""
 
-    def __init__(self, epoch: int, awaited: tuple[int, ...]) -> None:
+    def __init__(self, epoch: int, awaited: tuple[int, ...], on_done: Callable[[], None]) -> None:
+        self.on_done = on_done
         # The topology version (epoch) in which the partition's assignment last changed.
         self.epoch = epoch
         # Whether an owner was unreachable or refused, so that the confirmation must be repeated.
@@ -62,18 +68,21 @@ class _Confirmation(RecordSender):
     def on_end(self, status: int) -> None:
         if status == OK:
             self._confirmations.awaited.pop(self.peer, None)
+            if not self._confirmations.awaited:
+                self._confirmations.on_done()
         else:
             self._confirmations.failed = True
 
 
-class ProgressReporter:
+class ProgressReporter(Task):
     """Determines for which moving partitions this node has done its part, and reports them."""
 
     def __init__(self, core: Core, planning: "RebalanceController") -> None:
         self._core = core
         self._controller = planning
         # The report in progress, which spans many event loop iterations.
-        self._report: Iterator[None] | None = None
+        self._report: Iterator[int] | None = None
+        self._quiet_at = -1  # When ``report_soon`` starts a report, or -1 if none is requested.
         # For each partition that this node is handing over, the owners that have not yet confirmed
         # that the partition's data is on their disks.
         self._confirmations: dict[int, _DrainConfirmations] = {}
@@ -84,23 +93,34 @@ class ProgressReporter:
         """Abandon the report in progress, because it refers to the previous topology."""
         self._report = None
 
-    def start_report(self, planner: int) -> None:
-        """Start building a progress report for the member that plans partition moves.
+    def report_soon(self) -> None:
+        """Report before the next periodic report is due, because this node may be ready."""
+        core = self._core
+        if self._quiet_at < 0:
+            core.timers.at(core.env.now + QUIET_US, self._on_quiet)
+        self._quiet_at = core.env.now + QUIET_US
 
-        Nothing is started if a report is already being built.
-        """
+    def _on_quiet(self) -> None:
+        core = self._core
+        if core.env.now < self._quiet_at or self._report is not None:
+            core.timers.at(max(self._quiet_at, core.env.now + QUIET_US // 4), self._on_quiet)
+            return
+        self._quiet_at = -1
+        if not core.catch_up.busy and not self._controller.is_idle:
+            self.start_report()
+
+    def start_report(self) -> None:
+        """Start building a progress report for the planner, unless one is being built."""
         if self._report is None:
-            self._report = self._build_report(planner)
-            self._step()
+            self._report = self._build_report()
+            self._core.background.wake(self)
 
-    def _step(self) -> None:
-        if self._report is not None:
-            next(self._report, None)
+    @override
+    def work_for(self, allowance: int) -> int:
+        return 0 if self._report is None else take_steps(self._report, allowance)
 
-    def _build_report(self, planner: int) -> Iterator[None]:
-        """Examine all moving partitions, a few per iteration, and send the result
-        to the planner.
-        """
+    def _build_report(self) -> Iterator[int]:
+        """Examine all moving partitions and send the result to the planner, yielding the costs."""
         core = self._core
         ready: list[int] = []
         # The partitions for which this node has finished anti-entropy with all owners except one.
@@ -109,8 +129,7 @@ class ProgressReporter:
         for visited, number in enumerate(core.ring.unsettled()):
             if visited % VISITS_MAX == 0:
                 if visited:
-                    core.timers.at(core.env.now + STEP_PAUSE_US, self._step)
-                    yield
+                    yield VISITS_MAX * VISIT_COST
                 self.record_puts_in_flight()
             lacking = self.unsynced_members(number)
             if lacking is None:
@@ -123,8 +142,7 @@ class ProgressReporter:
         has_logs = bool(logs)
         for visited, number in enumerate(logs):
             if visited % VISITS_MAX == VISITS_MAX - 1:
-                core.timers.at(core.env.now + STEP_PAUSE_US, self._step)
-                yield
+                yield VISITS_MAX * VISIT_COST
             has_logs = has_logs and core.features_are_ready(number)
         if has_logs:
             # Report that this node has received all Raft logs that its region needs to become
@@ -132,7 +150,7 @@ class ProgressReporter:
             # is not a valid partition number (see ``primary_region_change.py``).
             ready.append(core.ring.partitions)
         self._report = None
-        report = self.report_of(ready, nearly)
+        report, planner = self.report_of(ready, nearly), self._controller.planner
         core.when_durable.then(partial(self._controller.send_report, planner, report))
 
     def report_of(self, ready: list[int], nearly: list[tuple[int, int]]) -> Word:
@@ -206,7 +224,7 @@ class ProgressReporter:
         confirmations = self._confirmations.get(number)
         if confirmations is None or confirmations.epoch != epoch or confirmations.failed:
             confirmations = self._confirmations[number] = _DrainConfirmations(
-                epoch, partition.owners
+                epoch, partition.owners, self.report_soon
             )
             self._confirm_handover(number, confirmations)
         is_handed_over = all(feature.is_handed_over(number) for feature in core.features)

@@ -23,6 +23,7 @@ from typing import Final
 
 from kvorum.protocol.anti_entropy.region_inflow import InflowNotices
 from kvorum.protocol.shared_state import SharedState
+from kvorum.wire.messages import Bottleneck
 from kvorum.wire.progress import PAUSE_MAX_US, pause_allowed_us
 
 # The claim of a bulk transfer lasts longer than a peer may work on one query.
@@ -135,6 +136,14 @@ class BulkTransfers:
             self._yield_until = now + WAIT_US
             self._budget_full_at = max(self._budget_full_at, now) + WAIT_US * YIELD_SHARE
         return True
+
+    @property
+    def bottleneck(self) -> Bottleneck | None:
+        """The resource of this node for which transfers are waiting, if there is one."""
+        if self.is_flush_behind:
+            return Bottleneck.DISK
+        is_slow = self._env.now < max(self._arriving_until.values(), default=0)
+        return Bottleneck.NETWORK if is_slow else None
 
     @property
     def is_flush_behind(self) -> bool:

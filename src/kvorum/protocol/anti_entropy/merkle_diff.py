@@ -27,8 +27,8 @@ hash, and keys are listed only for the subranges that differ.
 
 **Bulk transfers.** A node that lacks many records runs diffs with several peers at once, which are
 paced by ``bulk_transfers.py``. One peer may fill leaves that another diff has already found to
-differ. That diff notices it when a query finds nothing to repair, and compares the changed leaves
-again instead of listing their keys.
+differ. That diff notices it when many of these leaves have changed, or when a query finds nothing
+to repair. It then compares the leaves again instead of listing their keys.
 
 **Thorough diffs.** A diff that is needed for catching up, or for verifying the replication lag,
 skips the second comparison. A partition that a diff could not compare completely is *uncertain*. A
@@ -38,7 +38,7 @@ even if the diff fails later.
 
 import struct
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Callable, Generator, Iterator, Mapping
 from typing import Final, TypeAlias, TypeVar
 
 from kvorum.model.key_hashing import SORT_KEY_OFFSET, SPACE_RECORDS, table_id_of
@@ -116,6 +116,7 @@ PREFETCHED_ROWS: Final = 256  # About as many records as one step reads at most.
 # A node works on the records of one query for at most this long, and then sends what it has.
 QUERY_US_MAX: Final = 1_000_000
 PREFETCHED_KEYS: Final = 32  # The records of missed writes are read in groups of this size.
+JOINED_SPANS_MAX: Final = 64  # Limits the search for ranges of leaves that one scan can read.
 QUERY_COST: Final = 30
 # A query that compares keys may always spend this many units of background work on reading records,
 # even if less budget is available.
@@ -186,7 +187,7 @@ class ReplicaReader:
         prefetcher = self.shared.store.buffer.prefetcher
         if prefetcher is None or not prefetcher.scans_are_cold:
             return True
-        spans = spans[bisect_right(spans, start, key=lambda span: leaf_start(span[1])) :]
+        spans = spans[_first_span(spans, start) :]
         if spans and prefetcher.awaits_scan_from(max(start, leaf_start(spans[0][0]))):
             return False
         runs = [
@@ -213,12 +214,7 @@ class ReplicaReader:
         cost = 0
         cost_max = max(allowance, READ_ALLOWANCE_MIN)
         scanner = self._scanner
-        leaves, all_known = self.trees.leaves, not self.trees.stale_count
-        for first, last in spans:
-            if all_known and last - first == 1 and not leaves[first]:
-                # Skip an empty Merkle leaf, because seeking to its position would cost more than
-                # reading ten records.
-                continue
+        for first, last in self._runs(spans[_first_span(spans, start) :]):
             lo = max(start, leaf_start(first))
             hi = min(end, leaf_start(last))
             if lo >= hi:
@@ -235,6 +231,27 @@ class ReplicaReader:
             if not scanner.done:
                 return rows, scanner.at, cost
         return rows, end, cost
+
+    def _runs(self, spans: list[tuple[int, int]]) -> Iterator[tuple[int, int]]:
+        """Return ranges of leaves that have the same records as ``spans``, but need fewer seeks.
+
+        A seek costs more than reading ten records, so empty ranges are left out, and ranges with
+        only empty leaves between them are joined.
+        """
+        leaves = self.trees.leaves
+        if self.trees.stale_count:
+            yield from spans
+            return
+        begin = end = joined = 0
+        for first, last in spans:
+            if not any(leaves[first:last]):
+                continue
+            if joined and (joined >= JOINED_SPANS_MAX or any(leaves[end:first])):
+                yield begin, end
+                joined = 0
+            begin, end, joined = begin if joined else first, last, joined + 1
+        if joined:
+            yield begin, end
 
     def add_to_batch(self, batch: RepairBatch, key: bytes, stored: bytes | None) -> int:
         """Add a local record to a repair batch, unless it must not be sent. Return the cost."""
@@ -496,7 +513,7 @@ class MerkleDiff:
             leaves = yield from self._find_leaves(differing)
             reader.env.counters.exchange_leaves += len(leaves)
             if leaves:
-                yield from self._repair_leaves(sorted(leaves))
+                yield from self._repair_leaves(leaves)
                 reader.transfers.release(self.member, Initiator.THIS_NODE)
         self._reach(LEAVES)
 
@@ -536,40 +553,44 @@ class MerkleDiff:
         reader.missed.forget_keys(self.member, keys[: bisect_left(keys, response.end)])
         return True
 
-    def _find_leaves(self, blocks: list[int]) -> Work[list[int]]:
-        """Return the leaves in these blocks whose records need to be compared."""
+    def _find_leaves(self, blocks: list[int]) -> Work[dict[int, int]]:
+        """Return the leaves in these blocks whose records need to be compared.
+
+        Each leaf maps to this node's hash at the time of the comparison.
+        """
         reader = self._reader
         shift = reader.block_shift
         compared_at = self.progress_at
         leaves: list[int] = []
-        # For each leaf that differed at the first comparison, the XOR of the two nodes' hashes. If
-        # the XOR is the same at the second comparison, the difference is not caused by writes in
-        # flight.
-        suspects: dict[int, int] = {}
+        empty: dict[int, int] = {}
         for first in [block << shift for block in blocks]:
             end = first + (1 << shift)
             if self.thorough and reader.is_empty(first, end):
-                suspects.update(dict.fromkeys(range(first, end), 0))
+                empty.update(dict.fromkeys(range(first, end), 0))
             else:
                 leaves += range(first, end)
-        differences = yield from self._compare_leaves(leaves)
-        suspects |= {leaf: difference for leaf, difference in differences.items() if difference}
+        compared: dict[int, int] = {}
+        differences = yield from self._compare_leaves(leaves, compared)
+        # For each leaf that differed at the first comparison, the XOR of the two nodes' hashes. If
+        # the XOR is the same at the second comparison, the difference is not caused by writes in
+        # flight.
+        suspects = {leaf: difference for leaf, difference in differences.items() if difference}
         if self.thorough or not suspects:
-            return list(suspects)
+            return empty | {leaf: compared[leaf] for leaf in suspects}
         self.pause_until = compared_at + RECHECK_DELAY_US
         yield 1
-        differences = yield from self._compare_leaves(sorted(suspects))
-        return [
-            leaf
+        differences = yield from self._compare_leaves(sorted(suspects), compared)
+        return {
+            leaf: compared[leaf]
             for leaf, difference in differences.items()
             if self._needs_key_comparison(leaf, suspects[leaf], difference)
-        ]
+        }
 
-    def _compare_leaves(self, leaves: list[int]) -> Work[dict[int, int]]:
+    def _compare_leaves(self, leaves: list[int], compared: dict[int, int]) -> Work[dict[int, int]]:
         """Return the XOR of the two nodes' hashes for each Merkle leaf.
 
         The result is 0 for a leaf that is equal or that the peer cannot compare. Leaves that this
-        node cannot compare are omitted.
+        node cannot compare are omitted. This node's hashes are stored in ``compared``.
         """
         differences: dict[int, int] = {}
         leaves_max = LEAVES_MAX * self._size_factor
@@ -580,6 +601,7 @@ class MerkleDiff:
                     mine[leaf] = self._reader.trees.leaves[leaf]
                 else:
                     self._mark_uncertain(leaf)
+            compared |= mine
             query = LeavesQuery(self.number, [*mine], pack_hashes([*mine.values()]))
             response = yield from self._query(query, LeavesResponse, QUERY_COST + len(mine) // 4)
             for leaf in response.unknown:
@@ -606,16 +628,14 @@ class MerkleDiff:
         busy_leaves.pop(leaf, None)
         return difference != 0
 
-    def _repair_leaves(self, leaves: list[int]) -> Work[None]:
-        """Compare the records in these leaves, and repair those that differ."""
-        reader = self._reader
+    def _repair_leaves(self, compared: dict[int, int]) -> Work[None]:
+        """Repair the records that differ in some leaves, which ``_find_leaves`` has returned."""
+        reader, leaves = self._reader, sorted(compared)
         start = leaf_start(leaves[0])  # The keys before ``start`` have already been compared.
         # Stack of the key ranges that remain to be compared.
         ranges = [(start, leaf_start(LEAVES))]
         # A Merkle leaf that has more records than one query can list, or -1 if there is none.
         large_leaf = -1
-        # This node's hash of each leaf when the leaf was last found to differ.
-        compared = {leaf: reader.trees.leaves[leaf] for leaf in leaves}
         leaves_max = BULK_LEAVES_SENT_MAX
         is_bulk = False  # Whether the peer sent many records in response to the last query.
         while True:
@@ -638,6 +658,11 @@ class MerkleDiff:
             queried = leaves[:leaves_max]
             limit = min(leaf_start(queried[-1] + 1), ranges[-1][1])
             yield from self._wait_for_turn(start, limit, queried, is_bulk)
+            if self.thorough and 2 * len(self._changed(queried, compared)) >= KEYS_MAX:
+                count = len(leaves)
+                yield from self._skip_filled_leaves(leaves, compared)
+                if len(leaves) < count:
+                    continue
             rows, end, cost = yield from self._read_keys(spans_of(queried, 0), start, limit)
             if end < leaf_start(leaves[0] + 1) and start > leaf_start(leaves[0]):
                 large_leaf = leaves[0]
@@ -663,11 +688,7 @@ class MerkleDiff:
             is_bulk = BULK_RECORDS_MIN.is_reached_by(response.sent)
             leaves_max = _next_leaves_max(queried, response.end, is_bulk and start < end)
             yield from self._send(response, 2 * KEYS_MAX * self._size_factor)
-            if (
-                self.thorough
-                and len(keys) >= KEYS_MAX // 2
-                and not (response.sent or response.wanted)
-            ):
+            if self.thorough and keys and not (response.sent or response.wanted):
                 yield from self._skip_filled_leaves(leaves, compared)
 
     def _read_keys(
@@ -675,12 +696,12 @@ class MerkleDiff:
     ) -> Work[tuple[list[Row], bytes, int]]:
         """Read the local records for one query. The result is that of ``read_records``.
 
-        For a peer in another region, reading continues over several steps until the query is full.
+        Reading continues over several steps until the query is full.
         """
         reader, keys_max = self._reader, KEYS_MAX * self._size_factor
         yield from self._prefetch(spans, start, limit)
         rows, end, cost = reader.read_records(spans, start, limit, self._allowance, keys_max)
-        while self._is_remote and end < limit and len(rows) < keys_max:
+        while end < limit and len(rows) < keys_max:
             self.progress_at = reader.env.now
             yield cost
             yield from self._prefetch(spans, end, limit)
@@ -700,8 +721,11 @@ class MerkleDiff:
         """Wait until this diff may query a range of keys (see ``bulk_transfers.py``)."""
         env, transfers = self._reader.env, self._reader.transfers
         transfers.release(self.member, Initiator.THIS_NODE)
+        # On a small disk, even a few records at a time can arrive faster than they are flushed.
+        partition = self._reader.partition_of(leaves[0])
+        is_filling = is_bulk or self._reader.shared.space.fetches_itself(partition)
         while (claimed := transfers.must_wait(self.member, start, end, leaves)) or (
-            is_bulk and transfers.is_flush_behind
+            is_filling and transfers.is_flush_behind
         ):
             if claimed:
                 # Another transfer is making progress, because the wait would otherwise end.
@@ -718,17 +742,19 @@ class MerkleDiff:
         budget = share * max(self._round_trip_us, BULK_BUDGET_US) // FULL_SHARE
         return max(budget // RUN_RECEIVED, KEYS_MAX)
 
-    def _skip_filled_leaves(self, leaves: list[int], compared: dict[int, int]) -> Work[None]:
-        """Remove the leaves that no longer differ, because another peer has sent their records.
-
-        Only leaves whose hash has changed from the one in ``compared`` are compared again.
-        """
+    def _changed(self, leaves: list[int], compared: dict[int, int]) -> list[int]:
+        """Return those of the leaves whose hash has changed from the one in ``compared``."""
         hashes = self._reader.trees.leaves
-        changed = [leaf for leaf in leaves[:BULK_LEAVES_SENT_MAX] if hashes[leaf] != compared[leaf]]
-        if changed:
-            compared |= {leaf: hashes[leaf] for leaf in changed}
-            differences = yield from self._compare_leaves(changed)
-            leaves[:] = [leaf for leaf in leaves if differences.get(leaf) != 0]
+        return [leaf for leaf in leaves if hashes[leaf] != compared[leaf]]
+
+    def _skip_filled_leaves(self, leaves: list[int], compared: dict[int, int]) -> Work[None]:
+        """Remove the next leaves that no longer differ, because another peer has sent records."""
+        following, hashes = leaves[:BULK_LEAVES_SENT_MAX], self._reader.trees.leaves
+        if changed := self._changed(following, compared):
+            # The leaves of an empty block were never compared, and may be empty on the peer too.
+            empty = [leaf for leaf in following if leaf < changed[-1] and not hashes[leaf]]
+            differences = yield from self._compare_leaves(sorted({*changed, *empty}), compared)
+            leaves[: len(following)] = [leaf for leaf in following if differences.get(leaf) != 0]
 
     def _find_ranges(self, leaf: int, start: bytes) -> Work[list[tuple[bytes, bytes]]]:
         """Compare a Merkle leaf with many records in parts, beginning at key ``start``.
@@ -792,6 +818,11 @@ class MerkleDiff:
             self.waiting = False
             self.progress_at = self._reader.env.now
             self._resume(self)
+
+
+def _first_span(spans: list[tuple[int, int]], start: bytes) -> int:
+    """Return the index of the first range of leaves that ends after the key ``start``."""
+    return bisect_right(spans, start, key=lambda span: leaf_start(span[1]))
 
 
 def _next_leaves_max(queried: list[int], reached: bytes, was_cut_short: bool) -> int:

@@ -16,6 +16,9 @@ A round starts soon after a connection is established or a difference is found, 
 ``exchange_interval_ms``. If a peer fails during a diff, the next round starts a new diff, which has
 less left to repair. Everything except the comparison of two digests is background work.
 
+A replica that is catching up or moving waits for comparisons (``catch_up.py``). Within a region,
+their round starts at once, replaces any routine diff, and covers only the partitions that wait.
+
 When two nodes of a region connect, either may have missed writes, even after a clean shutdown. Each
 of them then runs rounds in quick succession until it has compared all shared partitions, and
 ``kvorum status --check`` waits for that. Unlike after a crash, the replicas still count for reads.
@@ -41,6 +44,7 @@ from kvorum.protocol.anti_entropy.merkle_diff import MerkleDiff, ReplicaReader
 from kvorum.protocol.anti_entropy.region_inflow import NOTICE_INTERVAL_US
 from kvorum.protocol.anti_entropy.region_lag import ReplicationLag
 from kvorum.protocol.anti_entropy.responder import AntiEntropyResponder
+from kvorum.protocol.anti_entropy.transfer_rate import TransferRate
 from kvorum.protocol.background_scheduler import BackgroundScheduler, Task
 from kvorum.protocol.environment import first_request_number
 from kvorum.protocol.hints.hint_store import Hints
@@ -49,7 +53,7 @@ from kvorum.protocol.replicas.partition_state import Partitions, ReplicaRole, is
 from kvorum.protocol.replicas.reap_generations import ReapGenerations
 from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.shared_state import SharedState
-from kvorum.wire.messages import NOT_COMPARED, UNEQUAL
+from kvorum.wire.messages import NOT_COMPARED, UNEQUAL, StatusAnswer
 from kvorum.wire.messages.anti_entropy import (
     AntiEntropyDigest,
     AnyAntiEntropyMessage,
@@ -67,6 +71,9 @@ EARLY_ROUND_DELAY_US: Final = 100_000
 # After a Merkle tree comparison has ended, the two nodes wait this long and then compare their
 # digests (one hash over all shared records), to check that the replicas are now equal.
 VERIFY_DELAY_US: Final = 500_000
+# A round that a replica waits for is first repeated after this time. The delay then doubles, up to
+# ``VERIFY_DELAY_US``.
+FIRST_RETRY_DELAY_US: Final = 10_000
 # A Merkle tree comparison is abandoned if it makes no progress for this long.
 DIFF_TIMEOUT_US: Final = 10_000_000
 # The timeout of a Merkle tree comparison doubles after each consecutive failure, because the peer
@@ -130,6 +137,8 @@ class AntiEntropySession:
         # ``UNEQUAL`` if the records differ, and ``NOT_COMPARED`` before the first comparison.
         self.equal_since = NOT_COMPARED
         self.failures = 0  # Number of consecutive diffs that failed.
+        # The delay before the next repetition of a round that a replica waits for.
+        self.retry_delay_us = VERIFY_DELAY_US
         # When the next anti-entropy round with this peer starts, or -1 if none is scheduled.
         self._due_at = -1
 
@@ -178,6 +187,12 @@ class AntiEntropySession:
         if self.first_owned_diffs >= FIRST_OWNED_DIFFS_MAX:
             self.first_owned_only = False
 
+    def next_retry_delay(self) -> int:
+        """Return the delay before a round is repeated, and double it for the next time."""
+        delay_us = self.retry_delay_us
+        self.retry_delay_us = min(2 * delay_us, VERIFY_DELAY_US)
+        return delay_us
+
     def schedule(self, time: int) -> None:
         """Schedule the next anti-entropy round with this peer for ``time``."""
         self._due_at = time
@@ -223,6 +238,8 @@ class AntiEntropy(Task):
             shared, records, partitions, generations, background, self._sync_peers
         )
         self.missed = self._reader.missed
+        self._rate = TransferRate()
+        self._known_losses = catch_up.losses  # Their number in the last probe interval.
         self._transfers = self._reader.transfers
         self._recheck_at = 0  # When the queries that wait for a transfer are examined again.
         self._interval_us = shared.config.exchange_interval_ms * 1000
@@ -237,7 +254,7 @@ class AntiEntropy(Task):
     def on_topology(self, changed: Sequence[int]) -> None:
         """Update the sessions after the assignments of the ``changed`` partitions have changed.
 
-        Running diffs continue.
+        Running diffs continue, unless they are routine and a move now waits for a new one.
         """
         sessions, sync_peers = self.sessions, self._sync_peers
         added: dict[int, list[int]] = {}  # The newly shared partitions, by member.
@@ -268,9 +285,36 @@ class AntiEntropy(Task):
                 continue
             for partition in partitions:
                 session.share(partition, True)
-            if self.env.links[member].connected:
+            if self.env.links[member].connected and not self._hurry(session):
                 session.schedule_by(self.env.now + self._jitter(EARLY_ROUND_DELAY_US))
         self.update_unavailable()
+
+    def _hurry(self, session: AntiEntropySession) -> bool:
+        """Start a round now if a replica waits for it, and return whether that is so."""
+        if session.is_remote or not self._catch_up.waits_for(session.member):
+            return False
+        if not session.is_diff_required:
+            session.diff = None
+        session.retry_delay_us = FIRST_RETRY_DELAY_US
+        session.schedule_now()
+        return True
+
+    def on_probe_interval(self) -> None:
+        """Update what depends on the peers' connections and on this node's catch-up."""
+        self.update_unavailable()
+        # A future owner needs another comparison when its Raft log starts after compacted entries.
+        if self._known_losses < self._catch_up.losses and not self._shared.ring.is_stable:
+            for session in self.sessions.values():
+                self._hurry(session)
+        self._known_losses = self._catch_up.losses
+        received = self.env.counters.exchange_received
+        self._rate.record(self.env.now, received, self._catch_up.count > 0)
+
+    def describe(self, status: StatusAnswer) -> None:
+        """Add how fast this node receives records, and what limits its transfers."""
+        status.transfer_rate = self._rate.per_second
+        bottleneck = self._transfers.bottleneck or self._background.bottleneck
+        status.transfer_limit = bottleneck.value if bottleneck else ""
 
     def update_unavailable(self) -> None:
         """Determine for which peers this node remembers the keys that it writes."""
@@ -434,9 +478,8 @@ class AntiEntropy(Task):
         retry_soon = is_requested or (
             is_catching_up and (digest is None or bool(self._partitions.with_unsynced_owners))
         )
-        session.schedule(
-            env.now + self._jitter(VERIFY_DELAY_US if retry_soon else 2 * self._interval_us)
-        )
+        delay_us = session.next_retry_delay() if retry_soon else 2 * self._interval_us
+        session.schedule(env.now + self._jitter(delay_us))
 
     def _jitter(self, time: int) -> int:
         """Add up to 12.5% of jitter to ``time``, to spread out the anti-entropy rounds."""
@@ -535,7 +578,9 @@ class AntiEntropy(Task):
             session.failures = 0
             session.first_owned_only = False
             if self._catch_up.busy:
-                self._caught_up(session, session.partitions, self._catch_up.losses, epoch)
+                waiting = self._catch_up.waiting_for(session.member)
+                shared = [partition for partition in waiting if partition in session.shared]
+                self._caught_up(session, shared, self._catch_up.losses, epoch)
             session.schedule(env.now + self._jitter(self._interval_us))
             return
         if session.diff is not None:
@@ -586,6 +631,12 @@ class AntiEntropy(Task):
             spans = spans_of(session.compared, self.shift)
         elif requested and not is_catching_up:
             spans, session.compared = spans_of(requested, self.shift), requested
+        elif is_catching_up and session.retry_delay_us < VERIFY_DELAY_US:
+            # Later attempts cover all partitions, so that a partition which cannot catch up does
+            # not keep the others from being compared.
+            awaited = {*self._catch_up.waiting_for(session.member), *requested, *session.uncompared}
+            session.compared = [number for number in session.partitions if number in awaited]
+            spans = spans_of(session.compared, self.shift)
         session.comparisons = self.lag.comparisons if thorough else []
         session.is_diff_required = thorough
         session.diff_predates_connection = False
@@ -632,7 +683,7 @@ class AntiEntropy(Task):
             index = (self._shared.me + session.member) % count
         else:
             return 0
-        return session.partitions[len(session.partitions) * index // count]
+        return session.compared[len(session.compared) * index // count] if session.compared else 0
 
     def resume(self, diff: MerkleDiff) -> None:
         """Queue the next step of a Merkle diff, after any pause that the diff has requested."""
@@ -694,7 +745,9 @@ class AntiEntropy(Task):
         for comparison in session.comparisons:
             comparison.mark_compared(session.member, diff.synced_partitions(session.compared))
         is_unfinished = (diff.uncertain and self._catch_up.busy) or self._requested(session)
-        if diff.repaired or was_partial or is_unfinished or self._is_resyncing(session):
+        if self._catch_up.waits_for(session.member) and not session.is_remote:
+            session.schedule(env.now + self._jitter(session.next_retry_delay()))
+        elif diff.repaired or was_partial or is_unfinished or self._is_resyncing(session):
             session.schedule(env.now + self._jitter(VERIFY_DELAY_US))
         else:
             session.schedule(env.now + self._jitter(self._interval_us))

@@ -20,7 +20,7 @@ clean shutdown with nothing to catch up on. A new cluster is therefore fully ava
 node never starts.
 """
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from typing import Final
 
 import msgspec
@@ -96,7 +96,8 @@ class CatchUp:
         """
         self._shared = shared
         self._partitions = partitions
-        partitions = partitions
+        # Called when a run has ended the wait of the last partition.
+        self.on_finished: Callable[[], None] = lambda: None
         # The number of events since startup, such as a damaged record, in which this node might
         # have lost data.
         self.losses = 0
@@ -168,6 +169,12 @@ class CatchUp:
             for partition in partitions_by_number.values()
         )
 
+    def waiting_for(self, member: int) -> list[int]:
+        """Return the partitions that still need an anti-entropy run with this member."""
+        partitions = self._partitions
+        waiting = partitions.awaiting | partitions.with_unsynced_owners
+        return [number for number, partition in waiting.items() if partition.awaits(member)]
+
     @property
     def busy(self) -> bool:
         """Whether any partition still needs an anti-entropy run."""
@@ -199,7 +206,7 @@ class CatchUp:
         if losses < self._lost_all:
             return 0
         partitions = self._partitions
-        done = 0
+        done, was_busy = 0, self.busy
         for number in numbers:
             partition = partitions.get(number)
             if (
@@ -213,6 +220,8 @@ class CatchUp:
         if done:
             shared.env.counters.caught_up += done
             self._partitions.store_complete_flags()
+        if was_busy and not self.busy:
+            self.on_finished()
         return done
 
     def encoded(self) -> bytes:

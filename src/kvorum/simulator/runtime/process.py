@@ -330,6 +330,7 @@ class Process:
         cost = (self.messages - messages) * plan.message_cost
         cost += (self.node.background.spent - units) * plan.unit_cost
         if cost:
+            env.busy_us += cost
             self._in_turn = True
             self._turn_at = self.schedule.now
             self.schedule.after(cost, self._work_is_done)

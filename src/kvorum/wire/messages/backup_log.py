@@ -55,6 +55,8 @@ class LogQuery(Message, tag=220):
     after: LogPosition | None = None  # How far the reader has fetched the log.
     saved: LogPosition | None = None  # The reader will never need the log before this position.
     disk: DiskMark | None = None  # From an earlier response.
+    # Asks the node to tell all readers that somebody is waiting for their next restore point.
+    wants_save: bool = False
 
 
 class LogAnswer(Message, tag=221):
@@ -75,6 +77,7 @@ class LogAnswer(Message, tag=221):
     age_us: int = 0
     disk: DiskMark | None = None
     has_lost_disk: bool = False  # Whether the disk has less than ``LogQuery.disk``.
+    wants_save: bool = False  # ``LogQuery.wants_save`` was set since this reader's last query.
 
 
 class FramesQuery(Message, tag=222):

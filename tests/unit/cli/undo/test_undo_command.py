@@ -6,6 +6,7 @@ from datetime import timedelta
 
 import pytest
 
+from kvorum.backup.continuous.service import Intervals
 from kvorum.backup.undo import reverter
 from kvorum.cli.undo import command
 from kvorum.errors import CommandFailed
@@ -107,6 +108,18 @@ def test_undo_without_until_waits_for_the_newest_writes_but_refuses_yes(
     monkeypatch.setattr(command, "_pause", lambda client: incident.service.step())
     monkeypatch.setattr(command, "require_consent", lambda *_: None)
     assert kvorum(*words).code == 0
+    assert {key: found.value for key, found in orders.items()} == {b"k": b"good"}
+
+
+def test_undo_does_not_wait_for_the_regular_save_of_the_service(orders, incident, monkeypatch):
+    service, pause = incident.service, command._pause
+    service._intervals = Intervals(save_us=3_600_000_000)
+    service.step()
+    orders.put("newest", b"bad")
+    incident.until = began = incident.now()
+    monkeypatch.setattr(command, "_pause", lambda client: (pause(client), service.step()))
+    assert kvorum(*incident.words("-t", "orders", "--yes")).code == 0
+    assert incident.now() - began < timedelta(seconds=3)
     assert {key: found.value for key, found in orders.items()} == {b"k": b"good"}
 
 

@@ -119,7 +119,7 @@ def test_another_owner_replaces_one_that_cannot_check_a_page(problem: str) -> No
     elif problem == "not announced":
         learn_peer(cluster[1].node, 2, without=PageCheckQuery)
     else:
-        partitions.epochs[0] = cluster[1].node.ring.epoch + 1
+        partitions.epochs[0] = cluster[1].node.ring.epoch + 10
     assert readers_of(read(cluster, query())) == {(1, 3)}
     assert is_declined(read(cluster, query(r=3)))
 
@@ -135,7 +135,7 @@ def test_page_is_declined_if_its_partition_moves_during_the_check() -> None:
     cluster.cut(2)
     cluster[1].question(query())
     cluster.advance(50_000)
-    cluster[1].node.partitions.epochs[0] = cluster[1].node.ring.epoch + 1
+    cluster[1].node.partitions.epochs[0] = cluster[1].node.ring.epoch + 10
     cluster.heal(2)
     cluster.advance(50_000)
     assert is_declined(cluster[1].client.message(RecordPageAnswer))

@@ -247,7 +247,7 @@ class RaftGroups:
         self.active_logs: dict[int, None] = {}
         # The partitions that the current periodic check has not reached yet.
         self._check_queue: deque[int] = deque()
-        # The moving partitions whose logs were not checked since their assignments changed. The
+        # The partitions whose logs were not checked since their assignments changed. The
         # first check leaves the election to the preferred leader, so that owners do not compete.
         self._just_moved: set[int] = set()
         # The persistent state of logs that have not been opened yet, by partition.
@@ -949,8 +949,7 @@ class RaftGroups:
                 self.step_down(log)
                 log.leader_id = NO_LEADER_ID
                 self._reset_election_timeout(partition)
-                if not self.ring.is_settled(partition):
-                    self._just_moved.add(partition)
+                self._just_moved.add(partition)
         terms.pop(self.me, None)
         for member, member_terms in terms.items():
             self.env.send(member, RaftTerms(member_terms))

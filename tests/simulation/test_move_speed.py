@@ -1,0 +1,87 @@
+"""Joins, leaves and refills wait for no timers, waste few queries, and report their progress."""
+
+from typing import Final
+
+import pytest
+
+from kvorum.admin.rebalance_progress import moves_of, moves_text
+from kvorum.model.tables import DEFAULT_TABLE_ID
+from kvorum.simulator.faults.membership_changes import add_member, decommission
+from tests.support.mentions import assert_mentions
+from tests.support.moves import MovingCluster, count_queries
+
+pytestmark = [pytest.mark.long, pytest.mark.pure]
+
+RECORDS: Final = 10_000
+
+
+def test_empty_cluster_grows_and_shrinks_within_a_second():
+    cluster = MovingCluster(0, partitions=1024)
+    assert cluster.join() < 1
+    assert cluster.leave() < 1
+
+
+@pytest.mark.parametrize(("per_second", "batch"), [(200, 1), (4, 100)])
+def test_writes_do_not_slow_down_moves(per_second, batch):
+    cluster = MovingCluster(RECORDS)
+    cluster.keep_writing(per_second, batch)
+    cluster.sleep(1)
+    assert max(cluster.refill(), cluster.join(), cluster.leave()) < 2
+
+
+def test_leave_does_not_wait_for_routine_diffs():
+    """They cannot count for the move, because they began in an earlier epoch."""
+    cluster = MovingCluster(RECORDS // 10)
+    cluster.join()
+    cluster.sleep(3)
+    for process in cluster.world.running:
+        anti_entropy = process.node.anti_entropy
+        for session in anti_entropy.sessions.values():
+            anti_entropy._begin_diff(session)
+            session.diff.waiting = True  # Stands for a diff that takes long.
+    assert cluster.leave() < 1
+
+
+def test_new_node_receives_each_record_once_with_few_useless_queries(monkeypatch):
+    queries, cluster = count_queries(monkeypatch), MovingCluster(RECORDS)
+    cluster.join()
+    new = cluster.world.process(4)
+    assert new.env.counters.exchange_received == new.node.status(0).records
+    assert queries["useless"] < queries["moved"] / 4
+
+
+def test_long_move_reports_true_sizes_and_estimates():
+    cluster = MovingCluster(RECORDS)
+    world = cluster.world
+    world.plan.unit_cost = 300
+    cluster.keep_writing(2)
+
+    def check_size():
+        counter = world.process(1).node.tables.counting
+        counter.count(lambda: None)
+        world.process(1).wake(world.schedule.now)
+        cluster.run_until(lambda: not counter.busy)
+        [(_, records, _)] = counter.sizes_of(
+            [world.process(1).node.registry.live(DEFAULT_TABLE_ID)]
+        )
+        assert records == pytest.approx(RECORDS, rel=0.04)
+
+    add_member(world)
+    cluster.sleep(2)
+    estimates = []
+    while not cluster.has_settled(4):
+        check_size()
+        statuses = {process.node.name: process.node.status(0) for process in world.running}
+        moves = moves_of(world.ring.topology, statuses)
+        if moves.receiving and moves.seconds:
+            estimates.append((world.schedule.now / 1e6, moves.seconds))
+            assert_mentions(moves_text(moves), "left, limited by the")
+        cluster.sleep(0.5)
+    (middle_at, middle), (last_at, last) = estimates[len(estimates) // 2], estimates[-1]
+    assert middle > 3
+    assert middle == pytest.approx(last_at + last - middle_at, rel=0.5)
+
+    decommission(world, world.machines[4])
+    while not cluster.has_settled(3):
+        check_size()
+        cluster.sleep(0.5)
