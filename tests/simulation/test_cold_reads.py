@@ -40,7 +40,8 @@ def test_simulation_passes_with_cold_stores(
         if not node.store.volatile:
             buffer = node.store.buffer
             buffer.prefetcher = Prefetcher(buffer, lambda *job: later(partial(perform, *job)))
-            buffer.prefetcher.on_disk_wait()
+            for _ in range(4):  # A single wait makes the store cold only briefly.
+                buffer.prefetcher.on_disk_wait()
         return node
 
     monkeypatch.setattr(process, "Node", cold_node)

@@ -1,5 +1,7 @@
 """A node with damaged files gives no wrong answer, harms no replica, and refills itself."""
 
+from contextlib import suppress
+
 import pytest
 
 from kvorum.admin.restart_check import check_restart
@@ -17,6 +19,7 @@ from kvorum.simulator.runtime import machine as machines
 from kvorum.storage.wal_replay import segment_number
 from kvorum.testing import Cluster
 from kvorum.thresholds import CHECKED_ROWS_PER_SECOND, lowered
+from tests.support.job_costs import count_costs
 
 
 class Damaged:
@@ -95,7 +98,7 @@ def fails_condition(lab):
 
 
 def reads_in_batch(lab):
-    """Read on the damaged node without a leader, first with one reader and then with two."""
+    """Read on the damaged node without a leader, before and after it finds the damage."""
     key, results = lab.key("accounts"), []
     node = lab.node(lab.leader)
     table_id = node.registry.by_name("accounts").id
@@ -271,6 +274,50 @@ def test_scan_of_anti_entropy_finds_an_old_row_without_a_budget(lab, under_load)
     scanner = Scanner(node.store, leaf_start(leaf), leaf_start(leaf + 1))
     read_checked(scanner, 10, node.store.buffer, node.records.trees)
     assert lab.refilled() == ["b"]
+
+
+def rows_read_for(lab, monkeypatch, request):
+    costs = count_costs(monkeypatch)
+    request()
+    monkeypatch.undo()
+    return costs["rows"] + costs["checked rows"]
+
+
+@pytest.mark.pure
+@pytest.mark.parametrize("name", ["default", "accounts"])
+def test_requests_under_a_large_key_do_not_read_its_other_records(lab, monkeypatch, name):
+    table = lab.client.table(name)
+    for number in range(100):
+        table.set("large", b"old", sort_key=f"{number:03}")
+    lab.flush()
+    # The replicas of an ordinary table learn that the key is large.
+    table.set("large", b"new", sort_key="001")
+    assert rows_read_for(lab, monkeypatch, lambda: table.get("large", sort_key="050")) <= 6
+    assert rows_read_for(lab, monkeypatch, lambda: table.set("large", b"", sort_key="060")) <= 15
+
+
+@pytest.mark.parametrize("kind", ["hidden", "old"])
+def test_damage_under_a_large_key_decides_nothing_in_an_atomic_table(lab, kind):
+    for number in range(100):
+        lab.accounts.set("k", b"other", sort_key=f"{number:03}")
+    lab.flush()
+    lab.damage(lab.leader, lab.key("accounts"), kind)
+    assert lab.accounts.add("k").value == b"1001"
+    assert lab.refilled() == [lab.leader]
+
+
+@pytest.mark.parametrize(
+    "read", [lambda table: table.get("k", r=3), lambda table: [*table.items()]]
+)
+@pytest.mark.filterwarnings("ignore::kvorum.errors.IncompleteReadWarning")
+def test_read_under_a_small_key_finds_damage_in_an_ordinary_table(lab, read):
+    table = lab.client.table("default")
+    table.set("k", b"other", sort_key="other")
+    lab.flush()
+    lab.damage("a", lab.key("default"), "old")
+    with suppress(KvorumError):
+        read(lab.cluster.client("a").table("default"))
+    assert lab.refilled() == ["a"]
 
 
 def test_one_lost_disk_beside_a_replica_that_is_only_behind_keeps_the_stored_changes(lab):

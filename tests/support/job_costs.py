@@ -59,16 +59,16 @@ def count_costs(patch: pytest.MonkeyPatch) -> Counter[str]:
     count(WriteBuffer, "scan", "rows", lambda rows: len(rows) or 1)
     count(WriteBuffer, "scan_runs", "rows", lambda result: len(result[0]) or 1)
     count(connections, "messages_in", "messages", int)
-    check = ReadChecks._checked_rows
+    check = ReadChecks._checked_leaf
 
-    def counted_check(checks: ReadChecks, first: int, end: int) -> object:
+    def counted_check(checks: ReadChecks, leaf: int) -> object:
         before = costs["rows"]
-        rows = check(checks, first, end)
+        rows = check(checks, leaf)
         costs["checked rows"] += costs["rows"] - before
         costs["rows"] = before
         return rows
 
-    patch.setattr(ReadChecks, "_checked_rows", counted_check)
+    patch.setattr(ReadChecks, "_checked_leaf", counted_check)
     return costs
 
 

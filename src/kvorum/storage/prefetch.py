@@ -12,8 +12,9 @@ marked as outdated at that moment, including those of reads that are still runni
 
 **Cold and warm.** A read in a thread costs several times the CPU time of a read from memory. Each
 wait for the disk therefore grants a credit of reads, and the store is warm again when the credit is
-used up. Background scans have their own credit, so that they do not slow down requests whose
-records are in memory.
+used up. A single wait grants little, because the system can evict a page at any time, but the
+credit grows quickly while waits recur. Background scans have their own credit, so that they do not
+slow down requests whose records are in memory.
 
 The following reads still delay the whole node:
 
@@ -38,7 +39,12 @@ from kvorum.storage.scan_window import Scan, ScanWindow
 if TYPE_CHECKING:
     from kvorum.storage.write_buffer import Memtable, WriteBuffer
 
-REQUEST_CREDIT: Final = 1000  # In keys or scans that requests ask for.
+# The credit after a single wait and after many, in keys or scans that requests ask for.
+FIRST_CREDIT: Final = 16
+REQUEST_CREDIT: Final = 1000
+# The credit of the next wait grows by this factor with each wait. It is halved by each call of
+# ``Prefetcher.age``.
+CREDIT_GROWTH: Final = 4
 BACKGROUND_CREDIT: Final = 32  # In scans that threads perform.
 READ_AHEAD: Final = 4  # A scan in a thread reads this many times as much as was asked for.
 # Limits on the finished reads that are kept. The oldest are discarded first.
@@ -97,6 +103,7 @@ class Prefetcher:
         self._start_read = start_read
         self._is_remote = self._engine.capabilities.remote
         self._request_credit = 0
+        self._next_credit = FIRST_CREDIT
         self._background_credit = 0
         self._running_gets: dict[bytes, _Read] = {}
         self._running_scans: dict[_Read, Scan] = {}
@@ -116,7 +123,8 @@ class Prefetcher:
     def on_disk_wait(self) -> None:
         """Treat the store as cold, because a read that something depends on had to wait."""
         self.request_waits += 1
-        self._request_credit = REQUEST_CREDIT
+        self._request_credit = max(self._request_credit, self._next_credit)
+        self._next_credit = min(self._next_credit * CREDIT_GROWTH, REQUEST_CREDIT)
         self._background_credit = BACKGROUND_CREDIT
         self._buffer.is_cold = True
 
@@ -237,6 +245,7 @@ class Prefetcher:
     def age(self) -> None:
         """Discard old results. This is called periodically."""
         self._age += 1
+        self._next_credit = max(self._next_credit // 2, FIRST_CREDIT)
         self._discard_old()
 
     def _discard_old(self) -> None:

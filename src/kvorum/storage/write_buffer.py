@@ -66,9 +66,10 @@ DELETED: Final = b""
 QUARANTINED: Final = b""  # The result of `get` for a record that exists but is damaged.
 # Recent engine reads are cached, because most keys are read twice in quick succession: by a
 # client's get, and again by the following put.
-# The cache consists of a current and a previous dict, each with up to this many keys.
+# The cache consists of a current and a previous dict, each with up to this many keys and bytes.
 READ_CACHE_KEYS: Final = 4096
-CACHED_RECORD_BYTES_MAX: Final = 1024  # Larger records are not cached.
+READ_CACHE_BYTES: Final = 4 << 20
+CACHED_RECORD_BYTES_MAX: Final = 64 << 10  # Larger records are not cached.
 ABSENT: Final = b""  # A cache value which means that the engine has no such key.
 # Asking the system whether the event loop has waited for the disk costs as much as a read. It is
 # done at most once in this interval, at the end of an iteration or after this many engine reads.
@@ -192,6 +193,7 @@ class WriteBuffer:
     __slots__ = (
         "_active",
         "_cache",
+        "_cache_bytes",
         "_caches_reads",
         "_check_disk_waits",
         "_clock_ns",
@@ -222,7 +224,7 @@ class WriteBuffer:
         "prefetcher",
         "quarantine_count",
         "read_keys",
-        "read_ranges",
+        "read_scans",
         "start_count",
         "unavailable_reason",
     )  # fmt: skip
@@ -244,6 +246,7 @@ class WriteBuffer:
         self._caches_reads = not self._trusted
         # The most recently cached engine reads. When this dict is full, it becomes ``_old_cache``.
         self._cache: dict[bytes, bytes] = {}
+        self._cache_bytes = 0
         # The engine reads that were cached before the current ``_cache`` was started.
         self._old_cache: dict[bytes, bytes] = {}
         self._active = Memtable()
@@ -274,11 +277,11 @@ class WriteBuffer:
         self.expected: ExpectedRows | None = None  # None without a WAL, and during its replay.
         # Tells from a corrupt row's key and record whether the key is right.
         self.is_key_intact: Callable[[bytes, bytes], bool] | None = None
-        # With ``notes_reads``, these lists collect the records that were read from the engine,
-        # until ``protocol/replicas/read_checks.py`` takes them.
+        # With ``notes_reads``, these collect the gets and scans of records that have used the
+        # engine, with their results, until ``protocol/replicas/read_checks.py`` takes them.
         self.notes_reads = False
-        self.read_keys: list[bytes] = []
-        self.read_ranges: Ranges = []
+        self.read_keys: dict[bytes, bytes | None] = {}
+        self.read_scans: list[tuple[Ranges, Rows]] = []
         # The runtime sets this if it can read from the engine in other threads.
         self.prefetcher: Prefetcher | None = None
         self.is_cold = False  # Whether requests should prefetch. The prefetcher maintains this.
@@ -363,10 +366,11 @@ class WriteBuffer:
             return entry or None
         entry = self._read_engine(key)
         if self._caches_reads and (entry is None or 0 < len(entry) <= CACHED_RECORD_BYTES_MAX):
-            if len(self._cache) >= READ_CACHE_KEYS:
+            if len(self._cache) >= READ_CACHE_KEYS or self._cache_bytes >= READ_CACHE_BYTES:
                 self._old_cache = self._cache
-                self._cache = {}
-            self._cache[key] = entry or ABSENT
+                self._cache, self._cache_bytes = {}, 0
+            self._cache[key] = cached = entry or ABSENT
+            self._cache_bytes += len(cached)
         return entry
 
     def _read_engine(self, key: bytes) -> bytes | None:
@@ -398,7 +402,7 @@ class WriteBuffer:
             stored = strip_checksum(key, stored) or self._add_to_quarantine(key)
         if key[0] == RECORD_SPACE_BYTE:
             if self.notes_reads:
-                self.read_keys.append(key)
+                self.read_keys[key] = stored
         elif stored == b"" or (self.expected is not None and self.expected.is_wrong(key, stored)):
             self.report_wrong_row(key)
         return stored
@@ -423,6 +427,8 @@ class WriteBuffer:
         while lo < hi and len(rows) < limit:
             wanted = max(limit - len(rows), stride)
             step_rows, low, high = self._scan_once(lo, hi, wanted, reverse, most_bytes - size)
+            if self.notes_reads and SPACE_RECORDS <= low < high <= SPACE_HINTS:
+                self.read_scans.append(([(low, high)], step_rows))
             if reverse:
                 hi = low
             else:
@@ -464,7 +470,6 @@ class WriteBuffer:
             frozen_keys = frozen.order.between(lo, hi, limit, reverse)
             if len(frozen_keys) == limit:
                 lo, hi = _up_to(frozen_keys[-1], lo, hi, reverse)
-        self._note_scan(lo, hi)
         intact = engine_rows if self._trusted else self._checked(engine_rows)
         has_drops = bool(active.drops) or (frozen is not None and bool(frozen.drops))
         if not (active_keys or frozen_keys or has_drops):
@@ -499,8 +504,6 @@ class WriteBuffer:
             # The engine might have more rows in these ranges, so the result is complete only up to
             # the last row that the engine returned.
             end = engine_rows[-1][0] + b"\0"
-        for lo, hi in runs:
-            self._note_scan(lo, min(hi, end))
         merged = dict(engine_rows if self._trusted else self._checked(engine_rows))
         for memtable in (self.frozen, self._active):
             if memtable is None or not (memtable.entries or memtable.drops):
@@ -523,7 +526,10 @@ class WriteBuffer:
             rows.append((key, merged[key]))
             size += len(merged[key])
             if size > most_bytes or len(rows) == limit:
-                return rows, key + b"\0"
+                end = key + b"\0"
+                break
+        if self.notes_reads and SPACE_RECORDS <= runs[0][0] < end <= SPACE_HINTS:
+            self.read_scans.append(([(lo, min(hi, end)) for lo, hi in runs if lo < end], rows))
         return rows, end
 
     def _scan_engine(self, runs: Ranges, limit: int, reverse: bool, most_bytes: int) -> Rows:
@@ -541,10 +547,6 @@ class WriteBuffer:
         except EngineFailed as error:
             self.on_engine_error(error)
             raise
-
-    def _note_scan(self, lo: bytes, hi: bytes) -> None:
-        if self.notes_reads and SPACE_RECORDS <= lo < hi <= SPACE_HINTS:
-            self.read_ranges.append((lo, hi))
 
     def _checked(self, engine_rows: list[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
         """Verify and remove the checksums of rows from the engine.
@@ -802,7 +804,7 @@ class WriteBuffer:
             "the active memtable has exactly one segment"
         )
         self.frozen = None
-        self._cache = {}
+        self._cache, self._cache_bytes = {}, 0
         self._old_cache = {}
         if self.prefetcher is not None:
             self.prefetcher.on_flushed(frozen)

@@ -8,15 +8,16 @@ from kvorum.storage.write_buffer import WriteBuffer
 
 
 class ColdDisk:
-    """Flushes the buffer and makes it cold."""
+    """Flushes the buffer and makes it cold, by default for as long as possible."""
 
-    def __init__(self, buffer: WriteBuffer) -> None:
+    def __init__(self, buffer: WriteBuffer, waits: int = 4) -> None:
         assert drain(buffer)
         self.reads: list[tuple[Callable[[], object], OnRead]] = []
         self.prefetcher = buffer.prefetcher = Prefetcher(
             buffer, lambda *job: self.reads.append(job)
         )
-        self.prefetcher.on_disk_wait()
+        for _ in range(waits):
+            self.prefetcher.on_disk_wait()
 
     def finish(self, index: int = 0, has_waited: bool = True) -> None:
         read, on_read = self.reads.pop(index)

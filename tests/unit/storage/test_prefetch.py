@@ -6,7 +6,7 @@ import pytest
 
 from kvorum.storage.engines.memory import DurableMemoryEngine
 from kvorum.storage.flush import drain
-from kvorum.storage.prefetch import AGE_MAX, FAILED, REQUEST_CREDIT
+from kvorum.storage.prefetch import AGE_MAX, FAILED, FIRST_CREDIT, REQUEST_CREDIT
 from kvorum.storage.scan_window import Scan, ScanWindow
 from kvorum.storage.write_buffer import WriteBuffer
 from tests.support.fakes.cold_disk import ColdDisk
@@ -82,6 +82,28 @@ def test_store_becomes_warm_while_reads_overlap() -> None:
         buffer.prefetch(b"%d" % number, None, 0)
         disk.finish(has_waited=False)
     assert not buffer.is_cold
+
+
+def reads_until_warm(buffer: WriteBuffer) -> int:
+    buffer.put(KEY, b"in memory")
+    count = 0
+    while buffer.is_cold:
+        buffer.prefetch(KEY, None, 0)
+        count += 1
+    return count
+
+
+def test_only_recurring_waits_keep_the_store_cold_for_long() -> None:
+    buffer = WriteBuffer(DurableMemoryEngine())
+    prefetcher = ColdDisk(buffer, waits=1).prefetcher
+    assert reads_until_warm(buffer) == FIRST_CREDIT
+    for _ in range(3):
+        prefetcher.on_disk_wait()
+    assert reads_until_warm(buffer) == REQUEST_CREDIT
+    for _ in range(10):
+        prefetcher.age()
+    prefetcher.on_disk_wait()
+    assert reads_until_warm(buffer) == FIRST_CREDIT
 
 
 def test_window_serves_exactly_what_the_engine_returns() -> None:

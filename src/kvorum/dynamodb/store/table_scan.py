@@ -126,7 +126,7 @@ def walk_ring(
             unread = [part for part in parts if part.read is None]
             size += yield from _read(call, table, unread, from_leaders)
             while parts and parts[0].read is not None:
-                read = _take_slice(parts, partitions)
+                read = _take_slice(parts, partitions, from_leaders)
                 if (yield from consume(read)):
                     return
                 rows_consumed += len(read.rows)
@@ -137,7 +137,9 @@ def walk_ring(
         at_once = max(1, min(wanted, at_once * GROWTH_FACTOR, PARTITIONS_AT_ONCE))
 
 
-def _take_slice(parts: list[_PendingRange], partitions: _Partitions) -> LeaderScanResult:
+def _take_slice(
+    parts: list[_PendingRange], partitions: _Partitions, from_leaders: bool
+) -> LeaderScanResult:
     """Join the buffered results at the start of ``parts``, and remove the finished ranges."""
     joined = LeaderScanResult(parts[0].start, parts[0].start, [])
     while parts and (read := parts[0].read) is not None and len(joined.rows) < ROWS_PER_YIELD:
@@ -148,7 +150,8 @@ def _take_slice(parts: list[_PendingRange], partitions: _Partitions) -> LeaderSc
         if read.end < parts[0].end:
             parts[0].start, parts[0].read = read.end, None
         else:
-            partitions.is_sparse |= parts.pop(0).may_be_empty
+            # A replica reads an empty partition faster than three nodes can rule it out.
+            partitions.is_sparse |= parts.pop(0).may_be_empty and from_leaders
     return joined
 
 

@@ -70,6 +70,7 @@ def scan_on_leader(core: Core, leader: RaftLeader, payload: bytes) -> tuple[byte
     end = min(end, core.ring.partition_range(log.partition)[1])
     # Read a few more records than wanted, because each unapplied entry may delete one.
     most = ROWS_MAX if wanted == DEFAULT else max(1, min(wanted + len(unapplied), WANTED_MAX))
+    first_scan = len(core.store.buffer.read_scans)
     chunk = core.replica.chunks.read_live(
         table_id, start, end, reverse != 0, core.clocks.wall, most
     )
@@ -90,7 +91,9 @@ def scan_on_leader(core: Core, leader: RaftLeader, payload: bytes) -> tuple[byte
             if is_alive(record) and not expires_by(record, core.clocks.wall):
                 rows.append((key, record if has_records else Value(record[HEAD_BYTES:]).data))
     result = LeaderScanResult(chunk.start, chunk.end, rows, log_end=log.last_index + 1)
-    check = leader.groups.cross_checks.of_chunk(table_id, chunk, core.clocks.wall)
+    check = b""
+    if leader.has_second_reader:
+        check = leader.groups.cross_checks.of_chunk(table_id, chunk, core.clocks.wall, first_scan)
     return _as_record(result), check
 
 

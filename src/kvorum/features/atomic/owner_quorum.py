@@ -11,6 +11,7 @@ from typing import Any
 from kvorum.features.atomic.occupancy import LOCAL_TIMEOUT_US, REMOTE_TIMEOUT_US
 from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.protocol.core import Core
+from kvorum.storage.prefetch import Wait
 from kvorum.wire.messages import Message
 
 
@@ -56,23 +57,33 @@ class OwnerQuorum:
         expected: type[Message],
         respond: Callable[[int, Any], Message],
         on_done: Callable[[dict[int, Any]], None],
+        prefetch: Callable[[Any, Wait], None] | None = None,
     ) -> None:
         """Send each member its query, and call ``on_done`` with the responses that have arrived.
 
         ``respond`` serves this node's own query. It runs last, when the local logs have most likely
-        received the entries that the other members report.
+        received the entries that the other members report. ``prefetch`` prepares that query.
         """
         core = self._core
         epoch = core.ring.topology.epoch
 
-        def on_results(results: dict[int, Any]) -> None:
-            responses = {
-                member: result for member, result in results.items() if isinstance(result, expected)
-            }
+        responses: dict[int, Any] = {}
+
+        def finish() -> None:
             if core.me in queries:
                 responses[core.me] = respond(core.me, queries[core.me])
             on_done(responses if core.ring.topology.epoch == epoch else {})
 
+        def on_results(results: dict[int, Any]) -> None:
+            for member, result in results.items():
+                if isinstance(result, expected):
+                    responses[member] = result
+            wait.finish_one()
+
+        wait = Wait(finish)
+        wait.pending = 1  # The responses of the other members.
+        if prefetch is not None and core.me in queries:
+            prefetch(queries[core.me], wait)
         core.queries.ask_all(
             {member: query for member, query in queries.items() if member != core.me},
             expected,

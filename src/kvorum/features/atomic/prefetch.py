@@ -36,12 +36,13 @@ def prefetch_scan(core: Core, groups: RaftGroups, payload: bytes, wait: Wait) ->
             prefetcher.fetch_scan(scan, wait)
     elif may_lead(groups, key):
         end = min(end, core.ring.partition_range(core.ring.partition_of_engine_key(key))[1])
-        _prefetch_live(core, table_id, start, end, r != 0, wait)
+        prefetch_live(core, table_id, start, end, r != 0, wait)
 
 
-def _prefetch_live(
+def prefetch_live(
     core: Core, table_id: bytes, start: bytes, end: bytes, reverse: bool, wait: Wait
 ) -> None:
+    """Prefetch the first chunk that ``ChunkReader.read_live`` reads."""
     if reverse or start[:TABLE_ID_OFFSET] == end[:TABLE_ID_OFFSET]:
         core.replica.chunks.prefetch(start, end, reverse, wait, core.clocks.wall)
     else:
@@ -80,7 +81,7 @@ def prefetch_entries(core: Core, body: bytes, wait: Wait) -> None:
     for check in split_checks(entries.pop(0)) if flags & HAS_CHECKS and entries else ():
         start, end = bounds_of(check)
         if end:
-            _prefetch_live(core, table_of(check), start, end, False, wait)
+            prefetch_live(core, table_of(check), start, end, False, wait)
         else:
             keys.append(start)
     keys += [key for entry in entries for key, _ in changes_among(entry, checked_records(entry))]

@@ -9,20 +9,24 @@ election restriction (Raft paper, section 5.4.1), the log then has every entry t
 before the read began. The reader also declines a read if an unapplied entry touches its keys. Its
 store thus has the latest committed values, and never has uncommitted ones.
 
-**No single disk decides.** If the reader cannot prove its results
-(``protocol/replicas/read_checks.py``), a second owner must have returned the same ones. For a while
-after such a response, the asking node therefore sends each read to two owners.
+**No single disk decides.** A second owner of the majority reads the same records, and returns only
+a digest of each result. A result is used only if it has that digest.
 
 The caller sends all other reads to the leaders. These include reads of values that may have
-expired, because only the leader's clock decides that, and reads that would wait for a disk.
+expired, because only the leader's clock decides that.
+
+An owner whose store is cold (``storage/prefetch.py``) responds once threads have read the records.
 """
 
 from collections.abc import Callable
 from typing import Any, Final
 
-from kvorum.features.atomic.leader_scan import read_log
+from xxhash import xxh3_64_digest
+
+from kvorum.features.atomic.leader_scan import LOG_SCAN_BYTES, LOG_SCAN_ENTRIES, read_log
 from kvorum.features.atomic.mutations import expires_by, is_alive
 from kvorum.features.atomic.owner_quorum import OwnerQuorum
+from kvorum.features.atomic.prefetch import prefetch_live
 from kvorum.features.atomic.raft.entry import parse_log_key
 from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.log import RaftLog
@@ -34,37 +38,29 @@ from kvorum.protocol.environment import count_duration
 from kvorum.protocol.internal_errors import contain
 from kvorum.protocol.replicas.scanner import ROWS_MAX
 from kvorum.storage.engine import EngineFailed
+from kvorum.storage.prefetch import WINDOWS_MAX, Wait
+from kvorum.storage.scan_window import Scan
 from kvorum.thresholds import REPLICA_READ_BYTES
 from kvorum.wire.messages.replica_reads import ReplicaReadQuery, ReplicaReadResponse
 from kvorum.wire.scan_result import LeaderScanResult, encode_scan_result
 
 READS_MAX: Final = 256  # In one call of ``ReplicaReads.read``.
-TWO_READERS_US: Final = 60_000_000
 SCANNED_ROWS_MAX: Final = 1024  # A member stops reading once it has scanned this many rows.
+# A cold store serves this many scans of one query, so that two queries fit into the prefetcher.
+COLD_SCANS_MAX: Final = WINDOWS_MAX // 2
 
 
 class ReplicaReads:
     """Sends this node's replica reads, and serves those of other members."""
 
-    __slots__ = (
-        "_clock_skew_us",
-        "_core",
-        "_groups",
-        "_is_unproven",
-        "_quorum",
-        "_scanned_rows",
-        "_two_readers_until",
-    )
+    __slots__ = ("_clock_skew_us", "_core", "_groups", "_quorum", "_scanned_rows")
 
     def __init__(self, core: Core, groups: RaftGroups) -> None:
         self._core = core
         self._groups = groups
         self._quorum = OwnerQuorum(core, groups)
         self._clock_skew_us = core.config.max_clock_skew_ms * 1000
-        self._two_readers_until = 0
-        # These two describe the query that is being served.
-        self._scanned_rows = 0
-        self._is_unproven = False
+        self._scanned_rows = 0  # For the query that is being served.
 
     def _partition_of(self, key: bytes) -> int:
         if is_in_record_space(key):
@@ -94,21 +90,80 @@ class ReplicaReads:
                     epoch = core.ring.topology.epoch
                     queries[member] = ReplicaReadQuery(0, table_id, epoch, [], [])
                 queries[member].partitions.append(partition)
-        readers = 2 if started_at < self._two_readers_until else 1
         for position, partition in enumerate(partitions):
-            for member in majorities.get(partition, [])[:readers]:
-                queries[member].reads.append(reads[position])
+            readers = _readers(reads[position], majorities.get(partition, []))
+            for member in readers:
+                query = queries[member]
+                if member != readers[0]:
+                    query.digested.append(len(query.reads))
+                query.reads.append(reads[position])
 
         def on_responses(responses: dict[int, Any]) -> None:
             if responses and core.registry.live(table_id) is not None:
                 core.env.counters.gets += 1
                 core.env.counters.gets_ok += 1
                 count_duration(core.env.counters.tables[table_id].get, core.env.now - started_at)
-            if any(response.is_unproven for response in responses.values()):
-                self._two_readers_until = core.env.now + TWO_READERS_US
-            on_done(_confirmed_results(partitions, majorities, readers, responses))
+            on_done(self._confirmed_results(reads, partitions, majorities, responses))
 
-        self._quorum.ask(queries, ReplicaReadResponse, self.on_query, on_responses)
+        self._quorum.ask(queries, ReplicaReadResponse, self._respond, on_responses, self._prefetch)
+
+    def _confirmed_results(
+        self,
+        reads: list[tuple[bytes, bytes]],
+        partitions: list[int],
+        majorities: dict[int, list[int]],
+        responses: dict[int, Any],
+    ) -> dict[int, bytes | None]:
+        results: dict[int, bytes | None] = {}
+        read_counts: dict[int, int] = {}  # By reader.
+        for position, partition in enumerate(partitions):
+            majority = majorities.get(partition, [])
+            readers = _readers(reads[position], majority)
+            found: list[bytes | None] = []
+            for reader in readers:
+                number = read_counts.get(reader, 0)
+                read_counts[reader] = number + 1
+                if reader in responses:
+                    found += responses[reader].results[number : number + 1]
+            if not (majority and is_up_to_date(partition, majority, responses)):
+                results[position] = None
+            elif len(found) == len(readers):
+                result = found[0]
+                if result is not None and len(readers) > 1:
+                    is_current = self._has_applied_entries(partition, readers, responses)
+                    if not (is_current and self._agree(reads[position], result, found[1], readers)):
+                        result = None
+                results[position] = result
+        return results
+
+    def _has_applied_entries(
+        self, partition: int, readers: list[int], responses: dict[int, Any]
+    ) -> bool:
+        """Return whether the second reader's log has all entries that the first one has applied.
+
+        Otherwise it would confirm an old record that a damaged disk has returned.
+        """
+        first, second = responses[readers[0]].log_ends, responses[readers[1]].log_ends
+        if first[partition] == second[partition]:
+            return True
+        log = self._groups.loaded(partition) if readers[0] == self._core.me else None
+        term, index = second[partition]
+        return log is not None and term == log.last_term and index >= log.applied_index
+
+    def _agree(
+        self, read: tuple[bytes, bytes], result: bytes, digest: bytes | None, readers: list[int]
+    ) -> bool:
+        """Compare two owners' results, and verify the local record if those of a get differ.
+
+        Scans can differ harmlessly in where they stop.
+        """
+        # Compatibility with 278733f: it returns the whole result instead of a digest.
+        if digest in (xxh3_64_digest(result), result):
+            return True
+        key, end = read
+        if digest is not None and not end and readers[0] == self._core.me:
+            self._core.scrub.verify(key, key + b"\0", None)
+        return False
 
     def _majorities(self, partitions: list[int]) -> dict[int, list[int]]:
         """Return the owners to ask about each partition that has enough, with the reader first."""
@@ -126,7 +181,41 @@ class ReplicaReads:
 
     # The owners.
 
-    def on_query(self, member: int, query: ReplicaReadQuery) -> ReplicaReadResponse:
+    def on_query(self, member: int, query: ReplicaReadQuery) -> ReplicaReadResponse | None:
+        """Respond to another member now, or when threads have read the records."""
+
+        def respond() -> None:
+            self._core.env.send(member, self._respond(member, query))
+
+        wait = Wait(respond)
+        self._prefetch(query, wait)
+        return None if wait.pending else self._respond(member, query)
+
+    def _prefetch(self, query: ReplicaReadQuery, wait: Wait) -> None:
+        """If the store is cold, start the reads of a query, and drop those that do not fit."""
+        core, scans = self._core, 0
+        buffer = core.store.buffer
+        prefetcher = buffer.prefetcher
+        for number, (start, end) in enumerate(query.reads):
+            if prefetcher is None or not buffer.is_cold:
+                return
+            if scans == COLD_SCANS_MAX:
+                query.reads = query.reads[:number]
+                return
+            scans += end != b""
+            if not end:
+                buffer.prefetch(start, wait, core.env.now)
+            elif is_in_record_space(start):
+                prefetch_live(core, query.table_id, start, self._end_of(start, end), False, wait)
+            else:
+                scan = Scan([(start, end)], LOG_SCAN_ENTRIES, False, LOG_SCAN_BYTES)
+                prefetcher.fetch_scan(scan, wait)
+
+    def _end_of(self, start: bytes, end: bytes) -> bytes:
+        """Return where a scan ends at the latest, because it stays within one partition."""
+        return min(end, self._core.ring.partition_range(self._partition_of(start))[1])
+
+    def _respond(self, member: int, query: ReplicaReadQuery) -> ReplicaReadResponse:
         """Report the ends of the logs, and serve the reads that do not need a leader."""
         core, groups = self._core, self._groups
         log_ends: dict[int, tuple[int, int]] = {}
@@ -137,14 +226,20 @@ class ReplicaReads:
                     log = groups.loaded(partition)
                     log_ends[partition] = (0, 0) if log is None else (log.last_term, log.last_index)
         size = self._scanned_rows = 0
-        self._is_unproven = False
+        buffer, digested = core.store.buffer, set(query.digested)
+        notes_reads = buffer.notes_reads
+        if core.ring.n > 1:
+            buffer.notes_reads = False  # The asking node compares the results of two owners.
         try:
             for start, end in query.reads:
                 partition, result = self._partition_of(start), None
-                if partition in log_ends and not core.store.buffer.is_cold:
+                if partition in log_ends:
                     result = self._serve(groups.loaded(partition), query.table_id, start, end)
+                if result is not None:
+                    size += len(result)
+                    if len(results) in digested:
+                        result = xxh3_64_digest(result)
                 results.append(result)
-                size += len(result or b"")
                 if REPLICA_READ_BYTES.is_exceeded_by(size) or self._scanned_rows > SCANNED_ROWS_MAX:
                     break
         except EngineFailed:
@@ -152,7 +247,10 @@ class ReplicaReads:
         except Exception as error:
             contain(core, "a batch of reads", error)
             log_ends.clear()
-        return ReplicaReadResponse(query.query_id, log_ends, results, self._is_unproven)
+        finally:
+            buffer.notes_reads = notes_reads
+        is_unproven = len(query.reads) > 0 and is_in_record_space(query.reads[0][0])
+        return ReplicaReadResponse(query.query_id, log_ends, results, is_unproven)
 
     def _serve(
         self, log: RaftLog | None, table_id: bytes, start: bytes, end: bytes
@@ -165,7 +263,6 @@ class ReplicaReads:
 
     def _get(self, key: bytes) -> bytes | None:
         stored = self._core.records.get(key)
-        self._is_unproven = self._is_unproven or self._groups.cross_checks.of_key(key) != b""
         if stored is None:
             return b""
         if not stored:
@@ -181,11 +278,10 @@ class ReplicaReads:
 
     def _scan(self, table_id: bytes, start: bytes, end: bytes) -> bytes | None:
         core = self._core
-        end = min(end, core.ring.partition_range(self._partition_of(start))[1])
+        end = self._end_of(start, end)
         # With the time 0, only tombstones are skipped, so a wrong clock cannot hide a value.
         chunk = core.replica.chunks.read_live(table_id, start, end, False, 0, ROWS_MAX)
         self._scanned_rows += len(chunk.stored_records) + chunk.dead_count
-        self._is_unproven = self._is_unproven or not core.read_checks.confirms_scans()
         if chunk.damaged:
             return None
         rows: list[tuple[bytes, bytes]] = []
@@ -226,25 +322,9 @@ def is_up_to_date(partition: int, majority: list[int], responses: dict[int, Any]
     return bool(ends[0] == max(ends))
 
 
-def _confirmed_results(
-    partitions: list[int], majorities: dict[int, list[int]], readers: int, responses: dict[int, Any]
-) -> dict[int, bytes | None]:
-    results: dict[int, bytes | None] = {}
-    read_counts: dict[int, int] = {}  # By reader.
-    for position, partition in enumerate(partitions):
-        majority = majorities.get(partition)
-        if majority is None:
-            results[position] = None
-            continue
-        found: list[bytes | None] = []
-        for reader in majority[:readers]:
-            number = read_counts.get(reader, 0)
-            read_counts[reader] = number + 1
-            if reader in responses:
-                found += responses[reader].results[number : number + 1]
-        if not is_up_to_date(partition, majority, responses):
-            results[position] = None
-        elif len(found) == min(readers, len(majority)):
-            is_proven = len(majority) == 1 or not responses[majority[0]].is_unproven
-            results[position] = found[0] if is_proven or found[:1] == found[1:] else None
-    return results
+def _readers(read: tuple[bytes, bytes], majority: list[int]) -> list[int]:
+    """Return the owner that returns a result, and the one that confirms it, if any.
+
+    Log entries need no confirmation, because they never change and a gap between them shows.
+    """
+    return majority[: 2 if is_in_record_space(read[0]) else 1]

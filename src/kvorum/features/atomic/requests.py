@@ -765,6 +765,8 @@ class AtomicRequests(TableKind):
         if is_alive(previous):
             records.append((key, encode_stored_record(NO_LOCAL_DOT, partition_key, previous)))
             flags |= HAS_PREVIOUS
+        if is_blind:
+            self._core.store.buffer.read_keys.pop(key, None)  # The read has decided nothing.
         leader.append(put_id, records, flags, b"" if is_blind else leader.check_of(key))
 
     def _partition_key(self, request: AtomicRequest) -> bytes:

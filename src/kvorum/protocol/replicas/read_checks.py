@@ -5,10 +5,15 @@ that. But the records of a leaf then no longer add up to the leaf's hash. This s
 record was overwritten, because the write has removed the wrong hash from the leaf. The check can
 therefore run at the end of the event loop iteration, before any effect leaves the node.
 
-Reading a whole leaf costs more than the read that it checks, so the checks have a budget of about
-one percent of the CPU time, and never wait for a disk. Beyond that, reads of atomic tables are
-checked by a second replica (``features/atomic/raft/cross_checks.py``), and all others by
-anti-entropy and the scrub. Engines that have checksums for their own structure need no checks.
+If a read has returned all records of a leaf, hashing them is enough. Otherwise the leaf must be
+read again, which is done only for a few small leaves in each iteration, so that a check costs less
+than its request. All checks together have a budget of two percent of a core, and never wait for a
+disk.
+
+Reads of atomic tables that hashing does not prove are compared with a second replica instead
+(``features/atomic/raft/cross_checks.py``). Other reads that are not checked here are left to the
+read quorum, anti-entropy and the scrub. Engines that have checksums for their own structure need no
+checks.
 """
 
 from collections.abc import Callable
@@ -24,20 +29,20 @@ from kvorum.model.key_hashing import (
     locate,
     table_id_of,
 )
-from kvorum.model.merkle import LEAVES, NO_LEAF, MerkleTrees, entry_hash, leaf_of, leaf_start
+from kvorum.model.merkle import LEAVES, MerkleTrees, leaf_of, leaf_start
 from kvorum.model.records.stored_record import HEAD_BYTES, partition_key_of
-from kvorum.protocol.replicas.scanner import Scanner
+from kvorum.protocol.replicas.scanner import ROWS_MAX, Scanner
 from kvorum.protocol.shared_state import SharedState
-from kvorum.storage.engine import EngineFailed
+from kvorum.storage.engine import EngineFailed, Ranges, Rows
 from kvorum.storage.write_buffer import WriteBuffer
-from kvorum.thresholds import CHECKED_ROWS_PER_SECOND
+from kvorum.thresholds import CHECKED_LEAF_ROWS, CHECKED_ROWS_PER_SECOND
 
-# Costs are in rows, each of which takes about half a microsecond.
-SCAN_COST: Final = 16
+# Costs are in rows. Hashing or reading a row of up to 1 KiB costs one.
+SCAN_COST: Final = 8
 BYTES_SHIFT: Final = 10
-EMPTY_LEAVES_SHIFT: Final = 8
-SCAN_ROWS_MAX: Final = 1024
-SCAN_BYTES_MAX: Final = 1 << 20
+EMPTY_LEAVES_SHIFT: Final = 10
+# Leaves that were too large to check are tried again after this time, because they can shrink.
+LARGE_LEAVES_US: Final = 600_000_000
 WRONG_RECORDS: Final = (
     "the storage engine has lost or altered records, which no longer match their Merkle tree"
 )
@@ -53,7 +58,7 @@ def read_checked(
     scanner: Scanner, most: int, buffer: WriteBuffer, trees: MerkleTrees
 ) -> list[tuple[bytes, bytes]]:
     """Read a chunk of records, and check the leaves that it contains whole, without any budget."""
-    lo, quarantined, noted = scanner.at, buffer.quarantine_count, len(buffer.read_ranges)
+    lo, quarantined, noted = scanner.at, buffer.quarantine_count, len(buffer.read_scans)
     rows = scanner.read(most)
     if not buffer.notes_reads or trees.stale_count or buffer.quarantine_count != quarantined:
         return rows
@@ -64,10 +69,9 @@ def read_checked(
     if first < end and not buffer.holds_damaged(low, high):
         if not trees.matches(first, end, [row for row in rows if low <= row[0] < high]):
             buffer.report_damage(WRONG_RECORDS)
-        del buffer.read_ranges[noted:]
-        buffer.read_ranges += [
-            rest for rest in [(lo, low), (high, scanner.at)] if rest[0] < rest[1]
-        ]
+        del buffer.read_scans[noted:]
+        if rest := [part for part in [(lo, low), (high, scanner.at)] if part[0] < part[1]]:
+            buffer.read_scans.append((rest, [row for row in rows if not low <= row[0] < high]))
     return rows
 
 
@@ -87,6 +91,8 @@ class ReadChecks:
         self._is_trusted = engine.trusted
         self._budget = CHECKED_ROWS_PER_SECOND.value
         self._refilled_at = shared.env.now
+        self._is_large = bytearray(LEAVES)  # 1 for each leaf that was too large to read again.
+        self._large_until = 0  # When ``_is_large`` is cleared.
         buffer.notes_reads = not (engine.trusted or engine.checksummed or engine.remote)
         buffer.is_key_intact = self._is_key_intact
 
@@ -106,79 +112,115 @@ class ReadChecks:
         return location == locate(self._hash_key, table_id, partition_key_of(stored))
 
     def check_reads(self) -> None:
-        """Check as many of the reads since the last call as the budget allows."""
+        """Check as many of the reads since the last call as the limits allow."""
         buffer = self._buffer
-        if not (buffer.read_keys or buffer.read_ranges):
+        if not (buffer.read_keys or buffer.read_scans):
             return
-        keys, buffer.read_keys = buffer.read_keys, []
+        keys, scans = buffer.read_keys, buffer.read_scans
+        buffer.read_keys, buffer.read_scans = {}, []
+        if not self._can_afford(SCAN_COST):
+            return
+        # The leaves that must be read again, each with the keys whose gets they must confirm.
+        doubtful: dict[int, list[bytes]] = {}
+        leaves_max = CHECKED_LEAF_ROWS.value // 2
         for key in keys:
-            if not self._can_afford(1):
+            leaf = leaf_of(key)
+            if self._is_large[leaf]:
+                continue
+            if buffer.overrides(key):
+                keys[key] = buffer.get(key)
+            stored = keys[key]
+            self._budget -= 1 + (len(stored or b"") >> BYTES_SHIFT)
+            if stored != b"" and not self._is_whole_leaf(key, stored):
+                doubtful.setdefault(leaf, []).append(key)
+            if len(doubtful) >= leaves_max or self._budget <= 0:
                 break
-            self.confirms(key)
-        self.confirms_scans()
+        for runs, rows in scans:
+            # Long scans, such as those of a backup, leave half of the budget to single keys.
+            if len(doubtful) >= leaves_max or self._budget <= CHECKED_ROWS_PER_SECOND.value // 2:
+                break
+            first, end = leaves_between(runs[0][0], runs[-1][1])
+            if end == first + 1 and self._is_large[first]:
+                continue
+            for leaf in self._unproven_leaves(runs, rows):
+                if len(doubtful) < leaves_max and not self._is_large[leaf]:
+                    doubtful.setdefault(leaf, [])
+        for leaf, leaf_keys in doubtful.items():
+            records = self._checked_leaf(leaf)
+            for key in leaf_keys:
+                # Damage can mislead a search but not a scan.
+                if records is not None and records.get(key) != keys[key]:
+                    buffer.report_damage(WRONG_RECORDS)
 
-    def confirms(self, key: bytes) -> bool:
-        """Return whether the result of ``get`` for a key is proven to be right."""
-        buffer = self._buffer
+    def proves_key(self, key: bytes, stored: bytes | None) -> bool:
+        """Return whether a result of ``get`` is proven without another read.
+
+        If not, the caller must have it confirmed, because ``check_reads`` will not.
+        """
+        self._buffer.read_keys.pop(key, None)
         if self._is_trusted:
             return True
-        if not CHECKED_ROWS_PER_SECOND.value:
-            return False
-        self._budget = max(self._budget - 1, 0)
-        stored, leaf = buffer.get(key), leaf_of(key)
-        while buffer.read_keys and buffer.read_keys[-1] == key:
-            buffer.read_keys.pop()
-        if stored == b"" or self._trees.stale[leaf]:
-            return False
-        if self._trees.leaves[leaf] == (0 if stored is None else entry_hash(key, stored)):
-            return True  # The leaf has no other record.
-        rows = self._checked_rows(leaf, leaf + 1)
-        if rows is not None and dict(rows).get(key) != stored:
-            buffer.report_damage(WRONG_RECORDS)  # Damage can mislead a search but not a scan.
-            return False
-        return rows is not None
+        return CHECKED_ROWS_PER_SECOND.value > 0 and self._is_whole_leaf(key, stored)
 
-    def confirms_scans(self) -> bool:
-        """Return whether all scans since the last call are proven to be right."""
+    def proves_scans(self, first: int) -> bool:
+        """Like ``proves_key``, for the scans in ``WriteBuffer.read_scans`` from ``first`` on."""
         buffer = self._buffer
-        ranges, buffer.read_ranges = buffer.read_ranges, []
-        is_proven = buffer.notes_reads or self._is_trusted
-        for lo, hi in ranges:
-            # Long scans, such as those of a backup, leave half of the budget to single keys.
-            if not self._can_afford(CHECKED_ROWS_PER_SECOND.value // 2):
+        scans = buffer.read_scans[first:]
+        del buffer.read_scans[first:]
+        if not (buffer.notes_reads and CHECKED_ROWS_PER_SECOND.value):
+            return self._is_trusted
+        for runs, rows in scans:
+            # A full chunk is probably a part of a larger leaf.
+            if len(rows) >= ROWS_MAX or self._unproven_leaves(runs, rows):
                 return False
-            first, end = leaves_between(lo, hi)
-            is_proven = self._checked_rows(first, end) is not None and is_proven
-        return is_proven
+        return True
+
+    def _is_whole_leaf(self, key: bytes, stored: bytes | None) -> bool:
+        return stored != b"" and self._trees.has_only(key, stored)
+
+    def _unproven_leaves(self, runs: Ranges, rows: Rows) -> list[int]:
+        """Return the leaves in some ranges of keys whose records are not exactly ``rows``."""
+        spans = [leaves_between(lo, hi) for lo, hi in runs]
+        size = sum([len(stored) for _, stored in rows])
+        self._budget -= len(runs) + len(rows) + (size >> BYTES_SHIFT)
+        self._budget -= sum([end - first for first, end in spans]) >> EMPTY_LEAVES_SHIFT
+        self._budget = max(self._budget, 0)
+        return self._trees.differing_leaves(spans, rows)
 
     def _can_afford(self, cost: int) -> bool:
         now, rate = self._env.now, CHECKED_ROWS_PER_SECOND.value
         earned = (now - self._refilled_at) * rate // 1_000_000
         if earned:
-            self._budget, self._refilled_at = min(self._budget + earned, rate), now
+            self._budget, self._refilled_at = self._budget + earned, now
+        self._budget = min(self._budget, rate)
+        if now >= self._large_until:
+            self._is_large, self._large_until = bytearray(LEAVES), now + LARGE_LEAVES_US
         return not CHECKED_ROWS_PER_SECOND.note(self._budget <= cost)
 
-    def _checked_rows(self, first: int, end: int) -> list[tuple[bytes, bytes]] | None:
-        """Return the records of some leaves, or None unless they match the leaves' hashes."""
+    def _checked_leaf(self, leaf: int) -> dict[bytes, bytes] | None:
+        """Read a small leaf, and return its records if they match its hash."""
         buffer, trees = self._buffer, self._trees
-        if not buffer.notes_reads or buffer.is_cold or not self._can_afford(SCAN_ROWS_MAX):
+        if buffer.is_cold or trees.stale[leaf] or not self._can_afford(SCAN_COST):
             return None
+        rows_max = CHECKED_LEAF_ROWS.value
+        bytes_max = rows_max << BYTES_SHIFT
         buffer.notes_reads = False
         try:
-            lo, hi = leaf_start(first), leaf_start(end)
-            rows = buffer.scan(lo, hi, SCAN_ROWS_MAX, False, SCAN_BYTES_MAX)
+            lo, hi = leaf_start(leaf), leaf_start(leaf + 1)
+            rows = buffer.scan(lo, hi, rows_max + 1, False, bytes_max)
         except EngineFailed:
             return None  # The write buffer has reported the error if it proves damage.
         finally:
             buffer.notes_reads = True
         size = sum([len(stored) for _, stored in rows])
         self._budget -= SCAN_COST + len(rows) + (size >> BYTES_SHIFT)
-        self._budget -= end - first >> EMPTY_LEAVES_SHIFT
         self._mark_damaged_leaves()
-        is_partial = len(rows) == SCAN_ROWS_MAX or size > SCAN_BYTES_MAX
-        if is_partial or trees.first_stale(first, end) != NO_LEAF:
+        if CHECKED_LEAF_ROWS.note(len(rows) > rows_max or size > bytes_max):
+            self._is_large[leaf] = 1
             return None
-        if not trees.matches(first, end, rows):
+        if trees.stale[leaf]:
+            return None
+        if not trees.matches(leaf, leaf + 1, rows):
             buffer.report_damage(WRONG_RECORDS)
             return None
-        return rows
+        return dict(rows)

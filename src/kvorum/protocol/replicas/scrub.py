@@ -271,7 +271,7 @@ class Scrub(Task):
             return allowance
         first, start = self._leaf, scanner.at
         until = min(scanner.end, leaf_start(min(first + STEP_LEAVES, LEAVES)))
-        noted = len(shared.store.buffer.read_ranges)
+        noted = len(shared.store.buffer.read_scans)
         try:
             rows = scanner.read(min(ROWS_MAX, allowance // RECORD_READ + 1), until)
         except EngineFailed:
@@ -280,7 +280,7 @@ class Scrub(Task):
             if self._doubts and shared.store.buffer.damage:
                 self._settle_doubt([], 0, LEAVES)  # The node runs on files that it cannot verify.
             return 0
-        del shared.store.buffer.read_ranges[noted:]  # The rows are verified here.
+        del shared.store.buffer.read_scans[noted:]  # The rows are verified here.
         if shared.store.buffer.quarantine_count != self._quarantines:
             # The read found a damaged record. The hash of the Merkle leaf still includes that
             # record, so the leaf must be recomputed from its first key.

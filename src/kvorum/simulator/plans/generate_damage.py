@@ -7,10 +7,12 @@ from typing import Final
 from kvorum.simulator.plans.generate import OUTSIDE, draw_fault
 from kvorum.simulator.plans.generate_clocks import WRONG_CLOCK_KINDS
 from kvorum.simulator.plans.plan import Plan
+from kvorum.thresholds import CHECKED_LEAF_ROWS
 
 DAMAGE: Final = ("hidden_rows", "old_rows", "unreadable_range", "lost_log_end")
 WEIGHTS: Final = (3, 3, 1, 2)
 BAD_DISK_SHARE: Final = 0.4  # Of the plans that can tolerate the loss of a machine.
+UNLIMITED_LEAF_ROWS: Final = 1024
 
 
 def can_lose_a_machine(plan: Plan) -> bool:
@@ -45,4 +47,6 @@ def with_bad_disk(plan: Plan, share: float = BAD_DISK_SHARE) -> Plan:
         faults=tuple(sorted((*plan.faults, *damage), key=lambda fault: fault.at)),
         # Only rows that have been flushed can be damaged.
         freeze_bytes=min(plan.freeze_bytes, random.choice((2_000, 8_000))),
+        # Damage that this limit leaves to the scrub may give wrong results in ordinary tables.
+        thresholds=plan.thresholds | {CHECKED_LEAF_ROWS.name: UNLIMITED_LEAF_ROWS},
     )

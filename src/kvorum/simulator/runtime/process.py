@@ -203,9 +203,9 @@ class Process:
             row = engine.records.get(key)
             return None if row is None else strip_checksum(key, row)
         self.is_being_inspected = True
-        noted = len(buffer.read_keys)
+        notes_reads, buffer.notes_reads = buffer.notes_reads, False
         entry = self.store.get(key)
-        del buffer.read_keys[noted:]
+        buffer.notes_reads = notes_reads
         self.is_being_inspected = False
         return entry
 

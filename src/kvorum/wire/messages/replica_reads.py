@@ -16,6 +16,8 @@ class ReplicaReadQuery(Message, tag=310):
     partitions: list[int]
     # The engine keys at which each scan starts and ends. A get has a key and an empty end.
     reads: list[tuple[bytes, bytes]]
+    # The positions in ``reads`` for which the member returns only the XXH3 digest of the result.
+    digested: list[int] = []
 
 
 class ReplicaReadResponse(Message, tag=311):
@@ -28,7 +30,7 @@ class ReplicaReadResponse(Message, tag=311):
     # The results of as many reads as fit: a value, which is empty for a missing key, or an encoded
     # ``LeaderScanResult``. None means that the leader must serve the read.
     results: list[bytes | None]
-    # Whether the member's disk alone vouches for some result, so that a second owner must agree.
+    # Compatibility with 278733f: its nodes ask a second owner only if this is set.
     is_unproven: bool = False
 
 

@@ -1,6 +1,7 @@
 """Replica reads and log surveys never miss an acknowledged write, and ask each node only once."""
 
 import pytest
+from xxhash import xxh3_64_digest
 
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.log_survey import MUST_READ
@@ -10,6 +11,7 @@ from kvorum.wire.client_frames import TOMBSTONE
 from kvorum.wire.messages.replica_reads import ReplicaReadQuery
 from tests.support.fakes.announcements import learn_peer
 from tests.support.fakes.atomic_table import AtomicTable
+from tests.support.fakes.cold_disk import ColdDisk
 
 NEEDS_LEADER = {0: None}
 
@@ -64,9 +66,54 @@ def test_batch_takes_at_most_one_query_for_each_node(count, n, queries):
 def test_follower_declines_a_key_with_an_unapplied_write():
     seats, partition = with_applied_value()
     seats.put(flags=TOMBSTONE)
-    leader, *followers = seats.ring.owners(partition)
-    assert seats.read(leader) == {0: b""}
-    assert [seats.read(member) for member in followers] == [NEEDS_LEADER] * 2
+    # The leader has applied the write, but no follower can confirm its result yet.
+    assert [seats.read(member) for member in seats.ring.owners(partition)] == [NEEDS_LEADER] * 3
+    seats.cluster.live(1)
+    assert [seats.read(member) for member in seats.ring.owners(partition)] == [{0: b""}] * 3
+
+
+def test_second_owner_returns_only_a_digest():
+    seats, _ = with_applied_value()
+    seats.start_read(1, [b"alice"])
+    ((member, query),) = seats.cluster[1].env.sent
+    (digest,) = seats.feature(member).replica_reads.on_query(1, query).results
+    assert digest == xxh3_64_digest(b"ann")
+
+
+def test_whole_result_from_an_older_node_confirms_a_read():
+    seats, _ = with_applied_value()
+    results = seats.start_read(1, [b"alice"])
+    seats.cluster[1].env.sent[0][1].digested = []
+    seats.cluster.settle()
+    assert results == [{0: b"ann"}]
+
+
+def test_owner_that_missed_a_write_does_not_confirm_the_old_record():
+    seats, partition = with_applied_value()
+    reader, other, stale = seats.ring.owners(partition)
+    key = seats.cluster[reader].key(b"alice", seats.id)
+    old = seats.cluster[reader].store.get(key)
+    seats.cluster.stop(stale)
+    seats.put(member=reader, flags=TOMBSTONE)
+    seats.cluster[reader].store.put(key, old)  # As if a damaged disk returned an old page.
+    seats.cluster.join(stale, reader)
+    learn_peer(seats.cluster[reader].node, other, without=ReplicaReadQuery)
+    seats.feature(reader).groups.step_down(seats.feature(reader).groups.open(partition))
+    assert seats.read(reader) == NEEDS_LEADER
+
+
+@pytest.mark.parametrize("cold_members", [[1], [2, 3], [1, 2, 3]])
+def test_cold_owners_read_in_threads_instead_of_declining(cold_members):
+    seats, _ = with_applied_value()
+    disks = [ColdDisk(seats.cluster[member].store.buffer) for member in cold_members]
+    results = seats.start_read(1, [b"alice", b"bob"])
+    seats.cluster.settle()
+    assert not results
+    for disk in disks:
+        while disk.reads:
+            disk.finish()
+    seats.cluster.settle()
+    assert results == [{0: b"ann", 1: b""}]
 
 
 def test_replica_that_missed_a_write_does_not_hide_it():

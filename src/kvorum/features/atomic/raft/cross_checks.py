@@ -116,13 +116,19 @@ class CrossChecks:
 
     def of_key(self, key: bytes) -> bytes:
         """Return the check for a key's applied record, or ``b""`` if it needs none."""
-        if self._buffer.overrides(key) or self._core.read_checks.confirms(key):
+        if self._buffer.overrides(key):
             return b""
-        return _encode(key, b"", _version_of(self._buffer.get(key)))
+        stored = self._buffer.get(key)
+        if self._core.read_checks.proves_key(key, stored):
+            return b""
+        return _encode(key, b"", _version_of(stored))
 
-    def of_chunk(self, table_id: bytes, chunk: RangeChunk, wall: int) -> bytes:
-        """Return the check for a result of ``read_live``, or ``b""`` if it needs none."""
-        if chunk.start >= chunk.end or self._core.read_checks.confirms_scans():
+    def of_chunk(self, table_id: bytes, chunk: RangeChunk, wall: int, first_scan: int) -> bytes:
+        """Return the check for a result of ``read_live``, or ``b""`` if it needs none.
+
+        ``first_scan`` is the length that ``WriteBuffer.read_scans`` had before the read.
+        """
+        if chunk.start >= chunk.end or self._core.read_checks.proves_scans(first_scan):
             return b""
         head = _encode(chunk.start, chunk.end, _versions_in(chunk))
         return head + table_id + wall.to_bytes(8, "little")
@@ -132,6 +138,7 @@ class CrossChecks:
 
     def compare(self, data: bytes) -> Comparison:
         """Compare concatenated checks with the local records. Raises ``FrameInvalid``."""
+        first_scan = len(self._buffer.read_scans)
         for check in split_checks(data):
             versions = self._local_versions(check)
             if versions is None:
@@ -139,12 +146,14 @@ class CrossChecks:
             if versions & VERSIONS_MASK != u64(check, 4):
                 self.scrub(check, None)
                 return Comparison.DIFFERENT
+        del self._buffer.read_scans[first_scan:]  # Two disks agree, so no further check is needed.
         return Comparison.EQUAL
 
     def _local_versions(self, check: bytes) -> int | None:
         start, end = bounds_of(check)
         if not end:
             stored = self._buffer.get(start)
+            self._buffer.read_keys.pop(start, None)  # The comparison checks this read.
             return None if stored == b"" else _version_of(stored)
         table_id, wall = table_of(check), u64(check, len(check) - 8)
         chunks, versions = self._core.replica.chunks, 0

@@ -650,10 +650,11 @@ class RaftLeader:
             if len(responsive) > needed:
                 _move_fastest_first(responsive, needed)
             is_enough = len(responsive) >= needed and not self.learner_mask
-            self.send_heartbeats(
-                responsive[:needed] if is_enough else self.followers,
-                None if check is None else [check],
-            )
+            asked = responsive[:needed] if is_enough else self.followers
+            if check is not None and is_enough:
+                for follower in asked:
+                    check.asked |= follower.bit
+            self.send_heartbeats(asked, None if check is None else [check])
         return self.read_seq
 
     def send_heartbeats(
@@ -740,20 +741,25 @@ class RaftLeader:
 
     # Confirming reads with a second disk (``cross_checks.py``).
 
+    @property
+    def has_second_reader(self) -> bool:
+        """Whether followers confirm reads. If not, ``ReadChecks`` treats them like any others."""
+        # Compatibility with 2fed12b: its followers would mistake a check for an entry.
+        for follower in self.followers:
+            if not self.groups.cross_checks.is_understood_by(follower.member):
+                return False
+        return len(self._owners) > 1
+
     def check_of(self, key: bytes) -> bytes:
         """Return the check for the key's newest record, or ``b""`` if it needs none."""
-        if key in self.unapplied_records or len(self._owners) == 1:
+        if key in self.unapplied_records or not self.has_second_reader:
             return b""
         return self.groups.cross_checks.of_key(key)
 
     def _open_check(self, encoded: bytes, index: int) -> Check | None:
-        groups = self.groups
-        if not encoded or len(self._owners) == 1:
+        if not encoded:
             return None
-        # Compatibility with 2fed12b: its followers would mistake a check for an entry.
-        for follower in self.followers:
-            if not groups.cross_checks.is_understood_by(follower.member):
-                return None
+        groups = self.groups
         groups.active_leaders[self.log.partition] = self
         return self.checks.add(encoded, index, groups.env.now)
 
@@ -784,7 +790,10 @@ class RaftLeader:
         if not (checks.of_entries or checks.of_responses):
             return False
         if late := checks.take_late(now - HEARTBEAT_ALL_AFTER_US):
-            self.send_entries([one for one in self.followers if not one.paused], late)
+            for follower in self.followers:
+                unasked = [check for check in late if not check.asked & follower.bit]
+                if unasked and not follower.paused:
+                    self.send_entries([follower], unasked)
         checks.scrub_overdue(now, self.advance_commit_index)
         return True
 

@@ -14,13 +14,14 @@ SCRUB_AFTER_US: Final = 300_000
 class Check:
     """One read that needs a confirmation."""
 
-    __slots__ = ("created_at", "encoded", "index", "is_late", "is_open", "is_scrubbing")
+    __slots__ = ("asked", "created_at", "encoded", "index", "is_late", "is_open", "is_scrubbing")
 
     def __init__(self, encoded: bytes, index: int, created_at: int) -> None:
         self.encoded = encoded
         self.index = index  # The log entry that was computed from the read, or ``NO_ENTRY``.
         self.created_at = created_at
         self.is_open = True
+        self.asked = 0  # Bit mask of the followers that were asked first.
         self.is_late = False  # Whether the check has been sent to all followers.
         self.is_scrubbing = False
 
