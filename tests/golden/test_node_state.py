@@ -1,4 +1,4 @@
-"""A node reads the stored samples of its disk marks, rollbacks, scrub and state for backups.
+"""A node reads the stored samples of its disk marks, rollbacks, scrub, fences and backup state.
 
 Never change a sample. If a format changes, add another one.
 """
@@ -6,6 +6,7 @@ Never change a sample. If a format changes, add another one.
 import msgspec
 
 from kvorum.dynamodb.store.catalog import TableRecord
+from kvorum.features.atomic.node_fences import NodeFences
 from kvorum.features.backup.last_restorable import LastRestorable
 from kvorum.storage.identity import CleanStop
 from kvorum.storage.wal_records import Logged, decode_frames
@@ -15,6 +16,7 @@ from tests.support.fakes.recording import OneNode
 
 ROWS = [
     (b"\x00backup-restorable", b"\x93\x01\x02\xce\xee\x6b\x28\x00"),
+    (b"\x00fencea table!", b"\x39\x30\x00\x00\x00\x00\x00\x00"),
     (b"\x00mark\x00\x02", b"\x94\xc4\x08a dataid\x07\xc4\x08a nonce!\xcd\x04\xd2"),
     (b"\x00rollback", b"\x92\xce\x6b\x49\xd2\x00\x91\xc4\x08a nonce!"),
     (b"\x00scrub", b"\x00\x40\x00\x00"),
@@ -30,6 +32,7 @@ def test_node_starts_with_the_stored_state():
     node = harness.node
     assert node.rollbacks.marks.of(2) == DiskMark(b"a dataid", 7, b"a nonce!", 1234)
     assert node.rollbacks.detected_at == 1_800_000_000
+    assert NodeFences(node).versions == {b"a table!": 12_345}
     assert node.scrub._scrub_at == 16_384
     assert LastRestorable(node).period == RestorablePeriod(1, 2, 4_000_000_000)
 

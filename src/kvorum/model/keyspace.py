@@ -77,6 +77,8 @@ KEY_TOPOLOGY: Final = b"\x00topology"  # The most recently applied topology docu
 KEY_UNADOPTED: Final = b"\x00unadopted"
 # This node's Paxos ``AcceptorState`` for the next topology (msgpack).
 KEY_VOTE: Final = b"\x00vote"
+# For each table id: the lowest version of its DynamoDB description that writes must have (u64).
+SPACE_FENCES: Final = b"\x00fence"
 # For each partition: its current reap generation (the counter of tombstone removal rounds), and the
 # last generation in which records were removed. Both default to 0.
 SPACE_GENERATIONS: Final = b"\x00gen"

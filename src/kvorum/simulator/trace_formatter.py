@@ -95,7 +95,12 @@ from kvorum.wire.messages.consumers import (
     LocalCandidatesQuery,
 )
 from kvorum.wire.messages.disk_space import SpaceNotice
-from kvorum.wire.messages.dynamodb import DescriptionQuery, DescriptionResponse
+from kvorum.wire.messages.dynamodb import (
+    DescriptionQuery,
+    DescriptionResponse,
+    FenceQuery,
+    FenceResponse,
+)
 from kvorum.wire.messages.gossip import (
     GossipMessage,
     GossipPayload,
@@ -542,6 +547,10 @@ def _bulk_read(message: Control) -> str:
         return "DescriptionQuery"
     if isinstance(message, DescriptionResponse):
         return f"DescriptionResponse: version {message.version}"
+    if isinstance(message, FenceQuery):
+        return f"FenceQuery: versions {list(message.versions.values())}"
+    if isinstance(message, FenceResponse):
+        return "FenceResponse"
     if isinstance(message, LogSurveyQuery):
         return f"LogSurveyQuery: {len(message.positions)} logs"
     if isinstance(message, LogSurveyResponse):

@@ -38,7 +38,7 @@ FROM_MEMBERS = {
     "MoveProgressReport", "MoveProgressQuery", "Prepare", "Promise", "Accept", "Accepted",
     "RequestVote", "RequestVoteResponse", "RaftWakeUp", "RaftTerms", "ChangesQuery",
     "ChangesAnswer", "OccupancyQuery", "OccupancyResponse",
-    "DescriptionQuery", "DescriptionResponse",
+    "DescriptionQuery", "DescriptionResponse", "FenceQuery", "FenceResponse",
     "LogSurveyQuery", "LogSurveyResponse", "ReplicaReadQuery", "ReplicaReadResponse",
     "HistoryQuery", "HistoryResponse", "HistoryOffer", "HistoryOfferResponse",
     "StampQuery", "Stamp", "ForgetQuery", "ForgetResponse",

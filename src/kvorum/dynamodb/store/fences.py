@@ -1,6 +1,8 @@
 """Writes the fences of a table, which ``features/atomic/description_fences.py`` enforces."""
 
 from collections.abc import Iterator
+from functools import partial
+from itertools import pairwise
 from typing import Final
 
 import msgspec
@@ -15,15 +17,21 @@ from kvorum.dynamodb.store.catalog import TableRecord
 from kvorum.dynamodb.store.index_maintenance import StorageKey
 from kvorum.features.atomic.feature import AtomicTables
 
+# The first batch is small, because it shows whether a table has any fences in its partitions.
+FIRST_PARTITIONS: Final = 4
 PARTITIONS_AT_ONCE: Final = 128
 
 
 def raise_fences(call: ApiCall, record: TableRecord) -> Steps[None]:
     """Make all partitions refuse writes with a description older than ``record``.
 
-    Afterwards, each such write is either visible to reads or never applied. Raises ``Failure``.
+    Afterwards, each such write is either visible to reads from leaders or never applied. Raises
+    ``Failure``.
     """
     table = yield from call.api.catalog.open(call, record)
+    nodes = call.node.feature(AtomicTables).requests.fences.of_node
+    if (yield from call.wait_for(partial(nodes.raise_everywhere, table.id, record.version))):
+        return
     catalog_id = yield from call.api.catalog.catalog_table_id(call)
     for keys in _fence_keys(call, catalog_id, table.id):
         while keys:
@@ -43,9 +51,11 @@ def raise_fences(call: ApiCall, record: TableRecord) -> Steps[None]:
 
 
 def remove_fences(call: ApiCall, catalog_id: bytes, table_id: bytes) -> Steps[None]:
-    """Delete the fences of a dropped table. Any that remain after a failure only take up space."""
-    for keys in _fence_keys(call, catalog_id, table_id):
+    """Delete a dropped table's fences in the partitions. Any that remain only take up space."""
+    for number, keys in enumerate(_fence_keys(call, catalog_id, table_id)):
         fences = yield from bulk_get(call, catalog_id, keys).all()
+        if not number and not any(fences):
+            return  # They are written in this order, so the table has had none.
         found = zip(keys, fences, strict=True)
         yield from call.send_all(
             [_swap(call, catalog_id, key, fence, None) for key, fence in found if fence]
@@ -55,8 +65,9 @@ def remove_fences(call: ApiCall, catalog_id: bytes, table_id: bytes) -> Steps[No
 def _fence_keys(call: ApiCall, catalog_id: bytes, table_id: bytes) -> Iterator[list[StorageKey]]:
     fences = call.node.feature(AtomicTables).requests.fences
     partitions = range(call.node.ring.partitions)
-    for first in partitions[::PARTITIONS_AT_ONCE]:
-        batch = partitions[first : first + PARTITIONS_AT_ONCE]
+    starts = [0, *partitions[FIRST_PARTITIONS::PARTITIONS_AT_ONCE]]
+    for first, end in pairwise([*starts, len(partitions)]):
+        batch = partitions[first:end]
         yield [(fences.partition_key(catalog_id, partition), table_id) for partition in batch]
 
 

@@ -20,7 +20,6 @@ LOGS_AT_ONCE: Final = 128
 # Maximum number of logs that are read in parallel while the responses are large. Each log can
 # return a megabyte.
 FEW_LOGS: Final = 16
-ENDS_AT_ONCE: Final = 32  # Asking for the end of a log can start an election.
 RESPONSE_BYTES_MAX: Final = 1 << 20
 LOG_INDEX_MAX: Final = (1 << 63) - 1  # An index that no log ever reaches.
 
@@ -116,16 +115,11 @@ def log_request(table: bytes, partition: int, first: int, end: int, owner: int =
 
 def read_log_ends(call: NodeCall, table: bytes, partitions: Sequence[int]) -> Steps[list[int]]:
     """Return the next log index of each partition. ``table`` can be any atomic table."""
-    ends: list[int] = []
-    while partitions:
-        batch, partitions = partitions[:ENDS_AT_ONCE], partitions[ENDS_AT_ONCE:]
-        requests = [
-            log_request(table, partition, LOG_INDEX_MAX - 1, LOG_INDEX_MAX) for partition in batch
-        ]
-        for answer in (yield from call.send_all(requests)):
-            assert answer is not None
-            ends.append(parse_log_key(decode_scan_result(answer).end)[1])
-    return ends
+    ranges = [
+        (log_key(partition, LOG_INDEX_MAX - 1), log_key(partition, LOG_INDEX_MAX))
+        for partition in partitions
+    ]
+    return [end_of(decode_scan_result(one)) for one in (yield from scan_all(call, table, ranges))]
 
 
 def survey_logs(call: NodeCall, table: bytes, first: int, positions: list[int]) -> Steps[LogSurvey]:

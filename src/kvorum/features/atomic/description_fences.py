@@ -5,25 +5,29 @@ Each write therefore carries the *version* of that description, which is the rec
 description in the catalog table. A *fence* is the lowest version that one partition accepts for one
 table. ``dynamodb/store/fences.py`` raises the fences before a backfill.
 
-A fence is an ordinary record of the catalog table, with a key that falls into the partition. It is
-thus ordered with the writes in the partition's Raft log, and survives elections, restarts and moves
-like any other record.
+Normally, every node stores the fence once for all its partitions (``node_fences.py``). If a node
+does not respond, each partition gets its own fence instead.
 
-A write with the version 0 is not checked. Fences have format 1:
+Such a fence is an ordinary record of the catalog table, with a key that falls into the partition.
+It is thus ordered with the writes in the partition's Raft log, and survives elections, restarts and
+moves like any other record.
+
+A write with the version 0 is not checked. The fences of partitions have format 1:
 
 - Key: ``fence N``, where ``N`` is the lowest decimal number, from 0, with which the key falls into
   the partition.
 - Sort key: The id (8 bytes) of the native table that stores the items.
 - Value: The version, as a decimal number.
 
-A table has fences from its first backfill until it is deleted. Release 0.2.0 replicates them
-without enforcing them, and a restore skips them.
+They remain until the table is deleted. Release 0.2.0 replicates them without enforcing them, and a
+restore skips them.
 """
 
 from typing import Final
 
 from kvorum.errors import BAD_CONTEXT, OVERLOADED
 from kvorum.features.atomic.mutations import is_alive
+from kvorum.features.atomic.node_fences import NodeFences
 from kvorum.features.atomic.raft.leader import RaftLeader
 from kvorum.model.dynamodb_names import CATALOG_TABLE
 from kvorum.model.records.record import HEAD_BYTES, Value
@@ -50,7 +54,15 @@ class _CachedFences:
 class DescriptionFences:
     """Locates fences, and enforces those of the partitions that this node leads."""
 
-    __slots__ = ("_cached", "_catalog_id", "_core", "_keys_tried", "_partition_keys")
+    __slots__ = (
+        "_cached",
+        "_catalog_id",
+        "_core",
+        "_keys_tried",
+        "_node_versions",
+        "_partition_keys",
+        "of_node",
+    )
 
     def __init__(self, core: Core) -> None:
         self._core = core
@@ -58,6 +70,8 @@ class DescriptionFences:
         self._catalog_id = b""  # The table for which ``_partition_keys`` is valid.
         self._partition_keys: dict[int, bytes] = {}
         self._keys_tried = 0
+        self.of_node = NodeFences(core)
+        self._node_versions: dict[bytes, int] = self.of_node.versions
 
     def partition_key(self, catalog_id: bytes, partition: int) -> bytes:
         """Return the partition key of a partition's fences. The sort key is a table's id."""
@@ -88,6 +102,7 @@ class DescriptionFences:
         if fence is None:
             fence = self._read(table_id, leader)
             cached.versions[table_id] = fence
+        fence = max(fence, self._node_versions.get(table_id, 0))
         if version < fence:
             raise NotWritten(BAD_CONTEXT, f'["{OUTDATED}","",{{"Version":{fence}}}]')
 

@@ -27,6 +27,7 @@ from kvorum.features.atomic.replica_reads import ReplicaReads
 from kvorum.features.atomic.requests import AtomicRequests
 from kvorum.features.atomic.waiting_feeds import WaitingFeeds
 from kvorum.model.quorum import Resolution
+from kvorum.model.tables import TableSettings
 from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
@@ -35,7 +36,12 @@ from kvorum.protocol.request_handlers import RequestHandler, readers
 from kvorum.wire.batch_client import LATER, OP_APPEND_ENTRIES, OTHER_EPOCH
 from kvorum.wire.messages import ControlRefused, Message, StatusAnswer
 from kvorum.wire.messages.changes import ChangesAnswer, ChangesQuery
-from kvorum.wire.messages.dynamodb import DescriptionQuery, DescriptionResponse
+from kvorum.wire.messages.dynamodb import (
+    DescriptionQuery,
+    DescriptionResponse,
+    FenceQuery,
+    FenceResponse,
+)
 from kvorum.wire.messages.log_history import (
     HistoryOffer,
     HistoryOfferResponse,
@@ -108,6 +114,8 @@ class AtomicTables(Feature):
             ReplicaReadResponse: self._core.queries.on_response,
             DescriptionQuery: self.last_descriptions.on_query,
             DescriptionResponse: self._core.queries.on_response,
+            FenceQuery: self.requests.fences.of_node.on_query,
+            FenceResponse: self._core.queries.on_response,
             LogSurveyQuery: self.log_surveys.on_query,
             LogSurveyResponse: self._core.queries.on_response,
             HistoryQuery: self.histories.on_query,
@@ -129,7 +137,13 @@ class AtomicTables(Feature):
 
     @override
     def on_connected(self, member: int) -> None:
+        self.requests.fences.of_node.on_connected(member)
         self.groups.on_connected(member)
+
+    @override
+    def on_table(self, settings: TableSettings) -> None:
+        if settings.dropped:
+            self.requests.fences.of_node.on_dropped(settings.id)
 
     @override
     def on_disconnected(self, member: int) -> None:

@@ -202,14 +202,20 @@ class ReplicaReads:
             if scans == COLD_SCANS_MAX:
                 query.reads = query.reads[:number]
                 return
-            scans += end != b""
             if not end:
                 buffer.prefetch(start, wait, core.env.now)
             elif is_in_record_space(start):
+                scans += 1
                 prefetch_live(core, query.table_id, start, self._end_of(start, end), False, wait)
-            else:
+            elif self._has_entry(start):
+                scans += 1
                 scan = Scan([(start, end)], LOG_SCAN_ENTRIES, False, LOG_SCAN_BYTES)
                 prefetcher.fetch_scan(scan, wait)
+
+    def _has_entry(self, key: bytes) -> bool:
+        partition, index = parse_log_key(key)
+        log = self._groups.loaded(partition)
+        return log is not None and index <= log.last_index
 
     def _end_of(self, start: bytes, end: bytes) -> bytes:
         """Return where a scan ends at the latest, because it stays within one partition."""
@@ -296,6 +302,8 @@ class ReplicaReads:
         if min(parse_log_key(end)[1] - 1, log.last_index) > log.applied_index:
             return None
         result = read_log(self._core.store, log, table_id, start, end, log.applied_index)
+        if parse_log_key(start)[1] > log.last_index:
+            return encode_scan_result(result)  # It is empty, and tells where the log ends.
         if result.start != start:
             return None  # The leader decides whether entries are missing.
         self._scanned_rows += parse_log_key(result.end)[1] - parse_log_key(start)[1]

@@ -42,3 +42,17 @@ class DescriptionResponse(Message, tag=315):
     query_id: int
     version: int  # 0 if the member knows nothing about the table.
     description: bytes  # Empty if the table is deleted or unknown.
+
+
+class FenceQuery(Message, tag=494):
+    """Asks a member to refuse DynamoDB writes that are based on older table descriptions."""
+
+    query_id: int  # 0 if no response is wanted.
+    versions: dict[bytes, int]  # The lowest acceptable version, by the id of the storage table.
+
+
+class FenceResponse(Message, tag=495):
+    """The response to ``FenceQuery``, which is sent when the fences are on disk."""
+
+    query_id: int
+    epoch: int  # The version of the member's topology.

@@ -41,6 +41,8 @@ from kvorum.wire.messages.dynamodb import (
     DescriptionResponse,
     DynamoAnswer,
     DynamoQuery,
+    FenceQuery,
+    FenceResponse,
 )
 from kvorum.wire.messages.gossip import AnyGossipMessage
 from kvorum.wire.messages.handoff import HandoffMessage
@@ -146,6 +148,8 @@ Control = (
     | HistoryResponse
     | HistoryOffer
     | HistoryOfferResponse
+    | FenceQuery
+    | FenceResponse
     | DescriptionQuery
     | DescriptionResponse
     | LogSurveyQuery

@@ -8,6 +8,7 @@ from kvorum.dynamodb import leader_functions
 from kvorum.dynamodb.store import fences
 from kvorum.features.atomic.description_fences import FENCE_PREFIX
 from kvorum.features.atomic.mutations import is_alive
+from kvorum.features.atomic.node_fences import NodeFences
 from kvorum.model.keyspace import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.records.stored_record import partition_key_of, record_of
 from tests.support.fakes.dynamodb import DynamoNode, defined, index, suspended, table
@@ -51,6 +52,17 @@ def add_index(node):
     return call(node, "DescribeTable")["Table"]["GlobalSecondaryIndexes"][-1]["IndexStatus"]
 
 
+@pytest.fixture
+def silent_member(monkeypatch):
+    monkeypatch.setattr(NodeFences, "raise_everywhere", lambda *given: given[-1](False))
+
+
+@pytest.fixture(params=["nodes", "partitions"])
+def each_kind_of_fence(request):
+    if request.param == "partitions":
+        request.getfixturevalue("silent_member")
+
+
 def count_fences(node):
     rows = node.one.store.scan(SPACE_RECORDS, SPACE_HINTS, 10_000)
     return sum(
@@ -59,6 +71,7 @@ def count_fences(node):
     )
 
 
+@pytest.mark.usefixtures("each_kind_of_fence")
 @pytest.mark.parametrize("operation", WRITES)
 @pytest.mark.parametrize("variant", ["ordinary", "long work", "old index deleted"])
 def test_delayed_write_is_in_an_index_that_became_active_meanwhile(operation, variant, monkeypatch):
@@ -75,6 +88,7 @@ def test_delayed_write_is_in_an_index_that_became_active_meanwhile(operation, va
     assert call(node, "Scan", IndexName="by-h")["Items"] == [ITEM]
 
 
+@pytest.mark.usefixtures("silent_member")
 def test_table_stays_writable_if_its_fences_have_outlived_a_lost_description(monkeypatch):
     node, swap = new_node(), fences._swap
     monkeypatch.setattr(fences, "_swap", lambda *given: swap(*given[:-1], given[-1] + b"0"))
@@ -83,7 +97,16 @@ def test_table_stays_writable_if_its_fences_have_outlived_a_lost_description(mon
     assert call(node, "Scan", IndexName="by-h")["Items"] == [ITEM]
 
 
-def test_fences_exist_only_from_a_backfill_until_the_table_is_deleted():
+def test_node_keeps_one_fence_until_the_table_is_deleted():
+    node = new_node()
+    add_index(node)
+    assert (count_fences(node), len(NodeFences(node.one.node).versions)) == (0, 1)
+    call(node, "DeleteTable")
+    assert not NodeFences(node.one.node).versions
+
+
+@pytest.mark.usefixtures("silent_member")
+def test_fences_of_partitions_exist_only_from_a_backfill_until_the_table_is_deleted():
     node = new_node()
     assert count_fences(node) == 0
     add_index(node)
