@@ -25,7 +25,8 @@ every node would see as many disagreeing clocks as agreeing ones, and no node co
 
 The **lease** is an upper bound, stored on disk, for the timestamps that the hybrid clock may issue.
 After a restart the clock begins above the lease, so it never repeats a timestamp, even after a
-crash.
+crash. An idle node lets the lease lapse, so that it need not write to its disk. The next put that
+needs a timestamp then waits for one sync.
 """
 
 from collections.abc import Callable
@@ -45,6 +46,9 @@ CLOCKS_MAX: Final = 31  # Maximum number of peers whose clocks are stored.
 ROUND_TRIP_MAX_US: Final = 2_000_000
 # Smaller differences and jumps are not corrected, so that the time does not jitter.
 TOLERANCE_US: Final = 250_000
+# A put waits for a new lease if the current one ends this soon, because the put may read first.
+LEASE_LEFT_MIN_US: Final = 1_000_000
+LEASE_WAIT_US: Final = 1_000_000  # Puts are refused if a new lease takes longer to reach the disk.
 
 
 class TimeBasis(Enum):
@@ -361,19 +365,42 @@ def clock_floor(store: Store) -> int:
 class ClockLease:
     """Keeps an upper bound (the lease) for the hybrid clock's timestamps stored on disk."""
 
-    __slots__ = ("_clocks", "_pending", "_shared")
+    __slots__ = ("_clocks", "_pending", "_pending_since", "_shared", "_used_at", "_waiting")
 
     def __init__(self, shared: SharedState, clocks: PeerClocks) -> None:
         self._shared = shared
         self._clocks = clocks
         # The new upper bound for timestamps that is being synced to disk, or 0 if there is none.
         self._pending = 0
+        self._pending_since = 0
+        self._used_at = shared.env.now  # When a put last needed a timestamp.
+        self._waiting: list[Callable[[], None]] = []
+
+    def use(self) -> bool:
+        """Note that a put needs a timestamp. Return False if it should ``wait`` for the lease."""
+        shared = self._shared
+        now = self._used_at = shared.env.now
+        if shared.clock.lease - shared.env.wall > LEASE_LEFT_MIN_US:
+            return True
+        self.renew()
+        return not self._pending or now >= self._pending_since + LEASE_WAIT_US
+
+    def wait(self, resume: Callable[[], None]) -> None:
+        """Call ``resume`` when the new lease is on disk, or when the disk has taken too long."""
+        if not self._waiting:
+            self._shared.timers.at(self._pending_since + LEASE_WAIT_US, self._resume_waiting)
+        self._waiting.append(resume)
+
+    def _resume_waiting(self) -> None:
+        waiting, self._waiting = self._waiting, []
+        for resume in waiting:
+            resume()
 
     def renew(self) -> None:
         """Raise the stored upper bound for timestamps if the clock is about to reach that bound.
 
-        This does nothing if no table resolves conflicts by timestamp, or if the wall clock is
-        skewed.
+        This does nothing if no table resolves conflicts by timestamp, if no put has needed the
+        lease lately, or if the wall clock is skewed.
         """
         shared = self._shared
         if not shared.registry.timestamp_ordered_ids or self._clocks.ours_is_skewed:
@@ -381,14 +408,17 @@ class ClockLease:
         if self._pending or not shared.store.writable:
             return
         lease = shared.clock.needs_lease(shared.env.wall)
-        if not lease:
+        is_idle = shared.env.now - self._used_at > shared.clock.lease_span
+        # A lease that is too far ahead is lowered in any case.
+        if not lease or (is_idle and lease >= shared.clock.lease):
             return
         shared.clock.lower_lease(lease)
         if not shared.store.volatile:
             shared.store.put(KEY_LEASE, lease.to_bytes(8, "big"))
-        self._pending = lease
+        self._pending, self._pending_since = lease, shared.env.now
         shared.when_durable.then(self._extend)
 
     def _extend(self) -> None:
         self._shared.clock.extend_lease(self._pending)
         self._pending = 0
+        self._resume_waiting()

@@ -97,6 +97,7 @@ class DurabilityQueue:
         """
         if self.all_on_disk:
             return False
+        self._buffer.request_sync()
         self._waiting.append((self._buffer.position, waiting))
         return True
 

@@ -26,7 +26,8 @@ class SyncWatch:
 
     def on_probe_interval(self) -> None:
         shared, store, hung_us = self._shared, self._shared.store, self.hung_us
-        if store.volatile or store.failed or store.written_position <= store.durable_position:
+        is_synced = store.written_position <= store.durable_position
+        if store.volatile or store.failed or is_synced or store.buffer.is_sync_postponed:
             self._position, self._waited_us = -1, 0
         elif store.durable_position != self._position:
             self._position, self._waited_us = store.durable_position, 0

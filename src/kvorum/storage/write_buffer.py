@@ -77,6 +77,7 @@ DISK_CHECK_INTERVAL_NS: Final = 5_000_000
 DISK_CHECK_READS: Final = 16
 
 RECORD_SPACE_BYTE: Final = 1
+NO_POSITION: Final = -1
 
 DEFAULT_FREEZE_BYTES: Final = 8 << 20
 DEFAULT_LIMIT_BYTES: Final = 64 << 20
@@ -192,6 +193,7 @@ class WriteBuffer:
 
     __slots__ = (
         "_active",
+        "_aged_position",
         "_cache",
         "_cache_bytes",
         "_caches_reads",
@@ -201,6 +203,8 @@ class WriteBuffer:
         "_disk_check_due",
         "_engine_get",
         "_old_cache",
+        "_postponed_from",
+        "_postponed_to",
         "_quarantine",
         "_trusted",
         "_unchecked_reads",
@@ -256,6 +260,9 @@ class WriteBuffer:
         # Whether to flush soon, even if the memtable is empty, for example to store a new summary.
         self.flush_requested = False
         self.position = 0
+        # The entries between these positions need no sync of their own (see ``postpone_sync``).
+        self._postponed_from = self._postponed_to = NO_POSITION
+        self._aged_position = 0  # The position at the last call of ``age_postponed_sync``.
         # How many times the store has been started. Each flush records this number in the engine.
         self.start_count = 0
         # The reason why the last engine read failed, if the failure was transient and the record
@@ -730,6 +737,34 @@ class WriteBuffer:
         if self._unchecked_reads:
             self._check_disk()
         return self.log is None or self.log.write_pending(self.position)
+
+    def postpone_sync(self, since: int) -> None:
+        """Let the entries after a position wait for the next sync that something else needs.
+
+        They must be recoverable from earlier entries, like the records of a committed Raft entry.
+        """
+        if since != self._postponed_to:
+            self._postponed_from = since
+        self._postponed_to = self.position
+
+    def request_sync(self) -> None:
+        """Undo ``postpone_sync``, because something waits for the current position."""
+        self._postponed_from = self._postponed_to = NO_POSITION
+
+    def age_postponed_sync(self) -> None:
+        """Sync the entries that have waited since the last call. This is called periodically."""
+        if self.durable_position < self._aged_position:
+            self.request_sync()
+        self._aged_position = self.position
+
+    @property
+    def is_sync_postponed(self) -> bool:
+        """Whether all entries that are not durable yet can do without a sync for now."""
+        return (
+            self.position == self._postponed_to
+            and self.durable_position >= self._postponed_from
+            and self.frozen is None
+        )
 
     def begin_sync(self) -> WalSyncTicket | None:
         """Return the next sync, which may run in any thread, or None if none is needed."""

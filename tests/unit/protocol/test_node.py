@@ -6,6 +6,7 @@ from kvorum.client.results import Stored
 from kvorum.config import NodeConfig
 from kvorum.model.cluster.topology import decode_topology
 from kvorum.model.keyspace import KEY_LEASE
+from kvorum.protocol.clock_monitor import LEASE_WAIT_US
 from kvorum.protocol.node import SWEEP_INTERVAL_US
 from kvorum.protocol.tables.table_service import CONFIRM_TIMEOUT_US
 from kvorum.wire.batch_client import OK, UNRESPONSIVE_AFTER_US
@@ -135,6 +136,31 @@ def test_clock_lease_is_renewed_when_half_of_it_is_used() -> None:
     assert harness.node.clock.lease == first, "the new lease applies only once it is on disk"
     harness.sync()
     assert harness.node.clock.lease == lease_of(harness)
+
+
+def with_lapsed_lease() -> OneNode:
+    harness = with_lease()
+    for _ in range(3 * harness.node.clock.lease_span // PROBE_INTERVAL_US):
+        harness.advance(PROBE_INTERVAL_US)
+        harness.sync()
+    assert lease_of(harness) < harness.env.wall
+    harness.client.take()
+    harness.put(table=harness.node.registry.by_name("clocked").id)
+    assert not harness.client.take()
+    return harness
+
+
+def test_idle_node_lets_its_lease_lapse_and_the_next_put_waits_for_a_new_one() -> None:
+    harness = with_lapsed_lease()
+    harness.sync()
+    assert isinstance(harness.client.outcome(), Stored)
+    assert harness.env.wall <= harness.node.clock.last <= lease_of(harness)
+
+
+def test_put_is_refused_if_the_new_lease_does_not_reach_the_disk() -> None:
+    harness = with_lapsed_lease()
+    harness.advance(LEASE_WAIT_US)
+    assert isinstance(harness.client.outcome(), Refusal)
 
 
 def test_hybrid_clock_resumes_correctly_after_a_crash_and_after_a_clean_stop() -> None:

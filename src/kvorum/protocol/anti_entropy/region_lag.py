@@ -281,4 +281,5 @@ class ReplicationLag:
     def _sync(self, number: int) -> _Task:
         store = self._shared.store
         position = store.position
+        store.buffer.request_sync()
         return _Task(number, lambda: store.volatile or store.durable_position >= position)

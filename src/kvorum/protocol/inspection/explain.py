@@ -65,7 +65,9 @@ class Inspection:
         if not stored:
             return LocalRecord(request, shared.me, None, quarantined=True)
         store = shared.store
-        on_disk = not store.volatile and store.durable_position >= store.position
+        on_disk = not store.volatile and (
+            store.durable_position >= store.position or store.buffer.is_sync_postponed
+        )
         own = local_dot_of(stored)
         local_dot = b"" if own[:8] != store.store_id else own
         record = LocalRecord(request, shared.me, record_of(stored), False, on_disk, local_dot)

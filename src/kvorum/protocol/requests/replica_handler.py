@@ -169,6 +169,7 @@ class ReplicaHandler(BatchHandler):
         The coordinator's confirmation waits for this position even if the batch changed nothing,
         because an identical earlier write may not be on disk yet.
         """
+        self._buffer.request_sync()
         return self._buffer.position
 
     @override

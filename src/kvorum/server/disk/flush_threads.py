@@ -89,7 +89,7 @@ class FlushThreads:
         buffer = self._buffer
         if buffer.wants_freeze:
             buffer.freeze()
-        ticket = buffer.begin_sync()
+        ticket = None if buffer.is_sync_postponed else buffer.begin_sync()
         if ticket is not None:
             self._syncs.put(partial(self._sync, ticket))
         if buffer.frozen is not None and not self._flushing and not buffer.failed:

@@ -436,7 +436,7 @@ class Process:
         buffer = self.store.buffer
         if buffer.wants_freeze:
             buffer.freeze()
-        ticket = buffer.begin_sync()
+        ticket = None if buffer.is_sync_postponed else buffer.begin_sync()
         if ticket is not None:
             self._syncing = ticket
             self._sync_is_slow = self.machine.slowness > 1

@@ -76,6 +76,8 @@ class StateMachine:
         if count > 1 and self._store.buffer.is_cold:
             entries = log.unapplied[:count]
             self._store.buffer.read_ahead([key for entry in entries for key, _ in entry[1]])
+        # The records need no sync of their own, because a restart applies their entries again.
+        position = self._store.buffer.position
         for offset in range(count):
             for key, stored in log.unapplied[offset][1]:
                 if not self._write(key, stored):
@@ -94,7 +96,9 @@ class StateMachine:
             entry = log.unapplied[offset][0]
             if leader is not None and entry[1] & EXPIRED and self.on_expiry is not None:
                 self.on_expiry(entry)
+                position = self._store.buffer.position  # A restart would not repeat that call.
         log.mark_applied(count)
+        self._store.buffer.postpone_sync(position)
 
     def _write(self, key: bytes, stored: bytes) -> bool:
         """Write a committed record, unless anti-entropy has already delivered a newer one.

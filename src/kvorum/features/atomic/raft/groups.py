@@ -34,6 +34,7 @@ a corrupt record. It appoints a successor as soon as a request needs one.
 
 from collections import deque
 from collections.abc import Callable
+from heapq import heappop, heappush
 from typing import Final
 
 from kvorum.config import NodeConfig
@@ -154,6 +155,7 @@ class RaftGroups:
         "_refills",
         "_remote_logs",
         "_reported_terms",
+        "_resting",
         "_space",
         "_start_repair",
         "_started_at",
@@ -161,6 +163,7 @@ class RaftGroups:
         "_stored_states",
         "_sync_watch",
         "_timers",
+        "_wake_ups",
         "active_leaders",
         "active_logs",
         "config",
@@ -245,6 +248,10 @@ class RaftGroups:
         # The partitions whose Raft logs have unfinished work, and are therefore checked
         # periodically.
         self.active_logs: dict[int, None] = {}
+        # The logs that wait for their put ids to expire, and a heap of the times (on the clock of
+        # ``_put_id_time``) at which they become active again.
+        self._resting: set[int] = set()
+        self._wake_ups: list[tuple[int, int]] = []
         # The partitions that the current periodic check has not reached yet.
         self._check_queue: deque[int] = deque()
         # The partitions whose logs were not checked since their assignments changed. The
@@ -992,6 +999,11 @@ class RaftGroups:
             partition = next(iter(self._known_terms))
             self._known_terms[partition] = self._known_terms.pop(partition)
             self.active_logs[partition] = None
+        while self._wake_ups and self._wake_ups[0][0] < self._put_id_time():
+            partition = heappop(self._wake_ups)[1]
+            self._resting.remove(partition)
+            if partition in self._logs:
+                self.active_logs[partition] = None
         if not self._check_queue:
             self._check_queue = deque(self.active_logs)
             self._check_next_batch()
@@ -1081,11 +1093,15 @@ class RaftGroups:
             elif self._is_stalled(log):
                 self.env.send(leader_id, RaftWakeUp(partition))
         oldest_put_time = self._put_id_time() - put_id_lifetime_us
-        is_busy = log.compact(oldest_put_time, RAFT_LOG_BYTES.value) or self._needs_leader(log)
+        has_recent_puts = log.compact(oldest_put_time, RAFT_LOG_BYTES.value)
+        is_busy = log.awaits_compaction_point or self._needs_leader(log)
         is_busy |= self.retention.enforce(log, self._clocks.wall, len(self._logs))
         is_busy |= log.history.joined_at != 0
         if not is_busy and (leader is None or leader.followers_are_current):
             self.active_logs.pop(partition, None)
+            if has_recent_puts and partition not in self._resting:
+                self._resting.add(partition)
+                heappush(self._wake_ups, (log.oldest_put_time + put_id_lifetime_us, partition))
 
     def _is_stalled(self, log: RaftLog) -> bool:
         """Return whether a follower has unapplied entries although its leader has gone quiet.

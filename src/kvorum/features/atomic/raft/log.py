@@ -603,6 +603,16 @@ class RaftLog:
             self.save()
         return expired < len(points) or self._bytes_since_point > 0
 
+    @property
+    def awaits_compaction_point(self) -> bool:
+        """Whether ``compact`` has yet to note the age of the newest entries."""
+        return self._bytes_since_point > 0
+
+    @property
+    def oldest_put_time(self) -> int:
+        """When ``compact`` noted the oldest puts whose ids it still keeps. There must be some."""
+        return self._compaction_points[self._expired_points].created_at
+
     def _set_history(self, history: LogHistory) -> None:
         self.history = history
         self.awaits_history = history.joined_at != 0
