@@ -26,9 +26,9 @@ COMPILED: Final = {
     "client/ops": "bulk_window multi_request request_state requests",
     "dynamodb": "api_call leader_functions node_call node_responses runtime stalls",
     "dynamodb/expressions": "conditions document_paths placeholders updates",
-    "dynamodb/items": "operations",
+    "dynamodb/items": "index_reads operations page_builder",
     "dynamodb/schema": "numbers",
-    "dynamodb/store": "index_maintenance pending_write work_estimate writes",
+    "dynamodb/store": "bulk_reads index_maintenance pending_write table_scan work_estimate writes",
     "dynamodb_server": "exchange runtime",
     "features": "read_your_writes",
     "features/atomic": "feature key_turns leader_scan log_survey mutations owner_quorum relay_flags"
@@ -42,17 +42,17 @@ COMPILED: Final = {
     "model/records": "causal_context crdt_counter crdt_set_map hybrid_clock liveness merge"
     " record stored_record version_vector",
     "protocol": "clock_monitor core disk_space durability_queue environment feature node outcomes"
-    " request_handlers shared_state timers",
+    " peer_features request_handlers shared_state timers",
     "protocol/connections": "fair_queue inbound outbound peer_connector session",
-    "protocol/replicas": "due_index merge_remote reap_generations record_sender record_store"
-    " read_checks table_positions table_stats version_writer",
+    "protocol/replicas": "dead_ranges due_index merge_remote reap_generations record_sender"
+    " record_store read_checks scanner table_scanner table_positions table_stats version_writer",
     "protocol/requests": "admission call_limit cross_region_read cross_region_write"
     " deduplication forward"
     " get put put_replication quorum_read range_chunks replica_handler replica_set validation",
     "server": "environment node_driver",
     "server/disk": "flush_threads",
     "server/net": "connection outbound",
-    "storage": "engine sorted_keys space store wal write_buffer",
+    "storage": "engine sorted_keys space store synced_position wal write_buffer",
     "storage/engines": "lmdb memory",
     "wire": "batch_client batch_server client_frames framing progress put_deadlines record_runs",
 }

@@ -255,6 +255,7 @@ class Prefetcher:
         for windows in (self._request_windows, self._background_windows):
             while windows and self._is_surplus(windows[0], len(windows), WINDOWS_MAX):
                 self._kept_bytes -= windows.pop(0).size
+        self._buffer.has_prefetched_rows = bool(self._request_windows or self._background_windows)
 
     @property
     def _windows(self) -> list[_Read]:

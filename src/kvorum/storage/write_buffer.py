@@ -216,6 +216,7 @@ class WriteBuffer:
         "flush_requested",
         "freeze_bytes",
         "frozen",
+        "has_prefetched_rows",
         "has_unreadable_rows",
         "is_cold",
         "is_key_intact",
@@ -292,6 +293,7 @@ class WriteBuffer:
         # The runtime sets this if it can read from the engine in other threads.
         self.prefetcher: Prefetcher | None = None
         self.is_cold = False  # Whether requests should prefetch. The prefetcher maintains this.
+        self.has_prefetched_rows = False  # The prefetcher maintains this too.
         self._check_disk_waits: Callable[[], None] | None = None
         self._clock_ns: Callable[[], int] = int
         self._disk_check_due = 0
@@ -511,36 +513,24 @@ class WriteBuffer:
             # The engine might have more rows in these ranges, so the result is complete only up to
             # the last row that the engine returned.
             end = engine_rows[-1][0] + b"\0"
-        merged = dict(engine_rows if self._trusted else self._checked(engine_rows))
+        rows = engine_rows if self._trusted else self._checked(engine_rows)
         for memtable in (self.frozen, self._active):
-            if memtable is None or not (memtable.entries or memtable.drops):
-                continue
-            _mask(merged, memtable.drops)
-            left = limit
-            for lo, hi in runs:
-                if lo >= end or left <= 0:
-                    break
-                for key in memtable.order.between(lo, min(hi, end), left):
-                    merged[key] = memtable.entries[key]
-                    left -= 1
-                    if not left:
-                        # The memtable may have more rows, so the result is complete only up to this
-                        # key.
-                        end = key + b"\0"
-        rows: Rows = []
+            if memtable is not None and (
+                memtable.drops or memtable.order.between(runs[0][0], end, 1)
+            ):
+                rows, end = _overlay(rows, memtable, runs, end, limit)
         size = 0
-        for key in sorted([key for key in merged if key < end and merged[key]]):
-            rows.append((key, merged[key]))
-            size += len(merged[key])
-            if size > most_bytes or len(rows) == limit:
-                end = key + b"\0"
+        for count, row in enumerate(rows, 1):
+            size += len(row[1])
+            if size > most_bytes or count == limit:
+                rows, end = rows[:count], row[0] + b"\0"
                 break
         if self.notes_reads and SPACE_RECORDS <= runs[0][0] < end <= SPACE_HINTS:
             self.read_scans.append(([(lo, min(hi, end)) for lo, hi in runs if lo < end], rows))
         return rows, end
 
     def _scan_engine(self, runs: Ranges, limit: int, reverse: bool, most_bytes: int) -> Rows:
-        if self.prefetcher is not None and limit > 0:
+        if self.has_prefetched_rows and self.prefetcher is not None and limit > 0:
             rows = self.prefetcher.rows(runs, limit, reverse, most_bytes)
             if rows is not None:
                 return rows
@@ -902,6 +892,27 @@ class VolatileBuffer(WriteBuffer):
 def _up_to(key: bytes, lo: bytes, hi: bytes, reverse: bool) -> tuple[bytes, bytes]:
     """Narrow a range so that it ends with ``key``, or starts with it if ``reverse`` is set."""
     return (key, hi) if reverse else (lo, key + b"\0")
+
+
+def _overlay(
+    rows: Rows, memtable: Memtable, runs: Ranges, end: bytes, limit: int
+) -> tuple[Rows, bytes]:
+    """Apply up to ``limit`` of a memtable's changes to the rows of some ranges before ``end``.
+
+    Return the rows, and the key up to which they are complete.
+    """
+    merged = dict(rows)
+    _mask(merged, memtable.drops)
+    for lo, hi in runs:
+        if lo >= end or limit <= 0:
+            break
+        for key in memtable.order.between(lo, min(hi, end), limit):
+            merged[key] = memtable.entries[key]
+            limit -= 1
+            if not limit:
+                end = key + b"\0"  # The memtable may have more rows.
+    keys = sorted([key for key in merged if key < end and merged[key]])
+    return [(key, merged[key]) for key in keys], end
 
 
 def _mask(rows: dict[bytes, bytes], drops: list[tuple[bytes, bytes]]) -> None:

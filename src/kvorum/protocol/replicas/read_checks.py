@@ -135,6 +135,8 @@ class ReadChecks:
                 doubtful.setdefault(leaf, []).append(key)
             if len(doubtful) >= leaves_max or self._budget <= 0:
                 break
+        # Scans cost less for each record than gets do, so fewer leaves are read for them.
+        leaves_max = min(leaves_max, len(doubtful) + leaves_max // 4)
         for runs, rows in scans:
             # Long scans, such as those of a backup, leave half of the budget to single keys.
             if len(doubtful) >= leaves_max or self._budget <= CHECKED_ROWS_PER_SECOND.value // 2:
