@@ -6,9 +6,11 @@ from xxhash import xxh3_64_digest
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.log_survey import MUST_READ
 from kvorum.features.atomic.occupancy import LOCAL_TIMEOUT_US
+from kvorum.features.atomic.raft.entry import log_key
 from kvorum.thresholds import REPLICA_READ_BYTES, TRACKED_TABLES_MAX
 from kvorum.wire.client_frames import TOMBSTONE
 from kvorum.wire.messages.replica_reads import ReplicaReadQuery
+from kvorum.wire.scan_result import decode_scan_result
 from tests.support.fakes.announcements import learn_peer
 from tests.support.fakes.atomic_table import AtomicTable
 from tests.support.fakes.cold_disk import ColdDisk
@@ -173,6 +175,18 @@ def test_full_response_leaves_later_reads_without_a_result(monkeypatch):
     seats, _ = with_applied_value()
     monkeypatch.setattr(REPLICA_READ_BYTES, "value", 1)
     assert seats.read(1, [b"alice", b"bob"]) == {0: b"ann"}
+
+
+def test_end_of_a_log_needs_no_leader_once_its_last_entry_is_applied():
+    seats, partition = with_applied_value()
+    beyond = (log_key(partition, (1 << 63) - 2), log_key(partition, (1 << 63) - 1))
+    follower, results = seats.ring.owners(partition)[1], []
+    for is_applied in (False, True):
+        seats.cluster.live(1) if is_applied else seats.put()
+        seats.feature(follower).replica_reads.read(seats.id, [beyond], results.append)
+        seats.cluster.settle()
+    assert results[0] == NEEDS_LEADER
+    assert decode_scan_result(results[1][0]).end == log_key(partition, seats.end_of_log(partition))
 
 
 def test_survey_skips_only_the_entries_of_other_tables(monkeypatch):
