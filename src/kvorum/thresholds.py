@@ -66,7 +66,7 @@ FLUSH_CHUNK_RECORDS: Final = Constant("flush_chunk_records", 1024, (2, 5))
 # The write buffer remembers the keys of this many damaged records, and only counts the others.
 QUARANTINE_MAX: Final = Constant("quarantine_max", 4096, (1, 2))
 # Reads are checked against the Merkle tree until this many rows a second have been read for that.
-CHECKED_ROWS_PER_SECOND: Final = Constant("checked_rows_per_second", 5_000, (0,))
+CHECKED_ROWS_PER_SECOND: Final = Constant("checked_rows_per_second", 4_000, (0,))
 # A Merkle leaf is read again for such a check only if it has at most this many rows and KiB. One
 # event loop iteration reads at most half as many leaves.
 CHECKED_LEAF_ROWS: Final = Constant("checked_leaf_rows", 16, (2,))
