@@ -721,11 +721,13 @@ class MerkleDiff:
         """Wait until this diff may query a range of keys (see ``bulk_transfers.py``)."""
         env, transfers = self._reader.env, self._reader.transfers
         transfers.release(self.member, Initiator.THIS_NODE)
-        # On a small disk, even a few records at a time can arrive faster than they are flushed.
-        partition = self._reader.partition_of(leaves[0])
-        is_filling = is_bulk or self._reader.shared.space.fetches_itself(partition)
+        # A small disk has no room for a growing log beside a flush, however few records arrive.
+        shared = self._reader.shared
+        lacks_room = shared.space.fetches_itself(self._reader.partition_of(leaves[0]))
         while (claimed := transfers.must_wait(self.member, start, end, leaves)) or (
-            is_filling and transfers.is_flush_behind
+            shared.store.buffer.frozen is not None
+            if lacks_room
+            else is_bulk and transfers.is_flush_behind
         ):
             if claimed:
                 # Another transfer is making progress, because the wait would otherwise end.
