@@ -244,8 +244,9 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         ),
         "refills_per_day_max": (
             "How often in one day a node with damaged files may set them aside and refill itself "
-            "from the other replicas. It then refuses to start. With 0, the node keeps running on "
-            "damaged files if it can, which can harm the other replicas."
+            "from the other replicas. It then runs on its verified files, or refuses to start if "
+            "it cannot open them. With 0, the node does not restart when it finds damage, which "
+            "can harm the other replicas."
         ),
         "reap_interval_ms": (
             "Interval between checks for tombstones (delete markers) that can be removed."

@@ -1,9 +1,11 @@
-"""Real nodes with damaged files wait for the other owners, with and without TLS."""
+"""Real nodes with damaged files serve while they wait for the other owners, with and without TLS."""
 
 import os
+from contextlib import suppress
 
 import pytest
 
+from kvorum.errors import KvorumError
 from kvorum.server.tls.certificates import new_cluster
 from tests.support.processes.cluster import running_cluster
 from tests.support.waiting import wait_until
@@ -29,12 +31,13 @@ def write(cluster):
 
 
 def stages(cluster, name):
-    with cluster.connect(name) as client:
+    """Return the stage of each damage that a node reports, or None while the node restarts."""
+    with suppress(KvorumError), cluster.connect(name) as client:
         return {damage.name: damage.stage for damage in client.status(name).damage}
 
 
 @pytest.mark.parametrize("uses_tls", [False, pytest.param(True, marks=pytest.mark.long)])
-def test_damaged_node_keeps_its_files_until_all_other_owners_are_up(uses_tls, cluster_file):
+def test_damaged_node_serves_its_files_until_all_other_owners_are_up(uses_tls, cluster_file):
     secure = cluster_file if uses_tls else ""
     with running_cluster(engine="lmdb", partitions=8, secure=secure) as cluster:
         write(cluster)
@@ -43,14 +46,18 @@ def test_damaged_node_keeps_its_files_until_all_other_owners_are_up(uses_tls, cl
         node.kill()
         lose_last_write(node)
         node.start()
-        wait_until(lambda: stages(cluster, "c") == {"a": "waiting"}, "c reports no damage", 30)
+        wait_until(lambda: stages(cluster, "a") == {"a": "found"}, "a reports no damage", 30)
+        cluster.processes["c"].stop()
+        with cluster.connect("a") as client:
+            client.table("default").put("only on a", b"value", w=1)
         assert node.stop() == 0
         assert not list(node.data.glob("*/damaged"))
-        cluster.start_again("a", "b")
+        cluster.start_again("a", "b", "c")
         wait_until(lambda: stages(cluster, "a") == {"a": "done"}, "a is not refilled", 30)
         wait_until(lambda: not list(node.data.glob("*/damaged")), "the damaged files remain")
         with cluster.connect() as client:
             assert client.table("default").get("last", r=3).value == b"last write"
+            assert client.table("default").get("only on a", r=3).value == b"value"
 
 
 @pytest.mark.long
@@ -61,14 +68,8 @@ def test_three_damaged_nodes_run_on_their_files_and_refill_one_at_a_time(cluster
             node.kill()
             lose_last_write(node)
         cluster.start_again(*"abc")
-        for name in "ab":
-            cluster.wait_until_ready(whole=True)
-            assert stages(cluster, name)[name] == "found"
-            cluster.processes[name].stop()
-            cluster.start_again(name)
-            wait_until(lambda name=name: stages(cluster, name)[name] == "done", "no refill", 30)
-        # The last node refills by itself, because no other owner needs its files any more.
-        report = cluster.processes["c"].data / "store/damage.json"
-        wait_until(lambda: '"done"' in report.read_text(), "c is not refilled", 60)
+        for node in cluster.processes.values():
+            report = node.data / "store/damage.json"
+            wait_until(lambda report=report: '"done"' in report.read_text(), "no refill", 60)
         with cluster.connect() as client:
             assert client.table("default").get("first", r=3).value == b"first write"

@@ -10,15 +10,16 @@ from kvorum.errors import Conflict, KvorumError
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.raft.cross_checks import CrossChecks
 from kvorum.features.atomic.raft.log import raft_state_key
-from kvorum.model.key_hashing import engine_key
-from kvorum.model.keyspace import SPACE_LOG
+from kvorum.model.key_hashing import engine_key, table_id_of
+from kvorum.model.keyspace import SPACE_LOG, SPACE_RECORDS
 from kvorum.model.merkle import leaf_of, leaf_start
 from kvorum.protocol.replicas.read_checks import read_checked
 from kvorum.protocol.replicas.scanner import Scanner
 from kvorum.simulator.runtime import machine as machines
-from kvorum.storage.wal_replay import segment_number
+from kvorum.storage.wal_replay import segment_name, segment_number
 from kvorum.testing import Cluster
 from kvorum.thresholds import CHECKED_ROWS_PER_SECOND, lowered
+from kvorum.wire.messages import DamageStatus
 from tests.support.job_costs import count_costs
 
 
@@ -51,13 +52,31 @@ class Damaged:
     def node(self, name):
         return self.machine(name).process.node
 
-    def key(self, table):
+    def key(self, table, key=b"k"):
         node = self.node("a")
-        return engine_key(node.ring.hash_key, node.registry.by_name(table).id, b"k", b"")
+        return engine_key(node.ring.hash_key, node.registry.by_name(table).id, key, b"")
 
-    def flush(self):
+    def rows_of(self, name, table):
+        table_id = self.node(name).registry.by_name(table).id
+        keys = [key for key in self.machine(name).engine.records if key.startswith(SPACE_RECORDS)]
+        return sorted(key for key in keys if table_id_of(key) == table_id)
+
+    def verify(self, name, key):
+        """Make a node meet the damage at a key."""
+        scrub = self.node(name).scrub
+        self.machine(name).process.defer(lambda: scrub.verify(key, key + b"\0", None))
+        self.cluster.sleep(1)
+
+    def reap_in_every_partition(self):
+        table, keys = self.client.table("default"), [f"gone-{number}" for number in range(200)]
+        table.set_many(dict.fromkeys(keys, b"value"))
+        for key in keys:
+            table.delete(key)
+        self.cluster.sleep(5)
+
+    def flush(self, names=None):
         self.cluster.sleep(1.5)
-        for name in self.names:
+        for name in names or self.names:
             self.node(name).store.buffer.flush_requested = True
             self.machine(name).process.keep_disk_busy()
         self.cluster.sleep(0.1)
@@ -216,14 +235,15 @@ def test_log_that_has_lost_its_end_does_not_vote(lab):
     client = lab.cluster.client("c")
     with pytest.raises(KvorumError):
         client.table("accounts").get("k")
-    status = client.status("c")
-    assert [(one.name, one.stage) for one in status.damage] == [("a", "waiting")]
+    assert client.table("default").get("k").value == b"new"
+    status = client.status("a")
+    assert [(one.name, one.stage) for one in status.damage] == [("a", "found")]
     assert status.unrepaired_nodes == 1
-    assert any("node a has damaged files" in fault for fault in faults_of(status))
+    assert any("files were damaged" in fault for fault in faults_of(status))
     lab.cluster.start("b", at_once=True)
     assert lab.refilled() == ["a"]
     assert lab.accounts["k"] == b"sold"
-    assert not client.status("c").damage
+    assert not client.status("a").unrepaired_nodes
 
 
 def test_two_nodes_serve_without_the_third_after_a_power_loss(lab):
@@ -238,20 +258,151 @@ def test_questions_of_a_damaged_node_are_not_logged_as_refused_handshakes(lab):
     lab.damage(lab.leader, lab.key("accounts"), "unreadable")
     assert lab.accounts["k"] == b"1000"
     assert lab.refilled() == [lab.leader]
-    assert "peer_damaged" in lab.cluster.trace
     assert "handshake_refused" not in lab.cluster.trace
 
 
-def test_three_damaged_nodes_keep_their_files(lab):
+def test_three_damaged_nodes_refill_one_at_a_time(lab):
     lab.cluster.kill("abc", at_once=True)
     for name in "abc":
         marks = [key for key in lab.machine(name).engine.records if key.startswith(b"\0start")]
         lab.damage(name, marks[0])
     lab.cluster.start("abc", at_once=True)
-    assert lab.refilled() == []
     assert lab.accounts["k"] == b"1000"
     check = check_restart(lab.client.topology, lab.client.statuses(), [])
     assert sum("still uses them" in reason for reason in check.reasons) == 3
+    lab.cluster.sleep(10)
+    assert lab.refilled() == ["a", "b", "c"]
+    changes = lab.accounts.changes("all", timeout_seconds=3)
+    assert [change.value for change in changes] == [b"1", b"1000"]
+
+
+def write_on_a_alone(lab, keys):
+    """Write keys that only node a has, in its engine. The other nodes are down."""
+    lab.client.create_table("readings", w=1, r=1)
+    lab.cluster.sleep(1)
+    lab.cluster.kill("bc")
+    table = lab.cluster.client("a").table("readings")
+    table.set_many(dict.fromkeys(keys, b"value"))
+    lab.flush("a")
+    lab.client.table("default").put("later", b"The next sync removes the flushed log.", w=1)
+    lab.cluster.sleep(1)
+
+
+def count_stored(lab, keys):
+    return sum(map(bool, lab.client.table("readings").get_many(keys, r=3)))
+
+
+@pytest.mark.parametrize("kind", ["hidden", "unreadable"])
+@pytest.mark.parametrize("is_found_alone", [True, False])
+def test_refill_keeps_the_writes_that_only_the_damaged_node_has(lab, kind, is_found_alone):
+    keys = [(f"device-{number}", "0") for number in range(50)]
+    write_on_a_alone(lab, keys)
+    lab.damage("a", key := lab.rows_of("a", "readings")[0], kind)
+    if is_found_alone:
+        lab.verify("a", key)
+        assert lab.refilled() == []
+    lab.cluster.start("bc")
+    lab.cluster.sleep(5)
+    assert lab.refilled() == ["a"]
+    assert count_stored(lab, keys) == len(keys) - 1
+
+
+def test_records_beside_a_hidden_one_are_kept_if_nothing_was_ever_reaped(lab):
+    keys = [("device", f"{number}") for number in range(20)]
+    write_on_a_alone(lab, keys)
+    lab.damage("a", key := lab.rows_of("a", "readings")[0])
+    lab.verify("a", key)
+    lab.cluster.start("bc")
+    assert lab.refilled() == ["a"]
+    assert count_stored(lab, keys) == len(keys) - 1
+
+
+def test_refill_waits_for_the_review_of_records_that_may_have_been_deleted(lab):
+    keys = [("device", f"{number}") for number in range(20)]
+    lab.reap_in_every_partition()
+    write_on_a_alone(lab, keys)
+    lab.damage("a", key := lab.rows_of("a", "readings")[0])
+    lab.verify("a", key)
+    lab.cluster.start("bc")
+    assert lab.refilled() == []
+    assert lab.client.status("a").records_aside == len(keys) - 1
+
+
+def test_set_aside_records_that_the_other_owners_have_do_not_delay_the_refill(lab):
+    keys = [("device", f"{number}") for number in range(20)]
+    lab.reap_in_every_partition()
+    lab.client.create_table("readings")
+    lab.client.table("readings").set_many(dict.fromkeys(keys, b"value"), w=3)
+    lab.flush()
+    lab.damage("a", key := lab.rows_of("a", "readings")[0])
+    lab.verify("a", key)
+    assert lab.refilled() == ["a"]
+    assert count_stored(lab, keys) == len(keys)
+
+
+def test_damaged_node_serves_all_tables_while_another_node_is_down(lab):
+    other = "bc"[lab.leader == "b"]
+    lab.client.table("default").set("hidden", b"value", w=3)
+    lab.flush()
+    lab.cluster.kill(other)
+    lab.damage("a", key := lab.key("default", b"hidden"))
+    lab.verify("a", key)
+    assert lab.refilled() == []
+    assert lab.client.table("default").get("hidden").value == b"value"
+    lab.client.table("default").set("k", b"newer")
+    assert lab.accounts.add("k").value == b"1001"
+    lab.cluster.start(other)
+    assert lab.refilled() == ["a"]
+
+
+def test_damaged_node_does_not_hold_up_the_upgrade_of_nodes_that_cannot_vouch(lab):
+    statuses = lab.client.statuses()
+    statuses["a"].damage = [DamageStatus("a", "found", "a lost row", 1)]
+    assert any(
+        "a lost row" in one for one in check_restart(lab.client.topology, statuses, []).reasons
+    )
+    statuses["b"].software = "kvorum 0.2.0 (compiled)"
+    check = check_restart(lab.client.topology, statuses, [])
+    assert not any("a lost row" in reason for reason in check.reasons)
+    assert any("a lost row" in note for note in check.notes)
+
+
+def lose_middle_of_log(lab):
+    """Make node a's files unusable."""
+    disk = lab.machine("a").disk
+    name = max(name for name in disk.names() if segment_number(name) >= 0)
+    disk.write(segment_name(segment_number(name) + 2), disk.read(name))
+    lab.machine("a").note_log_damage()
+
+
+def test_node_with_unusable_files_refills_at_once_if_the_owners_had_caught_up(lab):
+    lab.cluster.kill("a", at_once=True)
+    lose_middle_of_log(lab)
+    lab.cluster.sleep(0.1)
+    lab.cluster.start("a", at_once=True)
+    assert lab.refilled() == ["a"]
+    assert "a: archives its files" not in lab.cluster.trace
+
+
+@pytest.mark.parametrize("absence", ["down", "restarted", "network partition"])
+def test_node_with_unusable_files_archives_them_if_an_owner_may_lack_writes(lab, absence):
+    if absence == "network partition":
+        lab.cluster.partition("a", "bc")
+    else:
+        lab.cluster.kill("c")
+    lab.cluster.sleep(15)
+    lab.cluster.kill("a", at_once=True)
+    lose_middle_of_log(lab)
+    if absence == "restarted":
+        lab.cluster.start("c", at_once=True)
+    elif absence == "network partition":
+        lab.cluster.heal(at_once=True)
+    lab.cluster.start("a", at_once=True)
+    assert lab.refilled() == []
+    assert [(one.name, one.stage) for one in lab.client.status("b").damage] == [("a", "waiting")]
+    lab.cluster.sleep(3)
+    assert lab.refilled() == ["a"]
+    assert "a: archives its files" in lab.cluster.trace
 
 
 def test_single_node_reports_damage_and_keeps_serving():

@@ -29,7 +29,7 @@ from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.errors import KvorumError
 from kvorum.model.cluster.regions import region_name, views_of
 from kvorum.model.cluster.topology import Topology
-from kvorum.wire.messages import LAG_UNKNOWN, StatusAnswer
+from kvorum.wire.messages import LAG_UNKNOWN, DamageStatus, StatusAnswer
 
 # The highest replication lag at which a restart counts as safe. After each restart the lag grows
 # until anti-entropy has compared the regions, and that comparison needs all nodes. Without this
@@ -49,6 +49,13 @@ def check_restart(topology: Topology, statuses: Statuses, tables: Tables) -> Res
     """Return whether any one node can be restarted now."""
     answers = answers_in(statuses)
     unreachable = [name for name in statuses if name not in answers]
+    # Compatibility with 2fed12b: a damaged node that is running refills itself only after such
+    # nodes have been upgraded, so it must not hold up their restarts.
+    has_old_nodes = any(status.software.startswith("kvorum 0.2.") for status in answers.values())
+
+    def blocks_restart(damage: DamageStatus) -> bool:
+        return damage.is_unrepaired and not (has_old_nodes and damage.stage == "found")
+
     reasons = []
     for name, status in statuses.items():
         if isinstance(status, KvorumError):
@@ -56,7 +63,7 @@ def check_restart(topology: Topology, statuses: Statuses, tables: Tables) -> Res
         else:
             obstacles = [
                 *_node_obstacles(topology, status),
-                *(damage_text(status, one) for one in status.damage if one.is_unrepaired),
+                *(damage_text(status, one) for one in status.damage if blocks_restart(one)),
                 *_epoch_obstacles(topology, status),
                 *_peer_obstacles(status, unreachable),
             ]
@@ -73,6 +80,12 @@ def check_restart(topology: Topology, statuses: Statuses, tables: Tables) -> Res
         f"node {name} {rollback_text(status)}"
         for name, status in answers.items()
         if status.rollback_detected
+    ]
+    notes += [
+        f"node {name} {damage_text(status, damage)}"
+        for name, status in answers.items()
+        for damage in status.damage
+        if damage.is_unrepaired and not blocks_restart(damage)
     ]
     notes += _cluster_file_notes(answers)
     return RestartCheck(not reasons, reasons, notes)

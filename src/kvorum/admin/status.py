@@ -163,15 +163,15 @@ def damage_text(answer: StatusAnswer, damage: DamageStatus) -> str:
     """Describe the damaged files of a node or its peer, to be shown after the node's name."""
     if damage.name != answer.name:
         return (
-            f"reports that node {damage.name} has damaged files ({damage.reason}), and stays down "
-            "until all other owners confirm that they have its data; start them, or see its log"
+            f"reports that node {damage.name} has damaged files ({damage.reason}), which it cannot "
+            "use; it is waiting for the other owners before it starts with new files; see its log"
         )
     outcome = {
         "refilling": "it has set them aside, and is copying its data from the other replicas",
         "done": "it has replaced them with the data of the other replicas",
     }.get(
         damage.stage,
-        "it still uses them, because no refill was possible, so data may be missing or outdated",
+        "it still uses them, so data may be missing or outdated until it can refill itself",
     )
     found = datetime.fromtimestamp(damage.found_at, UTC)
     return (

@@ -158,6 +158,20 @@ class StaleCopies(Task):
             self.count += before is None
         self._store_count()
 
+    def discard_superseded(self) -> None:
+        """Discard the set-aside records whose writes the current records contain."""
+        store, count = self._store, self.count
+        scanner = Scanner(store, SPACE_ASIDE + SPACE_RECORDS, SPACE_ASIDE + SPACE_HINTS)
+        with suppress(EngineFailed):
+            while store.writable and not scanner.done:
+                for key, held in scanner.read(ROWS_MAX):
+                    current = store.get(key[len(SPACE_ASIDE) :])
+                    if current and _merge_stale(SPACE_RECORDS, current, held) == current:
+                        store.delete(key)
+                        self.count -= 1
+        if self.count < count:
+            self._store_count()
+
     def _store_count(self) -> None:
         self._store.put(KEY_ASIDE, self.count.to_bytes(8, "big"))
 

@@ -9,7 +9,7 @@ import os
 import stat
 import sys
 import time
-from collections.abc import Awaitable, Callable, Container
+from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
@@ -26,10 +26,11 @@ from kvorum.model.cluster.topology import (
     decode_topology,
     encode_topology,
 )
+from kvorum.protocol.damage.handover import Handover
+from kvorum.protocol.damage.store_check import check_store
 from kvorum.protocol.inspection.status import summary_of
 from kvorum.protocol.members.refills import (
     RefillSurvey,
-    Situation,
     Verdict,
     is_only_owner,
     is_refilled,
@@ -52,15 +53,16 @@ from kvorum.storage.damage_report import (
     read_damage_report,
     write_damage_report,
 )
-from kvorum.storage.engine import RECOVERY_ADVICE
+from kvorum.storage.engine import RECOVERY_ADVICE, EngineFailed
 from kvorum.storage.store import Store
 
 EXIT_NOT_NOW: Final = 1
 # Set in a process that has executed itself again after it had reported being ready.
 WAS_READY_VARIABLE: Final = "_KVORUM_WAS_READY"
 
-# Runs a survey until it gives one of some verdicts. It passes obstacles to the callback.
-RunSurvey = Callable[[RefillSurvey, Container[Verdict], Callable[[str], None]], Verdict]
+# Each runs a survey until the node need not wait any longer, and passes obstacles to the callback.
+RunSurvey = Callable[[RefillSurvey, Callable[[str], None]], Verdict]
+AwaitSurvey = Callable[[RefillSurvey, Callable[[str], None]], Awaitable[Verdict]]
 
 
 class DamageRepair:
@@ -76,9 +78,11 @@ class DamageRepair:
         self._node: Node | None = None
         self.was_ready = False
         self._writing: asyncio.Future[None] | None = None
-        # The damage with which the node runs because no refill is possible, if there is any.
+        # The damage with which the node runs until it can refill itself, if there is any.
         self.tolerated: DamageReport | None = None
-        self.is_postponed = False  # Whether the other owners are the reason for that.
+        self.is_postponed = False  # Whether the node refills itself once it has handed over.
+        self._handover: Handover | None = None
+        self._verdict = Verdict.WAIT
 
     def _folder(self) -> "closing[DiskFolder]":
         return closing(DiskFolder(str(self._data / STORE_FOLDER)))
@@ -89,7 +93,7 @@ class DamageRepair:
     # Before the node runs.
 
     def prepare_start(self, damage: DataDamaged, run_survey: RunSurvey) -> None:
-        """Set the files aside, or decide to tolerate them, after the store has failed to open.
+        """Decide to tolerate the damage, or else set the files aside, after a failed opening.
 
         Raises ``SettingsInvalid`` or ``NotNow`` if neither is possible.
         """
@@ -105,33 +109,35 @@ class DamageRepair:
         report = earlier.found(damage.reason, int(time.time()), damage.engine)
         if not (self.tolerated or earlier.is_in_place):
             self._log.error("damage_found", reason=report.reason)
-        situation = Situation.UNREADABLE if self.tolerated else Situation.STARTING
-        survey = RefillSurvey(self._newest_topology(folder), self._me, report.reason, situation)
+        survey = RefillSurvey(self._newest_topology(folder), self._me, report.reason)
         if report.stage is RepairStage.FOUND:
-            if not self._can_refill(report.engine) or is_only_owner(survey.topology, self._me):
-                if self.tolerated:
-                    raise damage
-                self.tolerated = report
+            has_source = self._can_refill(report.engine, survey.topology)
+            is_at_limit = len(report.refills) >= self._config.refills_per_day_max
+            if not (self.tolerated or report.is_unusable):
+                if has_source:
+                    write_damage_report(folder, report)  # Opening the store destroys the evidence.
+                self.tolerated, self.is_postponed = report, has_source and not is_at_limit
                 return
-            if len(report.refills) >= self._config.refills_per_day_max:
+            if not has_source:
+                raise damage
+            if is_at_limit:
                 raise SettingsInvalid(
                     f"the data directory {self._data} is damaged again: {report.reason}. The node "
                     f"has reached its limit of {self._config.refills_per_day_max} refills in a day "
                     f"(refills_per_day_max), so replace its disk. {RECOVERY_ADVICE}"
                 )
-            wanted = (Verdict.REFILL, Verdict.REPLACE if self.tolerated else Verdict.KEEP)
-            verdict = run_survey(survey, wanted, self._log_obstacles)
-            if verdict is Verdict.KEEP:
-                write_damage_report(folder, report)  # Opening the store can destroy the evidence.
-                self.tolerated, self.is_postponed = report, True
-                return
+            verdict = run_survey(survey, self._log_obstacles)
             report = report.confirmed(int(time.time()), verdict is Verdict.REPLACE)
             write_damage_report(folder, report)
         self._set_aside(folder, report)
 
-    def _can_refill(self, engine: str) -> bool:
-        """Return False if refills are disabled, or if the engine's data is in a database server."""
-        return self._config.refills_per_day_max > 0 and bool(find_engine(engine).capabilities.file)
+    def _can_refill(self, engine: str, topology: Topology) -> bool:
+        """Return whether refills are enabled, and there are files to replace and other owners."""
+        return (
+            self._config.refills_per_day_max > 0
+            and bool(find_engine(engine).capabilities.file)
+            and not is_only_owner(topology, self._me)
+        )
 
     def _newest_topology(self, folder: DiskFolder) -> Topology:
         with suppress(FileNotFoundError, TopologyInvalid):
@@ -163,44 +169,68 @@ class DamageRepair:
 
     def watch(self, store: Store, env: ServerEnvironment, topology: Topology) -> None:
         """React to the damage that is found from now on, even while the node is constructed."""
-        store.buffer.on_damage = partial(self._on_damage, store.identity.engine, env, topology)
+        store.buffer.on_damage = partial(self._on_damage, store, env, topology)
 
     def attach(self, node: Node, report: DamageReport) -> None:
+        """Check the store if it is damaged. Raises ``SettingsInvalid`` or ``NotNow``."""
         self._node = node
         node.refills.begin(self.tolerated or report)
-
-    async def resume_postponed(
-        self, node: Node, await_refill: Callable[[RefillSurvey], Awaitable[Verdict]]
-    ) -> None:
-        """Restart the process once the other owners do not need its files, or cannot use them."""
-        report, env = node.refills.report, node.env
-        assert isinstance(env, ServerEnvironment)
-        archives = await await_refill(node.refills.postpone()) is Verdict.REPLACE
-        if not env.stop_wanted.is_set():
-            self._restart(report.reason, report.engine, is_stopping=False, archives=archives)
-
-    def _on_damage(self, engine: str, env: ServerEnvironment, first: Topology, reason: str) -> None:
-        """Restart the process, unless the damage has to be tolerated."""
-        env.report("damage_found", reason=reason)
         if self.tolerated:
+            try:
+                check_store(node)
+            except EngineFailed as error:
+                raise cannot_use(self._data, error) from error
+
+    async def hand_over(self, node: Node, await_survey: AwaitSurvey) -> None:
+        """Stop the node once the other owners do not need its files, or cannot use them."""
+        assert isinstance(node.env, ServerEnvironment)
+        self._handover = Handover(node)
+        verdict = await await_survey(self._handover.survey(), self._log_obstacles)
+        if not node.env.stop_wanted.is_set():
+            self._verdict = verdict
+            node.env.stop_wanted.set()
+
+    def confirm_handover(self) -> None:
+        """Make sure that the last requests of a stopping node have reached the other owners."""
+        if self._verdict is Verdict.REFILL and not (
+            self._handover and self._handover.is_finished()
+        ):
+            self._handover = None
+
+    def restart_if_handed_over(self) -> None:
+        """Restart a node that `hand_over` has stopped, on new files if the handover is valid."""
+        if self._verdict is not Verdict.WAIT and (report := self.tolerated):
+            if self._handover is not None:
+                report = report.confirmed(int(time.time()), self._verdict is Verdict.REPLACE)
+            self._restart(lambda _: report, is_stopping=False)
+
+    def _on_damage(
+        self, store: Store, env: ServerEnvironment, first: Topology, reason: str
+    ) -> None:
+        """Restart the process, unless the damage has to be tolerated."""
+        if not self.tolerated or store.buffer.was_misled:
+            env.report("damage_found", reason=reason)
+        now, engine, is_stopping = int(time.time()), store.identity.engine, env.stop_wanted.is_set()
+        if tolerated := self.tolerated:
+            if self.is_postponed and store.buffer.was_misled:
+                # The store was checked at this start, so another check would not help for long.
+                is_stopping &= self._verdict is Verdict.WAIT
+                self._restart(lambda _: tolerated.unusable(), is_stopping)
             return
-        topology = first if self._node is None else self._node.ring.topology
-        if self._can_refill(engine) and not is_only_owner(topology, self._me):
-            self._restart(reason, engine, env.stop_wanted.is_set())
-        self.tolerated = DamageReport().found(reason, int(time.time()), engine)
+        if self._can_refill(engine, first if self._node is None else self._node.ring.topology):
+            self._restart(lambda stored: stored.found(reason, now, engine), is_stopping)
+        self.tolerated = DamageReport().found(reason, now, engine)
         if self._node is not None:
             self._node.refills.report = self.tolerated
 
     def _restart(
-        self, reason: str, engine: str, is_stopping: bool, archives: bool = False
+        self, update: Callable[[DamageReport], DamageReport], is_stopping: bool
     ) -> NoReturn:
+        """Update the stored report, and then execute the node's command again or exit."""
         try:
             release_for_start(self._data / STORE_FOLDER)
             with self._folder() as folder:
-                report = read_damage_report(folder).found(reason, int(time.time()), engine)
-                if archives:  # The next start would not know that rows are unreadable.
-                    report = report.confirmed(int(time.time()), archives=True)
-                write_damage_report(folder, report)
+                write_damage_report(folder, update(read_damage_report(folder)))
             if is_stopping:
                 os._exit(0)
             if self.was_ready:

@@ -56,11 +56,6 @@ class Exemption(Enum):
         "limitations.md#ways-to-lose-data",
         "Some damage is found late",
     )
-    # A key whose row is wrong on a node that runs on damaged files for an incomplete owner.
-    KEPT_DAMAGED_FILES = (
-        "operate/failures.md#if-a-refill-is-not-possible",
-        "Reads can then miss writes or return deleted values",
-    )
     # A deleted value, on replicas whose disks no longer record the removal of its tombstone.
     REVIVED_VALUE = (
         "operate/failures.md#copies-that-were-set-aside",
@@ -69,7 +64,7 @@ class Exemption(Enum):
     # The simulator gives a new disk to a node that can neither open its files nor refill itself.
     REPLACED_BY_OPERATOR = (
         "operate/failures.md#if-a-refill-is-not-possible",
-        "If one of them cannot open its files, replace the node",
+        "If several owners cannot open their files, they stay down",
     )
     # The simulator restarts a node whose sync has failed.
     RESTARTED_BY_OPERATOR = (

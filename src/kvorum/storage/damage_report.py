@@ -44,12 +44,22 @@ class DamageReport(msgspec.Struct, frozen=True):
     found_at: int = 0  # In seconds since 1970, or 0 if the directory has never been damaged.
     engine: str = ""  # The engine of the damaged files, which the new files use too.
     refills: tuple[int, ...] = ()  # When the refills of the last day began.
-    archives: bool = False  # Whether the damaged files must outlast the refill.
+    # Whether the damaged files must outlast the refill, because the node cannot hand their data
+    # over. Until the refill is confirmed, the other owners can still make that unnecessary.
+    archives: bool = False
 
     @property
     def is_in_place(self) -> bool:
         """Whether any of the damaged files may not have been set aside yet."""
         return self.stage in (RepairStage.FOUND, RepairStage.CONFIRMED)
+
+    @property
+    def is_unusable(self) -> bool:
+        """Whether the node must not start on the files that are in place."""
+        return self.stage is RepairStage.CONFIRMED or (self.is_in_place and self.archives)
+
+    def unusable(self) -> "DamageReport":
+        return msgspec.structs.replace(self, archives=True)
 
     def found(self, reason: str, now: int, engine: str) -> "DamageReport":
         """Return the report after damage was found at the time ``now``."""

@@ -136,6 +136,20 @@ def _add_drop(drops: list[tuple[bytes, bytes]], lo: bytes, hi: bytes) -> None:
     drops[first:end] = [(lo, hi)]
 
 
+def _undropped(drops: list[tuple[bytes, bytes]], lo: bytes, hi: bytes) -> Ranges:
+    """Return the parts of a range that are in no dropped range."""
+    parts: Ranges = []
+    for low, high in drops:
+        if lo < min(low, hi):
+            parts.append((lo, min(low, hi)))
+        lo = max(lo, high)
+    return [*parts, (lo, hi)] if lo < hi else parts
+
+
+def _wrong_row(key: bytes) -> str:
+    return f"the storage engine has lost or altered the row {key[:33].hex()}"
+
+
 class FlushTooSlow(StorageError):
     """The write buffer is full, although neither the disk nor the engine has failed."""
 
@@ -206,6 +220,7 @@ class WriteBuffer:
         "_postponed_from",
         "_postponed_to",
         "_quarantine",
+        "_scans_avoid_drops",
         "_trusted",
         "_unchecked_reads",
         "damage",
@@ -232,6 +247,7 @@ class WriteBuffer:
         "read_scans",
         "start_count",
         "unavailable_reason",
+        "was_misled",
     )  # fmt: skip
 
     def __init__(
@@ -281,6 +297,9 @@ class WriteBuffer:
         self.quarantine_count = 0
         self.damage = ""  # The first damage that was reported, if any.
         self.has_unreadable_rows = False  # Whether damage has made a call of the engine fail.
+        # Whether the engine has returned a wrong result that no checksum of a row has revealed.
+        self.was_misled = False
+        self._scans_avoid_drops = False  # Whether a dropped range is known to be unreadable.
         self.on_damage: Callable[[str], None] | None = None
         self.expected: ExpectedRows | None = None  # None without a WAL, and during its replay.
         # Tells from a corrupt row's key and record whether the key is right.
@@ -412,8 +431,10 @@ class WriteBuffer:
         if key[0] == RECORD_SPACE_BYTE:
             if self.notes_reads:
                 self.read_keys[key] = stored
-        elif stored == b"" or (self.expected is not None and self.expected.is_wrong(key, stored)):
+        elif stored == b"":
             self.report_wrong_row(key)
+        elif self.expected is not None and self.expected.is_wrong(key, stored):
+            self.report_wrong_result(_wrong_row(key))
         return stored
 
     def scan(
@@ -530,6 +551,8 @@ class WriteBuffer:
         return rows, end
 
     def _scan_engine(self, runs: Ranges, limit: int, reverse: bool, most_bytes: int) -> Rows:
+        if self._scans_avoid_drops and self._active.drops:
+            return self._scan_around_drops(runs, limit, reverse, most_bytes)
         if self.has_prefetched_rows and self.prefetcher is not None and limit > 0:
             rows = self.prefetcher.rows(runs, limit, reverse, most_bytes)
             if rows is not None:
@@ -544,6 +567,21 @@ class WriteBuffer:
         except EngineFailed as error:
             self.on_engine_error(error)
             raise
+
+    def _scan_around_drops(self, runs: Ranges, limit: int, reverse: bool, most_bytes: int) -> Rows:
+        rows: Rows = []
+        parts = [part for lo, hi in runs for part in _undropped(self._active.drops, lo, hi)]
+        for lo, hi in parts[::-1] if reverse else parts:
+            try:
+                found = self.engine.scan(lo, hi, limit - len(rows), reverse, most_bytes)
+            except EngineFailed as error:
+                self.on_engine_error(error)
+                raise
+            rows += found
+            most_bytes -= sum([len(stored) for _, stored in found])
+            if len(rows) >= limit or most_bytes < 0:
+                break
+        return rows
 
     def _checked(self, engine_rows: list[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
         """Verify and remove the checksums of rows from the engine.
@@ -627,7 +665,23 @@ class WriteBuffer:
                 self.on_damage(reason)
 
     def report_wrong_row(self, key: bytes) -> None:
-        self.report_damage(f"the storage engine has lost or altered the row {key[:33].hex()}")
+        self.report_damage(_wrong_row(key))
+
+    def report_wrong_result(self, reason: str) -> None:
+        """Report damage that has misled the node, which must not act on this iteration's reads."""
+        if not self.was_misled:
+            self.was_misled, self.damage = True, ""
+            self.report_damage(reason)
+
+    def mask_unreadable(self, lo: bytes, hi: bytes) -> Rows:
+        """Drop a range that the engine cannot read, and return the rows of the memtable in it."""
+        active = self._active
+        assert self.frozen is None, "the range is masked before the first flush"
+        keys = active.order.between(lo, hi, len(active.entries))
+        rows = [(key, active.entries[key]) for key in keys if active.entries[key]]
+        self.drop_range(lo, hi)
+        self._scans_avoid_drops, self.has_unreadable_rows = True, False
+        return rows
 
     def on_engine_error(self, error: Exception) -> None:
         """Report an error of the engine if it proves damage."""

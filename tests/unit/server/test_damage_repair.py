@@ -2,6 +2,7 @@
 
 import os
 import shutil
+from contextlib import closing
 
 import pytest
 
@@ -12,7 +13,8 @@ from kvorum.server import damage_repair
 from kvorum.server.damage_repair import DamageRepair
 from kvorum.server.disk import damaged_files
 from kvorum.server.disk.datadir import DataDamaged, open_data
-from kvorum.storage.damage_report import RepairStage
+from kvorum.server.disk.filesystem import DiskFolder
+from kvorum.storage.damage_report import DamageReport, RepairStage, write_damage_report
 from kvorum.storage.flush import drain
 from kvorum.testing import Cluster
 
@@ -41,10 +43,18 @@ class Directory:
     def cut_log(self):
         os.truncate(max(self.path.glob("store/log-*")), 40)
 
+    def lose_engine(self):
+        os.truncate(self.path / "engine/data.mdb", 100)
+
     def prepare(self, verdict=Verdict.REFILL):
-        with pytest.raises(DataDamaged) as caught:
-            self.open()
-        self.repair.prepare_start(caught.value, lambda *_: verdict)
+        """Open the directory as a starting node does."""
+        self.repair = DamageRepair(self.path, self.topology, 1, NodeConfig())
+        while True:
+            try:
+                self.open().close(0)
+                return
+            except DataDamaged as damage:
+                self.repair.prepare_start(damage, lambda *_: verdict)
 
     def contents(self):
         opened = self.open()
@@ -63,7 +73,6 @@ def directory(tmp_path):
     ("engine", "pattern"),
     [
         ("lmdb", "engine/data.mdb"),
-        ("lmdb", "store/log-*"),
         ("rocksdb", "store/identity"),
         ("rocksdb", "engine-rocksdb/MANIFEST-*"),
         ("rocksdb", "engine-rocksdb/*.sst"),
@@ -103,20 +112,29 @@ def test_unmounted_or_foreign_directory_is_only_refused(directory, cause):
     assert not isinstance(caught.value, DataDamaged)
 
 
-def test_files_stay_if_another_owner_is_incomplete_and_a_later_start_asks_again(directory):
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_node_runs_on_files_that_it_can_open_also_after_a_restart(directory, is_deleted):
     directory.fill()
     directory.cut_log()
-    directory.prepare(Verdict.KEEP)
-    assert directory.contents() == ("lmdb", b"value")
-    directory.repair.tolerated = None
+    if is_deleted:
+        max(directory.path.glob("store/log-*")).unlink()
+    for _ in range(2):
+        directory.prepare()
+        assert directory.repair.is_postponed
+        assert directory.contents() == ("lmdb", b"value")
+
+
+def test_files_that_have_misled_a_node_twice_are_replaced(directory):
+    directory.fill()
+    with closing(DiskFolder(str(directory.path / "store"))) as folder:
+        write_damage_report(folder, DamageReport().found("wrong", 1, "lmdb").unusable())
     directory.prepare()
     assert directory.contents() == ("lmdb", None)
 
 
 def test_unreadable_files_outlast_their_refill_and_later_ones(directory):
     directory.fill()
-    os.truncate(directory.path / "engine/data.mdb", 100)
-    directory.prepare(Verdict.KEEP)
+    directory.lose_engine()
     directory.prepare(Verdict.REPLACE)
     assert directory.contents() == ("lmdb", None)
     assert not directory.repair.is_postponed
@@ -130,19 +148,23 @@ def test_single_node_starts_with_what_it_has_or_refuses(tmp_path):
     directory.cut_log()
     directory.prepare()
     assert directory.contents() == ("lmdb", b"value")
-    os.truncate(tmp_path / "engine/data.mdb", 100)
+    directory.lose_engine()
     with pytest.raises(DataDamaged):
         directory.prepare()
     assert not list(tmp_path.glob("*/damaged"))
 
 
-def test_fourth_refill_in_a_day_is_refused(directory):
+def test_node_at_its_limit_of_refills_runs_on_its_files_or_refuses_to_start(directory):
     for _ in range(3):
         directory.fill()
-        directory.cut_log()
+        directory.lose_engine()
         directory.prepare()
     directory.fill()
     directory.cut_log()
+    directory.prepare()
+    assert not directory.repair.is_postponed
+    assert directory.contents() == ("lmdb", b"value")
+    directory.lose_engine()
     with pytest.raises(SettingsInvalid, match="refills_per_day_max"):
         directory.prepare()
     assert len(list(directory.path.glob("engine/damaged/*/data.mdb"))) == 3
@@ -151,7 +173,7 @@ def test_fourth_refill_in_a_day_is_refused(directory):
 def test_damaged_files_are_deleted_first_if_the_disk_has_no_room_for_both(directory, monkeypatch):
     monkeypatch.setattr(damaged_files, "free_disk_bytes", lambda path: 4096)
     directory.fill()
-    directory.cut_log()
+    directory.lose_engine()
     directory.prepare()
     assert not list(directory.path.glob("*/damaged"))
     assert directory.contents() == ("lmdb", None)
@@ -163,10 +185,10 @@ def test_interrupted_move_is_finished_without_asking_again(directory, monkeypatc
         raise OSError("interrupted")
 
     directory.fill()
-    directory.cut_log()
+    directory.lose_engine()
     with monkeypatch.context() as patch:
         patch.setattr(damage_repair, "set_aside", move_engine_only)
         with pytest.raises(KvorumError):
             directory.prepare()
-    directory.prepare(Verdict.KEEP)
+    directory.prepare(Verdict.REPLACE)
     assert directory.contents() == ("lmdb", None)

@@ -1,30 +1,32 @@
-"""The reaction to damaged files: the node stops taking part, and then refills itself.
+"""The reaction to damaged files: the node hands over its data, and then refills itself.
 
 A corrupt value under an intact key is repaired in place (``protocol/replicas/scrub.py``). After any
 other damage, it is unknown what else the files lack or contain, so the node proceeds as follows:
 
 1. It records the damage (``storage/damage_report.py``), and ends as if it had crashed. Nothing that
    it has computed from the damaged read is logged or sent.
-2. It asks the other owners whether they have all data, and counts as down until all have responded.
-3. If they do, it sets its files aside and starts like a node with a new disk, which neither votes
-   nor counts toward read quorums until it has caught up. It then deletes the old files.
+2. It starts again, verifies all its records (``protocol/damage/store_check.py``), and serves them
+   for as long as necessary. It never waits for another node in order to serve.
+3. It asks the other owners whether they are complete. Once they all are, it runs anti-entropy with
+   each of them, because it may have the only replica of a write (``protocol/damage/handover.py``).
+4. It stops cleanly, sets its files aside, and starts like a node with a new disk, which neither
+   votes nor counts toward read quorums until it has caught up. It then deletes the old files.
 
-If another owner is damaged or incomplete too, or if there is none, the files may have the last
-replica of some data. They then stay in place, and the node runs on them if it can open them.
+If several owners are damaged, they refill one at a time, in the order of their ids.
 
-An owner that is only incomplete, as in a new region, needs to sync with this node to become
-complete. So the running node keeps asking, and goes back to step 1 once all owners are complete and
-intact. If it cannot open its files or read all of them, that sync can never finish. The node then
-starts with new files, and never deletes the old ones.
+A node that cannot use its files has nothing to serve or hand over. It refills at once if all other
+owners have compared their records with its own. Otherwise it waits briefly, and then starts with
+new files, but never deletes the old ones.
 
 The question is a ``Hello`` with its own role, and the response is a kind of ``Reject``. A node can
 therefore ask and respond without a store, and without seeming to be up.
 """
 
 from enum import Enum, auto
-from typing import Final
+from typing import Final, Protocol
 
 from kvorum.model.cluster.lost_regions import is_newer
+from kvorum.model.cluster.member_status import MemberState
 from kvorum.model.cluster.topology import (
     Member,
     PartitionEntry,
@@ -34,11 +36,12 @@ from kvorum.model.cluster.topology import (
 )
 from kvorum.protocol.core import Core
 from kvorum.storage.damage_report import DamageReport, RepairStage
-from kvorum.storage.store import Store
 from kvorum.wire.framing import PROTOCOL_VERSION, PROTOCOL_VERSION_MIN
 from kvorum.wire.messages import ROLE_DAMAGED, DamageStatus, Hello, RefillResponse, StatusAnswer
 
 SURVEY_INTERVAL_US: Final = 500_000
+# A node that cannot hand over its data gives the other owners this many rounds to vouch for it.
+ROUNDS_BEFORE_REPLACING: Final = 20
 # Status mentions a damaged peer for this long after its last question.
 PEER_DAMAGE_SHOWN_US: Final = 15_000_000
 # The code of a response from a member that is neither damaged nor being refilled.
@@ -48,18 +51,9 @@ INTACT: Final = "intact"
 class Verdict(Enum):
     """What a damaged node does next."""
 
-    WAIT = auto()  # Not all other owners have responded.
+    WAIT = auto()  # The files may have data that no other owner has.
     REFILL = auto()
-    KEEP = auto()  # The files may have data that no other owner has.
-    REPLACE = auto()  # The same, but they are unreadable, so the node archives them and refills.
-
-
-class Situation(Enum):
-    """The state of the node that asks."""
-
-    STARTING = auto()
-    RUNNING = auto()  # It has kept its damaged files.
-    UNREADABLE = auto()  # It has kept them, but cannot open them.
+    REPLACE = auto()  # The node cannot hand over its data, so it archives its files and refills.
 
 
 def _stores_records(entry: PartitionEntry, member: int) -> bool:
@@ -77,24 +71,45 @@ def is_refilled(status: StatusAnswer) -> bool:
     return not is_behind and any(peer.connected for peer in status.peers)
 
 
+class RunningNode(Protocol):
+    """What the survey needs from a node that runs on its damaged files."""
+
+    obstacle: str
+
+    @property
+    def can_serve(self) -> bool:
+        """Whether the store still accepts writes."""
+
+    @property
+    def can_finish(self) -> bool:
+        """Whether the store can be read and written well enough for anti-entropy to finish."""
+
+    def interrupt(self) -> None:
+        """Disregard the comparisons so far, because an owner may be missing writes."""
+
+    def advance(self, owners: list[int]) -> bool:
+        """Hand the node's data to the other owners. Return whether they have all of it."""
+
+
 class RefillSurvey:
     """The questions of a damaged node. The runtime delivers them in rounds."""
 
     def __init__(
-        self,
-        topology: Topology,
-        me: int,
-        reason: str,
-        situation: Situation,
-        store: Store | None = None,
+        self, topology: Topology, me: int, reason: str, node: RunningNode | None = None
     ) -> None:
-        """``store`` is that of a running node."""
-        self._store = store
+        """``node`` is None if the files cannot be used."""
         self.topology = topology  # The newest one that this node or a responding member knows.
         self._me = me
         self._reason = reason
-        self._situation = situation
-        self.has_damaged_peers = False  # As of the last round.
+        self._node = node
+        self._waited_rounds = 0
+        # Whether the last round has shown that only an operator can decide to give up the files.
+        self.needs_operator = False
+
+    @property
+    def obstacle(self) -> str:
+        """The data of this node that keeps it from refilling, or an empty string."""
+        return "" if self._node is None else self._node.obstacle
 
     @property
     def members(self) -> list[Member]:
@@ -116,7 +131,7 @@ class RefillSurvey:
             self._me,
             member,
             # A running node reports its damage in its own status.
-            damage="" if self._situation is Situation.RUNNING else self._reason,
+            damage=self._reason if self._node is None else "",
         )
 
     def respond(self, hello: Hello) -> RefillResponse | None:
@@ -136,23 +151,33 @@ class RefillSurvey:
         for topology in known.values():
             if is_newer(topology, self.topology):
                 self.topology = topology
+        self.needs_operator = is_only_owner(self.topology, self._me)
+        if self.needs_operator:
+            return Verdict.WAIT
         owners = self._other_owners()
-        given = [response for member, response in responses.items() if member in owners]
-        are_intact = all(response.code == INTACT for response in given)
-        self.has_damaged_peers = not are_intact
-        if is_only_owner(self.topology, self._me):
-            return Verdict.KEEP
-        if self._situation is Situation.RUNNING and not are_intact:
-            return Verdict.KEEP  # Several damaged nodes would otherwise all stop at once.
+        given = {member: one for member, one in responses.items() if member in owners or not owners}
         # An owner with an older topology may have vouched for other partitions.
         current = {member for member in known if known[member].epoch == self.topology.epoch}
-        all_responded = bool(current) and owners <= current
-        if all(response.is_complete for response in given):
-            return Verdict.REFILL if all_responded else Verdict.WAIT
-        is_partly_unreadable = self._store is not None and self._store.buffer.has_unreadable_rows
-        if are_intact and (self._situation is Situation.UNREADABLE or is_partly_unreadable):
-            return Verdict.REPLACE if all_responded else Verdict.WAIT
-        return Verdict.KEEP
+        are_complete = (
+            bool(current) and owners <= current and all(one.is_complete for one in given.values())
+        )
+        damaged = [member for member, one in given.items() if one.code != INTACT]
+        node = self._node
+        if node is None:
+            if are_complete:
+                return Verdict.REFILL
+        elif not are_complete or any(member < self._me for member in damaged):
+            node.interrupt()
+        elif node.advance(sorted(owners)):
+            return Verdict.REFILL
+        # New files help only if another node can fill them. If two nodes cannot use their files,
+        # those may have the only replicas of a write, and an operator may be able to save them.
+        self.needs_operator = not all(given[member].topology for member in damaged)
+        should_replace = bool(given) and not self.needs_operator
+        if node is not None and node.can_serve:
+            should_replace &= not node.can_finish and owners <= given.keys()
+        self._waited_rounds = self._waited_rounds + 1 if should_replace else 0
+        return Verdict.REPLACE if self._waited_rounds > ROUNDS_BEFORE_REPLACING else Verdict.WAIT
 
 
 class Refills:
@@ -162,30 +187,21 @@ class Refills:
         self._core = core
         self.report = DamageReport()  # This node's own damage. The runtime maintains it.
         self._peers: dict[int, tuple[int, str]] = {}  # The time and reason of each last question.
-        self._survey: RefillSurvey | None = None
+        # The members that have closed their last connection themselves. A member that has become
+        # silent instead may have accepted writes behind a network partition.
+        self._stopped: set[int] = set()
 
-    def postpone(self) -> RefillSurvey:
-        """Return the survey of a node that runs on damaged files until it can refill itself."""
-        core, reason = self._core, self.report.reason
-        self._survey = RefillSurvey(
-            core.ring.topology, core.me, reason, Situation.RUNNING, core.store
-        )
-        return self._survey
+    def lacks_records(self, partition: int) -> bool:
+        """Return whether damage has cost this node records that it has not fetched again yet.
 
-    @property
-    def is_postponed(self) -> bool:
-        """Whether this node runs on damaged files, while the other owners have intact ones.
-
-        It must not lead a Raft group then, because a leader has the last word on disputed reads.
+        It must not lead the partition then, because a leader has the last word on disputed reads.
         """
-        return self._survey is not None and not self._survey.has_damaged_peers
+        return self.report.is_in_place and not self._core.partitions.get(partition).complete
 
     def begin(self, report: DamageReport) -> None:
         """Take over the report of a repair that was unfinished when the node started."""
         if report.stage is not RepairStage.DONE:
             self.report = report
-        if report.is_in_place:
-            self._core.catch_up.await_all()
 
     def on_question(self, hello: Hello) -> RefillResponse:
         """Tell a damaged member whether this node has all data of the partitions they share."""
@@ -204,12 +220,28 @@ class Refills:
             problem = "has damaged files too"
         elif not all(partition.complete for partition in shared):
             problem = "has not received all of its data yet"
+        elif shared and core.store.buffer.has_storage_fault:
+            problem = f"refuses writes: {core.store.refusal}"
+        elif shared and hello.damage and not self._has_caught_up_with(member):
+            problem = "may lack writes that only this node has"
         code = INTACT if self.report.stage is RepairStage.DONE else ROLE_DAMAGED
         return RefillResponse(code, problem, not problem, encode_topology(core.ring.topology))
+
+    def _has_caught_up_with(self, member: int) -> bool:
+        """Return whether this node had compared all records with a member when that one stopped."""
+        session = self._core.anti_entropy.sessions.get(member)
+        return member in self._stopped and not (session and session.uncompared)
 
     def on_control_open(self, member: int) -> None:
         """Forget a member's damage, which the member now reports itself."""
         self._peers.pop(member, None)
+        self._stopped.discard(member)
+
+    def on_data_closed(self, member: int) -> None:
+        status, link = self._core.members.of(member), self._core.env.links.get(member)
+        is_suspected = status is None or status.state in (MemberState.SUSPECT, MemberState.DEAD)
+        if not (is_suspected or link is None or link.silent):
+            self._stopped.add(member)
 
     def describe(self, status: StatusAnswer) -> None:
         """Describe this node's damage, and that of the peers that are waiting for a refill."""

@@ -68,7 +68,7 @@ def read_checked(
     low, high = leaf_start(first), leaf_start(end)
     if first < end and not buffer.holds_damaged(low, high):
         if not trees.matches(first, end, [row for row in rows if low <= row[0] < high]):
-            buffer.report_damage(WRONG_RECORDS)
+            buffer.report_wrong_result(WRONG_RECORDS)
         del buffer.read_scans[noted:]
         if rest := [part for part in [(lo, low), (high, scanner.at)] if part[0] < part[1]]:
             buffer.read_scans.append((rest, [row for row in rows if not low <= row[0] < high]))
@@ -152,7 +152,7 @@ class ReadChecks:
             for key in leaf_keys:
                 # Damage can mislead a search but not a scan.
                 if records is not None and records.get(key) != keys[key]:
-                    buffer.report_damage(WRONG_RECORDS)
+                    buffer.report_wrong_result(WRONG_RECORDS)
 
     def proves_key(self, key: bytes, stored: bytes | None) -> bool:
         """Return whether a result of ``get`` is proven without another read.
@@ -223,6 +223,6 @@ class ReadChecks:
         if trees.stale[leaf]:
             return None
         if not trees.matches(leaf, leaf + 1, rows):
-            buffer.report_damage(WRONG_RECORDS)
+            buffer.report_wrong_result(WRONG_RECORDS)
             return None
         return dict(rows)

@@ -181,7 +181,7 @@ class Scrub(Task):
         for key, stored in rows:
             # Damage can mislead a search but not a scan.
             if doubt.lo <= key < doubt.hi and buffer.get(key) not in (stored, b""):
-                buffer.report_damage(WRONG_RECORDS)
+                buffer.report_wrong_result(WRONG_RECORDS)
         if first <= doubt.verified_to < reached:
             doubt.verified_to = reached
         if doubt.verified_to >= doubt.end:
@@ -334,7 +334,7 @@ class Scrub(Task):
 
     def _on_wrong_leaves(self, first: int, end: int) -> None:
         """Repeat the work that relied on a range of leaves, of which some were wrong."""
-        self._shared.store.buffer.report_damage(WRONG_RECORDS)
+        self._shared.store.buffer.report_wrong_result(WRONG_RECORDS)
         shift = self._shared.ring.shift
         for partition in range(first >> shift, (end - 1 >> shift) + 1):
             self._catch_up.on_record_lost(partition)

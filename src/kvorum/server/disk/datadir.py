@@ -37,7 +37,7 @@ from kvorum.server.disk.filesystem import (
     DiskFolder,
     make_folder,
 )
-from kvorum.storage.damage_report import DAMAGE_FILE, RepairStage, is_damage, read_damage_report
+from kvorum.storage.damage_report import DAMAGE_FILE, is_damage, read_damage_report
 from kvorum.storage.engine import RECOVERY_ADVICE, Engine, EngineFailed, StorageError
 from kvorum.storage.engines.error_classification import is_transient_at_start
 from kvorum.storage.engines.memory import MemoryEngine
@@ -117,7 +117,7 @@ class OpenedData:
         Return False if the engine has failed with an error, which damage may have caused.
         """
         buffer, kind = self.store.buffer, self.engine.capabilities
-        if not kind.file or self.store.closed or self.store.failed or buffer.damage:
+        if not kind.file or self.store.closed or self.store.failed or buffer.was_misled:
             return True
         folder = engine_folder(Path(self.path).parent, self.store.identity.engine)
         try:
@@ -128,7 +128,7 @@ class OpenedData:
             buffer.on_engine_error(error)
             return False
         if self._flushed < before:
-            buffer.report_damage("the storage engine has lost writes that were flushed to it")
+            buffer.report_wrong_result("the storage engine has lost writes that were flushed to it")
         return True
 
     def close(self, last_clock: int, checkpoint: bytes = b"") -> bool:
@@ -221,7 +221,7 @@ def open_data(
     crash_marker = CrashMarker(folder.path)
     try:
         report = read_damage_report(folder)
-        if report.stage is RepairStage.CONFIRMED:
+        if report.is_unusable:
             raise DataDamaged(data, report.reason, report.engine)
         if report.is_in_place and not tolerates_damage:
             raise DirectoryDamaged(report.reason)
@@ -231,6 +231,8 @@ def open_data(
         for path in (data, data / STORE_FOLDER, engine_folder(data, name)):
             disable_copy_on_write(path)
         crash_marker.check_after_crash(find_engine(name), str(engine_folder(data, name)))
+        if report.is_in_place and engine_folder(data, name).is_dir():
+            find_engine(name).check_files(str(engine_folder(data, name)))
         crash_marker.begin()
         engine = _open_engine(data, name, folder, config.engine_url)
         engine.check_record(config.frame_bytes_max)

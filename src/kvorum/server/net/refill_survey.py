@@ -7,13 +7,13 @@ and closes all other connections at once.
 import asyncio
 import socket
 import ssl
-from collections.abc import Callable, Container
+from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Final
 
 from kvorum.client.net.tls import node_of
 from kvorum.model.cluster.topology import Member
-from kvorum.protocol.members.refills import SURVEY_INTERVAL_US, RefillSurvey, Verdict
+from kvorum.protocol.members.refills import INTACT, SURVEY_INTERVAL_US, RefillSurvey, Verdict
 from kvorum.server.tls.peer_trust import PROOF_BYTES, PROOF_PROTOCOL
 from kvorum.wire.codec import MessageInvalid, decode_hello, decode_reply, encode
 from kvorum.wire.framing import HANDSHAKE_BYTES_MAX, FrameInvalid, FrameReader
@@ -29,12 +29,11 @@ _FAILURES: Final = (OSError, EOFError, FrameInvalid, MessageInvalid)
 
 async def await_verdict(
     survey: RefillSurvey,
-    wanted: Container[Verdict],
     sockets: list[socket.socket],
     security: "Security | None",
     on_obstacles: Callable[[str], None],
 ) -> Verdict:
-    """Repeat the survey until it gives one of the wanted verdicts."""
+    """Repeat the survey until the node need not wait any longer."""
 
     async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer), suppress(*_FAILURES):
@@ -55,9 +54,11 @@ async def await_verdict(
                 {one.id: reply for one, reply in by_member if isinstance(reply, RefillResponse)}
             )
             obstacles = [f"node {one.name} {reply.text}" for one, reply in by_member if reply.text]
+            if survey.obstacle:
+                obstacles.append(survey.obstacle)
             if obstacles:
                 on_obstacles("; ".join(obstacles))
-            if verdict in wanted:
+            if verdict is not Verdict.WAIT:
                 return verdict
             await asyncio.sleep(SURVEY_INTERVAL_US / 1_000_000)
     finally:
@@ -97,7 +98,7 @@ async def _exchange(
         return reply
     # Compatibility with 2fed12b: its nodes reject the role, and cannot vouch for their data.
     if not isinstance(reply, Reject) or reply.code == "role":
-        return Reject("role", "must be upgraded first")
+        return RefillResponse(INTACT, "runs a release that cannot confirm its data", False, b"")
     return Reject(reply.code, f"rejects this node: {reply.text}")
 
 

@@ -10,7 +10,6 @@ from kvorum.model.cluster.regions import entries_of
 from kvorum.model.tables import DEFAULT_TABLE
 from kvorum.simulator.checks.key_history import FOREVER
 from kvorum.simulator.exemptions import Exemption
-from kvorum.simulator.runtime.engine import SimulatedEngine
 
 if TYPE_CHECKING:
     from kvorum.simulator.runtime.machine import Machine
@@ -57,14 +56,6 @@ class DataLoss:
     def of_feed(self) -> Exemption | None:
         """Return why a change feed may report a gap."""
         return self.of_any_log() or Exemption.UNCOPIED_CHANGES.when(bool(self._uncopied_at))
-
-    def of_kept_files(self, key: bytes) -> Exemption | None:
-        """Return whether a node knowingly runs on files in which a key's row is wrong."""
-        machines = [process.machine for process in self._world.running]
-        engines = [one.engine for one in machines if one.repair.report.is_in_place]
-        return Exemption.KEPT_DAMAGED_FILES.when(
-            any(isinstance(one, SimulatedEngine) and key in one.wrong_rows for one in engines)
-        )
 
     def _replicas(self, partition: int) -> "list[Machine]":
         """Return the machines that have owned or received a partition at any time."""

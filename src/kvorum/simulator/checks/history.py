@@ -500,9 +500,7 @@ class History(OutcomeObserver):
             missing = history.mask_of_record(old) & ~history.mask_of_record(record)
             history.reap(missing, self._world.schedule.now)
             return
-        self._world.fail_unless(
-            self._world.data_loss.of_kept_files(key),
-            history.versions[0].write.name,
+        self._world.fail(
             f"backwards: {process.machine.name} replaced a record with one that has seen fewer "
             "writes",
         )
@@ -632,9 +630,7 @@ class History(OutcomeObserver):
             for dot in values_by_dot(old):
                 known = self.dots.get(dot)
                 if dot not in live_values and known is not None and not version.past & known.bit:
-                    self._world.fail_unless(
-                        self._world.data_loss.of_kept_files(history.key),
-                        write.name,
+                    self._world.fail(
                         f"unseen destroyed: {write.text} at {process.machine.name} removed "
                         f"{known.write.text}, which its writer had not seen",
                     )

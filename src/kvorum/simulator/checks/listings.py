@@ -119,7 +119,7 @@ class ListingChecker:
                 is_current = any(states)
             if not is_current:
                 world.fail_unless(
-                    world.data_loss.of_atomic_key(key) or world.data_loss.of_kept_files(key),
+                    world.data_loss.of_atomic_key(key),
                     atomic.name_of(key),
                     f"listing: the atomic table is listed as it was before {write.text}",
                 )

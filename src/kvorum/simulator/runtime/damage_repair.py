@@ -4,16 +4,19 @@ The real survey and responses decide (``protocol/members/refills.py``). This mod
 of the sockets and of moving the files. A question reaches a member whose path is not blocked.
 """
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
-from kvorum.protocol.members.refills import SURVEY_INTERVAL_US, RefillSurvey, Situation, Verdict
+from kvorum.protocol.damage.handover import Handover
+from kvorum.protocol.members.refills import SURVEY_INTERVAL_US, RefillSurvey, Verdict
 from kvorum.simulator.exemptions import Exemption
-from kvorum.storage.damage_report import DamageReport
+from kvorum.storage.damage_report import DamageReport, RepairStage
 from kvorum.wire.messages import RefillResponse
 
 if TYPE_CHECKING:
     from kvorum.simulator.runtime.machine import Machine
     from kvorum.simulator.runtime.process import Process
+
+RESTART_US: Final = 200_000  # How long a node that restarts itself is down.
 
 
 class SimulatedRepair:
@@ -22,58 +25,87 @@ class SimulatedRepair:
     def __init__(self, machine: "Machine") -> None:
         self._machine = machine
         self.report = DamageReport()
-        self.situation = Situation.STARTING
-        self.survey: RefillSurvey | None = None  # Set while the node waits for the other owners.
+        # The survey of a node that cannot use its files, while it waits for the other owners.
+        self.survey: RefillSurvey | None = None
+        self._asked_at = -SURVEY_INTERVAL_US
+        self._handover: Handover | None = None  # Set while the node stops in order to refill.
+        self._verdict = Verdict.WAIT
 
     def on_found(self, reason: str) -> None:
         machine = self._machine
         machine.note(f"finds damage: {reason}")
         if not machine.has_damaged_files:
             machine.world.fail(f"false damage: {machine.name} has intact files, but {reason}")
-        self.report = self.report.found(reason, machine.wall() // 1_000_000, "memory")
+        if self.report.is_in_place:
+            self.report = self.report.unusable()
+        else:
+            self.report = self.report.found(reason, machine.wall() // 1_000_000, "memory")
 
-    def ask(self) -> Verdict:
-        """Run one round of the survey. If the node must wait, schedule the next round."""
+    def may_start(self) -> bool:
+        """Return whether there are usable files, which may be new. If not, ask again later."""
         machine, world = self._machine, self._machine.world
-        known = machine.newest_topology if self.survey is None else self.survey.topology
-        survey = RefillSurvey(known, machine.member, self.report.reason, self.situation)
-        verdict = self._run_round(survey)
-        self.survey = survey if verdict is Verdict.WAIT else None
-        if verdict is Verdict.WAIT:
-            world.schedule.after(SURVEY_INTERVAL_US, self._ask_again, survey)
-        elif verdict is not Verdict.KEEP:
-            self._note_refill()
-        else:
-            machine.note("keeps its damaged files")
-        return verdict
+        if self.report.stage is RepairStage.CONFIRMED:
+            machine.note("sets its files aside")
+            if self.report.archives:
+                machine.note("archives its files")
+            world.count("refills")
+            machine.wipe()
+            return True
+        if not self.report.is_unusable:
+            return True
+        if world.schedule.now < self._asked_at + SURVEY_INTERVAL_US:
+            return False
+        if self.survey is None:
+            self.survey = RefillSurvey(machine.newest_topology, machine.member, self.report.reason)
+        verdict = self._run_round(self.survey)
+        if verdict is not Verdict.WAIT:
+            self.report = self.report.confirmed(0, verdict is Verdict.REPLACE)
+            return self.may_start()
+        if self.survey.needs_operator:
+            self._call_operator()
+            return True
+        self._asked_at = world.schedule.now
+        world.schedule.after(SURVEY_INTERVAL_US, self._ask_again)
+        return False
 
-    def _note_refill(self) -> None:
-        self._machine.note("sets its files aside")
-        self._machine.world.count("refills")
+    def _ask_again(self) -> None:
+        if self._machine.repair is self:
+            self._machine.start()
 
-    def resume_postponed(self, process: "Process") -> None:
-        """Restart a process that runs on damaged files, once the other owners do not need them."""
-        machine = self._machine
-        if not process.alive or process.stopping is not None:
-            return
-        survey = process.node.refills.postpone()
-        verdict = Verdict.WAIT if machine.paused else self._run_round(survey)
-        if verdict in (Verdict.REFILL, Verdict.REPLACE):
-            machine.kill()
-            if verdict is Verdict.REPLACE:
-                self._note_refill()
-                machine.wipe()
-            machine.start()
-        else:
-            machine.world.schedule.after(SURVEY_INTERVAL_US, self.resume_postponed, process)
+    def hand_over(self, process: "Process") -> None:
+        """Stop a process that runs on damaged files, once the other owners do not need them."""
+        self._machine.note("keeps its damaged files")
+        handover = Handover(process.node)
+        self._machine.world.schedule.after(0, self._ask, process, handover, handover.survey())
+
+    def _ask(self, process: "Process", handover: Handover, survey: RefillSurvey) -> None:
+        def judge() -> None:
+            verdict = self._run_round(survey)
+            if verdict is not Verdict.WAIT and process.stopping is None:
+                self._verdict, self._handover = verdict, handover
+                self._machine.world.schedule.after(0, self._machine.stop)
+
+        if process.alive and process.stopping is None:
+            if not self._machine.paused:
+                process.defer(judge)
+            again = self._machine.world.schedule.after
+            again(SURVEY_INTERVAL_US, self._ask, process, handover, survey)
+
+    def on_drained(self) -> None:
+        """Decide on the refill after a stopping node has responded to its last request."""
+        handover, archives = self._handover, self._verdict is Verdict.REPLACE
+        if handover is not None and (archives or handover.is_finished()):
+            self.report = self.report.confirmed(0, archives)
+
+    def on_process_ended(self) -> None:
+        """Start a node again that has stopped for its refill."""
+        if self._handover is not None:
+            self._handover = None
+            self._machine.world.schedule.after(RESTART_US, self._machine.start)
 
     def _run_round(self, survey: RefillSurvey) -> Verdict:
         responses = {member.id: self._response(survey, member.id) for member in survey.members}
         return survey.verdict({member: one for member, one in responses.items() if one})
-
-    def _ask_again(self, survey: RefillSurvey) -> None:
-        if self.survey is survey:
-            self._machine.start()
 
     def _response(self, survey: RefillSurvey, member: int) -> RefillResponse | None:
         me, world = self._machine.member, self._machine.world
@@ -86,9 +118,10 @@ class SimulatedRepair:
         response = peer.process.node.handshakes.on_hello(question)
         return response if isinstance(response, RefillResponse) else None
 
-    def call_operator(self) -> None:
+    def _call_operator(self) -> None:
         """Account for a disk that an operator replaces, because the node cannot refill itself."""
         machine, world = self._machine, self._machine.world
         machine.note("gets a new disk")
         if not world.exemptions.use(Exemption.REPLACED_BY_OPERATOR.when(not world.plan.inside)):
             world.fail(f"no refill: {machine.name} needs an operator: {self.report.reason}")
+        machine.wipe()

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.key_hashing import SPACE_RECORDS
-from kvorum.protocol.members.refills import Situation, Verdict
+from kvorum.protocol.damage.store_check import check_store
 from kvorum.protocol.replicas.catch_up import mark_first_store
 from kvorum.protocol.replicas.record_summary import update_summary
 from kvorum.protocol.topology.sync import newest_topology
@@ -185,12 +185,8 @@ class Machine:
         world = self.world
         plan = world.plan
         world.network.power_on(self.member)
-        if self.repair.report.is_in_place:
-            verdict = self.repair.ask()
-            if verdict is Verdict.WAIT:
-                return
-            if verdict is not Verdict.KEEP:
-                self.wipe()
+        if not self.repair.may_start():
+            return
         if self.volatile:
             self.engine = MemoryEngine()
         self._start_attempts += 1
@@ -244,19 +240,13 @@ class Machine:
             self._on_damaged_start(error)
             return
         process.node.refills.begin(self.repair.report)
-        process.begin()
         if self.repair.report.is_in_place:
-            self.repair.situation = Situation.STARTING
-            world.schedule.after(0, self.repair.resume_postponed, process)
+            check_store(process.node)
+            self.repair.hand_over(process)
+        process.begin()
 
     def _on_damaged_start(self, error: StorageError) -> None:
-        if self.repair.situation is Situation.UNREADABLE:
-            self.repair.call_operator()
-            self.wipe()
-        elif self.repair.report.is_in_place:
-            self.repair.situation = Situation.UNREADABLE
-        else:
-            self.repair.on_found(str(error))
+        self.repair.on_found(str(error))
         self.start()
 
     def kill(self) -> None:
@@ -292,6 +282,7 @@ class Machine:
         self.process = None
 
     def _note_stop(self, process: Process) -> None:
+        self.repair.on_process_ended()
         self.world.exemptions.use(Exemption.RESTARTED_BY_OPERATOR.when(bool(process.store.failed)))
         if self.volatile:
             self.damage.append(Damage(self.world.schedule.now))

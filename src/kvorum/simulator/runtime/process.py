@@ -38,6 +38,7 @@ from kvorum.simulator.runtime.connections import (
     SimulatedOutboundConnection,
     SimulatedPeers,
 )
+from kvorum.simulator.runtime.damage_repair import RESTART_US
 from kvorum.simulator.runtime.disk import SyncSnapshot
 from kvorum.simulator.runtime.engine import SimulatedEngine
 from kvorum.simulator.runtime.network import End
@@ -51,7 +52,6 @@ if TYPE_CHECKING:
     from kvorum.simulator.runtime.machine import Machine
 
 FLUSH_SLICE_DELAY_US: Final = 200  # The delay between two chunks of a memtable flush.
-RESTART_US: Final = 200_000  # How long a node that has found damage takes to start again.
 ENGINE_FULL_PAUSE_US: Final = 100_000
 
 # Log events that no injected fault can explain. If a node logs one, the simulation fails.
@@ -222,7 +222,7 @@ class Process:
     def may_misread(self, key: bytes) -> bool:
         """Return whether a damaged engine may have misled this iteration about a key."""
         engine = self.machine.engine
-        if self.store.buffer.damage and not self.machine.repair.report.is_in_place:
+        if self._has_new_damage:
             return True
         return key in self.unchecked_writes or (
             isinstance(engine, SimulatedEngine)
@@ -407,14 +407,22 @@ class Process:
         self.close_after_turn.clear()
         self.keep_disk_busy()
 
+    @property
+    def _has_new_damage(self) -> bool:
+        buffer = self.store.buffer
+        return buffer.was_misled if self.machine.repair.report.is_in_place else bool(buffer.damage)
+
     def _stop_if_damaged(self) -> None:
         """End the process before any effect of this iteration, if its store has reported damage."""
-        machine, reason = self.machine, self.store.buffer.damage
-        if not reason or machine.repair.report.is_in_place:
+        machine = self.machine
+        if not self._has_new_damage:
             return
-        machine.repair.on_found(reason)
+        is_alone = is_only_owner(self.node.ring.topology, machine.member)
+        if is_alone and machine.repair.report.is_in_place:
+            return
+        machine.repair.on_found(self.store.buffer.damage)
         self.node.refills.report = machine.repair.report
-        if not is_only_owner(self.node.ring.topology, machine.member):
+        if not is_alone:
             if self.stopping is None:
                 self.schedule.after(RESTART_US, machine.start)
             self._die()
@@ -509,6 +517,7 @@ class Process:
         assert self.stopping is not None
         pause = self.stopping.advance_stop()
         if pause == STOPPED:
+            self.machine.repair.on_drained()
             self._after(0, self.machine.stop_clean)
         else:
             self._after(pause, self._stop_on)

@@ -531,7 +531,7 @@ class RaftGroups:
             (
                 self._store.buffer.has_storage_fault
                 or self._sync_watch.hung_us > 0
-                or self._refills.is_postponed
+                or self._refills.lacks_records(partition)
                 or self._space.sits_out(partition)
                 or self._awaits_witness(partition)
                 or self._awaits_repair(partition)
@@ -656,7 +656,7 @@ class RaftGroups:
             or (not log.is_voting and self._partitions.behind[partition])
             or not log.is_readable
             or self._sync_watch.hung_us
-            or self._refills.is_postponed
+            or self._refills.lacks_records(partition)
             or self._clocks.is_waiting
             or self._awaits_repair(partition)
             or self._space.sits_out(partition)
@@ -1120,8 +1120,7 @@ class RaftGroups:
         """Hand one leadership to its preferred leader, or many if this node is slow."""
         transfers = 0
         for partition, leader in list(self.leaders.items()):
-            has_bad_disk = self._sync_watch.hung_us > 0 or self._refills.is_postponed
-            if has_bad_disk and self.must_hand_over(partition):
+            if self._sync_watch.hung_us and self.must_hand_over(partition):
                 self.step_down(leader.log)
                 continue
             first_owner = self.primary_region.preferred_leader(partition)

@@ -1,0 +1,63 @@
+"""Gives the other owners everything that a damaged node has, before the node gives up its files.
+
+Only the damaged node can know what its peers lack. It may have acknowledged writes while they were
+down, behind a network partition, or out of disk space. It therefore runs anti-entropy with each of
+them, starting at a time when all of them accept writes.
+"""
+
+from kvorum.protocol.core import Core
+from kvorum.protocol.members.refills import RefillSurvey
+
+
+class Handover:
+    """The handover of a running node's data. The survey advances it once in each round."""
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self._owners: list[int] = []  # The other owners, while their comparisons count.
+        self.obstacle = ""  # The data that keeps the handover from finishing, if there is any.
+
+    def survey(self) -> RefillSurvey:
+        """Return the survey that decides when this node refills itself."""
+        core = self._core
+        return RefillSurvey(core.ring.topology, core.me, core.refills.report.reason, self)
+
+    @property
+    def can_serve(self) -> bool:
+        return not self._core.store.failed
+
+    @property
+    def can_finish(self) -> bool:
+        return self.can_serve and not self._core.store.buffer.has_unreadable_rows
+
+    def interrupt(self) -> None:
+        self._owners = []
+
+    def advance(self, owners: list[int]) -> bool:
+        core = self._core
+        if owners != self._owners or not self._are_responsive():
+            self._owners = owners
+            for owner in owners:
+                core.anti_entropy.on_open(owner)
+        elif core.stale_copies.count:
+            core.stale_copies.discard_superseded()
+        return self.is_finished()
+
+    def _are_responsive(self) -> bool:
+        links = [self._core.env.links.get(owner) for owner in self._owners]
+        return not any(link is not None and link.silent for link in links)
+
+    def is_finished(self) -> bool:
+        """Return whether the other owners have all records and hints of this node."""
+        core, self.obstacle = self._core, ""
+        sessions = [core.anti_entropy.sessions.get(owner) for owner in self._owners]
+        if any(session and session.uncompared for session in sessions):
+            return False
+        if core.hints.count:
+            self.obstacle = "this node must first deliver its hinted writes"
+        elif core.stale_copies.count:
+            self.obstacle = (
+                "this node has set records aside that no other owner has; review them with "
+                "`kvorum aside list`, and then restore or discard them"
+            )
+        return not self.obstacle and self._are_responsive()

@@ -1,0 +1,129 @@
+"""Verifies a damaged store at the start, before the node serves its data or hands it over.
+
+Each record has a checksum, so the remaining doubts are about rows that are missing or outdated. The
+records of a Merkle leaf that add up to the leaf's hash are therefore right. In any other leaf:
+
+- The replica is marked as incomplete, so that it leads no Raft group and counts toward no read
+  quorum until anti-entropy has compared it with all other owners.
+- An outdated version is harmless, because the other owners' versions replace it. The exception is a
+  value whose tombstone has been reaped, which would come back. If the partition has reaped any
+  tombstone, the leaf's records are therefore set aside (``protocol/stale_copies.py``).
+- Rows that the engine cannot read are masked, so that the rest of the store can be scanned.
+
+A replica that may have lost a vote or an acknowledged Raft entry does not vote until it has caught
+up, as after a rollback of its disk.
+
+The check blocks the event loop, because the node must not send anything before it has finished.
+"""
+
+from collections.abc import Iterator
+from typing import Final
+
+from kvorum.model.keyspace import SPACE_RAFT_STATE
+from kvorum.model.merkle import LEAVES, entry_hash, leaf_of, leaf_start
+from kvorum.protocol.core import Core
+from kvorum.protocol.members.refills import is_only_owner
+from kvorum.protocol.replicas.partition_state import FIRST_GENERATION
+from kvorum.protocol.replicas.scanner import Scanner
+from kvorum.storage.engine import EngineDamaged, Rows
+from kvorum.storage.flush import sync_now
+
+CHUNK_ROWS: Final = 1024
+BLOCK_LEAVES: Final = 16  # The number of leaves whose records are in memory at the same time.
+
+
+def check_store(core: Core) -> None:
+    """Prepare a node for running on damaged files. Raises ``EngineFailed``."""
+    core.catch_up.await_all()
+    if is_only_owner(core.ring.topology, core.me):
+        return  # No other replica could replace what the check would take away.
+    _distrust_lost_state(core)
+    buffer = core.store.buffer
+    notes_reads, buffer.notes_reads = buffer.notes_reads, False
+    for first in range(0, LEAVES, BLOCK_LEAVES):
+        for leaf, rows in _suspect_leaves(core, first, first + BLOCK_LEAVES):
+            _salvage(core, leaf, rows)
+    buffer.notes_reads = notes_reads
+    core.scrub.check_quarantine()
+    buffer.flush_requested = False  # A commit to damaged files can fail, or spread the damage.
+
+
+def _distrust_lost_state(core: Core) -> None:
+    """Keep the replicas from voting that may have lost votes or acknowledged entries."""
+    store = core.store
+    partitions: list[int] | None = None
+    if store.has_lost_writes:
+        core.catch_up.clear_complete_flags()
+    else:
+        keys = [key for key in store.wrong_rows if key.startswith(SPACE_RAFT_STATE)]
+        numbers = [int.from_bytes(key[len(SPACE_RAFT_STATE) :], "big") for key in keys]
+        partitions = [number for number in numbers if number < core.ring.partitions]
+        if not partitions:
+            return
+        for number in partitions:
+            core.catch_up.clear_complete_flag(number)
+    for feature in core.features:
+        feature.on_data_lost(partitions)
+    store.end_turn()
+    sync_now(store.buffer)  # Opening the store has destroyed the evidence of the loss.
+
+
+def _suspect_leaves(core: Core, first: int, end: int) -> Iterator[tuple[int, Rows | None]]:
+    """Yield each leaf that differs from its records, with the records or None if unreadable."""
+    rows: Rows = []
+    scanner = Scanner(core.store, leaf_start(first), leaf_start(end))
+    try:
+        while not scanner.done:
+            rows += scanner.read(CHUNK_ROWS)
+    except EngineDamaged:
+        if end - first == 1:
+            yield first, None
+        else:
+            for leaf in range(first, end):
+                yield from _suspect_leaves(core, leaf, leaf + 1)
+        return
+    trees, get = core.records.trees, core.store.get
+    # Damage can mislead a search but not a scan.
+    misread = {leaf_of(key) for key, stored in rows if get(key) not in (stored, b"")}
+    if misread or not trees.matches(first, end, rows):
+        for leaf in range(first, end):
+            own = [row for row in rows if leaf_of(row[0]) == leaf]
+            if leaf in misread or not trees.matches(leaf, leaf + 1, own):
+                yield leaf, own
+
+
+def _salvage(core: Core, leaf: int, rows: Rows | None) -> None:
+    """Replace the rows of a leaf with those that are safe to keep."""
+    store, trees = core.store, core.records.trees
+    low, high = leaf_start(leaf), leaf_start(leaf + 1)
+    partition = core.partitions.get(leaf >> core.ring.shift)
+    if rows is not None and trees.stale[leaf]:
+        return  # There is no hash to compare with. The scrub computes it.
+    # The partition is marked first, so that a crash cannot hide the loss.
+    core.catch_up.clear_complete_flag(partition.number)
+    if rows is None:
+        rows = store.buffer.mask_unreadable(low, high)
+    elif store.buffer.holds_damaged(low, high):
+        return  # A corrupt row explains the difference. The scrub recomputes the leaf.
+    elif partition.dropped != FIRST_GENERATION:
+        rows = _without_doubtful(core, leaf, rows)
+    store.drop_range(low, high)
+    trees.clear(leaf, leaf + 1)
+    for key, stored in rows:
+        core.records.write(key, None, stored)
+    core.records.table_stats.is_estimate = True
+
+
+def _without_doubtful(core: Core, leaf: int, rows: Rows) -> Rows:
+    """Return the rows of a leaf that cannot be reaped values, and set the others aside."""
+    surplus = core.records.trees.leaves[leaf]
+    for key, stored in rows:
+        surplus ^= entry_hash(key, stored)
+    expected = [row for row in rows if entry_hash(*row) != surplus]
+    if not surplus or len(expected) < len(rows):
+        return expected  # These rows add up to the leaf's hash.
+    is_recent = core.store.buffer.overrides  # Such a row comes from the write-ahead log.
+    doubtful = [row for row in rows if not is_recent(row[0])]
+    core.stale_copies.set_aside(doubtful)
+    core.env.counters.records_set_aside += len(doubtful)
+    return [row for row in rows if is_recent(row[0])]
