@@ -51,9 +51,12 @@ DEFAULT_ENGINE: Final = "lmdb"
 EARLIER_NONCES_MAX: Final = 200
 
 IDENTITY_ADVICE: Final = (
-    "The records are not affected. Restore only the identity file from an earlier copy of the "
-    "directory. The age of the copy does not matter."
+    "The records are not affected. If other nodes have replicas, move the whole data directory "
+    "away, and start the node with an empty one. Otherwise, restore only the identity file from a "
+    "copy of the directory of any age, or restore a backup with `kvorum restore`."
 )
+# Up to this size, a CRC-32 tells one flipped bit from two or three with certainty.
+CORRECTABLE_BYTES_MAX: Final = 4096
 
 # Checkpoint header: magic, store id, start count, WAL position.
 _checkpoint_header = Struct("<8s8sQQ")
@@ -143,10 +146,27 @@ def _encode_file(content: Identity | CleanStop) -> bytes:
     return body + b"\n" + b"%08x\n" % crc32(body)
 
 
+def _is_intact(data: bytes) -> bool:
+    body, _, check = data.partition(b"\n")
+    return check == b"%08x\n" % crc32(body)
+
+
+def _corrected(data: bytes) -> bytes:
+    """Undo a single flipped bit, if that makes a file's checksum right."""
+    if _is_intact(data) or len(data) > CORRECTABLE_BYTES_MAX:
+        return data
+    for offset, byte in enumerate(data):
+        for bit in range(8):
+            candidate = data[:offset] + bytes([byte ^ 1 << bit]) + data[offset + 1 :]
+            if _is_intact(candidate):
+                return candidate
+    return data
+
+
 def _verified_json(data: bytes, name: str) -> bytes:
     """Return a file's JSON. Raises `DirectoryRefused` if the file is damaged or too new."""
-    body, _, check = data.partition(b"\n")
-    if check != b"%08x\n" % crc32(body):
+    body = data.partition(b"\n")[0]
+    if not _is_intact(data):
         raise DirectoryDamaged(
             f"the file {name!r} in the data directory is damaged (wrong checksum). "
             + IDENTITY_ADVICE
@@ -164,7 +184,7 @@ def read_identity(files: FileSystem) -> Identity | None:
     """Return the identity of the data directory, or None if the directory is new."""
     names = files.names()
     if IDENTITY_FILE in names:
-        body = _verified_json(files.read(IDENTITY_FILE), IDENTITY_FILE)
+        body = _verified_json(_corrected(files.read(IDENTITY_FILE)), IDENTITY_FILE)
         return msgspec.json.decode(body, type=Identity)
     segments = [name for name in names if segment_number(name) >= 0]
     if segments:

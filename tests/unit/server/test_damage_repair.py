@@ -87,6 +87,17 @@ def test_directory_that_lacks_a_file_is_set_aside_and_keeps_its_engine(directory
     assert list(directory.path.glob("store/damaged/*/synced"))
 
 
+def test_one_flipped_bit_in_the_identity_file_costs_nothing(tmp_path):
+    directory = Directory(tmp_path, nodes=1)
+    directory.fill()
+    file = tmp_path / "store/identity"
+    for offset in (0, 40, -10, -5, -1):
+        content = bytearray(file.read_bytes())
+        content[offset] ^= 4
+        file.write_bytes(content)
+        assert directory.contents() == ("lmdb", b"value")
+
+
 def test_engine_that_is_ahead_of_the_log_is_damaged(directory, tmp_path):
     directory.fill()
     shutil.copytree(directory.path / "store", tmp_path / "earlier")

@@ -19,6 +19,7 @@ from kvorum.storage.identity import (
     EARLIER_NONCES_MAX,
     IDENTITY_FILE,
     DirectoryRefused,
+    read_identity,
     write_identity,
 )
 from kvorum.storage.store import MAX_STAMP, Store
@@ -229,14 +230,18 @@ def test_directory_with_a_newer_format_is_rejected(disk: Directory) -> None:
         disk.open()
 
 
-def test_any_bit_flip_in_the_identity_file_is_detected(disk: Directory) -> None:
+def test_bit_flip_in_the_identity_file_is_corrected_and_two_are_detected(disk: Directory) -> None:
     disk.open().close_clean(1)
     content = disk.files.read(IDENTITY_FILE)
-    for bit in range(8 * len(content)):
+    identity = read_identity(disk.files)
+    for offset in range(len(content)):
         flipped = bytearray(content)
-        flipped[bit // 8] ^= 1 << bit % 8
+        flipped[offset] ^= 1 << offset % 8
         disk.files.write(IDENTITY_FILE, bytes(flipped))
-        with pytest.raises(DirectoryRefused, match=r"damaged|newer"):
+        assert read_identity(disk.files) == identity
+        flipped[offset - 7] ^= 2
+        disk.files.write(IDENTITY_FILE, bytes(flipped))
+        with pytest.raises(DirectoryRefused, match="damaged"):
             disk.open()
 
 
