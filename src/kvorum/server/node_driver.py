@@ -85,6 +85,8 @@ class NodeDriver:
     def _end(self) -> None:
         env = self.env
         node = self.node
+        if node.store.closed:
+            return  # This iteration began while the node was stopping, and can log nothing.
         if env.now >= self._stalls.cpu_read_due:
             self._stalls.read_cpu()
         began_at = env.now
