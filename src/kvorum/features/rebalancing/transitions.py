@@ -11,6 +11,7 @@ phases). From one epoch to the next, its assignment takes at most one of these s
 - from *cutover* to *settled*, once all old and new owners have the topology on disk;
 - in both of these steps, one dead owner may be skipped (``passed``) if it is not the only owner; it
   remains assigned as a draining node, and later moves may skip further owners (``skipped_nodes``);
+- a cutover also ends without dead nodes that are only new owners;
 - a transfer skips no owner while another owner has lost its data;
 - a draining node (``keepers``) is removed once all owners have its data, and fallback nodes are
   replaced.
@@ -155,14 +156,17 @@ class MoveTransitions:
         )
 
     def _may_end_cutover(self, entry: PartitionEntry) -> bool:
-        """Return whether all old and new owners, except one dead one, know of the cutover."""
+        """Return whether the owners that do not know of the cutover can be left behind."""
         both = dict.fromkeys(entry.owners + entry.last_owners)
         unaware = [node for node in both if not self._has_entered(entry, node)]
         if unaware in ([], [entry.passed]):
             return True
         # A node that has died during the cutover would otherwise never be replaced. The new owners
-        # have its data, and the other old owners refuse its requests under the old assignment.
-        return len(unaware) == 1 and unaware[0] in self._dead and len(entry.last_owners) > 1
+        # have its data, and the other old owners refuse its requests under the old assignment. Two
+        # old owners could still serve reads from each other, which would miss the later writes.
+        return all(node in self._dead or node == entry.passed for node in unaware) and sum(
+            node in entry.last_owners for node in unaware
+        ) <= 1 < len(entry.last_owners)
 
     def _has_entered(self, entry: PartitionEntry, member: int) -> bool:
         return self._epochs.get(member, 0) >= entry.epoch

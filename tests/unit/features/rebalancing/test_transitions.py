@@ -147,6 +147,14 @@ def test_previous_owners_receive_writes_until_all_owners_know_of_the_cutover(lat
     assert step(CUTOVER, reports) == CUTOVER.partitions[0]
 
 
+@pytest.mark.parametrize(("dead", "ends"), [((3, 4), True), ((2, 4), True), ((2, 3), False)])
+def test_cutover_ends_without_two_dead_nodes_unless_both_are_old_owners(dead, ends) -> None:
+    reports = progress_reports(CUTOVER, "")
+    for member in dead:
+        reports[member].epoch -= 1
+    assert (step(CUTOVER, reports, *dead).last_owners == ()) == ends
+
+
 def test_partition_move_tolerates_one_dead_owner_but_not_two() -> None:
     reports = progress_reports(TRANSFERRING, "", dead=3)
     # Member 3 is only slow, and has not been declared dead.
