@@ -5,14 +5,18 @@ tables stay available without it, so a cluster can look healthy in every other r
 an outage.
 """
 
+import dataclasses
 from collections.abc import Container, Sequence
+
+import msgspec
 
 from kvorum.admin.fault_tolerance import Tables, is_atomic, tables_without_quorum
 from kvorum.admin.region_status import has_complete_replica, is_fenced
-from kvorum.client.inspection_results import Statuses, answers_in
+from kvorum.client.inspection_results import Statuses, TableDescription, answers_in
 from kvorum.model.cluster.regions import entries_of, primary_region_of, region_name, views_of
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.dynamodb_names import public_names
+from kvorum.model.tables import TableSettings
 from kvorum.wire.messages import StatusAnswer
 
 
@@ -29,16 +33,27 @@ def unavailable_tables(
     others = [table for table in tables if not is_atomic(table)]
     answers = answers_in(statuses)
     atomic_outage_in = _atomic_outages_by_region(topology, statuses) if atomic else {}
+    hung = {answer.member for answer in answers.values() if answer.sync_hung}
     unavailable = {}
     for region, view in zip(topology.regions, views_of(topology), strict=True):
         if not any(member.name in answers for member in view.members):
             continue
         names = tables_without_quorum(view, others, up)
+        # A node whose disk hangs still responds, so no fallback node takes its place.
+        syncing = [member.id for member in view.members if member.id not in hung]
+        strict = [_without_fallbacks(table) for table in others if hung]
+        names = list({*names, *tables_without_quorum(view, strict, syncing)})
         if region in atomic_outage_in:
             names += public_names(atomic)
         if names:
             unavailable[region_name(region)] = sorted(names)
     return unavailable
+
+
+def _without_fallbacks(table: TableDescription | TableSettings) -> TableDescription | TableSettings:
+    if isinstance(table, TableDescription):
+        return dataclasses.replace(table, sloppy=False)
+    return msgspec.structs.replace(table, sloppy=False)
 
 
 def atomic_outages(topology: Topology, statuses: Statuses, tables: Tables) -> list[str]:
@@ -92,10 +107,16 @@ def _outage_seen_by(
     entries = entries_of(topology, primary)
     # A node that omits the list of its complete replicas is not catching up.
     with_lists = {answer.member: answer for answer in answers.values() if answer.whole}
-    without_majority = sum(
-        not _can_elect(number, entry.owners, available, with_lists)
-        for number, entry in enumerate(entries)
-    )
+    # A node that damage has cost Raft state votes again only after it has heard from a leader.
+    forgetful = {one.member for one in answers.values() if one.damage_found and one.logs_behind}
+    without_majority = 0
+    awaited: set[int] = set()  # The nodes without which a move cannot commit any write.
+    for number, entry in enumerate(entries):
+        if not _can_elect(number, entry.owners, available, with_lists, forgetful):
+            without_majority += 1
+        elif entry.others and 2 * len(available.intersection(entry.others)) <= len(entry.others):
+            without_majority += 1
+            awaited.update(set(entry.others) - available)
     if not without_majority:
         return ""
     if not any(member.region == primary and member.id in reached for member in topology.members):
@@ -111,11 +132,19 @@ def _outage_seen_by(
     if without_majority < len(entries):
         extent = f" for the keys of {without_majority} of {len(entries)} partitions"
     owners = "their owners in the primary region" if len(topology.regions) > 1 else "their owners"
-    return f"{extent}, because a majority of {owners} is not available"
+    outage = f"{extent}, because a majority of {owners} is not available"
+    if awaited:
+        names = " or ".join(member.name for member in topology.members if member.id in awaited)
+        outage += f". A moving partition needs its old and new owners, so start node {names}"
+    return outage
 
 
 def _can_elect(
-    partition: int, owners: Sequence[int], available: set[int], statuses: dict[int, StatusAnswer]
+    partition: int,
+    owners: Sequence[int],
+    available: set[int],
+    statuses: dict[int, StatusAnswer],
+    forgetful: set[int],
 ) -> bool:
     """Return whether the available owners of a partition can elect a Raft leader.
 
@@ -124,7 +153,7 @@ def _can_elect(
     """
     voting = [
         owner
-        for owner in available.intersection(owners)
+        for owner in available.intersection(owners) - forgetful
         if owner not in statuses or has_complete_replica(statuses[owner], partition)
     ]
     return available.issuperset(owners) or 2 * len(voting) > len(owners)

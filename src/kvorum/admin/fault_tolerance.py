@@ -125,10 +125,17 @@ def _available_counts(region: Topology, up: Container[int]) -> tuple[int, int, i
 
     They are the number of replicas per partition, the number of available owners of the worst
     partition, and the number of available nodes.
+
+    While a partition moves, a write needs a quorum of its old owners and one of its new owners. If
+    these sets differ in size, the counts are adjusted by the difference between their majorities.
     """
     placements = dict.fromkeys(entry.owners for entry in region.partitions)
     copies = min(map(len, placements))
-    owners = min(sum(owner in up for owner in placement) for placement in placements)
+    others = dict.fromkeys(entry.others for entry in region.partitions if entry.others)
+    owners = min(
+        [sum(owner in up for owner in placement) for placement in placements]
+        + [sum(node in up for node in nodes) - len(nodes) // 2 + copies // 2 for nodes in others]
+    )
     return copies, owners, sum(member.id in up for member in region.members)
 
 

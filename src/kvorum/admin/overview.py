@@ -178,7 +178,7 @@ def overview_document(
     cut_off = cut_off_peers(topology, statuses)
     regions = regions_of(topology, statuses)
     states, commands = states_of(topology, statuses), commands_of(statuses)
-    up = available_members(topology, states)
+    up = available_members(topology, statuses)
     outages = atomic_outages(topology, statuses, tables)
     return Overview(
         at_us=wall,

@@ -1,7 +1,7 @@
 """Derives node states and problem messages from the nodes' statuses, and their JSON view."""
 
 import re
-from collections.abc import Container, Mapping
+from collections.abc import Container
 from datetime import UTC, datetime
 from typing import Annotated, Any, Final, Literal
 
@@ -321,10 +321,16 @@ def absent_members(topology: Topology, statuses: Statuses) -> list[str]:
     return [*absent, *joining_members(topology, statuses)]
 
 
-def available_members(topology: Topology, states: Mapping[str, NodeState]) -> list[int]:
-    """Return the ids of the members that respond and accept writes."""
-    unavailable = ("no answer", "takes no writes")
-    return [member.id for member in topology.members if states.get(member.name) not in unavailable]
+def available_members(topology: Topology, statuses: Statuses) -> list[int]:
+    """Return the ids of the members that respond, accept writes, and can sync them."""
+    states = states_of(topology, statuses)
+    hung = [name for name, answer in answers_in(statuses).items() if answer.sync_hung]
+    return [
+        member.id
+        for member in topology.members
+        if states.get(member.name) not in ("no answer", "takes no writes")
+        and member.name not in hung
+    ]
 
 
 def readable_members(statuses: Statuses) -> list[int]:

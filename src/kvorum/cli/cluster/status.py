@@ -151,7 +151,7 @@ def _show_status(nodes: str, counters: bool, members: bool) -> None:
     margin = margin_of(
         topology,
         tables,
-        available_members(topology, states),
+        available_members(topology, statuses),
         bool(outages),
         readable_members(statuses),
     )

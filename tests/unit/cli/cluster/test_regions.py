@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from kvorum.admin.availability import atomic_outages, unavailable_tables
 from kvorum.admin.region_status import regions_of
-from kvorum.admin.status import available_members, states_of
+from kvorum.admin.status import available_members
 from kvorum.cli import main
 from kvorum.cli.cluster import members
 from kvorum.cli.cluster.remove_region import lag_text
@@ -244,7 +244,7 @@ def test_status_through_a_fenced_region_reports_no_outage_elsewhere_and_suggests
     statuses = {
         machine.name: machine.process.node.status(0) for machine in machines if machine.process
     }
-    up = available_members(before, states_of(before, statuses))
+    up = available_members(before, statuses)
     assert list(unavailable_tables(before, statuses, tables, up)) == [lost]
     (outage,) = atomic_outages(before, statuses, tables)
     assert "region failover" not in outage
