@@ -1,4 +1,4 @@
-"""Real nodes with damaged files serve while they wait for the other owners, with and without TLS."""
+"""Real nodes with damaged files serve until they can refill, with and without TLS."""
 
 import os
 from contextlib import suppress

@@ -6,7 +6,7 @@ import pytest
 
 from kvorum.admin.restart_check import check_restart
 from kvorum.admin.status import faults_of
-from kvorum.errors import Conflict, KvorumError
+from kvorum.errors import ChangesLost, Conflict, KvorumError
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.raft.cross_checks import CrossChecks
 from kvorum.features.atomic.raft.log import raft_state_key
@@ -179,6 +179,46 @@ def test_leader_with_a_corrupt_value_lets_another_owner_serve_it(lab):
     assert lab.node(lab.leader).env.counters.gets_ok == 0
     assert lab.refilled() == []
     assert lab.machine(lab.leader).stored(lab.key("accounts")).endswith(b"1000")
+
+
+def flip_last_byte(lab, name, key):
+    rows = lab.machine(name).engine.records
+    rows[key] = rows[key][:-1] + bytes([rows[key][-1] ^ 1])
+
+
+def test_corrupt_value_with_a_sort_key_is_copied_again(lab):
+    table = lab.client.table("default")
+    table.set_many({("list", f"{number}"): b"value" for number in range(5)}, w=3)
+    lab.flush()
+    key = max(lab.rows_of("a", "default"), key=len)
+    flip_last_byte(lab, "a", key)
+    lab.verify("a", key)
+    lab.cluster.sleep(20)
+    assert lab.refilled() == []
+    assert lab.machine("a").stored(key).endswith(b"value")
+
+
+@pytest.mark.parametrize("position", range(3), ids=["empty entry", "change", "last change"])
+def test_corrupt_log_entry_is_copied_again(lab, position):
+    machine = lab.machine(lab.leader)
+    key = sorted(key for key in machine.engine.records if key.startswith(SPACE_LOG))[position]
+    flip_last_byte(lab, lab.leader, key)
+    machine.process.defer(lambda: machine.process.store.scan(key, key + b"\0", 1))
+    assert lab.refilled() == []
+    assert lab.node(lab.leader).store.buffer.quarantine_count == 1
+    assert machine.stored(key)
+    lab.cluster.kill(lab.followers[0])
+    changes = lab.cluster.client(lab.leader).table("accounts").changes("all", timeout_seconds=3)
+    assert [change.value for change in changes] == [b"1", b"1000"]
+
+
+def test_consumer_gets_an_error_at_a_corrupt_change_that_no_replica_has():
+    with Cluster(nodes=1) as cluster:
+        lab = Damaged(cluster)
+        entries = [key for key in lab.machine("a").engine.records if key.startswith(SPACE_LOG)]
+        flip_last_byte(lab, "a", sorted(entries)[1])
+        with pytest.raises(ChangesLost):
+            list(lab.accounts.changes("all", timeout_seconds=3))
 
 
 def test_corrupt_key_is_not_mistaken_for_a_corrupt_value(lab):
@@ -365,6 +405,20 @@ def test_damaged_node_does_not_hold_up_the_upgrade_of_nodes_that_cannot_vouch(la
     check = check_restart(lab.client.topology, statuses, [])
     assert not any("a lost row" in reason for reason in check.reasons)
     assert any("a lost row" in note for note in check.notes)
+
+
+def test_node_that_lacks_a_record_passes_its_entries_to_an_intact_successor(lab):
+    damaged, behind = lab.followers
+    lab.cluster.kill(behind)
+    lab.accounts.set("k", b"sold")
+    lab.flush([damaged])
+    lab.cluster.sleep(6)
+    lab.cluster.kill(lab.leader, at_once=True)
+    key = next(iter(lab.rows_of(damaged, "accounts")))
+    lab.damage(damaged, key)
+    lab.verify(damaged, key)
+    lab.cluster.start(behind, at_once=True)
+    assert lab.cluster.client(behind).table("accounts")["k"] == b"sold"
 
 
 def lose_middle_of_log(lab):

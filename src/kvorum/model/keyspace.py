@@ -48,6 +48,8 @@ KEY_BACKUP_INCOMPLETE: Final = b"\x00backup-incomplete"
 KEY_BACKUP_RESTORABLE: Final = b"\x00backup-restorable"
 # A bitmap of the partitions of which this store has, at some time, held a complete copy.
 KEY_COMPLETE: Final = b"\x00complete"
+# This key is never stored. A node deletes it to find out whether its disk hangs.
+KEY_DISK_PROBE: Final = b"\x00disk-probe"
 # The format of the due index (u8), and the nonce of the last start in which it was complete.
 KEY_DUE: Final = b"\x00due"
 # The topology version (epoch) to which the stored partition state refers (u64). The default is 1.

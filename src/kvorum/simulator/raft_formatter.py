@@ -13,7 +13,13 @@ from kvorum.features.atomic.raft.entry import changes_of, is_refusal
 from kvorum.features.atomic.raft.log import leader_of_term
 from kvorum.model.records.record import Value, split_values
 from kvorum.model.records.stored_record import record_of
-from kvorum.wire.messages.raft import RaftWakeUp, RequestVote, RequestVoteResponse
+from kvorum.wire.messages.raft import (
+    DiskProbe,
+    DiskProbeResponse,
+    RaftWakeUp,
+    RequestVote,
+    RequestVoteResponse,
+)
 from kvorum.wire.messages.slow_peers import SlownessNotice
 from kvorum.wire.messages.union import Control
 
@@ -25,6 +31,8 @@ RAFT_REJECTIONS: Final = (
     "reads unchecked",
 )
 VALUE_CHARACTERS: Final = 12
+
+_WITHOUT_DETAILS = (RaftWakeUp, SlownessNotice, DiskProbe, DiskProbeResponse)
 
 
 class RaftFormatter:
@@ -75,7 +83,7 @@ class RaftFormatter:
             return f"RequestVote: {self.term(message.term)}{transfer}"
         if isinstance(message, RequestVoteResponse):
             return f"RequestVoteResponse: {self._vote(message)}"
-        return type(message).__name__ if isinstance(message, RaftWakeUp | SlownessNotice) else ""
+        return type(message).__name__ if isinstance(message, _WITHOUT_DETAILS) else ""
 
     def _vote(self, vote: RequestVoteResponse) -> str:
         if vote.granted:

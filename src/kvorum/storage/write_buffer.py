@@ -26,7 +26,7 @@ it is harmless if the engine already has the entries.
 this check, or that the engine cannot read, is quarantined: ``get`` returns ``b""`` for it (which
 means "damaged" rather than "not found"), scans skip it, and the next put of its key replaces it.
 
-**Damage** that is not confined to the value of one record is also passed to ``report_damage``, and
+**Damage** that is not confined to the value of one row is also passed to ``report_damage``, and
 the node then refills itself (``protocol/members/refills.py``).
 """
 
@@ -54,6 +54,7 @@ from kvorum.storage.engine import (
 )
 from kvorum.storage.engines.memory import MemoryEngine
 from kvorum.storage.expected_rows import ExpectedRows
+from kvorum.storage.flipped_bit import NO_SINGLE_BIT, flipped_byte
 from kvorum.storage.prefetch import Prefetcher, Wait
 from kvorum.storage.sorted_keys import SortedKeys
 from kvorum.storage.wal import WalSyncTicket, WriteAheadLog
@@ -302,7 +303,7 @@ class WriteBuffer:
         self._scans_avoid_drops = False  # Whether a dropped range is known to be unreadable.
         self.on_damage: Callable[[str], None] | None = None
         self.expected: ExpectedRows | None = None  # None without a WAL, and during its replay.
-        # Tells from a corrupt row's key and record whether the key is right.
+        # Tells whether the key of a row is right, if more than one bit of the row is wrong.
         self.is_key_intact: Callable[[bytes, bytes], bool] | None = None
         # With ``notes_reads``, these collect the gets and scans of records that have used the
         # engine, with their results, until ``protocol/replicas/read_checks.py`` takes them.
@@ -432,7 +433,8 @@ class WriteBuffer:
             if self.notes_reads:
                 self.read_keys[key] = stored
         elif stored == b"":
-            self.report_wrong_row(key)
+            if key < SPACE_RECORDS:  # Nothing can supply the node's own state again.
+                self.report_wrong_row(key)
         elif self.expected is not None and self.expected.is_wrong(key, stored):
             self.report_wrong_result(_wrong_row(key))
         return stored
@@ -596,13 +598,20 @@ class WriteBuffer:
                 intact.append((key, entry))
             elif not self.overrides(key):
                 # A corrupt key stands for an unknown record, and hides others from searches.
-                is_key_intact = self.is_key_intact
-                if not (
-                    key in self._quarantine or (is_key_intact and is_key_intact(key, stored[4:]))
-                ):
+                if not (key in self._quarantine or self._is_only_value_corrupt(key, stored)):
                     self.report_wrong_row(key)
                 self._add_to_quarantine(key)
         return intact
+
+    def _is_only_value_corrupt(self, key: bytes, stored: bytes) -> bool:
+        """Return whether a corrupt row that a scan has found can be repaired under its key."""
+        if key < SPACE_RECORDS or len(stored) <= 4:
+            return False
+        offset = flipped_byte(key + stored[4:], _unpack_crc(stored)[0])
+        if offset != NO_SINGLE_BIT:
+            return offset >= len(key)
+        is_key_intact = self.is_key_intact
+        return is_key_intact is not None and is_key_intact(key, stored[4:])
 
     def overrides(self, key: bytes) -> bool:
         """Return whether a memtable has a newer value or a delete for a key in the engine."""

@@ -37,7 +37,7 @@ FROM_MEMBERS = {
     "RecordsQuery", "RecordsResponse", "SubrangesQuery", "SubrangesResponse", "MissedKeysQuery",
     "MoveProgressReport", "MoveProgressQuery", "Prepare", "Promise", "Accept", "Accepted",
     "RequestVote", "RequestVoteResponse", "RaftWakeUp", "RaftTerms", "ChangesQuery",
-    "ChangesAnswer", "OccupancyQuery", "OccupancyResponse",
+    "ChangesAnswer", "OccupancyQuery", "OccupancyResponse", "DiskProbe", "DiskProbeResponse",
     "DescriptionQuery", "DescriptionResponse", "FenceQuery", "FenceResponse",
     "LogSurveyQuery", "LogSurveyResponse", "ReplicaReadQuery", "ReplicaReadResponse",
     "HistoryQuery", "HistoryResponse", "HistoryOffer", "HistoryOfferResponse",

@@ -32,7 +32,7 @@ from kvorum.errors import (
 )
 from kvorum.features.atomic.change_feed_start import StartSearch, ask_leader
 from kvorum.features.atomic.change_reader import ChangeReader
-from kvorum.features.atomic.leader_scan import scan_log
+from kvorum.features.atomic.leader_scan import CorruptRecord, scan_log
 from kvorum.features.atomic.raft.entry import parse_log_key
 from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.log import NO_LEADER_ID
@@ -373,10 +373,10 @@ class ChangeFeeds:
         ):
             try:
                 record = scan_log(core.store, log, table_id, start, end, log.applied_index)
-            except EngineFailed as error:
+            except (EngineFailed, CorruptRecord) as error:
                 client.send(
                     refused_frame(
-                        number, OVERLOADED, str(error) or "the storage engine is unavailable"
+                        number, OVERLOADED, str(error) or "this owner cannot read the log now"
                     )
                 )
                 return

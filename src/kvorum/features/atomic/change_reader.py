@@ -18,11 +18,12 @@ from kvorum.features.atomic.raft.entry import (
     EXPIRED,
     changed_table_of,
     changes_of,
+    log_key,
     previous_record_of,
     term_and_time,
 )
 from kvorum.features.atomic.raft.groups import RaftGroups
-from kvorum.features.atomic.raft.history import read_spared
+from kvorum.features.atomic.raft.history import end_of_spared, read_spared
 from kvorum.features.atomic.raft.log import RaftLog
 from kvorum.model.records.stored_record import record_offset
 from kvorum.model.tables import TableSettings
@@ -143,6 +144,9 @@ class ChangeReader:
             index = horizon
         if index >= horizon:
             index = index if read.is_full else self._read_entries(read, log, index)
+            whole_log = log_key(log.partition, 0), end_of_spared(log.partition)
+            if index == GONE and log.awaits_entry(*whole_log):
+                return NO_ANSWER
         else:
             index = GONE
         if index == GONE and self._core.store.buffer.unavailable_reason:

@@ -17,6 +17,7 @@ from collections.abc import Callable, Mapping
 from kvorum.errors import Refused
 from kvorum.features.atomic.change_feed import check_capacity
 from kvorum.features.atomic.change_feed_relay import RelayedRequest, RemoteConsumer
+from kvorum.features.atomic.entry_repair import EntryRepair
 from kvorum.features.atomic.history_handover import HistoryHandovers
 from kvorum.features.atomic.history_transfer import HistoryTransfers
 from kvorum.features.atomic.last_descriptions import LastDescriptions
@@ -49,7 +50,14 @@ from kvorum.wire.messages.log_history import (
     HistoryResponse,
 )
 from kvorum.wire.messages.occupancy import OccupancyQuery, OccupancyResponse
-from kvorum.wire.messages.raft import RaftTerms, RaftWakeUp, RequestVote, RequestVoteResponse
+from kvorum.wire.messages.raft import (
+    DiskProbe,
+    DiskProbeResponse,
+    RaftTerms,
+    RaftWakeUp,
+    RequestVote,
+    RequestVoteResponse,
+)
 from kvorum.wire.messages.replica_reads import (
     LogSurveyQuery,
     LogSurveyResponse,
@@ -66,6 +74,7 @@ class AtomicTables(Feature):
         "_replica",
         "_ring",
         "_waiting",
+        "entry_repair",
         "feeds",
         "groups",
         "handovers",
@@ -90,6 +99,7 @@ class AtomicTables(Feature):
         self.last_descriptions = LastDescriptions(core)
         self.log_surveys = LogSurveys(core, self.groups)
         self.histories = HistoryTransfers(core, self.groups)
+        self.entry_repair = EntryRepair(core, self.groups)
         self.handovers = HistoryHandovers(core, self.groups, self.histories)
         if not (self.groups.primary_region.is_here or self.groups.primary_region.is_moving_here):
             # Only the primary region keeps Raft logs. Drop any logs that are left over because the
@@ -108,6 +118,8 @@ class AtomicTables(Feature):
             RequestVoteResponse: handler,
             RaftWakeUp: handler,
             RaftTerms: handler,
+            DiskProbe: self.groups.hung_disks.on_probe,
+            DiskProbeResponse: self.groups.hung_disks.on_response,
             OccupancyQuery: self.occupancy.on_query,
             OccupancyResponse: self._core.queries.on_response,
             ReplicaReadQuery: self.replica_reads.on_query,
@@ -191,8 +203,10 @@ class AtomicTables(Feature):
 
     @override
     def on_probe_interval(self) -> None:
+        self.groups.retention.fit_disk(self._core.space.meter.capacity)
         self.groups.check_logs()
         self.histories.start_rounds()
+        self.entry_repair.start()
 
     @override
     def on_stop(self) -> None:

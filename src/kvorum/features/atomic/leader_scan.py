@@ -19,7 +19,7 @@ from kvorum.features.atomic.raft.entry import (
     records_of,
     term_and_time,
 )
-from kvorum.features.atomic.raft.history import read_spared
+from kvorum.features.atomic.raft.history import read_spared, spared_key
 from kvorum.features.atomic.raft.leader import RaftLeader
 from kvorum.features.atomic.raft.log import RaftLog
 from kvorum.model.cluster.ring import Ring
@@ -110,7 +110,8 @@ def read_log(
     """Read a table's next entries from a log, up to ``last_index``.
 
     The result starts later than requested if changes of the table may be missing, because entries
-    were discarded or are damaged. If the log ends before ``start``, the result starts at its end.
+    were discarded or are lost. If the log ends before ``start``, the result starts at its end.
+    Raises ``CorruptRecord`` if the next entry is being repaired.
     """
     partition = log.partition
     end_index = min(parse_log_key(end)[1], last_index + 1)
@@ -124,8 +125,10 @@ def read_log(
         spared = read_spared(
             store, partition, table_id, index, min(end_index, log.first_stored_index)
         )
-        index = spared.end
+        low, index = spared_key(partition, table_id, index), spared.end
         if spared.is_damaged:
+            if log.awaits_entry(low, spared_key(partition, table_id, index)):
+                raise CorruptRecord
             first, gap_time = log_key(partition, index), 0
         else:
             rows = [(log_key(partition, number), content) for number, content in spared.entries]
@@ -136,6 +139,8 @@ def read_log(
     found = scanned[0][0] if scanned else high
     if found != low and index >= log.first_stored_index:
         log.report_missing(index)
+        if not rows and log.awaits_entry(low, found):
+            raise CorruptRecord
     if first == low and found != low:
         first, index = found, parse_log_key(found)[1]
         gap_time = term_and_time(scanned[0][1])[1] if scanned else 0

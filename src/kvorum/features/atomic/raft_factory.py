@@ -9,6 +9,7 @@ from functools import partial
 from kvorum.features.atomic.raft.apply import StateMachine
 from kvorum.features.atomic.raft.cross_checks import CrossChecks
 from kvorum.features.atomic.raft.groups import RaftGroups
+from kvorum.features.atomic.raft.hung_disks import HungDisks
 from kvorum.features.atomic.raft.log import RaftLog
 from kvorum.features.atomic.raft.primary_region import PrimaryRegion
 from kvorum.features.atomic.raft.retention import Retention
@@ -59,7 +60,7 @@ def create_raft_groups(
         awaited_witnesses=core.rollbacks.awaited,
         peer_features=core.peer_features,
         clocks=core.clocks,
-        sync_watch=core.sync_watch,
+        hung_disks=HungDisks(core),
         refills=core.refills,
         space=core.space,
         start_repair=partial(_start_repair, core),

@@ -23,7 +23,12 @@ from typing import Any, Final
 
 from xxhash import xxh3_64_digest
 
-from kvorum.features.atomic.leader_scan import LOG_SCAN_BYTES, LOG_SCAN_ENTRIES, read_log
+from kvorum.features.atomic.leader_scan import (
+    LOG_SCAN_BYTES,
+    LOG_SCAN_ENTRIES,
+    CorruptRecord,
+    read_log,
+)
 from kvorum.features.atomic.mutations import expires_by, is_alive
 from kvorum.features.atomic.owner_quorum import OwnerQuorum
 from kvorum.features.atomic.prefetch import prefetch_live
@@ -301,7 +306,10 @@ class ReplicaReads:
     def _scan_log(self, log: RaftLog, table_id: bytes, start: bytes, end: bytes) -> bytes | None:
         if min(parse_log_key(end)[1] - 1, log.last_index) > log.applied_index:
             return None
-        result = read_log(self._core.store, log, table_id, start, end, log.applied_index)
+        try:
+            result = read_log(self._core.store, log, table_id, start, end, log.applied_index)
+        except CorruptRecord:
+            return None
         if parse_log_key(start)[1] > log.last_index:
             return encode_scan_result(result)  # It is empty, and tells where the log ends.
         if result.start != start:

@@ -15,6 +15,7 @@ class Handover:
     def __init__(self, core: Core) -> None:
         self._core = core
         self._owners: list[int] = []  # The other owners, while their comparisons count.
+        self._was_finished = False  # As of the previous round.
         self.obstacle = ""  # The data that keeps the handover from finishing, if there is any.
 
     def survey(self) -> RefillSurvey:
@@ -31,17 +32,19 @@ class Handover:
         return self.can_serve and not self._core.store.buffer.has_unreadable_rows
 
     def interrupt(self) -> None:
-        self._owners = []
+        self._owners, self._was_finished = [], False
 
     def advance(self, owners: list[int]) -> bool:
         core = self._core
         if owners != self._owners or not self._are_responsive():
-            self._owners = owners
+            self._owners, self._was_finished = owners, False
             for owner in owners:
                 core.anti_entropy.on_open(owner)
         elif core.stale_copies.count:
             core.stale_copies.discard_superseded()
-        return self.is_finished()
+        # The owners sync the records only after receiving them, and confirm that in the next round.
+        was_finished, self._was_finished = self._was_finished, self.is_finished()
+        return was_finished and self._was_finished
 
     def _are_responsive(self) -> bool:
         links = [self._core.env.links.get(owner) for owner in self._owners]

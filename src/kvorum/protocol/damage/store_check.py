@@ -17,6 +17,7 @@ The check blocks the event loop, because the node must not send anything before 
 """
 
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Final
 
 from kvorum.model.keyspace import SPACE_RAFT_STATE
@@ -27,6 +28,7 @@ from kvorum.protocol.replicas.partition_state import FIRST_GENERATION
 from kvorum.protocol.replicas.scanner import Scanner
 from kvorum.storage.engine import EngineDamaged, Rows
 from kvorum.storage.flush import sync_now
+from kvorum.storage.store import Store
 
 CHUNK_ROWS: Final = 1024
 BLOCK_LEAVES: Final = 16  # The number of leaves whose records are in memory at the same time.
@@ -99,12 +101,15 @@ def _salvage(core: Core, leaf: int, rows: Rows | None) -> None:
     partition = core.partitions.get(leaf >> core.ring.shift)
     if rows is not None and trees.stale[leaf]:
         return  # There is no hash to compare with. The scrub computes it.
+    if partition.complete:
+        core.refills.lost_only_records.add(partition.number)
     # The partition is marked first, so that a crash cannot hide the loss.
     core.catch_up.clear_complete_flag(partition.number)
-    if rows is None:
-        rows = store.buffer.mask_unreadable(low, high)
-    elif store.buffer.holds_damaged(low, high):
+    if rows is not None and store.buffer.holds_damaged(low, high):
         return  # A corrupt row explains the difference. The scrub recomputes the leaf.
+    if rows is None:
+        readable = _readable_ends(store, low, high)
+        rows = sorted((readable | dict(store.buffer.mask_unreadable(low, high))).items())
     elif partition.dropped != FIRST_GENERATION:
         rows = _without_doubtful(core, leaf, rows)
     store.drop_range(low, high)
@@ -112,6 +117,17 @@ def _salvage(core: Core, leaf: int, rows: Rows | None) -> None:
     for key, stored in rows:
         core.records.write(key, None, stored)
     core.records.table_stats.is_estimate = True
+
+
+def _readable_ends(store: Store, low: bytes, high: bytes) -> dict[bytes, bytes]:
+    """Return the rows before and after the part of a range that the engine cannot read."""
+    rows: dict[bytes, bytes] = {}
+    for reverse in (False, True):
+        scanner = Scanner(store, low, high, reverse)
+        with suppress(EngineDamaged):
+            while not scanner.done:
+                rows.update(scanner.read(1))
+    return rows
 
 
 def _without_doubtful(core: Core, leaf: int, rows: Rows) -> Rows:

@@ -34,6 +34,7 @@ from kvorum.model.cluster.topology import (
     decode_topology,
     encode_topology,
 )
+from kvorum.model.keyspace import KEY_DISK_PROBE, SPACE_LOG
 from kvorum.protocol.core import Core
 from kvorum.storage.damage_report import DamageReport, RepairStage
 from kvorum.wire.framing import PROTOCOL_VERSION, PROTOCOL_VERSION_MIN
@@ -186,10 +187,14 @@ class Refills:
     def __init__(self, core: Core) -> None:
         self._core = core
         self.report = DamageReport()  # This node's own damage. The runtime maintains it.
+        # The partitions that are incomplete only for lack of records, so that no vote is missing.
+        self.lost_only_records: set[int] = set()
         self._peers: dict[int, tuple[int, str]] = {}  # The time and reason of each last question.
         # The members that have closed their last connection themselves. A member that has become
         # silent instead may have accepted writes behind a network partition.
         self._stopped: set[int] = set()
+        self._asked_at: dict[int, int] = {}  # The log position at each member's last question.
+        self._quarantined_at: dict[int, int] = {}  # The count of corrupt rows at that time.
 
     def lacks_records(self, partition: int) -> bool:
         """Return whether damage has cost this node records that it has not fetched again yet.
@@ -222,10 +227,35 @@ class Refills:
             problem = "has not received all of its data yet"
         elif shared and core.store.buffer.has_storage_fault:
             problem = f"refuses writes: {core.store.refusal}"
+        elif any(key.startswith(SPACE_LOG) for key in core.store.buffer.quarantined()):
+            problem = "has corrupt changes that it may need from this node"
+        elif shared and not hello.damage and self._has_found_corruption(member):
+            problem = "has just found corrupt records that it may need from this node"
+        elif shared and not hello.damage and not self._has_synced_for(member):
+            problem = "has not synced its latest writes yet"
         elif shared and hello.damage and not self._has_caught_up_with(member):
             problem = "may lack writes that only this node has"
         code = INTACT if self.report.stage is RepairStage.DONE else ROLE_DAMAGED
         return RefillResponse(code, problem, not problem, encode_topology(core.ring.topology))
+
+    def _has_found_corruption(self, member: int) -> bool:
+        """Return whether this node has quarantined a row since a member's previous question."""
+        count = self._core.store.buffer.quarantine_count
+        before, self._quarantined_at[member] = self._quarantined_at.get(member, count), count
+        return before != count
+
+    def _has_synced_for(self, member: int) -> bool:
+        """Return whether all writes up to a member's previous question are on this node's disk.
+
+        A member must not give up its files while this disk hangs, which only a write can reveal.
+        """
+        store = self._core.store
+        position = self._asked_at.get(member)
+        if position is not None and store.durable_position < position:
+            return store.volatile
+        store.delete(KEY_DISK_PROBE)
+        self._asked_at[member] = store.position
+        return position is not None
 
     def _has_caught_up_with(self, member: int) -> bool:
         """Return whether this node had compared all records with a member when that one stopped."""
@@ -236,6 +266,7 @@ class Refills:
         """Forget a member's damage, which the member now reports itself."""
         self._peers.pop(member, None)
         self._stopped.discard(member)
+        self._asked_at.pop(member, None)
 
     def on_data_closed(self, member: int) -> None:
         status, link = self._core.members.of(member), self._core.env.links.get(member)

@@ -29,6 +29,7 @@ from kvorum.model.key_hashing import (
     locate,
     table_id_of,
 )
+from kvorum.model.keyspace import SPACE_LOG
 from kvorum.model.merkle import LEAVES, MerkleTrees, leaf_of, leaf_start
 from kvorum.model.records.stored_record import HEAD_BYTES, partition_key_of
 from kvorum.protocol.replicas.scanner import ROWS_MAX, Scanner
@@ -97,8 +98,14 @@ class ReadChecks:
         buffer.is_key_intact = self._is_key_intact
 
     def _is_key_intact(self, key: bytes, stored: bytes) -> bool:
-        """Return whether the key of a corrupt row is provably the one that it was stored under."""
-        if len(key) != SORT_KEY_OFFSET or len(stored) <= HEAD_BYTES:
+        """Return whether a row with several wrong bits has the key that it was stored under.
+
+        A sort key lies between the hashes of the partition key and the partition key itself. If
+        those two still agree, a damaged stretch of the file has not reached the sort key.
+        """
+        if key.startswith(SPACE_LOG):
+            return True  # The log notices a missing entry, because its indexes are consecutive.
+        if not key.startswith(SPACE_RECORDS) or len(stored) <= HEAD_BYTES:
             return False
         table_id = table_id_of(key)
         table = self._registry.by_id(table_id)
@@ -108,7 +115,9 @@ class ReadChecks:
             and table.name == consumer.receipts_table
         ):
             table_id = consumer.table_id  # Receipts are hashed like the records that they describe.
-        location = key[len(SPACE_RECORDS) : TABLE_ID_OFFSET] + key[SECOND_HASH_OFFSET:]
+        location = (
+            key[len(SPACE_RECORDS) : TABLE_ID_OFFSET] + key[SECOND_HASH_OFFSET:SORT_KEY_OFFSET]
+        )
         return location == locate(self._hash_key, table_id, partition_key_of(stored))
 
     def check_reads(self) -> None:

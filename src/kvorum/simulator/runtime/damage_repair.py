@@ -116,6 +116,7 @@ class SimulatedRepair:
         if peer.process is None:
             return peer.repair.survey.respond(question) if peer.repair.survey else None
         response = peer.process.node.handshakes.on_hello(question)
+        peer.process.wake(world.schedule.now)  # The response can have caused a write.
         return response if isinstance(response, RefillResponse) else None
 
     def _call_operator(self) -> None:

@@ -55,4 +55,13 @@ class RaftTerms(Message, tag=143):
     terms: list[tuple[int, int]]  # Pairs of a partition and the sender's current term for it.
 
 
+class DiskProbe(Message, tag=460):
+    """Says that the sender's disk hangs, and asks the receiver to write and sync something."""
+
+
+class DiskProbeResponse(Message, tag=461):
+    """Says that the sync which a ``DiskProbe`` asked for has finished."""
+
+
+HungDiskMessage = DiskProbe | DiskProbeResponse
 RaftMessage = RequestVote | RequestVoteResponse | RaftWakeUp | RaftTerms

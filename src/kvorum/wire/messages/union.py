@@ -64,7 +64,7 @@ from kvorum.wire.messages.log_history import (
 from kvorum.wire.messages.membership_changes import MembershipMessage
 from kvorum.wire.messages.occupancy import OccupancyQuery, OccupancyResponse
 from kvorum.wire.messages.paxos import PaxosMessage
-from kvorum.wire.messages.raft import RaftMessage
+from kvorum.wire.messages.raft import HungDiskMessage, RaftMessage
 from kvorum.wire.messages.ranges import RangeAnswer, RangeQuery
 from kvorum.wire.messages.read_your_writes import AfterQuery
 from kvorum.wire.messages.reaping import ReapMessage
@@ -138,6 +138,7 @@ Control = (
     | WaitQuery
     | WaitAnswer
     | RaftMessage
+    | HungDiskMessage
     | LoadQuery
     | LoadResponse
     | SlownessNotice

@@ -115,8 +115,8 @@ is b's term with the counter 2, and ``#3`` is the third entry of the log. For th
     stops. Here, a node whose disk hangs, is full or has a corrupt record remains reachable. It
     therefore appoints a successor and does not campaign (``RaftGroups.must_hand_over``). A node
     whose disk is nearly exhausted also refuses entries, if the others have a majority without it.
-    Traces: ``leader_disk_hangs``, ``leader_disk_is_full``, ``leader_finds_corrupt_record``,
-    ``corrupt_record_awaits_repair``.
+    Traces: ``leader_disk_hangs``, ``all_disks_hang``, ``leader_disk_is_full``,
+    ``leader_finds_corrupt_record``, ``corrupt_record_awaits_repair``.
 
 15. **A follower catches up only as fast as its link allows.** After a failure, the leader probes
     with an empty request. It then keeps a limited number of bytes in flight, unless a request is

@@ -28,8 +28,9 @@ they have been in sync and have completed anti-entropy with the current primary 
 **Leadership transfer.** The first owner of a partition should be its leader, so that all nodes have
 an equal load. Any other leader transfers the leadership back to it, for one partition in each probe
 interval. A leader that the other owners find slow (``features/slow_peers.py``) hands its partitions
-to the next owner, many at a time. A leader steps down if its disk hangs or is full, or if it finds
-a corrupt record. It appoints a successor as soon as a request needs one.
+to the next owner, many at a time. A leader steps down if its disk is full, or if it finds a corrupt
+record. It appoints a successor as soon as a request needs one. A leader whose disk hangs cannot
+vote, so it leads until the other owners are able to elect a successor (``hung_disks.py``).
 """
 
 from collections import deque
@@ -53,6 +54,7 @@ from kvorum.features.atomic.raft.append_entries import (
 )
 from kvorum.features.atomic.raft.apply import StateMachine
 from kvorum.features.atomic.raft.cross_checks import Comparison, CrossChecks
+from kvorum.features.atomic.raft.hung_disks import HungDisks
 from kvorum.features.atomic.raft.leader import RaftLeader
 from kvorum.features.atomic.raft.log import (
     NEVER,
@@ -81,7 +83,6 @@ from kvorum.protocol.peer_features import PeerFeatures
 from kvorum.protocol.replicas.catch_up import CatchUp
 from kvorum.protocol.replicas.partition_state import WRITABLE_STATES, Partitions, ReplicaRole
 from kvorum.protocol.requests.replica_set import ReplicaSets
-from kvorum.protocol.sync_watch import SyncWatch
 from kvorum.protocol.timers import Timers
 from kvorum.storage.prefetch import Wait
 from kvorum.storage.store import Store
@@ -161,7 +162,6 @@ class RaftGroups:
         "_started_at",
         "_store",
         "_stored_states",
-        "_sync_watch",
         "_timers",
         "_wake_ups",
         "active_leaders",
@@ -169,6 +169,7 @@ class RaftGroups:
         "config",
         "cross_checks",
         "env",
+        "hung_disks",
         "leaders",
         "me",
         "primary_region",
@@ -200,7 +201,7 @@ class RaftGroups:
         awaited_witnesses: dict[int, None],
         peer_features: PeerFeatures,
         clocks: PeerClocks,
-        sync_watch: SyncWatch,
+        hung_disks: HungDisks,
         space: DiskSpace,
         refills: Refills,
         start_repair: Callable[[int], None],
@@ -235,7 +236,7 @@ class RaftGroups:
         self._started_at: int = handshakes.steady
         self._awaited_witnesses = awaited_witnesses  # See ``Rollbacks.awaited``.
         self._clocks = clocks
-        self._sync_watch = sync_watch
+        self.hung_disks = hung_disks
         self._space = space
         self._refills = refills
         self._start_repair = start_repair
@@ -329,7 +330,10 @@ class RaftGroups:
         elif not log.is_readable:
             log.load_entries()
         if log.is_uninitialized:
-            log.is_voting = self.primary_region.is_here and self._partitions.get(partition).complete
+            log.is_voting = self.primary_region.is_here and (
+                self._partitions.get(partition).complete
+                or partition in self._refills.lost_only_records
+            )
         self.active_logs[partition] = None
         return log
 
@@ -530,7 +534,7 @@ class RaftGroups:
         return (
             (
                 self._store.buffer.has_storage_fault
-                or self._sync_watch.hung_us > 0
+                or self.hung_disks.is_own_hung
                 or self._refills.lacks_records(partition)
                 or self._space.sits_out(partition)
                 or self._awaits_witness(partition)
@@ -552,7 +556,11 @@ class RaftGroups:
             return
         for owner in self.ring.owners(partition):
             link = self.env.links.get(owner)
-            if link is not None and link.alive and not link.silent:
+            if (
+                link is not None
+                and link.alive
+                and not (link.silent or self.hung_disks.hangs(owner))
+            ):
                 self._next_appointment_at[partition] = now + HEARTBEAT_RESPONSE_TIMEOUT_US
                 self.env.send(owner, RaftWakeUp(partition))
                 return
@@ -642,10 +650,13 @@ class RaftGroups:
         if term > log.term:
             self.enter_term(log, term)
 
-    def campaign(self, log: RaftLog, transferred_by: int = NO_LEADER_ID) -> None:
+    def campaign(
+        self, log: RaftLog, transferred_by: int = NO_LEADER_ID, is_needed: bool = False
+    ) -> None:
         """Start an election, unless one has started recently or this node cannot win it.
 
         ``transferred_by`` is the leader that has handed its leadership to this node, if any.
+        ``is_needed`` says that another candidate lacks entries which this node has.
         """
         partition = log.partition
         if (
@@ -655,8 +666,8 @@ class RaftGroups:
             or self.primary_region.missing_majority(partition)
             or (not log.is_voting and self._partitions.behind[partition])
             or not log.is_readable
-            or self._sync_watch.hung_us
-            or self._refills.lacks_records(partition)
+            or self.hung_disks.is_own_hung
+            or (self._refills.lacks_records(partition) and not is_needed)
             or self._clocks.is_waiting
             or self._awaits_repair(partition)
             or self._space.sits_out(partition)
@@ -699,7 +710,11 @@ class RaftGroups:
     def on_elected(self, log: RaftLog) -> None:
         """Resume the waiting requests after this node has won an election."""
         self._reset_election_timeout(log.partition)
-        self._on_leader(log)
+        if self._refills.lacks_records(log.partition):
+            # This node serves nothing, and leads only until a follower has its entries.
+            self.leaders.pop(log.partition, None)
+        else:
+            self._on_leader(log)
 
     def reachable_leader(self, log: RaftLog) -> int:
         """Return the member id of the known leader if it is reachable, or else ``NO_LEADER_ID``."""
@@ -841,7 +856,7 @@ class RaftGroups:
             # that has already won only seems to be behind, because its entries use another
             # connection and have overtaken this request.
             self._next_election_at.pop(partition, None)
-            self.campaign(log)
+            self.campaign(log, is_needed=True)
 
     def _on_vote(self, member: int, vote: RequestVoteResponse) -> None:
         """Handle the response to a RequestVote request."""
@@ -1074,6 +1089,9 @@ class RaftGroups:
         if leader is not None and log.role is Role.LEADER:
             self.state_machine.apply(log, leader.commit_index)
             leader.send_commit_index()
+            if partition not in self.leaders:
+                self._end_interim_leadership(leader)
+                return
         elif self._needs_leader(log):
             leader_id = self.reachable_leader(log)
             if leader_id == NO_LEADER_ID:
@@ -1103,6 +1121,17 @@ class RaftGroups:
                 self._resting.add(partition)
                 heappush(self._wake_ups, (log.oldest_put_time + put_id_lifetime_us, partition))
 
+    def _end_interim_leadership(self, leader: RaftLeader) -> None:
+        """Pass on a leadership that this node has taken only to replicate its entries."""
+        partition = leader.log.partition
+        for owner in self.primary_region.owners(partition):
+            if leader.can_transfer_to(owner) and self.env.reaches(owner):
+                self.step_down(leader.log)
+                self.env.send(owner, RaftWakeUp(partition))
+                return
+        if not self._refills.lacks_records(partition):
+            self.step_down(leader.log)
+
     def _is_stalled(self, log: RaftLog) -> bool:
         """Return whether a follower has unapplied entries although its leader has gone quiet.
 
@@ -1118,15 +1147,21 @@ class RaftGroups:
 
     def _transfer_leadership(self) -> None:
         """Hand one leadership to its preferred leader, or many if this node is slow."""
+        if self.hung_disks.is_own_hung:
+            self.hung_disks.send_probes()
+            for leader in self.leaders.values():
+                self._offer_leadership(leader)
+            return
         transfers = 0
         for partition, leader in list(self.leaders.items()):
-            if self._sync_watch.hung_us and self.must_hand_over(partition):
-                self.step_down(leader.log)
-                continue
             first_owner = self.primary_region.preferred_leader(partition)
             if leader.has_taken_over_from(first_owner, self.env.now - CORRUPT_PAUSE_US):
                 continue  # That owner may still refuse to campaign, which would leave no leader.
-            if first_owner != self.me and leader.can_transfer_to(first_owner):
+            if (
+                first_owner != self.me
+                and leader.can_transfer_to(first_owner)
+                and not self.hung_disks.hangs(first_owner)
+            ):
                 self.step_down(leader.log)
                 self._next_election_at[partition] = self.env.now + 2 * self._election_timeout_us
                 self.env.send(first_owner, RaftWakeUp(partition))
@@ -1134,6 +1169,24 @@ class RaftGroups:
                 is_urgent = self.primary_region.is_too_slow_to_lead(partition)
                 if transfers >= (URGENT_TRANSFERS_MAX if is_urgent else 1):
                     return
+
+    def _offer_leadership(self, leader: RaftLeader) -> None:
+        """Ask a follower to campaign, if it can win without this node's vote.
+
+        This node remains the leader until it hears of the new term.
+        """
+        partition = leader.log.partition
+        owners = self.primary_region.owners(partition)
+        voters = [
+            follower
+            for follower in leader.followers
+            if follower.member in owners
+            and follower.is_voting
+            and self.hung_disks.works(follower.member)
+        ]
+        if 2 * len(voters) > len(owners):
+            successor = max(voters, key=lambda follower: follower.match_index)
+            self.env.send(successor.member, RaftWakeUp(partition))
 
     def _needs_leader(self, log: RaftLog) -> bool:
         """Return whether a log has work that only a leader can finish."""

@@ -182,6 +182,7 @@ class RaftLog:
         "leader_contact_at",
         "leader_id",
         "leadership",
+        "lost_entries",
         "max_record_index",
         "min_match_index",
         "partition",
@@ -231,6 +232,8 @@ class RaftLog:
         # While the history is incomplete: the tables whose older changes must not be fetched,
         # because this replica has discarded newer ones.
         self.trimmed_tables: dict[bytes, None] = {}
+        # The keys of the corrupt entries that no other replica has (``entry_repair.py``).
+        self.lost_entries: dict[bytes, None] = {}
         # The latest topology version (epoch) in which this replica had the leader's entire log.
         self.in_sync_epoch = NEVER
         # Whether this object is only a placeholder, because the node has stored no Raft log for the
@@ -333,11 +336,18 @@ class RaftLog:
             self._store.drop_range(end_key, high)
 
     def report_missing(self, index: int) -> None:
-        """Report the store as damaged, because it lacks an entry that this log should have."""
-        self._store.buffer.report_damage(
-            f"the storage engine has lost entry {index} of the Raft log of partition "
-            f"{self.partition}"
-        )
+        """Report the store as damaged, unless the entry that a read has missed is only corrupt."""
+        buffer, key = self._store.buffer, self._key(index)
+        if not buffer.holds_damaged(key, key + b"\0"):
+            buffer.report_damage(
+                f"the storage engine has lost entry {index} of the Raft log of partition "
+                f"{self.partition}"
+            )
+
+    def awaits_entry(self, low: bytes, high: bytes) -> bool:
+        """Return whether a range of keys has a corrupt entry that another replica may supply."""
+        quarantined = self._store.buffer.quarantined()
+        return any(low <= key < high and key not in self.lost_entries for key in quarantined)
 
     def _key(self, index: int) -> bytes:
         return log_key(self.partition, index)
@@ -602,6 +612,19 @@ class RaftLog:
         if self.compacted_index > compacted_before:
             self.save()
         return expired < len(points) or self._bytes_since_point > 0
+
+    def compact_past(self, index: int) -> None:
+        """Compact all applied entries, if a corrupt one at this index is still among them."""
+        if not self.compacted_index < index <= self.applied_index:
+            return
+        # If the last applied entry is the corrupt one, later entries decide elections anyway.
+        self.compacted_term = self.term_at(self.applied_index) or self.compacted_term or 1
+        self.compacted_index = self.applied_index
+        size = sum([len(entry) for entry, _ in self.unapplied])
+        self.retained_bytes += self.size_bytes - size
+        self._clear_compaction_points()
+        self.size_bytes = self._bytes_since_point = size
+        self.save()
 
     @property
     def awaits_compaction_point(self) -> bool:

@@ -24,6 +24,9 @@ EXPIRY_STEPS: Final = 144
 # The limit with the memory engine. It is small because the entries outlive their tables, so that a
 # test suite which creates and deletes tables would fill any limit.
 VOLATILE_RETAINED_BYTES_MAX: Final = 32 << 20
+# On a small disk, the limit is this fraction of the store's capacity, but at least the given size.
+DISK_DIVISOR: Final = 4
+SMALL_DISK_BYTES_MIN: Final = 8 << 20
 # Changes that nobody can read are discarded once a node's entries take this fraction of its limit.
 UNREAD_NODE_DIVISOR: Final = 256
 UNREAD_LOG_DIVISOR: Final = 1 << 18  # The same for the unreadable changes in one log.
@@ -51,6 +54,7 @@ class Retention:
 
     __slots__ = (
         "_bytes",
+        "_disk_limit",
         "_store",
         "_table_bytes",
         "_unopened",
@@ -68,6 +72,7 @@ class Retention:
         self.bytes_max: int = RETAINED_CHANGES_BYTES.value
         if store.volatile:
             self.bytes_max = min(self.bytes_max, VOLATILE_RETAINED_BYTES_MAX)
+        self._disk_limit = 0  # The highest limit that the disk has allowed since the start.
         self._bytes = 0  # The sum of ``accounted_bytes`` over all logs.
         # The sums of ``accounted_table_bytes`` over all logs, by ``_share_key``.
         self._table_bytes: dict[bytes, int] = {}
@@ -76,6 +81,19 @@ class Retention:
     def size_bytes(self) -> int:
         """The size of the old entries in all logs."""
         return self._bytes + sum(self._unopened.values())
+
+    def fit_disk(self, capacity: int) -> None:
+        """Adapt the limit to the store's capacity, which is 0 if it is unknown.
+
+        The limit never falls while the node runs. Otherwise, another program that fills the disk
+        for a minute would cost consumers their changes.
+        """
+        limit = min(
+            max(capacity // DISK_DIVISOR, SMALL_DISK_BYTES_MIN), RETAINED_CHANGES_BYTES.value
+        )
+        if capacity and limit > self._disk_limit:
+            self.bytes_max = limit if self._disk_limit else min(limit, self.bytes_max)
+            self._disk_limit = limit
 
     def renew_budget(self, interval_ms: int) -> None:
         self.count_budget = COUNTED_PER_SECOND * interval_ms // 1000

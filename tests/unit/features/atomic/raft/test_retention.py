@@ -177,6 +177,16 @@ def test_spared_entries_expire_like_the_others():
 # Size.
 
 
+def test_limit_is_a_quarter_of_a_small_disk_and_ignores_other_programs():
+    one = Retention(store_on(Disk(), DurableMemoryEngine()), unread_changes())
+    limits = []
+    for capacity in (0, 128 << 20, 20 << 20, 256 << 20, 1 << 40):
+        one.fit_disk(capacity)
+        limits.append(one.bytes_max >> 20)
+    most = RETAINED_CHANGES_BYTES.value >> 20
+    assert limits == [most, 32, 32, 64, most]
+
+
 def test_memory_engine_has_the_smaller_limit():
     stores = store_on(None, MemoryEngine()), store_on(Disk(), DurableMemoryEngine())
     limits = [Retention(store, unread_changes()).bytes_max for store in stores]

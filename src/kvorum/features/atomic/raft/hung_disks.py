@@ -1,0 +1,66 @@
+"""Finds out whether the other owners can elect a leader without a node whose disk hangs.
+
+An election needs a sync on a majority of the owners, but reads need none. If several disks hang, as
+when they share a device, a leader that gave up its role would therefore only stop the reads. An
+idle node cannot know that its disk hangs, so the node whose disk hangs asks its peers for a sync.
+
+The question cannot be a log entry, because reads would wait for that entry to be committed.
+"""
+
+from typing import Final
+
+from kvorum.model.keyspace import KEY_DISK_PROBE
+from kvorum.protocol.core import Core
+from kvorum.wire.messages.raft import DiskProbe, DiskProbeResponse
+
+VALID_INTERVALS: Final = 2  # A probe or a response counts for this many probe intervals.
+
+
+class HungDisks:
+    """What this node knows about hung disks: its own, and those of the other owners."""
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self._valid_us = VALID_INTERVALS * core.config.probe_interval_ms * 1000
+        # By member: until when its disk is known to work, and until when it is known to hang.
+        self._works_until: dict[int, int] = {}
+        self._hangs_until: dict[int, int] = {}
+        self._syncing_for: set[int] = set()  # The members whose probes await this node's disk.
+
+    @property
+    def is_own_hung(self) -> bool:
+        return self._core.sync_watch.hung_us > 0
+
+    def works(self, member: int) -> bool:
+        """Return whether a member has just finished a sync that this node has asked for."""
+        env = self._core.env
+        return env.now < self._works_until.get(member, 0) and env.reaches(member)
+
+    def hangs(self, member: int) -> bool:
+        return self._core.env.now < self._hangs_until.get(member, 0)
+
+    def send_probes(self) -> None:
+        """Ask the other owners for a sync, if this node's disk hangs."""
+        core = self._core
+        if self.is_own_hung:
+            for member in core.anti_entropy.sessions:
+                if not core.ring.is_remote(member) and core.peer_features.handles(
+                    member, DiskProbe
+                ):
+                    core.env.send(member, DiskProbe())
+
+    def on_probe(self, member: int, probe: DiskProbe) -> None:
+        core = self._core
+        self._hangs_until[member] = core.env.now + self._valid_us
+
+        def respond() -> None:
+            self._syncing_for.discard(member)
+            core.env.send(member, DiskProbeResponse())
+
+        if core.store.writable and member not in self._syncing_for:
+            self._syncing_for.add(member)
+            core.store.delete(KEY_DISK_PROBE)
+            core.when_durable.then(respond)
+
+    def on_response(self, member: int, response: DiskProbeResponse) -> None:
+        self._works_until[member] = self._core.env.now + self._valid_us
