@@ -1,0 +1,80 @@
+"""Two overlapping accidents leave callers no worse off, and the checks catch harmful reactions."""
+
+import pytest
+from msgspec.structs import replace
+
+from kvorum.admin import availability
+from kvorum.admin.availability import _outage_seen_by
+from kvorum.features.atomic.raft.groups import RaftGroups
+from kvorum.protocol.damage.handover import Handover
+from kvorum.protocol.members.refills import RefillSurvey, Verdict
+from kvorum.simulator.runtime.damage_repair import SimulatedRepair
+from kvorum.simulator.simulation import checker_of
+from tests.support.accidents.plans import ALL, Accident, AccidentPlan, draw_accidents
+from tests.support.accidents.run import Run
+
+pytestmark = pytest.mark.long
+
+
+@pytest.mark.parametrize("seed", range(1, 41))
+def test_seed_passes(seed):
+    assert Run(draw_accidents(seed)).run() == []
+
+
+def refills_without_a_handover(patch):
+    patch.setattr(Handover, "is_finished", lambda self: True)
+    patch.setattr(RefillSurvey, "verdict", lambda self, responses: Verdict.REFILL)
+
+
+def stays_down_until_all_owners_are_up(patch):
+    may_start = SimulatedRepair.may_start
+
+    def waits(self):
+        others = [one for one in self._machine.world.machines.values() if one is not self._machine]
+        is_blocked = self.report.is_in_place and not all(one.process for one in others)
+        return not is_blocked and may_start(self)
+
+    patch.setattr(SimulatedRepair, "may_start", waits)
+
+
+def steps_down_without_a_successor(patch):
+    patch.setattr(
+        RaftGroups, "_offer_leadership", lambda self, leader: leader_steps_down(self, leader)
+    )
+
+
+def leader_steps_down(groups, leader):
+    groups._timers.at(groups.env.now, lambda: groups.step_down(leader.log))
+
+
+def status_ignores_the_old_owners(patch):
+    def settled(topology):
+        entries = tuple(replace(one, next_owners=(), last_owners=()) for one in topology.partitions)
+        return replace(topology, partitions=entries)
+
+    patch.setattr(
+        availability,
+        "_outage_seen_by",
+        lambda topology, *rest: _outage_seen_by(settled(topology), *rest),
+    )
+
+
+MISTAKES = [
+    (refills_without_a_handover, "lost", 2, ("kill", "b"), ("hidden row", "a", 3)),
+    (stays_down_until_all_owners_are_up, "unavailable", 3, ("kill", "c"), ("hidden row", "a", 1)),
+    (steps_down_without_a_successor, "worse", 3, ("hung disk", ALL), ("wrong clock", "a", 0)),
+    (status_ignores_the_old_owners, "status", 6, ("replacement", "f"), ("kill", "e", None)),
+]
+
+
+@pytest.mark.parametrize(("mistake", "check", "nodes", "first", "second"), MISTAKES)
+def test_harmful_reaction_is_caught(mistake, check, nodes, first, second):
+    for seed in range(1, 6):
+        plan = AccidentPlan(seed, nodes, (Accident(*first), Accident(*second)))
+        with pytest.MonkeyPatch.context() as patch:
+            mistake(patch)
+            failures = Run(plan).run()
+        if check in map(checker_of, failures):
+            assert Run(plan).run() == []
+            return
+    pytest.fail(f"no seed fails the check {check!r}")

@@ -1,0 +1,149 @@
+"""Injects accidents into a simulated cluster, and records which replicas they have touched."""
+
+from collections import defaultdict
+
+from kvorum.model.keyspace import SPACE_LOG, SPACE_RAFT_STATE, SPACE_RECORDS
+from kvorum.protocol.inspection.status import summary_of
+from kvorum.protocol.members.refills import is_refilled
+from kvorum.simulator.faults.membership_changes import add_member, decommission
+from kvorum.simulator.plans.plan import SECOND, PlannedFault
+from kvorum.simulator.runtime.machine import SUMMARY_LOSS_PERIOD, UNLIMITED_BYTES
+from kvorum.storage.damage_report import RepairStage
+from kvorum.storage.wal_replay import segment_number
+from tests.support.accidents.plans import ALL
+
+HUNG_SECONDS = 150  # Longer than the checks take.
+ROW_SPACES = {"corrupt change": SPACE_LOG, "lost vote": SPACE_RAFT_STATE}
+
+
+class Faults:
+    """The accidents of one run. Nodes are identified by their member ids."""
+
+    def __init__(self, cluster, random):
+        self._cluster, self._world, self._random = cluster, cluster._world, random
+        self.down, self.hung, self.full = set(), set(), set()
+        self.forgetful = set()  # The nodes that may have lost any part of their Raft state.
+        self.touched = defaultdict(set)  # By the key of a row, the nodes on which it is damaged.
+        self.lost_logs = set()  # The nodes that may have lost any write.
+        self._first_rows = {}
+        # A node keeps the summary of its records, as after any restart other than an upgrade.
+        self._world.plan.faults = tuple(PlannedFault(0, "hidden_rows", one) for one in range(1, 9))
+
+    def remember_rows(self):
+        """Keep the current rows, so that an accident can bring them back."""
+        for machine in self._world.machines.values():
+            self._flush(machine)
+            self._first_rows[machine.member] = dict(machine.engine.records)
+
+    def inject(self, accident):
+        world = self._world
+        self._cluster.record_step(f"accident: {accident}")
+        # A node that has given up its files is not an intact replica until it has caught up.
+        self.forgetful |= {one.member for one in world.machines.values() if _is_refilling(one)}
+        if accident.kind == "join":
+            add_member(world)
+            return
+        for machine in list(world.machines.values()):
+            if accident.node in (ALL, machine.name) and machine.member not in self.down:
+                self._strike(machine, accident.kind)
+
+    def _strike(self, machine, kind):
+        cluster, member = self._cluster, machine.member
+        match kind:
+            case "kill" | "replacement" | "power loss":
+                (machine.lose_power if kind == "power loss" else machine.kill)()
+                self.down.add(member)
+            case "network partition":
+                cluster.partition(machine.name, at_once=True)
+                self.down.add(member)
+            case "restart" | "upgrade":
+                self._restart(machine, keeps_summary=kind == "restart" or machine.has_damaged_files)
+            case "wrong clock":
+                cluster.clock(machine.name, self._random.choice((-3600, 3600)), at_once=True)
+            case "hung disk":
+                machine.sync_delay = lambda: HUNG_SECONDS * SECOND
+                self.hung.add(member)
+            case "full disk":
+                machine.disk.free_bytes = 0
+                self.full.add(member)
+            case "leave":
+                decommission(self._world, machine)
+            case "lost log end":
+                self._cut_log(machine)
+            case _:
+                self._damage_row(machine, kind)
+
+    def _restart(self, machine, keeps_summary):
+        if machine.member in self.hung:
+            return  # A node cannot stop cleanly or start on a disk that hangs.
+        plan, faults = self._world.plan, self._world.plan.faults
+        machine.stop_clean()
+        self._cluster.sleep(0.2)
+        if not keeps_summary:
+            plan.faults, machine._start_attempts = (), SUMMARY_LOSS_PERIOD - machine.member - 1
+        machine.start()
+        plan.faults = faults
+
+    def _cut_log(self, machine):
+        machine.kill()
+        name = max(name for name in machine.disk.names() if segment_number(name) >= 0)
+        content = machine.disk.read(name)
+        machine.disk.write(name, content[: self._random.randrange(len(content) + 1)])
+        machine.note_log_damage()
+        self.lost_logs.add(machine.member)
+        self.forgetful.add(machine.member)
+        machine.start()
+
+    def _flush(self, machine):
+        if machine.process is not None:
+            machine.process.store.buffer.flush_requested = True
+            machine.process.keep_disk_busy()
+            self._cluster.sleep(0.1)
+
+    def _damage_row(self, machine, kind):
+        self._flush(machine)
+        engine, old = machine.engine, self._first_rows[machine.member]
+        keys = sorted(old if kind == "old row" else engine.records)
+        keys = [key for key in keys if key.startswith(ROW_SPACES.get(kind, SPACE_RECORDS))]
+        if kind == "old row":
+            keys = [key for key in keys if old[key] != engine.records.get(key)]
+        if not keys:
+            return
+        key = self._random.choice(keys)
+        self.touched[key].add(machine.member)
+        machine.has_damaged_files = True
+        if kind in ("corrupt value", "corrupt change"):
+            machine.rot(key)
+        elif kind == "unreadable row":
+            engine.unreadable.append((key, key + b"\0"))
+        else:
+            engine.wrong_rows[key] = old[key] if kind == "old row" else None
+        if kind == "lost vote":
+            self.forgetful.add(machine.member)
+            self._restart(machine, keeps_summary=True)
+        elif process := machine.process:
+            process.defer(lambda: _read_row(process, key))
+
+    def heal(self):
+        self._cluster.heal(at_once=True)
+        for machine in list(self._world.machines.values()):
+            machine.skew, machine.disk.free_bytes = 0, UNLIMITED_BYTES
+            if vars(machine).pop("sync_delay", None):
+                machine.kill()  # The sync that hangs would not return for a long time.
+            machine.start()
+        self.down, self.hung, self.full = set(), set(), set()
+
+
+def _is_refilling(machine):
+    process = machine.process
+    if process is None or process.stopping is not None:
+        return process is not None or machine.repair.report.stage is RepairStage.CONFIRMED
+    return process.store.start_count == 1 and not is_refilled(summary_of(process.node))
+
+
+def _read_row(process, key):
+    """Make a node meet its damage, as a range read or a change feed would."""
+    if key.startswith(SPACE_RECORDS):
+        process.node.scrub.verify(key, key + b"\0", None)
+    else:
+        process.store.scan(key, key + b"\0", 1)

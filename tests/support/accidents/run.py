@@ -1,0 +1,251 @@
+"""Runs the clients of one plan, and judges their results. The package describes the checks."""
+
+import logging
+from contextlib import suppress
+from random import Random
+
+from kvorum.admin.availability import atomic_outages, unavailable_tables
+from kvorum.admin.fault_tolerance import margin_of
+from kvorum.admin.status import available_members, readable_members
+from kvorum.config import NodeConfig
+from kvorum.errors import KvorumError
+from kvorum.model.key_hashing import engine_key
+from kvorum.model.keyspace import SPACE_ASIDE
+from kvorum.testing import Cluster
+from kvorum.testing.clients import SimulatedClient
+from tests.support.accidents.faults import Faults
+
+# The options of each table. All acknowledged copies are on disk.
+TABLES = {
+    "one": {"r": 1, "w": 1, "durability": "quorum"},
+    "sloppy": {"r": 2, "w": 2, "durability": "quorum"},
+    "strict": {"r": 2, "w": 2, "durability": "quorum", "sloppy": False},
+    "atomic": {"resolution": "atomic"},
+}
+FIRST_KEYS = 16
+REACTION_SECONDS = 14  # The slowest reaction is the replacement of files that cannot be opened.
+HEALING_SECONDS = 60
+
+
+class Run:
+    """One plan's cluster, and the writes that its client has seen acknowledged."""
+
+    def __init__(self, plan):
+        self.plan, self.failures = plan, []
+        self.random = Random(f"{plan.seed}/run")
+        self.cluster = Cluster(nodes=plan.nodes, seed=plan.seed)
+        self.world = self.cluster._world
+        if any(accident.kind == "replacement" for accident in plan.accidents):
+            self.world.plan.config = NodeConfig(replace_after_s=2)
+        self.faults = Faults(self.cluster, self.random)
+        self.expected = {name: {} for name in TABLES}  # The value of each key, or None if deleted.
+        self._key_count = 0
+
+    def run(self):
+        """Return the failures, each of which begins with the name of its check and a colon."""
+        logger = logging.getLogger("kvorum.client")
+        was_disabled, logger.disabled = logger.disabled, True
+        try:
+            with self.cluster:
+                self._fill()
+                self._have_accidents()
+                self._check_reactions()
+                self._check_healing()
+                self.failures += self.world.failures
+                self.world.failures.clear()
+        finally:
+            logger.disabled = was_disabled
+        return self.failures
+
+    def fail(self, text):
+        self.cluster.record_step(f"FAILURE {text}")
+        self.failures.append(text)
+
+    # The client.
+
+    def _connect(self):
+        """Connect to the nodes that are up, on the larger side of a network partition."""
+        machines = [
+            one for one in self.world.machines.values() if one.member not in self.faults.down
+        ]
+        addresses = [self.cluster.address(machine.name) for machine in machines]
+        self.client = SimulatedClient(self.cluster, addresses, timeout_seconds=3)
+
+    def _new_keys(self, count):
+        """Return unused keys. Half of them share their partition keys with others."""
+        numbers = range(self._key_count, self._key_count + count)
+        self._key_count += count
+        return [(f"k{n}", "0") if n % 2 else (f"list{n % 6}", f"{n}") for n in numbers]
+
+    def _write(self, name, count):
+        """Write new keys, and return those that have failed."""
+        values = {key: repr(key).encode() for key in self._new_keys(count)}
+        try:
+            results = self.client.table(name).put_many(values, return_exceptions=True)
+        except KvorumError:
+            return list(values)
+        failed = [
+            key for key, one in zip(values, results, strict=True) if isinstance(one, Exception)
+        ]
+        self.expected[name] |= {key: value for key, value in values.items() if key not in failed}
+        return failed
+
+    def _read(self, name, **options):
+        """Return the value, None or the error of each key. Each key is a request of its own."""
+        keys = list(self.expected[name])
+        try:
+            results = self.client.table(name).get_many(keys, return_exceptions=True, **options)
+        except KvorumError as error:
+            results = [error] * len(keys)
+        values = [
+            one if isinstance(one, Exception) else one.value if one else None for one in results
+        ]
+        return dict(zip(keys, values, strict=True))
+
+    def _unreadable(self, name):
+        found = self._read(name)
+        for key, value in found.items():
+            if name == "atomic" and not isinstance(value, Exception):
+                self._check_value(name, key, value)
+        return {key: value for key, value in found.items() if isinstance(value, Exception)}
+
+    def _work(self, seconds):
+        """Write for a while. An atomic write that waits for a hung disk would block reads."""
+        end = self.cluster.now + seconds * 1_000_000
+        while self.cluster.now < end:
+            name = self.random.choice(list(TABLES))
+            self._write("one" if self.faults.hung else name, 4)
+            self.cluster.sleep(0.2)
+
+    # The phases.
+
+    def _fill(self):
+        self._connect()
+        for name, options in TABLES.items():
+            self.client.create_table(name, **options)
+            assert not self._write(name, FIRST_KEYS)
+        self.table_ids = {
+            name: self.world.running[0].node.registry.by_name(name).id for name in TABLES
+        }
+        self.faults.remember_rows()
+        for name, expected in self.expected.items():
+            for key in self.random.sample(list(expected), 3):
+                self.client.table(name).delete(key[0], sort_key=key[1])
+                expected[key] = None
+        self.cluster.sleep(self.random.choice((0.5, 4)))  # Tombstones are reaped in between.
+
+    def _have_accidents(self):
+        for accident in self.plan.accidents:
+            if accident.after_seconds is None:
+                self._await_cutover(accident.node)
+            else:
+                self._work(accident.after_seconds)
+            self.faults.inject(accident)
+            if accident.kind == "network partition":
+                self._connect()
+        self._work(1)
+
+    def _await_cutover(self, name):
+        members = {one.member for one in self.world.machines.values() if one.name == name}
+        for _ in range(4_000):
+            entries = [entry for entry in self.world.ring.entries if entry.last_owners]
+            if any(not members or members & {*one.owners, *one.last_owners} for one in entries):
+                return
+            self.cluster.sleep(0.005)
+
+    def _check_reactions(self):
+        # Only the reaction to a hung disk comes late enough to compare with the time before it.
+        is_compared = bool(self.faults.hung) and not self.faults.touched and not self._is_moving
+        before = self._unreadable("atomic") if is_compared else None
+        self.cluster.sleep(REACTION_SECONDS)
+        for name in TABLES:
+            is_claimed = name in self._available_in_status()
+            errors = self._unreadable(name)
+            failed = [(key, "read") for key in errors]
+            for key in errors if name == "atomic" and before is not None else ():
+                if key not in before:
+                    self.fail(f"worse: {name} {key} can no longer be read: {errors[key]}")
+            failed += [(key, "written") for key in self._write(name, 8)]
+            is_claimed &= bool(failed) and name in self._available_in_status()
+            for key, verb in failed:
+                if self._has_enough_replicas(name, key):
+                    self.fail(f"unavailable: {name} {key} cannot be {verb}: {errors.get(key, '')}")
+                elif is_claimed and not self._touched_replicas(name, key):
+                    self.fail(f"status: {name} is called available, but {key} cannot be {verb}")
+
+    def _check_healing(self):
+        self.faults.heal()
+        self.cluster.sleep(3)
+        for _ in range(HEALING_SECONDS):
+            if not self._unhealed():
+                break
+            self.cluster.sleep(1)
+        for text in self._unhealed():
+            self.fail(f"unhealed: {text}")
+        self._connect()
+        for name in TABLES:
+            options = {} if name == "atomic" else {"r": min(3, len(self.world.machines))}
+            for key, value in self._read(name, **options).items():
+                self._check_value(name, key, value)
+
+    def _unhealed(self):
+        problems = ["partitions are moving"] if self._is_moving else []
+        for machine in self.world.machines.values():
+            node = machine.process and machine.process.node
+            if not node:
+                problems.append(f"{machine.name} is down")
+            elif node.catch_up.count or node.hints.count:
+                problems.append(f"{machine.name} is catching up")
+            elif machine.repair.report.is_in_place and not node.stale_copies.count:
+                problems.append(f"{machine.name} has not refilled itself")
+        return problems
+
+    # The judgments.
+
+    @property
+    def _is_moving(self):
+        requests = self.world.membership_requests
+        return any(entry.others for entry in self.world.ring.entries) or not all(
+            one.done for one in requests
+        )
+
+    def _row_key(self, name, key):
+        parts = [part.encode() for part in key]
+        return engine_key(self.world.ring.hash_key, self.table_ids[name], *parts)
+
+    def _touched_replicas(self, name, key):
+        return self.faults.touched.get(self._row_key(name, key), set())
+
+    def _has_enough_replicas(self, name, key):
+        faults, ring = self.faults, self.world.ring
+        entry = ring.entries[ring.partition_of_engine_key(self._row_key(name, key))]
+        bad = faults.down | faults.hung | faults.full | self._touched_replicas(name, key)
+        bad |= faults.forgetful if name == "atomic" else faults.lost_logs
+        return all(
+            len(set(owners) - bad) >= (1 if name == "one" else min(2, len(owners)))
+            for owners in filter(None, (entry.owners, entry.others))
+        )
+
+    def _check_value(self, name, key, value):
+        expected = self.expected[name][key]
+        damaged = self._touched_replicas(name, key) | self.faults.lost_logs
+        if value == expected or len(damaged) >= (1 if name == "one" else 2):
+            return
+        aside = SPACE_ASIDE + self._row_key(name, key)
+        if expected is None or not any(one.stored(aside) for one in self.world.running):
+            self.fail(f"lost: {name} {key} is {value!r} instead of {expected!r}")
+
+    def _available_in_status(self):
+        """Return the tables that neither ``kvorum status`` nor the metrics call unavailable."""
+        with suppress(KvorumError):
+            statuses, tables = self.client.statuses(), self.client.tables()
+            topology = self.client.learn_topology()
+            up = available_members(topology, statuses)
+            has_outage = bool(atomic_outages(topology, statuses, tables))
+            margin = margin_of(topology, tables, up, has_outage, readable_members(statuses))
+            if "remain available" in margin.text:
+                return set(TABLES)
+            return set(TABLES).difference(
+                *unavailable_tables(topology, statuses, tables, up).values()
+            )
+        return set()
