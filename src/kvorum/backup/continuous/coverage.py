@@ -69,7 +69,9 @@ def observe(base: Base, poll: Poll, previous: Poll | None = None) -> None:
     """Record the members and quorums under which writes are acknowledged at a poll."""
     topology = poll.topology
     if previous is None or topology is not previous.topology:
-        base.members |= {member.id: (member.name, member.region) for member in topology.members}
+        # The members of a lost region stay in the topology for a moment, but acknowledge nothing.
+        serving = [member for member in topology.members if member.region in topology.regions]
+        base.members |= {member.id: (member.name, member.region) for member in serving}
         for region in topology.regions:
             fewest = min(len(entry.owners) for entry in entries_of(topology, region))
             base.fewest_owners[region] = min(fewest, base.fewest_owners.get(region, fewest))
