@@ -19,6 +19,7 @@ from kvorum.client.ops.control_requests import ControlRequest, make_top_request
 from kvorum.features.registry import FEATURES
 from kvorum.simulator.runtime.process import SimulatedEnvironment
 from kvorum.testing import Cluster
+from kvorum.thresholds import RESTORE_RUN_RECORDS, lowered
 from kvorum.triggers import run_trigger
 from kvorum.wire.messages.activity import ActivityAnswer, ActivityQuery
 from kvorum.wire.messages.backup_log import FramesAnswer, FramesQuery, LogAnswer, LogQuery
@@ -127,7 +128,10 @@ def read_log(client):
 
 def restore(client):
     back_up(client)
-    with closing(Backup(backups_in(Path("backups"))[-1])) as backup:
+    with (
+        lowered({RESTORE_RUN_RECORDS.name: 2}),
+        closing(Backup(backups_in(Path("backups"))[-1])) as backup,
+    ):
         Restore(client, backup).run_table("default", name := f"copy-{len(client.tables())}")
     assert sorted(client.table(name).keys()) == KEYS
 

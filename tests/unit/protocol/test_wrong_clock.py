@@ -88,14 +88,13 @@ def test_lone_node_refuses_only_what_depends_on_the_time_and_only_at_first(clust
     table_of(cluster, "siblings").put("key", b"value", ttl_seconds=600, w=3)
     cluster.kill("abc")
     cluster.start("a", at_once=True)
-    client = cluster.client(timeout_seconds=1.5)
-    table = client.table("things")
-    client.table("default").put("lasting", b"value", w=1)
+    cluster.client(timeout_seconds=1.5).table("default").put("lasting", b"value", w=1)
+    table = cluster.client(timeout_seconds=0.7).table("things")  # A refused call waits that long.
     with pytest.raises(Overloaded):
         table.put("other", b"value", w=1)
     with pytest.raises(Overloaded):
         table.get("key", r=1)
-    cluster.sleep(3)
+    table = cluster.client().table("things")
     table.put("other", b"value", w=1)
     assert table.get("key", r=1)
 

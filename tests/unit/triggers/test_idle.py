@@ -10,6 +10,7 @@ from kvorum.client.core.node_connection import NodeConnection
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.features.atomic.change_feed import ChangeFeeds
 from kvorum.features.follow.survey import Surveys
+from kvorum.model.table_owners import owner_of_name
 from kvorum.testing import Cluster
 from kvorum.triggers import run_trigger
 from kvorum.wire.messages.activity import ActivityAnswer, ActivityQuery
@@ -85,4 +86,4 @@ def test_waiting_for_a_dynamodb_table_needs_the_right_for_its_public_name(cluste
     node = cluster._machine("a").process.node
     query = ActivityQuery(0, table.table_id, [], 0)
     (right,) = node.request_handlers[ActivityQuery].needs(node, query)
-    assert right.tables == "dynamodb.orders"
+    assert owner_of_name(right.tables) == "dynamodb.orders"
