@@ -379,8 +379,11 @@ class ClockLease:
     def use(self) -> bool:
         """Note that a put needs a timestamp. Return False if it should ``wait`` for the lease."""
         shared = self._shared
-        now = self._used_at = shared.env.now
-        if shared.clock.lease - shared.env.wall > LEASE_LEFT_MIN_US:
+        now = shared.env.now
+        # After a pause, the rest of the lease may not cover a record from a node with a fast clock.
+        was_idle = now - self._used_at > shared.clock.lease_span
+        self._used_at = now
+        if not was_idle and shared.clock.lease - shared.env.wall > LEASE_LEFT_MIN_US:
             return True
         self.renew()
         return not self._pending or now >= self._pending_since + LEASE_WAIT_US
