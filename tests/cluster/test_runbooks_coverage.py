@@ -12,6 +12,7 @@ NOT_FOLLOWED = {
     "alerts.md: Kvorum*": "These lists are diagnostic checklists, which have no fixed outcome.",
     "backup-storage.md: Run the service under systemd": "The tests cannot start systemd.",
     "backup-storage.md: When the location is full": "test_bucket_environment.py prunes one.",
+    "failures.md: Damaged files": "The node takes these steps by itself, in test_damage.py.",
     "kubernetes.md: Install": "tests/kubernetes installs the chart on a real control plane.",
     "kubernetes.md: Autoscaling": "tests/kubernetes/scenarios.py runs the real autoscaler.",
     "kubernetes.md: Grow the volumes": "tests/kubernetes runs its commands.",

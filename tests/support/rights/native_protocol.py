@@ -2,6 +2,7 @@
 
 import kvorum
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
+from kvorum.testing import Cluster
 from kvorum.wire import messages as wire
 from kvorum.wire.messages.activity import ActivityQuery
 from kvorum.wire.messages.backup import CopyQuery, HashesQuery, RestoreQuery
@@ -18,13 +19,17 @@ from kvorum.wire.messages.rollbacks import RollbackClear
 from kvorum.wire.messages.stale_copies import AsideDiscard, AsideQuery
 from kvorum.wire.messages.tracing import TraceQuery
 from kvorum.wire.messages.users import UserChange, UserList
-from tests.support.fakes.secure_node import SecureNode
 from tests.support.rights.case import Case, Need, Response, Result
 from tests.support.rights.teams import disposable, with_record
 
-# ``dynamodb_api.py`` has the cases of DynamoQuery.
-REGISTERED = {"get", "put"} | {kind.__name__ for kind in SecureNode().one.node.request_handlers}
-REGISTERED.remove("DynamoQuery")
+
+def _registered():
+    with Cluster(nodes=1) as cluster:
+        handlers = cluster._machine("a").process.node.request_handlers
+    return {"get", "put"} | {kind.__name__ for kind in handlers}
+
+
+REGISTERED = _registered() - {"DynamoQuery"}  # ``dynamodb_api.py`` has the cases of DynamoQuery.
 
 
 def _message(need, make, **options):
