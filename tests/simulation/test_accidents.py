@@ -16,7 +16,7 @@ from tests.support.accidents.run import Run
 pytestmark = pytest.mark.long
 
 
-@pytest.mark.parametrize("seed", range(1, 41))
+@pytest.mark.parametrize("seed", [*range(1, 41), 5227, 5288, 5539, 5544])
 def test_seed_passes(seed):
     assert Run(draw_accidents(seed)).run() == []
 

@@ -102,7 +102,7 @@ class Faults:
 
     def _damage_row(self, machine, kind):
         self._flush(machine)
-        engine, old = machine.engine, self._first_rows[machine.member]
+        engine, old = machine.engine, self._first_rows.get(machine.member, {})
         keys = sorted(old if kind == "old row" else engine.records)
         keys = [key for key in keys if key.startswith(ROW_SPACES.get(kind, SPACE_RECORDS))]
         if kind == "old row":

@@ -213,6 +213,8 @@ class TopologyPaxos:
             and (core.env.now >= self._votes_from or self._has_heard_all)
             and (is_agreed(core.ring.topology) or self._has_heard_regions)
             and core.store.writable
+            # A damaged node may have lost a topology that only an unreachable owner still has.
+            and not (core.refills.has_lost_state and core.catch_up.count)
         )
 
     @property

@@ -58,7 +58,8 @@ class Handover:
             return False
         if core.hints.count:
             self.obstacle = "this node must first deliver its hinted writes"
-        elif core.stale_copies.count:
+        elif core.stale_copies.count and not core.refills.has_lost_state:
+            # A node that has forgotten a reap round sets aside values that are deleted.
             self.obstacle = (
                 "this node has set records aside that no other owner has; review them with "
                 "`kvorum aside list`, and then restore or discard them"

@@ -196,6 +196,12 @@ class Refills:
         self._asked_at: dict[int, int] = {}  # The log position at each member's last question.
         self._quarantined_at: dict[int, int] = {}  # The count of corrupt rows at that time.
 
+    @property
+    def has_lost_state(self) -> bool:
+        """Whether this start has found the node's own state outdated, as after a rollback."""
+        store = self._core.store
+        return self.report.is_in_place and (store.has_lost_writes or bool(store.wrong_rows))
+
     def lacks_records(self, partition: int) -> bool:
         """Return whether damage has cost this node records that it has not fetched again yet.
 
