@@ -286,6 +286,23 @@ def test_log_that_has_lost_its_end_does_not_vote(lab):
     assert not client.status("a").unrepaired_nodes
 
 
+def test_deleted_values_of_a_forgotten_reap_round_do_not_delay_the_refill_after_a_restart(lab):
+    machine = lab.machine("a")
+    name = max(name for name in machine.disk.names() if segment_number(name) >= 0)
+    size = machine.disk.size(name)
+    lab.client.table("default").delete("k")
+    lab.cluster.sleep(5)
+    lab.cluster.kill("a", at_once=True)
+    machine.disk.write(name, machine.disk.read(name)[:size])
+    machine.note_log_damage()
+    lab.cluster.start("a", at_once=True)
+    lab.cluster.sleep(0.7)
+    assert lab.client.status("a").records_aside
+    lab.cluster.kill("a", at_once=True)
+    lab.cluster.start("a", at_once=True)
+    assert lab.refilled() == ["a"]
+
+
 def test_two_nodes_serve_without_the_third_after_a_power_loss(lab):
     sell_without_c(lab)
     lab.cluster.lose_power("ab", at_once=True)

@@ -58,7 +58,9 @@ class Handover:
             return False
         if core.hints.count:
             self.obstacle = "this node must first deliver its hinted writes"
-        elif core.stale_copies.count and not core.refills.has_lost_state:
+        elif core.stale_copies.count and not (
+            core.refills.has_lost_state or core.rollbacks.detected_at
+        ):
             # A node that has forgotten a reap round sets aside values that are deleted.
             self.obstacle = (
                 "this node has set records aside that no other owner has; review them with "
