@@ -76,6 +76,7 @@ class FakeNode:
         self.timers = Timers()
         self.topology_sync: Any = SimpleNamespace(epochs={}, spread=self._on_chosen)
         self.peer_ids: list[int] = []
+        self.refills: Any = SimpleNamespace(has_lost_state=False)
         document = store.get(KEY_TOPOLOGY)
         self.ring = Ring(decode_topology(document) if document else world.founding)
         self.paxos = TopologyPaxos(self)
