@@ -199,7 +199,7 @@ class Moves(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     receiving: tuple[str, ...]  # Members that have recently received records in a transfer.
     # Members that lack records of a transfer, but have received none recently.
     stalled: tuple[str, ...]
-    limited_by: str  # What keeps the transfers from being faster, if that is known.
+    limited_by: str  # The bottleneck of the transfers, if it is known.
 
 
 def moves_of(topology: Topology, statuses: Statuses) -> Moves:

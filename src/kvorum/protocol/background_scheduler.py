@@ -188,7 +188,7 @@ class BackgroundScheduler:
 
     @property
     def bottleneck(self) -> Bottleneck | None:
-        """What has recently kept the tasks from working faster, if it was their share."""
+        """The recent bottleneck of the tasks, if their share of the time has limited them."""
         return self._bottleneck if self._shared.env.now < self._bottleneck_until else None
 
     @property

@@ -1,1 +1,1 @@
-"""What a node does while it runs on damaged files (``protocol/members/refills.py``)."""
+"""The check and handover of a node that runs on damaged files (``protocol/members/refills.py``)."""

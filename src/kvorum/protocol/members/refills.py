@@ -73,7 +73,7 @@ def is_refilled(status: StatusAnswer) -> bool:
 
 
 class RunningNode(Protocol):
-    """What the survey needs from a node that runs on its damaged files."""
+    """The interface through which the survey controls a node that runs on damaged files."""
 
     obstacle: str
 

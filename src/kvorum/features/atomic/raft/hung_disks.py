@@ -17,7 +17,7 @@ VALID_INTERVALS: Final = 2  # A probe or a response counts for this many probe i
 
 
 class HungDisks:
-    """What this node knows about hung disks: its own, and those of the other owners."""
+    """Tracks whether this node's disk and the disks of the other owners hang."""
 
     def __init__(self, core: Core) -> None:
         self._core = core
