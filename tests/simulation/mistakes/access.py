@@ -1,6 +1,6 @@
 """Deliberate mistakes in access control, which the checkers must catch.
 
-``tests/simulation/test_checkers.py`` runs them.
+``tests/simulation/simulator/test_checkers.py`` runs them.
 """
 
 from typing import Any

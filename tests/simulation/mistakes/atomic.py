@@ -1,6 +1,6 @@
 """Deliberate mistakes in Raft and the change feed, which the checkers must catch.
 
-``tests/simulation/test_checkers.py`` runs them.
+``tests/simulation/simulator/test_checkers.py`` runs them.
 """
 
 from dataclasses import replace

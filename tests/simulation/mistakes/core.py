@@ -1,9 +1,9 @@
 """Deliberate mistakes in the core protocol, which the simulator's checkers must catch.
 
 Each mistake is a small, plausible bug that is patched into the real code for the duration of a
-test. ``tests/simulation/test_checkers.py`` runs the mistakes that are decorated with ``caught_by``
-on random plans. The others need a specific scenario, such as those in
-``tests/simulation/test_histories.py``.
+test. ``tests/simulation/simulator/test_checkers.py`` runs the mistakes that are decorated with
+``caught_by`` on random plans. The others need a specific scenario, such as those in
+``tests/simulation/replication/test_histories.py``.
 """
 
 from collections.abc import Callable

@@ -1,6 +1,6 @@
 """Deliberate mistakes in ``follow()``, at least one for each rule in ``features/follow/``.
 
-``tests/simulation/test_follow_rules.py`` shows that each of them is caught.
+``tests/simulation/change_feeds/test_follow_rules.py`` shows that each of them is caught.
 """
 
 from collections.abc import Iterable

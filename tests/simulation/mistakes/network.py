@@ -1,6 +1,6 @@
 """Deliberate mistakes that show during network partitions or while an engine is unavailable.
 
-``tests/simulation/test_checkers.py`` runs them.
+``tests/simulation/simulator/test_checkers.py`` runs them.
 """
 
 from kvorum.model.latency_estimator import LatencyEstimator

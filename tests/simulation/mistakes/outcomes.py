@@ -1,6 +1,6 @@
 """Deliberate mistakes in the outcomes of requests and in their counters.
 
-``tests/simulation/test_checkers.py`` shows that the simulator catches each of them.
+``tests/simulation/simulator/test_checkers.py`` shows that the simulator catches each of them.
 """
 
 from kvorum.client.ops.requests import Request

@@ -1,6 +1,6 @@
 """Deliberate mistakes in the retries of writes.
 
-``tests/simulation/test_checkers.py`` shows that the simulator catches each of them.
+``tests/simulation/simulator/test_checkers.py`` shows that the simulator catches each of them.
 """
 
 from functools import partial

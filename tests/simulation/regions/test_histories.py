@@ -1,8 +1,8 @@
 """Scenarios with two regions, each of which depends on one rule of the protocol.
 
 Members a, c and e are in eu, the primary region; b, d and f are in us. As in
-``tests/simulation/test_histories.py``, each scenario runs with the real code, and again with a
-deliberate mistake that breaks its rule.
+``tests/simulation/replication/test_histories.py``, each scenario runs with the real code, and again
+with a deliberate mistake that breaks its rule.
 """
 
 from collections.abc import Callable
@@ -20,6 +20,7 @@ from kvorum.simulator.faults.region_faults import leave_region, move_home, wiped
 from kvorum.simulator.plans.generate_multi_region import REGIONS, draw_regions
 from kvorum.simulator.plans.plan import Plan, PlannedFault, TablePlan
 from kvorum.wire.batch_client import Link
+from tests.simulation.membership.test_rebalancing import Mover, planner_disabled
 from tests.simulation.mistakes.core import Mistake, Patch
 from tests.simulation.mistakes.regions import (
     awaits_the_owners_of_all_regions,
@@ -42,7 +43,6 @@ from tests.simulation.mistakes.regions import (
     waits_for_a_lost_region,
     waits_for_the_next_primary_until_it_is_dead,
 )
-from tests.simulation.test_rebalancing import Mover, planner_disabled
 from tests.support.mistake_plans import assert_checker_catches
 from tests.support.scripts import Stage, scenario_failures
 

@@ -2,7 +2,7 @@
 
 The deliberate mistakes in ``tests/simulation/mistakes`` are small, plausible bugs that are patched
 into the real code. Mistakes that random plans rarely expose have scenarios in
-``test_histories.py``.
+``replication/test_histories.py``.
 """
 
 import re
@@ -32,7 +32,7 @@ from tests.simulation.mistakes.core import (
     moves_without_progress_reports,
 )
 from tests.simulation.regions import test_expiry, test_histories, test_lag
-from tests.simulation.test_histories import SCENARIOS
+from tests.simulation.replication.test_histories import SCENARIOS
 from tests.support.mistake_plans import assert_checker_catches
 
 # Importing these modules registers their mistakes.

@@ -1,7 +1,7 @@
 """Scenarios for atomic tables, each of which depends on one rule of Raft.
 
-As in ``test_rebalancing.py``, each scenario runs with the real code, and again with a deliberate
-mistake that breaks its rule.
+As in ``membership/test_rebalancing.py``, each scenario runs with the real code, and again with a
+deliberate mistake that breaks its rule.
 """
 
 from collections.abc import Callable
@@ -19,9 +19,9 @@ from kvorum.features.rebalancing.next_topology import Planner
 from kvorum.protocol.requests.replica_handler import ReplicaHandler
 from kvorum.thresholds import RAFT_LOG_BYTES
 from kvorum.wire.messages.raft import RequestVote, RequestVoteResponse
+from tests.simulation.membership.test_rebalancing import Mover, planner_disabled
 from tests.simulation.mistakes.core import Mistake, Patch
-from tests.simulation.test_histories import counter_total, enable_anti_entropy
-from tests.simulation.test_rebalancing import Mover, planner_disabled
+from tests.simulation.replication.test_histories import counter_total, enable_anti_entropy
 from tests.support.scripts import Stage, scenario_failures
 
 KEY = "seats:k"

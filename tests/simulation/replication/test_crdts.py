@@ -7,7 +7,6 @@ import pytest
 
 import kvorum
 from kvorum.testing import Cluster
-from tests.simulation.crdt_workload import Run
 from tests.simulation.mistakes.core import Mistake, Patch, refuses_a_put_whose_outcome_is_unknown
 from tests.simulation.mistakes.crdt import (
     applies_timed_out_changes,
@@ -18,6 +17,7 @@ from tests.simulation.mistakes.crdt import (
     supersedes_every_element_that_it_read,
     writes_fields_without_reading_them,
 )
+from tests.simulation.replication.crdt_workload import Run
 
 MISTAKES = (
     (drops_the_other_elements, "is lost"),

@@ -24,14 +24,14 @@ REGION_FAULTS = (
     "cut_regions", "power_loss_of_region", "wiped_region", "leave_region", "lose_region",
     "give_up_region", "move_home",
 )  # fmt: skip
-STORED_PLANS = sorted((Path(__file__).parent / "plans").glob("*.toml"))
+STORED_PLANS = sorted((Path(__file__).parents[1] / "plans").glob("*.toml"))
 # These plans expose deliberate mistakes, which proves nothing unless they pass without them.
 MISTAKE_PLANS = [
     pytest.param(file, marks=pytest.mark.long) for file in sorted(PLANS.glob("*.toml"))
 ]
 LONG_PLANS = [
     pytest.param(file, marks=pytest.mark.long)
-    for file in sorted((Path(__file__).parent / "plans" / "long").glob("*.toml"))
+    for file in sorted((Path(__file__).parents[1] / "plans" / "long").glob("*.toml"))
 ]
 MILLISECOND = 1_000
 

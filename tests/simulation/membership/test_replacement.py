@@ -18,7 +18,7 @@ from tests.support.mentions import assert_mentions
 
 pytestmark = pytest.mark.long
 
-PLANS = Path(__file__).parent / "plans"
+PLANS = Path(__file__).parents[1] / "plans"
 KEYS = [f"key {number}" for number in range(30)]
 
 

@@ -11,7 +11,7 @@ from kvorum.simulator.run import run_plan
 from kvorum.simulator.simulation import checker_of
 from kvorum.storage import wal
 from kvorum.storage.write_buffer import WriteBuffer
-from tests.simulation.test_dynamodb import calm_plan
+from tests.simulation.dynamodb.test_faults import calm_plan
 
 pytestmark = pytest.mark.long
 

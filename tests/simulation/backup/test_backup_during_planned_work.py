@@ -12,7 +12,7 @@ from kvorum.features.rebalancing.transitions import MoveTransitions
 from kvorum.simulator.faults.membership_changes import add_member, decommission
 from kvorum.simulator.plans.plan import SECOND, PlannedWork
 from kvorum.simulator.runtime.machine import Machine
-from tests.simulation.test_continuous_backup_rules import Scene
+from tests.simulation.backup.test_continuous_backup_rules import Scene
 
 pytestmark = pytest.mark.long
 

@@ -12,7 +12,7 @@ from kvorum.simulator.plans.plan import SECOND, Plan, TablePlan
 from kvorum.simulator.simulation import World
 from kvorum.simulator.trace import Trace
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 
 
 def section(link: str) -> str:

@@ -1,8 +1,8 @@
 """Scenarios in which a partition moves, each of which depends on one rule of rebalancing.
 
 The test decides the topology instead of the cluster, based on the members' progress reports. As in
-``test_histories.py``, each scenario runs with the real code, and again with a deliberate mistake
-that breaks its rule.
+``replication/test_histories.py``, each scenario runs with the real code, and again with a
+deliberate mistake that breaks its rule.
 """
 
 from collections.abc import Callable, Collection, Iterator

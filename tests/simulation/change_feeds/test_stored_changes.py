@@ -11,7 +11,7 @@ from kvorum.features.atomic.raft.unread_changes import UnreadChanges
 from kvorum.features.atomic.requests import AtomicRequests
 from kvorum.model.records.liveness import NEVER
 from kvorum.simulator.plans.plan import SECOND, PlannedFault
-from tests.simulation.test_dynamodb import calm_plan
+from tests.simulation.dynamodb.test_faults import calm_plan
 from tests.support.mistake_plans import assert_checker_catches
 from tests.support.seeds import assert_seeds_pass
 
