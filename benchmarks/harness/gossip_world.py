@@ -71,7 +71,7 @@ class GossipNode(Environment):
         self.messages_sent = 0
         self.running = True
         self.unconnected: dict[int, None] = {}  # members whose connections have closed
-        self.timers = Timers()
+        self.timers = Timers(self)
         self._wakes_at = -1
         store_id, nonce = me.to_bytes(8, "big"), start_count.to_bytes(8, "big")
         self.own = MemberStatus(

@@ -1,4 +1,4 @@
-"""The pauses between retries, for the client and the tools.
+"""The pauses between retries, for nodes, the client and the tools.
 
 This module neither sleeps nor reads a clock, so it serves blocking, asyncio and simulated callers.
 """

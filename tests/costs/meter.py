@@ -99,11 +99,6 @@ class Meter(SimulationObserver):
         totals = Cost(
             ms=self._world.schedule.now / 1000,
             bytes=self._world.network.sent_bytes,
-            timers=sum(map(_fired_timers, self._processes)),
+            timers=sum(process.node.timers.fired for process in self._processes),
         )
         return totals.plus(Cost(**self._counts))
-
-
-def _fired_timers(process: Process) -> int:
-    timers = process.node.timers
-    return timers._sequence - len(timers._heap) - len(timers._held)

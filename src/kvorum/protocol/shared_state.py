@@ -80,7 +80,7 @@ class SharedState:
         self.peer_features = PeerFeatures()
         self.space = DiskSpace(env, store, ring, config, me, self.peer_features)
         self.broadcasts = BroadcastQueue(self.members, config.gossip_bytes_max)
-        self.timers = Timers()
+        self.timers = Timers(env)
         self.shared_limits = SharedLimits(env)
         self.queries = PeerQueries(env, self.timers, store.nonce)
         self.when_durable = DurabilityQueue(store)

@@ -87,7 +87,7 @@ class OneMember:
         self.config = config or NodeConfig()
         ids = tuple(range(1, members + 1))
         self.env = RecordingEnvironment(1, ids, self.config, count(1))
-        self.timers = Timers()
+        self.timers = Timers(self.env)
         self.documents = FakeComponents()
         self.members = MemberStatusTable(ids[1:], self.env.now)
         core: Any = SimpleNamespace(

@@ -73,7 +73,7 @@ class FakeNode:
         self.env: Any = SimpleNamespace(now=world.now, wall=0, send=self._send, report=self._report)
         self.env.reaches = lambda member: member not in world.unreachable
         self.when_durable = store
-        self.timers = Timers()
+        self.timers = Timers(self.env)
         self.topology_sync: Any = SimpleNamespace(epochs={}, spread=self._on_chosen)
         self.peer_ids: list[int] = []
         self.refills: Any = SimpleNamespace(has_lost_state=False)

@@ -18,7 +18,8 @@ class Load:
     """Calls that arrive at a fixed rate. ``end_of`` returns when a call that starts now ends."""
 
     def __init__(self, per_second, end_of):
-        self.env, self.timers, self.end_of = OneNode().env, Timers(), end_of
+        self.env, self.end_of = OneNode().env, end_of
+        self.timers = Timers(self.env)
         self.limit = CallLimit(SimpleNamespace(env=self.env, timers=self.timers))
         self.durations, self.refused = [], 0
         for call in range(10 * per_second):
@@ -62,7 +63,8 @@ def test_calls_for_an_unavailable_partition_do_not_block_the_others():
 
 
 def test_batch_takes_the_room_of_several_calls():
-    limit = CallLimit(SimpleNamespace(env=OneNode().env, timers=Timers()))
+    env = OneNode().env
+    limit = CallLimit(SimpleNamespace(env=env, timers=Timers(env)))
     assert [limit.try_start(call, limit.limit // 2) for call in range(3)] == [True, True, False]
     limit.finish(0)
     assert limit.try_start(2)
