@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.wire.messages.__init__ import StatusAnswer
+from kvorum.wire.messages import StatusAnswer
 from tests.support.processes.runbooks import (
     TABLES,
     TIMEOUT_SECONDS,
