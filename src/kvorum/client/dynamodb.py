@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from kvorum.client.ops.control_requests import ControlRequest
+from kvorum.durations import SLOW_REQUEST_HEDGE
 from kvorum.errors import (
     BadRequest,
     KvorumError,
@@ -26,8 +27,6 @@ if TYPE_CHECKING:
     from kvorum.client.core.node_connection import NodeConnection
 
 Item = dict[str, dict[str, Any]]  # An item in DynamoDB JSON.
-# How long to wait for a responsive node before the request is also sent to another node.
-HEDGE_DELAY_US: Final = 8_000_000
 _ERRORS: Final[dict[str, type[KvorumError]]] = {
     "AccessDeniedException": NotAllowed,
     "InternalServerError": QuorumNotMet,
@@ -46,7 +45,7 @@ class DynamoRequest(ControlRequest[DynamoAnswer]):
         """An operation that writes needs a unique ``call_id``, so that a retry is harmless."""
         body = msgspec.json.encode(request)
         ControlRequest.__init__(self, DynamoQuery(0, operation, body, call_id, 0), DynamoAnswer)
-        self.hedge_delay_us = HEDGE_DELAY_US
+        self.hedge_delay_us = SLOW_REQUEST_HEDGE.us
         self.is_write = bool(call_id)
 
     @override

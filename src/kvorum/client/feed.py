@@ -14,8 +14,8 @@ from kvorum.client.arguments import V
 from kvorum.client.changes import Change, Consumer
 from kvorum.client.feed_lifecycle import Lifecycle
 from kvorum.client.ops import control_requests, requests
-from kvorum.client.ops.control_requests import LONG_POLL_HEDGE_DELAY_US
 from kvorum.client.ops.requests import Request
+from kvorum.durations import LONG_POLL, LONG_POLL_HEDGE
 from kvorum.errors import (
     TRANSIENT_ERRORS,
     BadRequest,
@@ -39,8 +39,6 @@ SAVE_TIMEOUT_US: Final = 3_000_000
 SAVE_RETRY_INTERVAL_US: Final = 5_000_000
 FIRST_RETRY_PAUSE_US: Final = 50_000
 LONGEST_RETRY_PAUSE_US: Final = 1_000_000
-# Nodes respond to a long poll after this time, even if nothing has changed.
-LONGEST_POLL_US: Final = 5_000_000
 
 T = TypeVar("T")
 logger: Final = logging.getLogger("kvorum.changes")
@@ -154,8 +152,8 @@ class Reader(Generic[V]):
         """
         if self._needs_position:
             self._load_position()
-        wait = LONGEST_POLL_US if deadline is None else max(0, deadline - self.runtime.now())
-        has_advanced, is_complete = self._fetch(min(wait, LONGEST_POLL_US))
+        wait = LONG_POLL.us if deadline is None else max(0, deadline - self.runtime.now())
+        has_advanced, is_complete = self._fetch(min(wait, LONG_POLL.us))
         if self.consumer.batch.changes or deadline is None or self.runtime.now() < deadline:
             return True
         if not is_complete and not has_advanced:
@@ -172,7 +170,7 @@ class Reader(Generic[V]):
         end.
         """
         request = self.consumer.changes_request(wait)
-        request.hedge_delay_us = LONG_POLL_HEDGE_DELAY_US - LONGEST_POLL_US + wait
+        request.hedge_delay_us = LONG_POLL_HEDGE.us - LONG_POLL.us + wait
         request.timeout = wait + self.runtime.timeout_us
         try:
             answer = self._run(request)

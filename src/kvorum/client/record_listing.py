@@ -22,6 +22,7 @@ from kvorum.client.listing import ATTEMPTS, Listing, Record, key_of
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.ops.requests import Get, Request, decode_found, make_get
 from kvorum.client.results import Found
+from kvorum.durations import SLOW_REQUEST_HEDGE
 from kvorum.errors import KvorumError, QuorumNotMet, Throttled
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 from kvorum.overrides import override
@@ -49,9 +50,6 @@ TARGET_FILL: Final = FULL_PAGE * 3 // 4
 # A page ends where the owners change. If that leaves less than this fraction of a page, listing the
 # keys of many partitions at once and getting each record takes fewer round trips.
 SPARSE_FRACTION: Final = 64
-# Pages are low-priority work, so a slow response is normal. A page is also requested from a second
-# node after this time, or after an eighth of it if the first node has sent nothing at all.
-PAGE_HEDGE_DELAY_US: Final = 8_000_000
 READ_FIRST_COUNT: Final = 32  # Records to get in the first batch, when their size is unknown.
 READ_COUNT_MAX: Final = 1000
 READ_BYTES: Final = 8 << 20  # Target size of the values of one batch of gets.
@@ -83,7 +81,7 @@ class PageRequest(ControlRequest[RecordPageAnswer]):
         self, query: RecordPageQuery, table: str, owners: tuple[int, ...], routes: Routes
     ) -> None:
         ControlRequest.__init__(self, query, RecordPageAnswer, table)
-        self.hedge_delay_us = PAGE_HEDGE_DELAY_US
+        self.hedge_delay_us = SLOW_REQUEST_HEDGE.us
         self.waits_for_link = True
         self._owners = owners
         self._remote_members = routes.remote_members

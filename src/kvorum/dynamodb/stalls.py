@@ -7,12 +7,10 @@ new, although the cluster may have applied the retries and already forgotten the
 
 from typing import Final
 
+from kvorum.durations import FREEZE_BACKLOG
 from kvorum.dynamodb.runtime import ApiRuntime
 
 TICK_SECONDS: Final = 1.0
-# For this long after the process was frozen, a request that looks new may have been waiting in the
-# kernel's buffers.
-DRAIN_TIME_US: Final = 2_000_000
 
 
 class StallDetector:
@@ -52,4 +50,4 @@ class StallDetector:
         gap = max(env.now - self._seen_now, env.system_wall - self._seen_wall)
         self._seen_now, self._seen_wall = env.now, env.system_wall
         if gap > self._limit_us:
-            self._stall_us, self._drained_at = gap, env.now + DRAIN_TIME_US
+            self._stall_us, self._drained_at = gap, env.now + FREEZE_BACKLOG.us

@@ -15,6 +15,7 @@ The names of the events are part of the JSON output of ``kvorum trace``, and mus
 from collections.abc import Mapping
 from typing import Final
 
+from kvorum.durations import QUERY_TIMEOUT
 from kvorum.errors import BadRequest, Overloaded
 from kvorum.model.key_hashing import TABLE_ID_BYTES
 from kvorum.model.users import AccessLevel
@@ -36,8 +37,6 @@ from kvorum.wire.messages import Message
 from kvorum.wire.messages.tracing import TraceAnswer, TraceEvent, TraceQuery
 
 TRACES_MAX: Final = 32  # Maximum number of requests that are traced at the same time.
-# How long a trace waits for late replicas after the client's response.
-LATE_REPLICA_TIMEOUT_US: Final = 1_000_000
 CLIENT_ID_BYTES: Final = 8
 
 
@@ -242,7 +241,7 @@ class RequestTrace(ClientChannel):
         self._response = frame[LENGTH_BYTES:]
         with self._request:
             self._record(self._core.me, "answered")
-            self._core.timers.at(self._core.env.now + LATE_REPLICA_TIMEOUT_US, self._finish)
+            self._core.timers.at(self._core.env.now + QUERY_TIMEOUT.us, self._finish)
             if self._watcher is None:
                 # If this node coordinates the request, read repair can still follow the response,
                 # so the trace stays open. Otherwise the trace can be finished now.

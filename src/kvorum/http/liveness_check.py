@@ -16,8 +16,6 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from kvorum.http.connection import HttpConnection
 
-# A connection that is accepted this soon after a stall may have waited in the listen backlog.
-BACKLOG_US: Final = 2_000_000
 POLL_SECONDS: Final = 0.002
 RESET_WAIT_SECONDS: Final = 0.5  # More than a round trip to a distant client.
 # After a longer stall, a firewall may have forgotten a closed connection, so that no reset comes.

@@ -4,11 +4,8 @@ Requests hide such a disk, because the other replicas make up the quorum. It wou
 when another node stops.
 """
 
-from typing import Final
-
+from kvorum.durations import DISK_HUNG_AFTER
 from kvorum.protocol.shared_state import SharedState
-
-HUNG_AFTER_US: Final = 5_000_000
 
 
 class SyncWatch:
@@ -22,7 +19,7 @@ class SyncWatch:
     @property
     def hung_us(self) -> int:
         """For how long the disk has hung, or 0 if it works."""
-        return self._waited_us if self._waited_us >= HUNG_AFTER_US else 0
+        return self._waited_us if self._waited_us >= DISK_HUNG_AFTER.us else 0
 
     def on_probe_interval(self) -> None:
         shared, store, hung_us = self._shared, self._shared.store, self.hung_us

@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
+from kvorum.durations import FREEZE_BACKLOG
 from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.items import transactions
-from kvorum.dynamodb.stalls import DRAIN_TIME_US
 from tests.support.fakes.dynamodb import DynamoNode, index, stored_values, suspended, table
 
 MINUTE_US = 60_000_000
@@ -141,7 +141,7 @@ def test_request_that_went_stale_while_the_node_was_frozen_is_not_applied(node: 
     node.pass_time(12 * MINUTE_US)
     assert node.call("TransactWriteItems", json.dumps(PAYMENT).encode()).status == 500
     assert balances(node) == PAID
-    node.pass_time(DRAIN_TIME_US)
+    node.pass_time(FREEZE_BACKLOG.us)
     node.boto3().transact_write_items(**PAYMENT | {"ClientRequestToken": "another"})
     assert balances(node) == {"payer": "80", "payee": "120"}
 

@@ -3,8 +3,9 @@
 import pytest
 
 from kvorum.config import NodeConfig
+from kvorum.durations import QUERY_TIMEOUT
 from kvorum.errors import BAD_REQUEST, OVERLOADED
-from kvorum.features.request_tracing import LATE_REPLICA_TIMEOUT_US, TRACES_MAX, Tracer
+from kvorum.features.request_tracing import TRACES_MAX, Tracer
 from kvorum.model.records.stored_record import record_of
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.node import SWEEP_INTERVAL_US
@@ -167,7 +168,7 @@ def test_trace_of_a_get_shows_hedged_requests_and_late_responses() -> None:
     harness.advance(200_000)
     harness.answers(other, OK)
     assert harness.client.take() == [], "the trace waits for the slow replica"
-    harness.advance(LATE_REPLICA_TIMEOUT_US + 1_000)
+    harness.advance(QUERY_TIMEOUT.us + 1_000)
     trace = finished_trace(harness)
     assert trace.answer[0] == GET_OK
     events = [(NAMES[event.member], event.what) for event in trace.events]
@@ -202,7 +203,7 @@ def test_put_without_responses_is_traced_as_unknown_after_its_deadline() -> None
     put(harness)
     harness.end_turn()
     harness.advance(DEADLINE + 10_000)
-    harness.advance(LATE_REPLICA_TIMEOUT_US + 1_000)
+    harness.advance(QUERY_TIMEOUT.us + 1_000)
     trace = finished_trace(harness)
     assert trace.answer[0] == UNKNOWN
     assert [step.split(" ", 1)[1] for step in steps(trace)][-2:] == ["b late", "c late"]
@@ -236,7 +237,7 @@ def test_concurrent_traces_are_limited() -> None:
     refused = harness.client.message(ControlRefused)
     assert refused.code == OVERLOADED
     harness.advance(DEADLINE + 10_000)
-    harness.advance(LATE_REPLICA_TIMEOUT_US + 1_000)
+    harness.advance(QUERY_TIMEOUT.us + 1_000)
     assert len(harness.node.feature(Tracer).requests) == 0
     assert len(harness.client.take()) == TRACES_MAX
 

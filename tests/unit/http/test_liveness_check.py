@@ -2,12 +2,8 @@
 
 import pytest
 
-from kvorum.http.liveness_check import (
-    BACKLOG_US,
-    POLL_SECONDS,
-    PROBED_STALL_MAX_US,
-    RESET_WAIT_SECONDS,
-)
+from kvorum.durations import FREEZE_BACKLOG
+from kvorum.http.liveness_check import POLL_SECONDS, PROBED_STALL_MAX_US, RESET_WAIT_SECONDS
 from tests.support.fakes.http_node import HttpNode, request
 
 PATH = "/tables/default/keys/order"
@@ -28,7 +24,7 @@ def wait(node: HttpNode, *pauses: float) -> None:
 
 
 def is_written(node: HttpNode) -> bool:
-    node.pass_time(BACKLOG_US)
+    node.pass_time(FREEZE_BACKLOG.us)
     return node.client().ask("GET", PATH).status == 200
 
 

@@ -4,6 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from kvorum.config import NodeConfig
+from kvorum.durations import REAP_REPORT_WAIT
 from kvorum.errors import QUORUM_NOT_MET
 from kvorum.features.rebalancing.feature import Rebalancing
 from kvorum.features.rebalancing.transitions import RECOVERY_EPOCH_JUMP, successor_of
@@ -14,7 +15,6 @@ from kvorum.model.cluster.topology import Word
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.node import SWEEP_INTERVAL_US
 from kvorum.protocol.replicas.partition_state import ANY_COMPLETE_REPLICA
-from kvorum.protocol.replicas.reap_generations import ADOPTION_TIMEOUT_US
 from kvorum.protocol.requests.range_chunks import end_of_key
 from kvorum.wire.batch_client import (
     NO_RECORD_CATCHING_UP,
@@ -55,10 +55,10 @@ def test_new_replicas_wait_to_learn_of_tombstone_purges_from_the_remote_region()
     nothing = harness.node.partitions.bitmap(range(harness.ring.partitions))
     for member in LOCAL_PEERS:
         harness.node.on_control(member, GenerationStates([], nothing))
-    harness.advance(3 * ADOPTION_TIMEOUT_US)
+    harness.advance(3 * REAP_REPORT_WAIT.us)
     assert harness.node.partitions.not_ready
     harness.node.on_control(4, GenerationStates([]))
-    harness.advance(ADOPTION_TIMEOUT_US)
+    harness.advance(REAP_REPORT_WAIT.us)
     assert not harness.node.partitions.not_ready
 
 
@@ -76,7 +76,7 @@ def test_replica_initializes_without_waiting_for_other_replicas_to_initialize() 
     nothing = partitions.bitmap(range(harness.ring.partitions))
     for member in (*LOCAL_PEERS, 2):
         harness.node.on_control(member, GenerationStates([], nothing))
-    harness.advance(3 * ADOPTION_TIMEOUT_US)
+    harness.advance(3 * REAP_REPORT_WAIT.us)
     assert [*partitions.initializing] == waiting
 
 

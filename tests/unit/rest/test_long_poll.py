@@ -2,7 +2,8 @@
 
 import pytest
 
-from kvorum.features.ranges.watch import WAKE_DELAY_US, WATCH_MAX_US
+from kvorum.durations import LONG_POLL
+from kvorum.features.ranges.watch import WAKE_DELAY_US
 from kvorum.protocol.connections.inbound import CleanShutdown, InboundSessions
 from tests.support.fakes.http_node import Client, HttpNode, problem, request
 from tests.support.processes.http import HttpResponse
@@ -55,7 +56,7 @@ def test_long_poll_reads_at_most_once_per_watch_interval(client: Client) -> None
     http = client.http
     start_long_poll(client, seconds=300)
     before = http.one.env.counters.gets_ok
-    responses_after(client, 10 * WATCH_MAX_US)
+    responses_after(client, 10 * LONG_POLL.us)
     assert http.one.env.counters.gets_ok - before <= 10
 
 

@@ -2,7 +2,8 @@
 
 import pytest
 
-from kvorum.features.request_tracing import LATE_REPLICA_TIMEOUT_US, TRACES_MAX, Tracer
+from kvorum.durations import QUERY_TIMEOUT
+from kvorum.features.request_tracing import TRACES_MAX, Tracer
 from tests.support.fakes.http_node import Client, HttpNode, problem, request
 from tests.support.fakes.recording import OneNode
 
@@ -55,7 +56,7 @@ def test_concurrent_traces_are_limited_and_released_after_disconnect() -> None:
         client.connection.connection_lost(None)
     one.accepts(2)
     one.accepts(3)
-    one.advance(LATE_REPLICA_TIMEOUT_US)
+    one.advance(QUERY_TIMEOUT.us)
     assert len(one.node.feature(Tracer).requests) == 0
 
 
@@ -82,5 +83,5 @@ def test_traced_request_obeys_its_timeout_parameter() -> None:
     assert problem(reply)["code"] == "timed_out"
     one.accepts(2)
     one.accepts(3)
-    one.advance(LATE_REPLICA_TIMEOUT_US)
+    one.advance(QUERY_TIMEOUT.us)
     assert client.take_now() == []

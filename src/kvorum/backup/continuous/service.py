@@ -37,11 +37,11 @@ from kvorum.backup.data_file import BackupDamaged
 from kvorum.backup.location import BackupPath
 from kvorum.backup.repository import BackupRepository, Clock, now_in_utc
 from kvorum.client.sync_client import Client
+from kvorum.durations import BACKUP_POLL_TIMEOUT
 from kvorum.errors import SettingsInvalid
 
 # The nodes keep their logs for this long after the last poll, within their size limit.
 LEASE_SECONDS: Final = 3_600
-POLL_TIMEOUT_US: Final = 1_000_000
 FILE_BYTES: Final = 1 << 20  # A log file is saved early once it has this size.
 # While the previous file is being saved, a file grows to this size before the polls have to wait.
 FILE_BYTES_MAX: Final = 16 << 20
@@ -100,7 +100,9 @@ class ContinuousBackup:
         except BaseException:
             self._jobs.claim.close()
             raise
-        self._follower = LogFollower(client, now, checkpoint.reader, LEASE_SECONDS, POLL_TIMEOUT_US)
+        self._follower = LogFollower(
+            client, now, checkpoint.reader, LEASE_SECONDS, BACKUP_POLL_TIMEOUT.us
+        )
         self._follower.resume(checkpoint)
         self._judge = PointJudge(self._coverage, self._log, checkpoint)
         self._saver = LogSaver(

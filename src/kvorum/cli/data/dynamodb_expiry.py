@@ -3,8 +3,8 @@
 from kvorum.cli.data.dynamodb_tables import run_operation
 from kvorum.client.dynamodb import ItemTable
 from kvorum.client.sync_client import Client
+from kvorum.durations import DESCRIPTION_CACHE
 from kvorum.dynamodb.leader_functions import decode_item
-from kvorum.dynamodb.store.catalog import DESCRIPTION_CACHE_US
 from kvorum.dynamodb.store.index_maintenance import expiry_of
 
 
@@ -22,4 +22,4 @@ def disable_ttl(client: Client, table: ItemTable) -> None:
     """Disable a table's time to live, and wait until no node applies it to new writes."""
     run_operation(client, "DisableTimeToLive", {"TableName": table.name}, writes=True)
     # Compatibility with 2fed12b: its nodes use a cached description until it expires.
-    client.runtime.sleep(DESCRIPTION_CACHE_US)
+    client.runtime.sleep(DESCRIPTION_CACHE.us)

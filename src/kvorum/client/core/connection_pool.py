@@ -19,6 +19,7 @@ from kvorum.client.core.routing import Routes
 from kvorum.client.net.addresses import Address
 from kvorum.client.ops.request_state import SENT
 from kvorum.client.ops.requests import Request
+from kvorum.durations import SILENCE_LIMIT
 from kvorum.model.cluster.lost_regions import is_active
 from kvorum.model.cluster.topology import CLUSTER_ID_BYTES, REGIONS_FORMAT
 from kvorum.model.quorum import KNOWN_RESOLUTIONS
@@ -33,9 +34,6 @@ if TYPE_CHECKING:
 
 # The time limit for connecting and receiving the node's handshake response (``Welcome``).
 CONNECT_TIMEOUT_US: Final = 2_000_000
-# A connection is closed if a request has been outstanding for this long and nothing has arrived.
-# Nodes always respond within 5 s, so the limit must be longer than that.
-SILENCE_LIMIT_US: Final = 7_000_000
 # How long to wait for a connection attempt before also trying the host name's next address.
 NEXT_ADDRESS_DELAY_US: Final = 250_000
 # The pause before another attempt to open a replacement for an unresponsive connection.
@@ -388,7 +386,7 @@ class ConnectionPool(ABC):
                 self.io.try_next_address(connection.channel)
             self.wake_by(connection.next_address_at or NEVER)
             self.wake_by(connection.opened_at + CONNECT_TIMEOUT_US)
-        elif 0 < connection.silent_since <= now - SILENCE_LIMIT_US:
+        elif 0 < connection.silent_since <= now - SILENCE_LIMIT.us:
             self._drop(connection, "the node stopped responding")
         elif connection.probed_at:
             self._check_silent_connection(connection, now)
@@ -425,7 +423,7 @@ class ConnectionPool(ABC):
         only busy or briefly paused will still respond on the old one.
         """
         if connection.silent_since:
-            self.wake_by(connection.silent_since + SILENCE_LIMIT_US)
+            self.wake_by(connection.silent_since + SILENCE_LIMIT.us)
         if connection.spare is not None:
             self._check_connection(connection.spare, now)
             return

@@ -52,6 +52,7 @@ from kvorum.client.ops.requests import (
     decode_conflict,
     decode_failure,
 )
+from kvorum.durations import CLIENT_TIMEOUT
 from kvorum.errors import (
     CONFLICT,
     EXPIRED,
@@ -93,7 +94,6 @@ from kvorum.wire.messages import STOPPING, ControlRefused, Reject, TopologyNews,
 from kvorum.wire.messages.retries import Contention, Progress
 from kvorum.wire.put_deadlines import corrected_offset
 
-REQUEST_TIMEOUT_US: Final = 10_000_000
 # How long a refused request waits for connections to other nodes to open.
 FAILOVER_WAIT_US: Final = 500_000
 # Queued and blocked requests are examined at least this often.
@@ -116,7 +116,7 @@ class ClientSession(PendingRequests):
         addresses: list[Address],
         client_id: bytes,
         software: str = "",
-        request_timeout: int = REQUEST_TIMEOUT_US,
+        request_timeout: int = CLIENT_TIMEOUT.us,
     ) -> None:
         """``client_id`` is eight random bytes, which make this client's put ids unique."""
         assert len(client_id) == 8

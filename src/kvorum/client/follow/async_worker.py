@@ -20,6 +20,7 @@ from kvorum.client.follow.requests import LEASE_KEY, Lease, RecordKey, decode_le
 from kvorum.client.follow.results import LatestChange
 from kvorum.client.ops.requests import Get, Request, make_get
 from kvorum.client.results import Found
+from kvorum.durations import LONG_POLL
 from kvorum.errors import (
     TRANSIENT_ERRORS,
     BadRequest,
@@ -47,7 +48,6 @@ LEASE_US: Final = 30_000_000
 # Limits on the keys in the lease. They include keys whose reads or receipts keep failing.
 OPEN_KEYS_MAX: Final = 2 * CANDIDATES_MAX
 OPEN_BYTES_MAX: Final = 256 << 10
-LONGEST_POLL_US: Final = 5_000_000
 # A confirmed batch is removed from the lease after this time, unless the next batch replaces it.
 CLOSE_DELAY_US: Final = 500_000
 PACED_GETS: Final = 16  # Under a rate limit, this many gets are sent together: two for each key.
@@ -345,9 +345,7 @@ class AsyncWorker(Generic[V]):
                 error,
             )
         now = self.runtime.now()
-        wait = min(
-            LONGEST_POLL_US, self._renewed_at + self._lease_us // 3 - self.runtime.lease_now()
-        )
+        wait = min(LONG_POLL.us, self._renewed_at + self._lease_us // 3 - self.runtime.lease_now())
         if self._stored_keys or self._skip_before:
             wait = min(wait, CLOSE_DELAY_US)
         if deadline is not None:

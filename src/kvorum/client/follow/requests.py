@@ -8,6 +8,7 @@ from kvorum.client.arguments import PutOptions, table_name
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.ops.requests import Put, make_put
 from kvorum.client.results import Found
+from kvorum.durations import OVERTIME
 from kvorum.errors import BadRequest
 from kvorum.model.consumers import ConsumerId, consumer_name_error, consumer_of
 from kvorum.wire.client_frames import TOMBSTONE, WHOLE_RECORD
@@ -23,8 +24,6 @@ from kvorum.wire.messages.consumers import (
 
 LEASE_KEY: Final = b"lease"
 WITH_RETRY: Final = PutOptions(retry=True)
-# A node may wait this long for other members before it responds.
-SURVEY_HEDGE_DELAY_US: Final = 3_000_000
 
 RecordKey = tuple[bytes, bytes]  # A partition key and a sort key.
 
@@ -100,7 +99,7 @@ def make_list_request(table: str | None, with_backlog: bool) -> ControlRequest[C
 
 def _slow(query: Any, table: str) -> ControlRequest[ConsumerAnswer]:
     request = ControlRequest(query, ConsumerAnswer, table)
-    request.hedge_delay_us = SURVEY_HEDGE_DELAY_US
+    request.hedge_delay_us = OVERTIME.us
     return request
 
 
@@ -110,6 +109,6 @@ def make_candidates_request(
     """Return the request for keys that await delivery, waiting up to ``wait`` microseconds."""
     query = CandidatesQuery(0, consumer.receipts_table, limit, -(-wait // 1000))
     request = ControlRequest(query, CandidatesAnswer)
-    request.hedge_delay_us = wait + SURVEY_HEDGE_DELAY_US
+    request.hedge_delay_us = wait + OVERTIME.us
     request.timeout = request.hedge_delay_us + timeout
     return request

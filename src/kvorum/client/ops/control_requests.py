@@ -26,6 +26,7 @@ from kvorum.client.net.addresses import Address, parse_address
 from kvorum.client.ops.requests import Request, decode_found
 from kvorum.client.results import Found
 from kvorum.client.users import encode_limits
+from kvorum.durations import LONG_POLL_HEDGE, MEMBER_CHANGE_HEDGE, SLOW_REQUEST_HEDGE
 from kvorum.errors import BadContext, TooLarge
 from kvorum.model.cluster.regions import region_from_text
 from kvorum.model.cluster.topology import REGIONS_FORMAT
@@ -84,16 +85,6 @@ if TYPE_CHECKING:
 # How long to wait for a responsive node before a control request is also sent to another node. This
 # is longer than for gets and puts, because control requests can take more work.
 CONTROL_HEDGE_DELAY_US: Final = 200_000
-# How long to wait before a membership change is also sent to another node. This is longer than the
-# 8 s within which the voting nodes must agree on the change.
-MEMBER_CHANGE_HEDGE_DELAY_US: Final = 9_000_000
-# How long to wait before a read-your-writes get is also sent to another node. The delay is long
-# because the first node might be waiting for unreachable members. If the first node sends nothing
-# at all, the client waits only one second (an eighth of this time).
-AFTER_HEDGE_DELAY_US: Final = 8_000_000
-# How long to wait before a long poll is also sent to another node. This is longer than the 5 s
-# after which a node responds to a long poll even if nothing has changed.
-LONG_POLL_HEDGE_DELAY_US: Final = 7_000_000
 # How long to wait for a node's request counts after the end of the measurement.
 TOP_GRACE_US: Final = 3_000_000
 
@@ -124,10 +115,10 @@ class ControlRequest(Request[Answer]):
         self.hedge_delay_us = CONTROL_HEDGE_DELAY_US
         self.is_write = changes or isinstance(query, AsideDiscard | RollbackClear)
         if isinstance(query, JoinQuery | MemberChange | RecoverQuery):
-            self.hedge_delay_us = MEMBER_CHANGE_HEDGE_DELAY_US
+            self.hedge_delay_us = MEMBER_CHANGE_HEDGE.us
         elif isinstance(query, LogQuery | FramesQuery):
             # These wait for Raft or for the background budget. A repetition would only add load.
-            self.hedge_delay_us = LONG_POLL_HEDGE_DELAY_US
+            self.hedge_delay_us = LONG_POLL_HEDGE.us
         # The node chooses the size of a page, so the caller's timeout cannot allow for it.
         self.waits_for_link = isinstance(
             query, ChangesQuery | CopyQuery | FramesQuery | HashesQuery | KeysQuery | LogQuery
@@ -159,7 +150,7 @@ class GetAfter(ControlRequest[Any]):
 
     def __init__(self, query: AfterQuery, table: str, codec: Codec[Any]) -> None:
         ControlRequest.__init__(self, query, ControlRefused, table, query.partition_key)
-        self.hedge_delay_us = AFTER_HEDGE_DELAY_US
+        self.hedge_delay_us = SLOW_REQUEST_HEDGE.us
         self._codec = codec
 
     @override
@@ -200,8 +191,8 @@ def make_wait_request(
     query = WaitQuery(0, b"", key_bytes(key), sort_key_bytes(sort_key), mark, wait // 1000)
     request = ControlRequest(query, WaitAnswer, table, query.partition_key)
     if wait:
-        request.hedge_delay_us = LONG_POLL_HEDGE_DELAY_US
-        request.timeout = 2 * LONG_POLL_HEDGE_DELAY_US
+        request.hedge_delay_us = LONG_POLL_HEDGE.us
+        request.timeout = 2 * LONG_POLL_HEDGE.us
     return request
 
 

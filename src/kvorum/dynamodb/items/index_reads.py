@@ -12,6 +12,7 @@ Raft log supplies the entries that were added. A Scan spans many partitions, and
 from functools import partial
 from typing import NamedTuple
 
+from kvorum.durations import CLAIM_ABANDONED_AFTER
 from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.items.page_builder import PageBuilder
@@ -23,12 +24,7 @@ from kvorum.dynamodb.schema.item_json import attributes_in
 from kvorum.dynamodb.store.bulk_reads import bulk_get
 from kvorum.dynamodb.store.catalog import DynamoTable, SecondaryIndex
 from kvorum.dynamodb.store.commit_records import resolve_locks
-from kvorum.dynamodb.store.index_maintenance import (
-    CLAIM_ABANDONED_AFTER_US,
-    StorageKey,
-    digest_of,
-    index_entry_key,
-)
+from kvorum.dynamodb.store.index_maintenance import StorageKey, digest_of, index_entry_key
 from kvorum.dynamodb.store.log_reader import end_of, log_request, start_of
 from kvorum.features.atomic.raft.entry import changes_of
 from kvorum.model.key_hashing import SORT_KEY_OFFSET
@@ -158,7 +154,7 @@ class IndexReader:
 def _remove_abandoned(
     call: ApiCall, table: DynamoTable, index: SecondaryIndex, rows: Rows, partition_key: bytes
 ) -> Steps[None]:
-    before = call.node.clocks.wall - CLAIM_ABANDONED_AFTER_US
+    before = call.node.clocks.wall - CLAIM_ABANDONED_AFTER.us
     old = [row for row in rows if all(at < before for at in decode_entry(row[1]).claims.values())]
     # The write that made a claim may still be in some Raft log, so the leaders must confirm.
     lookup = _Lookup(call, table, index, old, from_leaders=True)

@@ -26,6 +26,7 @@ from typing import Final
 
 import msgspec
 
+from kvorum.durations import DESCRIPTION_CACHE
 from kvorum.dynamodb.errors import RESOURCE_NOT_FOUND, Failure, invalid
 from kvorum.dynamodb.leader_functions import CHANGE_TABLE, TABLE_CHANGED
 from kvorum.dynamodb.node_call import NodeCall
@@ -57,7 +58,6 @@ DESCRIPTIONS_KEY: Final = b"tables"  # The partition key of all table descriptio
 # characters of the DynamoDB table's name.
 NAME_PREFIX_LENGTH: Final = 95
 GIGABYTE: Final = 1 << 30
-DESCRIPTION_CACHE_US: Final = 1_000_000  # A cached table description is read again after this time.
 # Maximum number of attempts to update a description that other calls keep changing.
 UPDATE_ATTEMPTS: Final = 8
 # No Raft log ever grows by this many entries. If two log indexes are farther apart, the log must
@@ -362,7 +362,7 @@ class Catalog:
             and (not cached.indexes or all(live(index.id) is not None for index in cached.indexes))
             and ((not index_name and stream is None) or cached.has(index_name, stream))
         ):
-            if self._node.env.now - cached.read_at < DESCRIPTION_CACHE_US:
+            if self._node.env.now - cached.read_at < DESCRIPTION_CACHE.us:
                 return cached
             if not cached.is_confirmed and not self._last.has_older_members:
                 cached.read_at = self._node.env.now

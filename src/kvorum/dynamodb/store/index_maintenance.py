@@ -47,9 +47,6 @@ EXPIRY_GRACE_SECONDS: Final = 5
 # An item's reservations of index entries (claims) expire this long after the item does. The margin
 # allows a write to extend the item's lifetime a little without reserving the entries again.
 CLAIM_GRACE_US: Final = 86_400_000_000
-# A reservation of an index entry (a claim) that no item uses counts as abandoned after this time.
-# By then, the write that made the reservation can no longer reach the item's Raft leader.
-CLAIM_ABANDONED_AFTER_US: Final = 300_000_000
 
 StorageKey = tuple[bytes, bytes]  # The partition key and sort key of a stored item or index entry.
 # For each index number, the token with which an item has claimed (reserved) its index entry.

@@ -17,6 +17,7 @@ from typing import Final
 
 from msgspec import Raw
 
+from kvorum.durations import CLOCK_SKEW_BOUND
 from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.store.catalog import DynamoTable, StreamRecord
@@ -41,7 +42,6 @@ SEARCH_TIME_US: Final = 1_000_000  # How long one request searches for the next 
 FOLLOW_TIME_MIN_US: Final = 500_000  # The least time for delivering records in their stored order.
 # How long to wait before checking again whether a transaction has finished.
 PAUSE_SECONDS: Final = 0.01
-CLOCK_SKEW_MAX_US: Final = 60_000_000  # A generous bound on the clock skew between nodes.
 # Building a stream record takes this many passes over the content of its log entry.
 PASSES_PER_ENTRY: Final = 4
 
@@ -446,7 +446,7 @@ class ShardReader:
             return
         # Skip most of the pages (stored batches of changes) that end before ``time``.
         last = yield from self._order.last()
-        self.page = yield from self._order.last_before(time - CLOCK_SKEW_MAX_US, last)
+        self.page = yield from self._order.last_before(time - CLOCK_SKEW_BOUND.us, last)
         pages = yield from self._order.pages_after(self.page, last)
         if pages[0].page.before > self.page:
             # The trimmed pages do not matter if they had only changes from before ``time``.

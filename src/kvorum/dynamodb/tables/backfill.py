@@ -21,25 +21,15 @@ from typing import Final
 
 import msgspec
 
+from kvorum.durations import CLAIM_ABANDONED_AFTER, DESCRIPTION_CACHE
 from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.errors import CONFLICT, THROTTLED, Failure
 from kvorum.dynamodb.leader_functions import TOUCH_ITEM, decode_item, tokens_of
 from kvorum.dynamodb.runtime import Steps
-from kvorum.dynamodb.store.catalog import (
-    DESCRIPTION_CACHE_US,
-    DynamoTable,
-    SecondaryIndex,
-    TableRecord,
-    not_found,
-)
+from kvorum.dynamodb.store.catalog import DynamoTable, SecondaryIndex, TableRecord, not_found
 from kvorum.dynamodb.store.commit_records import unlock
 from kvorum.dynamodb.store.fences import raise_fences
-from kvorum.dynamodb.store.index_maintenance import (
-    CLAIM_ABANDONED_AFTER_US,
-    StorageKey,
-    digest_of,
-    index_entry_key,
-)
+from kvorum.dynamodb.store.index_maintenance import StorageKey, digest_of, index_entry_key
 from kvorum.dynamodb.store.pending_write import ItemWrite
 from kvorum.dynamodb.store.table_scan import ring_segment_start, walk_ring
 from kvorum.dynamodb.store.writes import write_all
@@ -198,10 +188,10 @@ def _awaits_older_nodes(call: ApiCall, record: TableRecord) -> bool:
     changes = [index.created for index in record.indexes if index.filled_to is not None]
     if record.expiry_filled_to is not None:
         changes.append(record.expiry_set)
-    delay = DESCRIPTION_CACHE_US + call.node.config.request_timeout_ms * 1000
+    delay = DESCRIPTION_CACHE.us + call.node.config.request_timeout_ms * 1000
     # If the timestamp of the table's last change is far in the future, it comes from a wrong clock.
     # Do not wait for that time to pass.
-    earliest, latest = call.env.wall - delay, call.env.wall + CLAIM_ABANDONED_AFTER_US
+    earliest, latest = call.env.wall - delay, call.env.wall + CLAIM_ABANDONED_AFTER.us
     return any(earliest < at * 1_000_000 < latest for at in changes)
 
 
@@ -224,7 +214,7 @@ def _backfill(call: ApiCall, record: TableRecord, duration: int) -> Steps[TableR
     advanced = _filled_to(record, position)
     if position is None and record.is_repairing:
         advanced.is_repairing = False
-        advanced.cleanup_at = (call.env.wall + CLAIM_ABANDONED_AFTER_US) / 1_000_000
+        advanced.cleanup_at = (call.env.wall + CLAIM_ABANDONED_AFTER.us) / 1_000_000
     return advanced
 
 

@@ -9,6 +9,7 @@ claims.
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+from kvorum.durations import CLAIM_ABANDONED_AFTER
 from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.leader_functions import (
@@ -23,12 +24,7 @@ from kvorum.dynamodb.node_call import REQUESTS_PER_YIELD, NodeRequest
 from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.schema.attribute_values import Item
 from kvorum.dynamodb.store.catalog import DynamoTable, SecondaryIndex
-from kvorum.dynamodb.store.index_maintenance import (
-    CLAIM_ABANDONED_AFTER_US,
-    StorageKey,
-    digest_of,
-    index_entry_key,
-)
+from kvorum.dynamodb.store.index_maintenance import StorageKey, digest_of, index_entry_key
 from kvorum.dynamodb.store.index_types import IndexEntry
 from kvorum.model.dynamodb_locks import lock_of
 from kvorum.wire.messages.listing import KeysAnswer, KeysQuery
@@ -148,5 +144,5 @@ def _unused_tokens(
     return [
         token
         for token, at in entry.claims.items()
-        if token != used and at < wall - CLAIM_ABANDONED_AFTER_US
+        if token != used and at < wall - CLAIM_ABANDONED_AFTER.us
     ]

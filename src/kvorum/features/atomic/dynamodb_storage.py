@@ -5,6 +5,7 @@ from typing import Final
 
 from msgspec import DecodeError
 
+from kvorum.durations import INDEX_CONFIRM_AFTER
 from kvorum.errors import BadRequest
 from kvorum.model.dynamodb_locks import lock_of
 from kvorum.model.dynamodb_names import (
@@ -22,9 +23,6 @@ from kvorum.protocol.replicas.due_index import UNLOCK
 from kvorum.thresholds import TRANSACTION_TIMEOUT_US
 from kvorum.wire.client_frames import CHANGE, WHOLE_RECORD, PutRequest
 
-# An index entry is compared with its item this long after it was written. The time must exceed
-# ``CLAIM_ABANDONED_AFTER_US`` by more than the clock skew.
-CONFIRM_AFTER_US: Final = 360_000_000
 CONFIRM_BATCH_US: Final = 60_000_000  # The entries of such a period are compared together.
 
 _parse_name: Final = lru_cache(maxsize=1024)(parse_storage_name)
@@ -68,4 +66,4 @@ def is_index_entry(table: TableSettings | None, stored: bytes) -> bool:
 
 def confirmation_time(wall: int) -> int:
     """Return when an index entry that is written now must be compared with its item."""
-    return wall - wall % CONFIRM_BATCH_US + CONFIRM_BATCH_US + CONFIRM_AFTER_US
+    return wall - wall % CONFIRM_BATCH_US + CONFIRM_BATCH_US + INDEX_CONFIRM_AFTER.us

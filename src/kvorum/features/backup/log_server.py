@@ -17,6 +17,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
+from kvorum.durations import BACKUP_DRAIN
 from kvorum.errors import BadRequest, Overloaded
 from kvorum.features.backup.log_pages import read_page
 from kvorum.overrides import override
@@ -46,9 +47,6 @@ READERS_MAX: Final = 64
 REQUESTS_MAX: Final = 256
 DRAIN_CHECK_US: Final = 25_000
 HASTEN_INTERVAL_US: Final = 100_000
-# This is less than the backup service's timeout. Otherwise, one Raft log without a leader would
-# make the node seem unreachable, and the restore point would be lost for all tables.
-DRAIN_TIMEOUT_US: Final = 750_000
 PAGE_COST: Final = 30  # The cost of opening a segment, in units of the background budget.
 OFFSET_MAX: Final = 1 << 40
 # A node that joins keeps its log under this id, until the backups have had time to find the node.
@@ -115,7 +113,7 @@ class LogServer(Task, Feature):
         else:
             self._renew_lease(log, query)
             drains = [feature.drain_writes() for feature in core.features]
-            deadline = core.env.now + DRAIN_TIMEOUT_US
+            deadline = core.env.now + BACKUP_DRAIN.us
             answer = LogAnswer(query.request, LogState.UNBROKEN, None, core.ring.epoch)
             answer.first_epoch = core.ring.epoch
             answer.wants_save = query.reader.hex() in self._asked_to_save

@@ -4,6 +4,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final
 
+from kvorum.durations import LONG_POLL, QUERY_TIMEOUT
 from kvorum.errors import (
     CONSUMERS_UNKNOWN,
     BadRequest,
@@ -44,8 +45,6 @@ from kvorum.wire.messages.consumers import (
 )
 from kvorum.wire.messages.listing import Standing
 
-WAIT_MAX_US: Final = 5_000_000
-COUNT_WAIT_US: Final = 1_000_000  # How long a list of consumers waits for owners to count.
 REQUESTS_MAX: Final = 1024  # The limit on requests that are waiting for surveys.
 
 
@@ -221,7 +220,7 @@ class Consumers(Feature):
             if not uncounted:
                 admitted.respond(encode(response))
 
-        until = self._core.env.now + COUNT_WAIT_US
+        until = self._core.env.now + QUERY_TIMEOUT.us
         for entry in response.consumers:
             self._survey_until(admitted, entry.receipts_table, 0, until, partial(on_counted, entry))
 
@@ -264,7 +263,7 @@ class Consumers(Feature):
             )
             admitted.respond(encode(response))
 
-        until = self._core.env.now + min(query.wait_ms * 1000, WAIT_MAX_US)
+        until = self._core.env.now + min(query.wait_ms * 1000, LONG_POLL.us)
         self._survey_until(admitted, query.receipts_table, query.limit, until, respond)
 
     def _admit(self, client: ClientChannel, number: int, reads: bytes = b"") -> OpenRequest:

@@ -17,6 +17,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
+from kvorum.durations import LONG_POLL
 from kvorum.errors import QuorumNotMet
 from kvorum.model.key_hashing import table_id_of
 from kvorum.model.merkle import leaf_of
@@ -33,10 +34,6 @@ from kvorum.wire.messages.changes import WaitAnswer, WaitQuery
 # A watch responds this long after a write, so that the other replicas have the write too, and a
 # key that is written constantly does not make its watchers read it constantly.
 WAKE_DELAY_US: Final = 50_000
-# A watch ends after this time even if no change was detected, so that the client reads the key
-# again. That read catches what a watch can overlook: an expired value, or a write that this owner
-# has missed.
-WATCH_MAX_US: Final = 5_000_000
 # A node that does not own the key cannot detect changes, so it ends a watch after this time.
 NON_OWNER_WATCH_MAX_US: Final = 1_000_000
 WATCHES_MAX: Final = 50_000
@@ -67,7 +64,7 @@ class KeyWatches(Feature):
             client.send(encode(WaitAnswer(query.request, mark)))
             return
         self.requests.make_room(client, WATCHES_MAX, "requests that wait for a change")
-        longest = NON_OWNER_WATCH_MAX_US if mark is None else WATCH_MAX_US
+        longest = NON_OWNER_WATCH_MAX_US if mark is None else LONG_POLL.us
         until = core.env.now + min(query.wait_ms * 1000, longest)
         request = self.requests.admit(client, query.request)
         if query.table_id not in self._open:

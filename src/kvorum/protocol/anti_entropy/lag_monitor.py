@@ -8,6 +8,7 @@ from collections.abc import Callable
 from itertools import count
 from typing import Final
 
+from kvorum.durations import LAG_PROBE_INTERVAL
 from kvorum.model.cluster.regions import working_region
 from kvorum.model.cluster.topology import Topology
 from kvorum.protocol.anti_entropy.watermark import Watermark
@@ -15,7 +16,6 @@ from kvorum.protocol.environment import first_request_number
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages.lag import LagProbe, LagReport, TargetState
 
-PROBE_INTERVAL_US: Final = 250_000
 # The interval between lag probes is at least this value times the number of members, which limits
 # the monitor's work in a large cluster.
 PROBE_INTERVAL_PER_MEMBER_US: Final = 2_000
@@ -83,7 +83,7 @@ class LagMonitor:
             self._watermarks[region] = watermark
 
     def _schedule(self) -> None:
-        interval = max(PROBE_INTERVAL_US, PROBE_INTERVAL_PER_MEMBER_US * len(self._region_of))
+        interval = max(LAG_PROBE_INTERVAL.us, PROBE_INTERVAL_PER_MEMBER_US * len(self._region_of))
         self._shared.timers.at(self._shared.env.now + interval, self._probe_all)
 
     def _probe_all(self) -> None:

@@ -10,7 +10,7 @@ time.
 (``missed_writes.py``), those keys are repaired first, and the block is then compared again.
 
 **Busy leaves.** Under load, two healthy replicas always differ by the writes in flight between
-them. A leaf that differs is therefore compared a second time after ``RECHECK_DELAY_US``. A leaf is
+them. A leaf that differs is therefore compared a second time after ``RECHECK_DELAY``. A leaf is
 the XOR of its records' hashes. So if the XOR of the two nodes' leaves is the same both times, the
 same records still differ, and they cannot be writes in flight. If the XOR has changed, the leaf is
 *busy* and is left for the next diff. After several diffs a busy leaf is compared key by key anyway,
@@ -41,6 +41,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Generator, Iterator, Mapping
 from typing import Final, TypeAlias, TypeVar
 
+from kvorum.durations import RECHECK_DELAY
 from kvorum.model.key_hashing import SORT_KEY_OFFSET, SPACE_RECORDS, table_id_of
 from kvorum.model.merkle import LEAVES, MerkleTrees, entry_hash, leaf_of, leaf_start, spans_of
 from kvorum.protocol.anti_entropy.bulk_transfers import WAIT_US, BulkTransfers, Initiator
@@ -109,9 +110,6 @@ SUBRANGES_MAX: Final = 256
 # A large Merkle leaf is compared in subranges of keys. No more subranges are added to a query once
 # building the query has cost this many units of background work (about one microsecond each).
 SUBRANGES_COST_MAX: Final = 50_000
-# If a Merkle leaf differs between two replicas, it is compared again after this delay, because the
-# difference might be caused by a write that is still in flight.
-RECHECK_DELAY_US: Final = 400_000
 PREFETCHED_ROWS: Final = 256  # About as many records as one step reads at most.
 # A node works on the records of one query for at most this long, and then sends what it has.
 QUERY_US_MAX: Final = 1_000_000
@@ -577,7 +575,7 @@ class MerkleDiff:
         suspects = {leaf: difference for leaf, difference in differences.items() if difference}
         if self.thorough or not suspects:
             return empty | {leaf: compared[leaf] for leaf in suspects}
-        self.pause_until = compared_at + RECHECK_DELAY_US
+        self.pause_until = compared_at + RECHECK_DELAY.us
         yield 1
         differences = yield from self._compare_leaves(sorted(suspects), compared)
         return {

@@ -8,13 +8,11 @@ partitions of which this node is the first owner, and get the records from this 
 from collections.abc import Iterable
 from typing import Final
 
+from kvorum.durations import TRANSFER_PAUSE
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages.anti_entropy import RegionInflow
-from kvorum.wire.progress import PAUSE_MAX_US
 
 NOTICE_INTERVAL_US: Final = 500_000
-# How long a notice is valid. This leaves time for the last records to spread within the region.
-NOTICE_US: Final = PAUSE_MAX_US
 
 
 class InflowNotices:
@@ -37,7 +35,7 @@ class InflowNotices:
                 shared.env.send(peer, RegionInflow())
 
     def on_notice(self, member: int) -> None:
-        self._valid_until[member] = self._shared.env.now + NOTICE_US
+        self._valid_until[member] = self._shared.env.now + TRANSFER_PAUSE.us
 
     def is_expected(self, leaves: Iterable[int]) -> bool:
         """Return whether the first owner of any of these Merkle leaves is receiving records."""

@@ -14,11 +14,12 @@ last report.
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
+from kvorum.durations import CURRENT_LAG, REGION_CONFIRMATION
 from kvorum.protocol.anti_entropy.comparison import Comparison
 from kvorum.protocol.anti_entropy.lag_monitor import LagMonitor, monitor_of
-from kvorum.protocol.anti_entropy.region_stream import CONFIRMATION_TIMEOUT_US, RegionStream
+from kvorum.protocol.anti_entropy.region_stream import RegionStream
 from kvorum.protocol.hints.hint_store import Hints
 from kvorum.protocol.replicas.catch_up import CatchUp
 from kvorum.protocol.replicas.partition_state import Partitions, ReplicaRole
@@ -28,9 +29,6 @@ from kvorum.wire.messages.lag import LagProbe, LagReport, Step, TargetProgress, 
 if TYPE_CHECKING:
     from kvorum.protocol.anti_entropy.sessions import AntiEntropy
 
-# If the replication lag is at most this long, each write is assumed to be sent to the other region
-# as it happens, without help from anti-entropy.
-CURRENT_LAG_US: Final = 2_000_000
 
 Route = tuple[str, str]  # A source region and a target region.
 
@@ -135,7 +133,7 @@ class ReplicationLag:
         if peer is None or stream is None or not stream.in_flight_for(self._shared.env.now):
             return False
         lags = self.between(ring.region, peer.region), self.between(peer.region, ring.region)
-        return all(lag is not None and lag <= CURRENT_LAG_US for lag in lags)
+        return all(lag is not None and lag <= CURRENT_LAG.us for lag in lags)
 
     def record_unsent(self) -> None:
         """Record that a write may be acknowledged without being sent to the other regions."""
@@ -199,7 +197,7 @@ class ReplicationLag:
         # to report.
         if stream is None:
             return TargetProgress(target.region, 0, 0, finished)
-        if stream.in_flight_for(now) >= CONFIRMATION_TIMEOUT_US:
+        if stream.in_flight_for(now) >= REGION_CONFIRMATION.us:
             stream.expire(now - self._transfer_us(target.region))
         return TargetProgress(target.region, stream.missed, stream.in_flight_for(now), finished)
 

@@ -3,11 +3,7 @@
 The writes themselves are sent by ``protocol/requests/cross_region_write.py``.
 """
 
-from typing import Final
-
-# If the other region has not confirmed a write within this time, the write counts as missed, and
-# anti-entropy must deliver it. The time in which the write crosses a slow link is added.
-CONFIRMATION_TIMEOUT_US: Final = 10_000_000
+from kvorum.durations import REGION_CONFIRMATION
 
 
 class RegionStream:
@@ -37,7 +33,7 @@ class RegionStream:
     def expire(self, now: int) -> None:
         """Count the writes whose confirmation has timed out as missed."""
         for began_at in list(self._in_flight):
-            if now - began_at < CONFIRMATION_TIMEOUT_US:
+            if now - began_at < REGION_CONFIRMATION.us:
                 return
             self.missed += self._in_flight.pop(began_at)
 

@@ -9,6 +9,7 @@ written when it did not apply to feeds must keep working.
 from functools import partial
 from typing import Final
 
+from kvorum.durations import LONG_POLL
 from kvorum.model.rate_limits import BYTES, WORK
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
@@ -18,7 +19,6 @@ from kvorum.wire.framing import LENGTH_BYTES
 from kvorum.wire.messages.changes import ChangesQuery
 
 DELAY_MIN_MS: Final = 200  # Even a request that does not want to wait may be delayed this long.
-DELAY_MAX_MS: Final = 5000
 REQUESTS_MAX: Final = 4096
 # With a limit on work, a page has a twentieth of a second's worth of changes. A full page would
 # stall the node for other users, and put its own user into a long debt.
@@ -52,7 +52,7 @@ class FeedPacer:
             self._queues[user] = {}
             self._schedule(user)
         self._queues[user][request] = query, node.env.now
-        delay_ms = min(max(query.wait_ms, DELAY_MIN_MS), DELAY_MAX_MS)
+        delay_ms = min(max(query.wait_ms, DELAY_MIN_MS), LONG_POLL.us // 1000)
         node.timers.at(node.env.now + delay_ms * 1000, partial(self._release, user, request))
         return True
 

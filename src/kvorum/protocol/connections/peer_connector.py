@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import mypyc_attr
 
+from kvorum.durations import HANDSHAKE_TIMEOUT, RECONNECT_PAUSE, STALLED_AFTER, WAITING_RETRY
 from kvorum.model.cluster.topology import Member
 from kvorum.overrides import override
 from kvorum.protocol.connections.session import SessionConnection
@@ -46,17 +47,10 @@ from kvorum.wire.messages import (
 if TYPE_CHECKING:
     from kvorum.protocol.node import Node
 
-HANDSHAKE_TIMEOUT_US: Final = 3_000_000
-# Interval between checks for a handshake that is stuck in TCP retransmission.
-HANDSHAKE_POLL_US: Final = 250_000
 # The maximum delay between attempts to open a data connection is this value times the number of
 # unreachable members. The other kinds of connections are retried less often, because they are
 # opened as soon as the data connection succeeds.
 BACKOFF_PER_UNREACHABLE_US: Final = 25_000
-BACKOFF_LIMIT_MIN_US: Final = 100_000
-# Interval between connection attempts while requests are waiting for the member. It does not grow
-# with the number of unreachable members.
-WAITING_RETRY_US: Final = 50_000
 # A missing connection is logged only after this time, because the other nodes may start a little
 # later than this one.
 LOG_FAILURE_AFTER_US: Final = 5_000_000
@@ -155,11 +149,11 @@ class Connector:
             self._reconnect(0)
 
     def want(self) -> None:
-        """Connect early because requests are waiting, but at most once per ``WAITING_RETRY_US``."""
+        """Connect early because requests are waiting, but at most once per ``WAITING_RETRY``."""
         if not self._is_wanted and (self.connection is None or self._is_stalled):
             self._is_wanted = True
             self.peers.later(
-                self._attempted_at + WAITING_RETRY_US - self.peers.env.now, self._on_wanted
+                self._attempted_at + WAITING_RETRY.us - self.peers.env.now, self._on_wanted
             )
 
     def _on_wanted(self) -> None:
@@ -258,8 +252,8 @@ class Connector:
 
     def on_connected(self, attempt: SessionConnection) -> None:
         """Start watching the handshake, so that it is aborted if it stalls or times out."""
-        until = self.peers.env.now + HANDSHAKE_TIMEOUT_US
-        self.peers.later(HANDSHAKE_POLL_US, lambda: self._check_handshake(attempt, until))
+        until = self.peers.env.now + HANDSHAKE_TIMEOUT.us
+        self.peers.later(STALLED_AFTER.us, lambda: self._check_handshake(attempt, until))
 
     def _check_handshake(self, attempt: SessionConnection, until: int) -> None:
         if attempt is not self.attempt:
@@ -270,7 +264,7 @@ class Connector:
             )
             attempt.abort()
         else:
-            self.peers.later(HANDSHAKE_POLL_US, lambda: self._check_handshake(attempt, until))
+            self.peers.later(STALLED_AFTER.us, lambda: self._check_handshake(attempt, until))
 
     def on_welcomed(self, connection: SessionConnection) -> None:
         """Handle a successful handshake."""
@@ -462,7 +456,7 @@ class PeerConnections(PeerNetwork):
             self._counted_at = self.env.now
             links = self.env.links.values()
             self._absent = sum([not (link.connected or link.on_demand) for link in links])
-        return max(BACKOFF_LIMIT_MIN_US, BACKOFF_PER_UNREACHABLE_US * self._absent)
+        return max(RECONNECT_PAUSE.us, BACKOFF_PER_UNREACHABLE_US * self._absent)
 
     def _connectors_of(self, target: int) -> list[Connector]:
         keys = [(target, role) for role in NODE_ROLES]

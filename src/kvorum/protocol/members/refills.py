@@ -25,6 +25,7 @@ therefore ask and respond without a store, and without seeming to be up.
 from enum import Enum, auto
 from typing import Final, Protocol
 
+from kvorum.durations import PEER_DAMAGE_SHOWN
 from kvorum.model.cluster.lost_regions import is_newer
 from kvorum.model.cluster.member_status import MemberState
 from kvorum.model.cluster.topology import (
@@ -40,11 +41,8 @@ from kvorum.storage.damage_report import DamageReport, RepairStage
 from kvorum.wire.framing import PROTOCOL_VERSION, PROTOCOL_VERSION_MIN
 from kvorum.wire.messages import ROLE_DAMAGED, DamageStatus, Hello, RefillResponse, StatusAnswer
 
-SURVEY_INTERVAL_US: Final = 500_000
 # A node that cannot hand over its data gives the other owners this many rounds to vouch for it.
 ROUNDS_BEFORE_REPLACING: Final = 20
-# Status mentions a damaged peer for this long after its last question.
-PEER_DAMAGE_SHOWN_US: Final = 15_000_000
 # The code of a response from a member that is neither damaged nor being refilled.
 INTACT: Final = "intact"
 
@@ -286,7 +284,7 @@ class Refills:
         damage = [
             DamageStatus(member.name, "waiting", reason)
             for number, (asked_at, reason) in self._peers.items()
-            if core.env.now - asked_at < PEER_DAMAGE_SHOWN_US
+            if core.env.now - asked_at < PEER_DAMAGE_SHOWN.us
             and (member := core.ring.member(number)) is not None
         ]
         if report.found_at:

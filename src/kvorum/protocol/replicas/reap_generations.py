@@ -26,6 +26,7 @@ from collections.abc import Callable
 from struct import Struct
 from typing import Final
 
+from kvorum.durations import REAP_REPORT_WAIT
 from kvorum.model.key_hashing import table_id_of
 from kvorum.model.records.record import record_digest
 from kvorum.model.records.stored_record import DAMAGED, NO_LOCAL_DOT, with_local_dot
@@ -42,10 +43,6 @@ from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages.reaping import GenerationQuery, GenerationState, GenerationStates
 
-# A new replica asks the partition's other nodes for the reap generation (a number that increases
-# before each tombstone removal). After the first response, the replica waits at most this long for
-# the other responses.
-ADOPTION_TIMEOUT_US: Final = 1_000_000
 # After a restart, a replica waits at most this long for another node to confirm that the replica
 # has missed no tombstone removal.
 CONFIRM_TIMEOUT_US: Final = 1_000_000
@@ -346,7 +343,7 @@ class ReapGenerations:
             self._reported[member] = _GenerationReport(states)
             if self._first_reported_at < 0:
                 self._first_reported_at = self._shared.env.now
-                self._shared.timers.at(self._shared.env.now + ADOPTION_TIMEOUT_US, self._ask_again)
+                self._shared.timers.at(self._shared.env.now + REAP_REPORT_WAIT.us, self._ask_again)
             self._adopt(member)
 
     def is_verifying(self, partition: int) -> bool:
@@ -377,7 +374,7 @@ class ReapGenerations:
         self._adopt()
         if self._partitions.initializing:
             self._ask_all()
-            self._shared.timers.at(self._shared.env.now + ADOPTION_TIMEOUT_US, self._ask_again)
+            self._shared.timers.at(self._shared.env.now + REAP_REPORT_WAIT.us, self._ask_again)
 
     def _adopt(self, reporter: int = 0) -> None:
         """Initialize new replicas with the highest reap generation that other nodes report.
@@ -385,7 +382,7 @@ class ReapGenerations:
         If ``reporter`` is given, only the partitions that are assigned to that member are examined.
 
         A replica waits for reports from all nodes of its partition, but no longer than
-        ``ADOPTION_TIMEOUT_US``. If a node that did not report turns out to know of a later
+        ``REAP_REPORT_WAIT``. If a node that did not report turns out to know of a later
         tombstone removal, the replica is stale and is refilled.
 
         If rebalancing has assigned the partition to this node, one report is enough, provided that
@@ -398,7 +395,7 @@ class ReapGenerations:
         if not self._shared.store.writable:
             return
         partitions = self._partitions
-        waited = self._shared.env.now - self._first_reported_at >= ADOPTION_TIMEOUT_US
+        waited = self._shared.env.now - self._first_reported_at >= REAP_REPORT_WAIT.us
         adopted: list[Partition] = []
         for number, partition in partitions.initializing.items():
             holders = self._holders(number)

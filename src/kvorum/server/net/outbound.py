@@ -9,14 +9,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kvorum.client.net.addresses import Address
 from kvorum.client.net.resolver import Unreachable
+from kvorum.durations import HANDSHAKE_TIMEOUT
 from kvorum.model.cluster.topology import Member
 from kvorum.overrides import override
 from kvorum.protocol.connections.outbound import open_session
-from kvorum.protocol.connections.peer_connector import (
-    HANDSHAKE_TIMEOUT_US,
-    Connector,
-    PeerConnections,
-)
+from kvorum.protocol.connections.peer_connector import Connector, PeerConnections
 from kvorum.protocol.connections.session import SessionConnection
 from kvorum.server.net.connect import connect
 from kvorum.server.net.connection import FrameConnection
@@ -144,7 +141,7 @@ class OutgoingPeers(PeerConnections):
         make_protocol = partial(self._protocol_of, attempt, connector in self._plain)
         self._plain.pop(connector, None)
         try:
-            async with asyncio.timeout(HANDSHAKE_TIMEOUT_US / 1_000_000):
+            async with asyncio.timeout(HANDSHAKE_TIMEOUT.us / 1_000_000):
                 if self.cuts is not None:
                     await self.cuts.wait_until_reachable(member)
                 address, pause = (

@@ -12,8 +12,9 @@ from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Final
 
 from kvorum.client.net.tls import node_of
+from kvorum.durations import REFILL_SURVEY_INTERVAL
 from kvorum.model.cluster.topology import Member
-from kvorum.protocol.members.refills import INTACT, SURVEY_INTERVAL_US, RefillSurvey, Verdict
+from kvorum.protocol.members.refills import INTACT, RefillSurvey, Verdict
 from kvorum.server.tls.peer_trust import PROOF_BYTES, PROOF_PROTOCOL
 from kvorum.wire.codec import MessageInvalid, decode_hello, decode_reply, encode
 from kvorum.wire.framing import HANDSHAKE_BYTES_MAX, FrameInvalid, FrameReader
@@ -60,7 +61,7 @@ async def await_verdict(
                 on_obstacles("; ".join(obstacles))
             if verdict is not Verdict.WAIT:
                 return verdict
-            await asyncio.sleep(SURVEY_INTERVAL_US / 1_000_000)
+            await asyncio.sleep(REFILL_SURVEY_INTERVAL.us / 1_000_000)
     finally:
         for server in servers:
             server.close()

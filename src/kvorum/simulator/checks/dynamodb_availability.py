@@ -5,8 +5,8 @@ The nodes' state is used only to find out where keys are placed, and whether the
 
 from typing import Final
 
-from kvorum.dynamodb.stalls import DRAIN_TIME_US
-from kvorum.dynamodb.store.catalog import DESCRIPTION_CACHE_US, DESCRIPTIONS_KEY
+from kvorum.durations import DESCRIPTION_CACHE, FREEZE_BACKLOG
+from kvorum.dynamodb.store.catalog import DESCRIPTIONS_KEY
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.model.dynamodb_names import CATALOG_TABLE
 from kvorum.simulator.simulation import World
@@ -40,7 +40,8 @@ def available_keys(world: World, storage: str, dead: list[int]) -> list[str]:
 async def _await_stable_placement(world: World, sdk: Sdk) -> None:
     while True:
         epoch = world.ring.topology.epoch
-        await sdk.sleep(2 * DRAIN_TIME_US)  # Nodes also refuse writes after a jump of their clocks.
+        # Nodes also refuse writes after a jump of their clocks.
+        await sdk.sleep(2 * FREEZE_BACKLOG.us)
         is_behind = any(one.node.feature(AtomicTables).groups.logs_behind for one in world.running)
         if world.ring.topology.epoch == epoch and world.ring.is_stable and not is_behind:
             return
@@ -64,7 +65,7 @@ async def check_catalog_outage(world: World, sdk: Sdk, table: str) -> None:
     world.fault_injected = True
     for member in dead:
         world.machines[member].kill()
-    await sdk.sleep(DESCRIPTION_CACHE_US)
+    await sdk.sleep(DESCRIPTION_CACHE.us)
     for member, key in zip(survivors, keys, strict=False):
         sdk.members, item = [member], {"id": {"S": key}}
         try:

@@ -6,8 +6,9 @@ of the sockets and of moving the files. A question reaches a member whose path i
 
 from typing import TYPE_CHECKING, Final
 
+from kvorum.durations import REFILL_SURVEY_INTERVAL
 from kvorum.protocol.damage.handover import Handover
-from kvorum.protocol.members.refills import SURVEY_INTERVAL_US, RefillSurvey, Verdict
+from kvorum.protocol.members.refills import RefillSurvey, Verdict
 from kvorum.simulator.exemptions import Exemption
 from kvorum.storage.damage_report import DamageReport, RepairStage
 from kvorum.wire.messages import RefillResponse
@@ -27,7 +28,7 @@ class SimulatedRepair:
         self.report = DamageReport()
         # The survey of a node that cannot use its files, while it waits for the other owners.
         self.survey: RefillSurvey | None = None
-        self._asked_at = -SURVEY_INTERVAL_US
+        self._asked_at = -REFILL_SURVEY_INTERVAL.us
         self._handover: Handover | None = None  # Set while the node stops in order to refill.
         self._verdict = Verdict.WAIT
 
@@ -53,7 +54,7 @@ class SimulatedRepair:
             return True
         if not self.report.is_unusable:
             return True
-        if world.schedule.now < self._asked_at + SURVEY_INTERVAL_US:
+        if world.schedule.now < self._asked_at + REFILL_SURVEY_INTERVAL.us:
             return False
         if self.survey is None:
             self.survey = RefillSurvey(machine.newest_topology, machine.member, self.report.reason)
@@ -65,7 +66,7 @@ class SimulatedRepair:
             self._call_operator()
             return True
         self._asked_at = world.schedule.now
-        world.schedule.after(SURVEY_INTERVAL_US, self._ask_again)
+        world.schedule.after(REFILL_SURVEY_INTERVAL.us, self._ask_again)
         return False
 
     def _ask_again(self) -> None:
@@ -89,7 +90,7 @@ class SimulatedRepair:
             if not self._machine.paused:
                 process.defer(judge)
             again = self._machine.world.schedule.after
-            again(SURVEY_INTERVAL_US, self._ask, process, handover, survey)
+            again(REFILL_SURVEY_INTERVAL.us, self._ask, process, handover, survey)
 
     def on_drained(self) -> None:
         """Decide on the refill after a stopping node has responded to its last request."""

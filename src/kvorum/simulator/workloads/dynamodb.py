@@ -5,8 +5,8 @@ from functools import partial
 from random import Random
 from typing import Final
 
+from kvorum.durations import CLAIM_ABANDONED_AFTER
 from kvorum.dynamodb.native_port import NativePort
-from kvorum.dynamodb.store.index_maintenance import CLAIM_ABANDONED_AFTER_US
 from kvorum.model.rate_limits import REQUESTS
 from kvorum.simulator.checks.dynamodb_availability import check_catalog_outage
 from kvorum.simulator.checks.dynamodb_history import DynamoHistory
@@ -266,7 +266,7 @@ class DynamoWorkload:
             world.exemptions.use(Exemption.INTERRUPTED_CALL)
             await self._query_indexes(calls)  # The updates below would hide a missing entry.
             # Later calls remove what an interrupted call has left, once it is old enough.
-            await self._set_clocks_ahead(sdk, 2 * CLAIM_ABANDONED_AFTER_US)
+            await self._set_clocks_ahead(sdk, 2 * CLAIM_ABANDONED_AFTER.us)
             for key in self._keys:
                 if key.startswith(INDEXED):
                     await until_done(partial(calls.update, key))
@@ -284,7 +284,7 @@ class DynamoWorkload:
         world.count("dynamodb streams " + ("trimmed" if self._is_trimmed else "read to the end"))
         if not is_undisturbed:
             # A late join can interrupt the updates above, and adds a machine with a correct clock.
-            await self._set_clocks_ahead(sdk, 4 * CLAIM_ABANDONED_AFTER_US)
+            await self._set_clocks_ahead(sdk, 4 * CLAIM_ABANDONED_AFTER.us)
         await self._query_indexes(calls)
         await until_done(partial(self._tokens.verify, sdk, self._random, "Query"))
         items = sum(key.startswith(INDEXED) and bool(log) for key, log in history.final.items())

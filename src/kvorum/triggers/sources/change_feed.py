@@ -6,6 +6,7 @@ from typing import Any, Final
 from kvorum.client.arguments import BYTES, Codec
 from kvorum.client.changes import Batch, make_changes_request
 from kvorum.client.sync_client import Client
+from kvorum.durations import OVERTIME
 from kvorum.errors import QuorumNotMet, UnknownTable
 from kvorum.model.tables import CONSUMERS, LEASES
 from kvorum.overrides import override
@@ -22,7 +23,6 @@ from kvorum.wire.messages.changes import NOW, OLDEST
 # All atomic tables share the logs, so the position also advances while the table is idle.
 IDLE_SAVE_INTERVAL_US: Final = 60_000_000
 IDLE_SEARCH_INTERVAL_US: Final = 5_000_000
-HEDGE_DELAY_US: Final = 3_000_000  # A node may wait for other owners before it responds.
 
 
 class ChangeFeedSource(LeasedSource):
@@ -105,7 +105,7 @@ class ChangeFeedSource(LeasedSource):
     def _fetch(self, wait_us: int) -> bool:
         """Fetch more changes, and return whether every log has been read to its end."""
         request = make_changes_request(self.table, self._batch.end, wait_us)
-        request.hedge_delay_us = wait_us + HEDGE_DELAY_US
+        request.hedge_delay_us = wait_us + OVERTIME.us
         request.timeout = wait_us + self.client.runtime.timeout_us
         answer = self.client.runtime.run(request)
         self.source_table.check_id(request.table_id)

@@ -7,13 +7,13 @@ from kvorum.client.core.connection_pool import (
     NEXT_ADDRESS_DELAY_US,
     STALL_THRESHOLD_US,
 )
-from kvorum.client.core.session import REQUEST_TIMEOUT_US
 from kvorum.client.ops.control_requests import (
     CONTROL_HEDGE_DELAY_US,
     make_create_table,
     make_drop_table,
     make_status_request,
 )
+from kvorum.durations import CLIENT_TIMEOUT
 from kvorum.errors import (
     OUT_OF_TIME,
     UNKNOWN_TABLE,
@@ -126,7 +126,7 @@ def test_constantly_stalled_client_still_times_out(world: ScriptedIoAdapter, lat
         world.session.advance()
         tried_members.update(member for member, _ in everywhere(world))
     assert len(tried_members) == 3
-    assert world.now - started_at < 5 * REQUEST_TIMEOUT_US
+    assert world.now - started_at < 5 * CLIENT_TIMEOUT.us
 
 
 def test_put_send_time_is_converted_to_the_coordinators_clock() -> None:

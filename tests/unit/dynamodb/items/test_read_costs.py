@@ -4,6 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from kvorum.durations import CLAIM_ABANDONED_AFTER
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.items import page_builder
 from kvorum.dynamodb.items.pagination import POSITION
@@ -12,7 +13,6 @@ from kvorum.dynamodb.native_port import NativePort
 from kvorum.dynamodb.schema.attribute_values import size_of
 from kvorum.dynamodb.schema.item_json import estimated_size
 from kvorum.dynamodb.store import writes
-from kvorum.dynamodb.store.index_maintenance import CLAIM_ABANDONED_AFTER_US
 from kvorum.dynamodb.tables import due_cleanup
 from kvorum.features.atomic.replica_reads import ReplicaReads
 from kvorum.protocol.replicas.due_index import CONFIRM
@@ -95,7 +95,7 @@ def test_reads_of_many_items_neither_fetch_nor_measure_them_one_by_one(monkeypat
 def test_index_upkeep_does_not_rely_on_replicas_which_cannot_see_uncommitted_writes(monkeypatch):
     jobs = Jobs()
     jobs.put(range(20))
-    jobs.node.pass_time(2 * CLAIM_ABANDONED_AFTER_US)
+    jobs.node.pass_time(2 * CLAIM_ABANDONED_AFTER.us)
     jobs.wait(3)
     monkeypatch.setattr(ReplicaReads, "_get", lambda *_: b"")
     monkeypatch.delattr(ReplicaReads, "_scan")
@@ -167,10 +167,10 @@ def test_entry_of_a_write_that_never_arrived_is_removed_without_a_query(monkeypa
     with monkeypatch.context() as patch:
         patch.setattr(writes, "_send", Mock(side_effect=Failure("ServiceUnavailable", "")))
         refused(jobs.client.put_item, TableName="jobs", Item=key(10) | {"phase": {"S": "new"}})
-    jobs.node.pass_time(CLAIM_ABANDONED_AFTER_US - 5_000_000)
+    jobs.node.pass_time(CLAIM_ABANDONED_AFTER.us - 5_000_000)
     jobs.wait(2)
     assert len(stored_values(jobs.node, "jobs", 1)) == 11
-    jobs.node.pass_time(CLAIM_ABANDONED_AFTER_US)
+    jobs.node.pass_time(CLAIM_ABANDONED_AFTER.us)
     jobs.wait(2)
     assert len(stored_values(jobs.node, "jobs", 1)) == 10
     assert numbers_in(jobs.query()["Items"]) == [*range(10)]

@@ -7,16 +7,13 @@ from typing import Any
 import msgspec
 import pytest
 
+from kvorum.durations import CLAIM_ABANDONED_AFTER
 from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.leader_functions import DELETE_ITEM, REPLACE_ITEM, decode_entry, encode
 from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.store import catalog
 from kvorum.dynamodb.store.catalog import DESCRIPTIONS_KEY, TableRecord
-from kvorum.dynamodb.store.index_maintenance import (
-    CLAIM_ABANDONED_AFTER_US,
-    digest_of,
-    index_entry_key,
-)
+from kvorum.dynamodb.store.index_maintenance import digest_of, index_entry_key
 from kvorum.dynamodb.store.lineage import Lineage, lineage_of, may_have_lost_writes
 from kvorum.dynamodb.tables import backfill
 from kvorum.features.rebalancing.transitions import RECOVERY_EPOCH_JUMP
@@ -319,7 +316,7 @@ def test_cleanup_removes_orphaned_index_entries_but_not_those_of_running_writes(
     node.api.maintenance.start()
     node.run_in_background(2)
     lose_writes(node, entries=[7], items=[])  # As if anti-entropy had brought item 7 only now.
-    node.pass_time(CLAIM_ABANDONED_AFTER_US - 3_000_000)
+    node.pass_time(CLAIM_ABANDONED_AFTER.us - 3_000_000)
     client, waiting = suspended(node, 3, "PutItem", {"TableName": "items", "Item": item(99)})
     assert any(b'"99"' in entry for entry in stored_values(node, "items", index_number=1))
     assert 99 not in ids(node)

@@ -6,6 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from kvorum.durations import CLAIM_ABANDONED_AFTER
 from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.errors import RESOURCE_NOT_FOUND, Failure
 from kvorum.dynamodb.items import index_reads, transactions
@@ -17,7 +18,6 @@ from kvorum.dynamodb.leader_functions import (
     json_of,
 )
 from kvorum.dynamodb.store.index_maintenance import (
-    CLAIM_ABANDONED_AFTER_US,
     digest_of,
     expiry_of_entry,
     index_entry_key,
@@ -35,7 +35,7 @@ from tests.support.due_rows import queued_keys
 from tests.support.fakes.dynamodb import DynamoNode, index, stored_values, table
 
 SECOND = 1_000_000
-OLD = CLAIM_ABANDONED_AFTER_US + 1
+OLD = CLAIM_ABANDONED_AFTER.us + 1
 KEY = {"id": {"S": "a"}}
 ITEM = KEY | {"state": {"S": "new"}}
 UNAVAILABLE = Failure("ServiceUnavailable", "no leader")

@@ -2,11 +2,8 @@
 
 from itertools import pairwise
 
-from kvorum.protocol.connections.peer_connector import (
-    HANDSHAKE_POLL_US,
-    LOG_FAILURE_AFTER_US,
-    Connector,
-)
+from kvorum.durations import STALLED_AFTER
+from kvorum.protocol.connections.peer_connector import LOG_FAILURE_AFTER_US, Connector
 from kvorum.protocol.connections.session import SessionConnection
 from kvorum.thresholds import IDLE_PEER_US
 from kvorum.wire.batch_client import OK, STALLED_AFTER_US
@@ -109,7 +106,7 @@ def test_reconnect_backs_off_until_the_member_connects_to_this_node() -> None:
 
 
 def test_connection_attempt_is_abandoned_if_it_stalls_or_times_out() -> None:
-    for held_up, timeout_us in ((True, HANDSHAKE_POLL_US), (False, 3 * SECOND)):
+    for held_up, timeout_us in ((True, STALLED_AFTER.us), (False, 3 * SECOND)):
         node = DialingNode()
         attempt = node.last
         node.connector.on_connected(attempt)

@@ -4,8 +4,9 @@ import msgspec
 import pytest
 
 from kvorum.config import NodeConfig
+from kvorum.durations import DUPLICATE_TIMEOUT
 from kvorum.protocol.clock_monitor import ROUND_TRIP_MAX_US
-from kvorum.protocol.members.handshake import DUPLICATE_TIMEOUT_US, PeerUnacceptable
+from kvorum.protocol.members.handshake import PeerUnacceptable
 from kvorum.wire.framing import PROTOCOL_VERSION
 from kvorum.wire.messages import Hello, Reject, StoreStart, Welcome
 from kvorum.wire.messages.gossip import Probe
@@ -203,7 +204,7 @@ def test_restarted_node_keeps_running_until_peers_time_out_its_previous_process(
         for member in (harness, other):
             member.env.now += 100_000
         waited += 100_000
-    assert waited > DUPLICATE_TIMEOUT_US, "the wait must exceed the usual timeout"
+    assert waited > DUPLICATE_TIMEOUT.us, "the wait must exceed the usual timeout"
 
 
 def test_node_stops_if_it_keeps_being_rejected_as_a_duplicate() -> None:
@@ -212,7 +213,7 @@ def test_node_stops_if_it_keeps_being_rejected_as_a_duplicate() -> None:
     harness.node.on_reject(2, Reject("version", "too old"))
     harness.node.on_reject(2, reject)
     for _ in range(3):
-        harness.env.now += DUPLICATE_TIMEOUT_US // 3
+        harness.env.now += DUPLICATE_TIMEOUT.us // 3
         harness.node.on_reject(2, reject)
         assert harness.env.stopped == []
     harness.env.now += 1

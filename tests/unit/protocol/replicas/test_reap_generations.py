@@ -5,9 +5,10 @@ import sys
 import pytest
 
 from kvorum.client.results import Stored
+from kvorum.durations import REAP_REPORT_WAIT
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.protocol.replicas.partition_state import FIRST_GENERATION
-from kvorum.protocol.replicas.reap_generations import ADOPTION_TIMEOUT_US, make_generation
+from kvorum.protocol.replicas.reap_generations import make_generation
 from kvorum.wire.batch_client import LATER, NOT_ASSIGNED, OK, OVERLOADED
 from kvorum.wire.messages.reaping import GenerationQuery, GenerationState, GenerationStates
 from kvorum.wire.messages.stale_copies import AsideAnswer, AsideQuery, CopyAside
@@ -71,7 +72,7 @@ def test_new_node_learns_of_tombstone_purges_from_a_fallback_if_no_owner_respond
     partition = next(p for p in range(harness.ring.partitions) if harness.ring.is_owner(1, p))
     (fallback,) = harness.ring.fallbacks(partition)
     harness.node.on_control(fallback, GenerationStates([(partition, FIFTH, FIRST_GENERATION)]))
-    harness.advance(2 * ADOPTION_TIMEOUT_US)
+    harness.advance(2 * REAP_REPORT_WAIT.us)
     assert harness.node.partitions.current[partition] == FIFTH
 
 
