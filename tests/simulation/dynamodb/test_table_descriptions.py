@@ -2,6 +2,7 @@
 
 import pytest
 
+from kvorum.durations import DESCRIPTION_CACHE
 from kvorum.dynamodb.native_port import NativePort
 from kvorum.dynamodb.store import catalog
 from kvorum.model.dynamodb_names import CATALOG_TABLE
@@ -45,7 +46,7 @@ def cluster():
 
 @pytest.fixture
 def caches_never_expire(monkeypatch):
-    monkeypatch.setattr(catalog, "DESCRIPTION_CACHE_US", 3600 * SECOND)
+    monkeypatch.setattr(DESCRIPTION_CACHE, "us", 3600 * SECOND)
 
 
 def assert_unavailable(call, *arguments, **request):

@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from kvorum.durations import CLAIM_ABANDONED_AFTER
+from kvorum.durations import CLAIM_ABANDONED_AFTER, DESCRIPTION_CACHE
 from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.leader_functions import DELETE_ITEM, REPLACE_ITEM, decode_entry, encode
 from kvorum.dynamodb.runtime import Steps
@@ -278,7 +278,7 @@ def test_first_index_read_after_a_failover_waits_for_the_index_repair(
             msgspec.structs.replace(topology, removals=("",)), settings
         ),
     )
-    node.pass_time(catalog.DESCRIPTION_CACHE_US)
+    node.pass_time(DESCRIPTION_CACHE.us)
     assert ids(node, IndexName="by-g") == [*range(ITEMS)]
 
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from kvorum.durations import LONG_POLL
 from kvorum.errors import OVERLOADED, QUORUM_NOT_MET, UNKNOWN_TABLE
 from kvorum.features.ranges import watch
 from kvorum.features.ranges.watch import KeyWatches
@@ -41,7 +42,7 @@ def test_watch_times_out_when_the_key_does_not_change() -> None:
     harness = OneNode(count=1, n=1)
     send_watch(harness)
     mark = response_mark(harness)
-    for wait_ms, longest in ((300, 300_000), (60_000, watch.WATCH_MAX_US)):
+    for wait_ms, longest in ((300, 300_000), (60_000, LONG_POLL.us)):
         send_watch(harness, mark, wait_ms)
         harness.advance(longest - 1)
         assert not harness.client.payloads
