@@ -8,6 +8,11 @@ from collections.abc import Callable
 from kvorum.errors import Throttled
 
 
+def doubled_pause_us(first_us: int, longest_us: int, doublings: int) -> int:
+    """Return a pause of an exponential backoff, for a caller that counts its failures anyway."""
+    return min(first_us << min(doublings, longest_us.bit_length()), longest_us)
+
+
 class Backoff:
     """Pauses that double after each failure, and that honor the wait of a ``Throttled`` error."""
 

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from kvorum import retry
-from kvorum.backoff import Backoff
+from kvorum.backoff import Backoff, doubled_pause_us
 from kvorum.errors import Overloaded, Throttled
 from kvorum.triggers.pacing import Pacing
 
@@ -42,3 +42,10 @@ def test_trigger_waits_for_a_rate_limit() -> None:
     client, stop = Mock(), Event()
     Pacing(client, stop).despite_outages(Mock(side_effect=[Throttled("", 9000), None]))
     client.runtime.idle_unless.assert_called_once_with(stop, 9_000_000)
+
+
+def test_doubled_pause_equals_the_pause_of_a_backoff():
+    backoff = Backoff(3, 1000)
+    assert [doubled_pause_us(3, 1000, n) for n in range(50)] == [
+        backoff.next_pause_us() for _ in range(50)
+    ]

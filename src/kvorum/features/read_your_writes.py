@@ -21,6 +21,7 @@ read.
 from collections.abc import Mapping
 from typing import Final
 
+from kvorum.backoff import doubled_pause_us
 from kvorum.errors import TOO_MANY_IN_FLIGHT, BadContext, Overloaded, QuorumNotMet, error_of
 from kvorum.model.binary import count_bits
 from kvorum.model.records.causal_context import ContextInvalid, check_context, has_seen
@@ -140,7 +141,7 @@ class ReadYourWritesGet(GetCoordinator):
         "is_confirming_round",
         "next_round_at",
         "remote_read",
-        "round_interval_us",
+        "round_number",
     )
 
     def __init__(
@@ -156,10 +157,11 @@ class ReadYourWritesGet(GetCoordinator):
     ) -> None:
         super().__init__(core, client, request, table, key, partition_key, replicas)
         self.context = context
-        self.began_at = self.started_at  # When the first attempt (round) of this get began.
-        self.round_interval_us = ROUND_INTERVAL_MIN_US
+        # The time at which the first attempt (round) of this get began.
+        self.began_at = self.started_at
+        self.round_number = 0
         # The earliest time at which the get may be attempted again.
-        self.next_round_at = self.started_at + self.round_interval_us
+        self.next_round_at = self.started_at + ROUND_INTERVAL_MIN_US
         # Whether this attempt has ended without finding the client's write. A timer then starts the
         # next attempt.
         self.is_between_rounds = False
@@ -182,8 +184,10 @@ class ReadYourWritesGet(GetCoordinator):
             self.context,
         )
         successor.began_at = self.began_at
-        successor.round_interval_us = min(2 * self.round_interval_us, ROUND_INTERVAL_MAX_US)
-        successor.next_round_at = self.env.now + successor.round_interval_us
+        successor.round_number = self.round_number + 1
+        successor.next_round_at = self.env.now + doubled_pause_us(
+            ROUND_INTERVAL_MIN_US, ROUND_INTERVAL_MAX_US, successor.round_number
+        )
         return successor
 
     @override

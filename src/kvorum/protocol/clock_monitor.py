@@ -38,6 +38,7 @@ from kvorum.model.keyspace import KEY_LEASE
 from kvorum.model.records.hybrid_clock import is_skewed, median_offset
 from kvorum.protocol.environment import Environment
 from kvorum.protocol.shared_state import SharedState
+from kvorum.protocol.timers import Timer
 from kvorum.storage.store import Store
 
 CLOCK_REPORT_LIFETIME_US: Final = 60_000_000  # How long a peer's clock report remains valid.
@@ -365,7 +366,15 @@ def clock_floor(store: Store) -> int:
 class ClockLease:
     """Keeps an upper bound (the lease) for the hybrid clock's timestamps stored on disk."""
 
-    __slots__ = ("_clocks", "_pending", "_pending_since", "_shared", "_used_at", "_waiting")
+    __slots__ = (
+        "_clocks",
+        "_pending",
+        "_pending_since",
+        "_shared",
+        "_timer",
+        "_used_at",
+        "_waiting",
+    )
 
     def __init__(self, shared: SharedState, clocks: PeerClocks) -> None:
         self._shared = shared
@@ -373,8 +382,10 @@ class ClockLease:
         # The new upper bound for timestamps that is being synced to disk, or 0 if there is none.
         self._pending = 0
         self._pending_since = 0
-        self._used_at = shared.env.now  # When a put last needed a timestamp.
+        # The time at which a put last needed a timestamp.
+        self._used_at = shared.env.now
         self._waiting: list[Callable[[], None]] = []
+        self._timer = Timer(shared.timers, self._resume_waiting)
 
     def use(self) -> bool:
         """Note that a put needs a timestamp. Return False if it should ``wait`` for the lease."""
@@ -390,11 +401,11 @@ class ClockLease:
 
     def wait(self, resume: Callable[[], None]) -> None:
         """Call ``resume`` when the new lease is on disk, or when the disk has taken too long."""
-        if not self._waiting:
-            self._shared.timers.at(self._pending_since + LEASE_WAIT_US, self._resume_waiting)
+        self._timer.start_by(self._pending_since + LEASE_WAIT_US)
         self._waiting.append(resume)
 
     def _resume_waiting(self) -> None:
+        self._timer.stop()
         waiting, self._waiting = self._waiting, []
         for resume in waiting:
             resume()

@@ -14,6 +14,7 @@ from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.internal_errors import contain
 from kvorum.protocol.prefetch_plans import prefetch_batch, prefetch_request
 from kvorum.protocol.requests.replica_handler import POSTPONED_READ_US
+from kvorum.protocol.timers import Timer
 from kvorum.storage.prefetch import Wait
 from kvorum.wire.batch_client import unpack_head
 
@@ -37,10 +38,11 @@ class FrameGate:
 
     def __init__(self, core: Core, has_batches: bool, resume: Callable[[], None]) -> None:
         self._core = core
-        self._has_batches = has_batches  # Whether the frames are batches or client requests.
+        # Whether the frames are batches from a peer, as opposed to client requests.
+        self._has_batches = has_batches
         self._resume = resume
         self._frames: deque[_Frame] = deque()
-        self._is_timer_set = False
+        self._timer = Timer(core.timers, resume)
 
     @property
     def is_empty(self) -> bool:
@@ -62,6 +64,8 @@ class FrameGate:
         if frames[0].wait.pending and not self._can_postpone_gets(frames[0]):
             return False
         frames.popleft()
+        if not frames:
+            self._timer.stop()
         return True
 
     def _can_postpone_gets(self, frame: _Frame) -> bool:
@@ -71,19 +75,12 @@ class FrameGate:
         if not frame.waiting_gets or not buffer.is_cold:
             return False
         if now < frame.planned_at + GET_WAIT_US:
-            if not self._is_timer_set:
-                self._is_timer_set = True
-                core.timers.at(frame.planned_at + GET_WAIT_US, self._on_timer)
+            self._timer.start_by(frame.planned_at + GET_WAIT_US)
             return False
         since = now - POSTPONED_READ_US
         postponed = sum(buffer.is_prefetching(key, since) for key in frame.waiting_gets)
         delays_others = len(self._frames) > 1 or unpack_head(frame.payload, 0)[2] > postponed
         return delays_others and postponed == frame.wait.pending
-
-    def _on_timer(self) -> None:
-        self._is_timer_set = False
-        if self._frames:
-            self._resume()
 
     def wants_more(self, held: list[bytes]) -> bool:
         """Return whether to keep reading the connection, so that more reads run in parallel."""

@@ -30,6 +30,7 @@ from kvorum.protocol.background_scheduler import BYTES_SHIFT, RECORD_RECEIVED, T
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.replicas.scanner import ROWS_MAX, Scanner
+from kvorum.protocol.timers import RETRY_PAUSE_US, Timer
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.codec import encode
 from kvorum.wire.messages.stale_copies import (
@@ -45,9 +46,6 @@ from kvorum.wire.messages.stale_copies import (
 # Maximum size in bytes of one page in a listing of stale records. A page always has at least
 # one record.
 PAGE_BYTES_MAX: Final = 256 << 10
-# If the disk or the storage engine fails while records are being set aside, the work is retried
-# after this pause.
-RETRY_PAUSE_US: Final = 100_000
 
 
 class StaleCopies(Task):
@@ -62,9 +60,8 @@ class StaleCopies(Task):
         # How much work the current step may do, in units of the background budget (about one
         # microsecond each).
         self._allowance = 0
-        # Whether the work is paused after a failure of the disk or the storage engine. A timer ends
-        # the pause.
-        self._is_paused = False
+        # While this timer runs, the work is paused because the disk or the storage engine failed.
+        self._retry_timer = Timer(core.timers, lambda: core.background.wake(self))
         # Number of records and hints that were set aside because their replica was stale,
         # including those from before the last restart.
         self.count = int.from_bytes(core.store.get(KEY_ASIDE) or b"", "big")
@@ -96,7 +93,7 @@ class StaleCopies(Task):
 
     @override
     def work_for(self, allowance: int) -> int:
-        if not self._moving or self._is_paused:
+        if not self._moving or self._retry_timer.is_running:
             return 0
         self._allowance = allowance
         return next(next(iter(self._moving.values())))
@@ -129,13 +126,8 @@ class StaleCopies(Task):
         return None
 
     def _pause(self) -> int:
-        self._is_paused = True
-        self._core.timers.at(self._core.env.now + RETRY_PAUSE_US, self._resume)
+        self._retry_timer.start(RETRY_PAUSE_US)
         return 0
-
-    def _resume(self) -> None:
-        self._is_paused = False
-        self._core.background.wake(self)
 
     def _move_rows(self, space: bytes, rows: list[tuple[bytes, bytes]]) -> int:
         """Set aside some records or hints of a stale replica, and return the cost."""

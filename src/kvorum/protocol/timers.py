@@ -26,6 +26,10 @@ def default_backoff() -> Backoff:
     return Backoff(RETRY_PAUSE_US, RETRY_PAUSE_MAX_US)
 
 
+def _do_nothing() -> None:
+    pass
+
+
 class Timer:
     """A callback with at most one deadline. The timer stops just before the callback runs.
 
@@ -91,6 +95,15 @@ class Timer:
         """Cancel the callback, if the timer is running."""
         self.deadline = -1
         self._sequence = 0
+
+    def close(self) -> None:
+        """Stop the timer for good, and release its callback.
+
+        A timer and its owner usually refer to each other. A short-lived owner must close its
+        timers, or else its memory is freed only by the next full garbage collection.
+        """
+        self.stop()
+        self._callback = _do_nothing
 
     def back_off(self) -> None:
         """Count a failed attempt, and start the timer with a pause that doubles each time."""

@@ -10,7 +10,8 @@ from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_recor
 from kvorum.protocol.replicas.partition_state import FIRST_GENERATION, NOT_READY
 from kvorum.protocol.replicas.reap_generations import CONFIRM_TIMEOUT_US, make_generation
 from kvorum.protocol.replicas.scanner import ROWS_MAX
-from kvorum.protocol.stale_copies import RETRY_PAUSE_US, StaleCopies
+from kvorum.protocol.stale_copies import StaleCopies
+from kvorum.protocol.timers import RETRY_PAUSE_US
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.messages import ControlRefused
 from kvorum.wire.messages.reaping import GenerationStates

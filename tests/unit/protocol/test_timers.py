@@ -1,5 +1,6 @@
 """Timers can be restarted, stopped, backed off, repeated and suspended."""
 
+import weakref
 from types import SimpleNamespace
 
 import pytest
@@ -73,6 +74,20 @@ def test_postponing_and_stopping_do_not_grow_the_heap(clock):
         if delay_us % 2:
             clock.timer.stop()
     assert len(clock.timers._heap) == 1
+
+
+def test_closed_timer_does_not_keep_its_owner_alive(clock):
+    class Owner:
+        def __init__(self) -> None:
+            self.timer = Timer(clock.timers, self.__init__)
+
+    owner = Owner()
+    reference = weakref.ref(owner)
+    owner.timer.start(10)
+    owner.timer.close()
+    del owner
+    assert reference() is None
+    assert clock.timers.next_deadline() == -1
 
 
 def test_timer_with_a_negative_deadline_fires_at_once(clock):

@@ -42,6 +42,7 @@ from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel, begin_request
 from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
 from kvorum.protocol.peer_queries import NoResponse
+from kvorum.protocol.timers import RETRY_PAUSE_US, Timer
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.client_frames import (
     FORWARDED,
@@ -65,7 +66,6 @@ from kvorum.wire.messages.changes import (
     ChangesQuery,
 )
 
-RETRY_INTERVAL_US: Final = 100_000  # The pause before an incomplete read is continued.
 OWNER_TIMEOUT_US: Final = 1_000_000  # How long to wait for the responses of other owners.
 WAITING_REQUESTS_MAX: Final = 10_000
 # How long a request may take beyond its wait, to try other owners or to find its start position.
@@ -138,8 +138,9 @@ class ChangeFeeds:
         self._reader = ChangeReader(core, groups)
         # The open requests, including those that are waiting or being relayed.
         self.requests = OpenRequests(core, "a change feed")
-        # The requests for the next retry, which is scheduled whenever this list is not empty.
+        # The requests for the next retry.
         self._waiters: list[_FeedRequest] = []
+        self._retry_timer = Timer(core.timers, self._retry)
 
     def check_table(self, table_id: bytes) -> None:
         """Raise ``Refused`` unless the table exists and has a change feed."""
@@ -327,8 +328,7 @@ class ChangeFeeds:
 
     def _retry_later(self, waiter: _FeedRequest) -> None:
         if waiter.request.is_open:
-            if not self._waiters:
-                self._core.timers.at(self._core.env.now + RETRY_INTERVAL_US, self._retry)
+            self._retry_timer.start_within(RETRY_PAUSE_US)
             self._waiters.append(waiter)
 
     def _retry(self) -> None:

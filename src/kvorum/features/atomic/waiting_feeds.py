@@ -20,12 +20,13 @@ from typing import Final
 from msgspec.structs import replace
 
 from kvorum.errors import Refused
-from kvorum.features.atomic.change_feed import RETRY_INTERVAL_US, ChangeFeeds, check_capacity
+from kvorum.features.atomic.change_feed import ChangeFeeds, check_capacity
 from kvorum.features.table_activity import WAKE_INTERVAL_US, TableActivity
 from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.internal_errors import OpenRequest
+from kvorum.protocol.timers import RETRY_PAUSE_US, Timer, Timers
 from kvorum.wire.codec import decode_answer, encode
 from kvorum.wire.framing import LENGTH_BYTES
 from kvorum.wire.messages import Message
@@ -54,16 +55,24 @@ class _State(Enum):
 class _Group:
     """The requests that wait at one position of a table's feed."""
 
-    def __init__(self, query: ChangesQuery) -> None:
-        self.query = replace(query, wait_ms=0)  # The next read.
+    def __init__(
+        self, query: ChangesQuery, timers: Timers, on_due: Callable[["_Group"], None]
+    ) -> None:
+        # The query for the group's next read.
+        self.query = replace(query, wait_ms=0)
         # The table has no changes from this position to that of ``query``. It is None until a
         # symbolic position such as ``NOW`` is resolved, because its meaning depends on the time.
         is_resolved = len(query.position) > 1 and min(query.position) >= 0
         self.since = query.position if is_resolved else None
         self.requests: dict[OpenRequest, _Waiter] = {}
         self.state = _State.WOKEN
-        self.read_at = 0  # When the last read began.
-        self.due_at = 0  # When the next read begins.
+        # The time at which the last read began.
+        self.read_at = 0
+        self.read_timer = Timer(timers, partial(on_due, self))
+
+    def schedule_read(self, state: _State, at: int) -> None:
+        self.state = state
+        self.read_timer.start_at(at)
 
     def accepts(self, query: ChangesQuery) -> bool:
         """Return whether a new request waits for the same response as this group."""
@@ -120,7 +129,8 @@ class WaitingFeeds:
     def __init__(self, core: Core, feeds: ChangeFeeds) -> None:
         self._core = core
         self._feeds = feeds
-        self._groups: dict[bytes, dict[_Group, None]] = {}  # By table id, oldest first.
+        # The groups of each table, by table id and oldest first.
+        self._groups: dict[bytes, dict[_Group, None]] = {}
         self._group_count = 0
 
     def on_query(self, client: ClientChannel, query: ChangesQuery) -> None:
@@ -148,12 +158,12 @@ class WaitingFeeds:
             if group.state is _State.READING:
                 group.state = _State.WOKEN_WHILE_READING
             elif group.state is _State.SLEEPING:
-                self._schedule(group, _State.WOKEN, max(at, group.read_at + WAKE_INTERVAL_US))
+                group.schedule_read(_State.WOKEN, max(at, group.read_at + WAKE_INTERVAL_US))
                 at += STAGGER_US
 
     def _add_group(self, query: ChangesQuery) -> _Group:
         self._core.feature(TableActivity).subscribe(query.table_id, self.wake)
-        group = _Group(query)
+        group = _Group(query, self._core.timers, self._on_due)
         self._groups.setdefault(query.table_id, {})[group] = None
         self._group_count += 1
         return group
@@ -161,7 +171,8 @@ class WaitingFeeds:
     def _end_group(self, group: _Group) -> None:
         table_id = group.query.table_id
         group.state = _State.ENDED
-        # Timers refer to the group for a while, and should not keep its positions in memory.
+        group.read_timer.close()
+        # The deadlines of requests refer to the group for a while, and its positions can be large.
         group.query.position, group.since = [], None
         self._group_count -= 1
         del self._groups[table_id][group]
@@ -175,13 +186,7 @@ class WaitingFeeds:
         if group.state is _State.SLEEPING and waiter.request in group.requests:
             waiter.respond(ChangesAnswer(0, group.query.position, []))
 
-    def _schedule(self, group: _Group, state: _State, at: int) -> None:
-        group.state, group.due_at = state, at
-        self._core.timers.at(at, partial(self._on_due, group, at))
-
-    def _on_due(self, group: _Group, at: int) -> None:
-        if group.due_at != at or group.state not in (_State.SLEEPING, _State.WOKEN):
-            return
+    def _on_due(self, group: _Group) -> None:
         if group.requests:
             self._read(group)
         else:
@@ -219,14 +224,14 @@ class WaitingFeeds:
         group.query.position = response.position
         group.since = group.since or response.position
         if response.unread:
-            self._schedule(group, _State.WOKEN, now + RETRY_INTERVAL_US)
+            group.schedule_read(_State.WOKEN, now + RETRY_PAUSE_US)
         elif group.state is _State.WOKEN_WHILE_READING:
-            self._schedule(group, _State.WOKEN, max(now, group.read_at + WAKE_INTERVAL_US))
+            group.schedule_read(_State.WOKEN, max(now, group.read_at + WAKE_INTERVAL_US))
         else:
             self._merge_into(group)
             sleep_us = BUSY_SLEEP_US if has_advanced else QUIET_SLEEP_US
             sleep_us = max(sleep_us, self._group_count * SLEEP_PER_GROUP_US)
-            self._schedule(group, _State.SLEEPING, now + sleep_us)
+            group.schedule_read(_State.SLEEPING, now + sleep_us)
         for waiter in [each for each in group.requests.values() if each.deadline <= now]:
             waiter.respond(response)
 

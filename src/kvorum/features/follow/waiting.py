@@ -11,10 +11,10 @@ from typing import Final
 from kvorum.features.table_activity import WAKE_INTERVAL_US, TableActivity
 from kvorum.protocol.core import Core
 from kvorum.protocol.internal_errors import OpenRequest
+from kvorum.protocol.timers import RETRY_PAUSE_US, Timer
 from kvorum.wire.messages.consumers import LocalCandidates
 
 SEARCH_INTERVAL_US: Final = 20_000  # The pause while owners are still comparing records.
-RETRY_INTERVAL_US: Final = 100_000  # The pause after a survey that has left out partitions.
 
 OnTotal = Callable[[LocalCandidates], None]
 
@@ -38,63 +38,65 @@ class WaitingSurvey:
         self._table_ids: list[bytes] = []
         self._until = 0
         self._surveyed_at = 0
-        self._due_at: int | None = None  # When the next survey begins, if one is needed.
-        self._total: LocalCandidates | None = None  # The last result, while the request sleeps.
+        self._survey_timer = Timer(core.timers, self._begin_survey)
+        self._deadline_timer = Timer(core.timers, self._on_deadline)
+        # The result of the last survey while the request sleeps, or None during a survey.
+        self._total: LocalCandidates | None = None
+        # Whether a table was written after the last survey began.
+        self._is_outdated = False
 
     def begin(self, table_ids: list[bytes], until: int) -> None:
         """Survey until a result is final or the time is up. Writes of the tables cause surveys."""
         self._table_ids, self._until = table_ids, until
         for table_id in table_ids:
             self._core.feature(TableActivity).subscribe(table_id, self._on_write)
-        self._core.timers.at(until, self._on_deadline)
+        self._deadline_timer.start_at(until)
         self._begin_survey()
 
     def _begin_survey(self) -> None:
         self._surveyed_at = self._core.env.now
-        self._due_at = self._total = None
+        self._total, self._is_outdated = None, False
         with self._request:
             self._survey(self._on_total)
 
     def _on_total(self, total: LocalCandidates) -> None:
         now = self._core.env.now
         if self._is_final(total) or now >= self._until or not self._request.is_awaited:
-            self._unsubscribe()
+            self._stop_waiting()
             self._on_done(total)
             return
         self._total = total
-        if self._due_at is not None:  # The survey may have missed a write.
-            self._core.timers.at(max(self._due_at, now), self._on_timer)
+        if self._is_outdated:
+            self._schedule_after_write()
         if total.is_searching:
-            self._survey_by(now + SEARCH_INTERVAL_US)
+            self._survey_timer.start_within(SEARCH_INTERVAL_US)
         elif total.refused or total.is_full or total.backlog:
-            self._survey_by(now + RETRY_INTERVAL_US)
+            self._survey_timer.start_within(RETRY_PAUSE_US)
         elif 0 <= total.expires_in < self._until - now:
             # Compatibility with 2fed12b: an expiry is not table activity on its nodes.
-            self._survey_by(now + max(total.expires_in, WAKE_INTERVAL_US))
+            self._survey_timer.start_within(max(total.expires_in, WAKE_INTERVAL_US))
 
     def _on_write(self, table_id: bytes) -> None:
-        self._survey_by(max(self._core.env.now, self._surveyed_at + WAKE_INTERVAL_US))
+        self._is_outdated = True
+        if self._total is not None:
+            self._schedule_after_write()
 
-    def _survey_by(self, at: int) -> None:
-        if self._due_at is None or at < self._due_at:
-            self._due_at = at
-            self._core.timers.at(at, self._on_timer)
-
-    def _on_timer(self) -> None:
-        is_due = self._due_at is not None and self._due_at <= self._core.env.now
-        if is_due and self._total is not None:
-            self._begin_survey()
+    def _schedule_after_write(self) -> None:
+        self._survey_timer.start_by(max(self._core.env.now, self._surveyed_at + WAKE_INTERVAL_US))
 
     def _on_deadline(self) -> None:
-        self._unsubscribe()
+        needs_survey = self._survey_timer.is_running
+        self._stop_waiting()
         if self._total is None:
-            return  # The request has ended, or a running survey will end it.
-        if self._due_at is not None:
+            return  # The running survey will end the request.
+        if needs_survey:
             self._begin_survey()
             return
         with self._request:
             self._on_done(self._total)
 
-    def _unsubscribe(self) -> None:
+    def _stop_waiting(self) -> None:
+        self._survey_timer.close()
+        self._deadline_timer.close()
         while self._table_ids:
             self._core.feature(TableActivity).unsubscribe(self._table_ids.pop(), self._on_write)

@@ -31,6 +31,7 @@ from kvorum.protocol.feature import Feature, MessageHandler
 from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
 from kvorum.protocol.local_get import GetResult, local_get
 from kvorum.protocol.request_handlers import RequestHandler, readers
+from kvorum.protocol.timers import RETRY_PAUSE_US
 from kvorum.thresholds import KEY_PAGE_BYTES
 from kvorum.wire.client_frames import DEFAULT, FALLBACK_READ, MAY_MISS, get_frame
 from kvorum.wire.codec import encode
@@ -50,7 +51,6 @@ PARALLEL_GETS: Final = 16  # The number of disputed keys of one page that are re
 PAGE_TIME_US: Final = 1_000_000  # After this time, a page is sent with the keys that it has.
 # A page that fails at its first key is tried again after a pause, because owners refuse scans for a
 # moment when they start, and when the topology changes.
-RETRY_PAUSE_US: Final = 100_000
 RETRIES: Final = 3
 
 

@@ -62,6 +62,7 @@ from kvorum.protocol.requests.quorum_read import RESPONSE_FLAGS, LocalState, Res
 from kvorum.protocol.requests.range_chunks import RangeChunk, end_of_key
 from kvorum.protocol.requests.replica_set import ReplicaSet
 from kvorum.protocol.requests.validation import bad_get
+from kvorum.protocol.timers import Timer
 from kvorum.storage.engine import EngineFailed
 from kvorum.storage.prefetch import Wait
 from kvorum.thresholds import RANGE_PAGE_BYTES
@@ -525,7 +526,7 @@ class RangeChunkCoordinator(RestartableRead):
 class RangeReads(Feature):
     """The node feature that serves range queries."""
 
-    __slots__ = ("_core", "_is_scheduled", "_read_at", "_waiting", "requests")
+    __slots__ = ("_core", "_read_at", "_timer", "_waiting", "requests")
 
     def __init__(self, core: Core) -> None:
         self._core = core
@@ -533,7 +534,7 @@ class RangeReads(Feature):
         self._waiting: deque[RangePage] = deque()
         # The time of the event loop iteration in which the last chunk was started.
         self._read_at = -1
-        self._is_scheduled = False
+        self._timer = Timer(core.timers, self._on_timer)
         self.requests = OpenRequests(core, "a range read", in_flight=True)
 
     @override
@@ -606,21 +607,16 @@ class RangeReads(Feature):
     def enqueue(self, page: RangePage) -> None:
         """Schedule the read of a page's next chunk."""
         self._waiting.append(page)
-        if self._read_at != self._core.env.now and not self._is_scheduled:
+        if self._read_at == self._core.env.now:
+            self._timer.start_within(1)
+        elif not self._timer.is_running:
             self._read_next()
-        elif not self._is_scheduled:
-            self._schedule()
-
-    def _schedule(self) -> None:
-        self._is_scheduled = True
-        self._core.timers.at(self._core.env.now + 1, self._on_timer)
 
     def _on_timer(self) -> None:
         """Start one chunk in this event loop iteration."""
-        self._is_scheduled = False
         self._read_next()
-        if self._waiting and not self._is_scheduled:
-            self._schedule()
+        if self._waiting:
+            self._timer.start_within(1)
 
     def _read_next(self) -> None:
         """Read the next chunk of the page that has waited longest."""

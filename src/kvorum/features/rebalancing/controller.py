@@ -38,6 +38,7 @@ from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel, begin_request
 from kvorum.protocol.replicas.partition_state import ReplicaRole, is_agreed
 from kvorum.protocol.tables.table_service import CONFIRM_TIMEOUT_US
+from kvorum.protocol.timers import Timer
 from kvorum.thresholds import REPLACE_AFTER_S
 from kvorum.wire.messages.membership_changes import (
     JoinQuery,
@@ -109,7 +110,7 @@ class RebalanceController:
         # has learned which voters are alive.
         self._recoveries: list[Recovery] = []
         self._replace_after_us = core.config.replace_after_s * 1_000_000
-        self._wakes_at = -1
+        self._timer = Timer(core.timers, self.on_timer)
         # The version number (epoch) of the newest topology that is synced to this node's disk.
         self.stored = core.ring.epoch
         core.catch_up.on_finished = self._reporter.report_soon
@@ -120,11 +121,10 @@ class RebalanceController:
     def wake(self, pause: int = STEP_INTERVAL_US) -> None:
         """Schedule ``on_timer`` to run after about ``pause`` microseconds."""
         at = self._core.env.now + pause
-        if self._wakes_at < 0 or at < self._wakes_at - STEP_INTERVAL_US:
+        if not self._timer.is_running or at < self._timer.deadline - STEP_INTERVAL_US:
             # Add jitter, because two members that propose at the same time would otherwise keep
             # colliding.
-            self._wakes_at = at - self._random.randrange(STEP_INTERVAL_US // 4)
-            self._core.timers.at(self._wakes_at, self.on_timer)
+            self._timer.start_at(at - self._random.randrange(STEP_INTERVAL_US // 4))
 
     def schedule_dead_check(self) -> None:
         """If any member is down, schedule a check for dead members that must be replaced.
@@ -181,10 +181,6 @@ class RebalanceController:
 
     def on_timer(self) -> None:
         core = self._core
-        if not 0 <= self._wakes_at <= core.env.now:
-            # Ignore this timer, because its wake-up has been rescheduled or has already run.
-            return
-        self._wakes_at = -1
         if core.ring.member(core.me) is None:
             self._finish_leaving()
             return

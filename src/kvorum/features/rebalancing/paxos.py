@@ -29,6 +29,7 @@ from kvorum.model.cluster.topology_history import with_note
 from kvorum.model.keyspace import KEY_VOTE
 from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.partition_state import is_agreed
+from kvorum.protocol.timers import Timer
 from kvorum.protocol.topology.diff import apply_change, make_change
 from kvorum.wire.messages.gossip import TopologyDelta
 from kvorum.wire.messages.paxos import Accept, Accepted, Ballot, PaxosMessage, Prepare, Promise
@@ -79,7 +80,9 @@ class TopologyPaxos:
     def __init__(self, core: Core) -> None:
         self._core = core
         self._attempt: _Attempt | None = None
-        self._highest = 0  # The highest ballot number seen so far.
+        self._ballot_timer = Timer(core.timers, self._end_attempt)
+        # The highest ballot number that this node has seen.
+        self._highest = 0
         store = core.store
         stored = store.get(KEY_VOTE)
         self._vote = _decode_vote(stored) if stored else AcceptorState(0)
@@ -97,7 +100,7 @@ class TopologyPaxos:
         """Start a new Paxos instance, because the current topology has changed."""
         topology = self._core.ring.topology
         self.voters = topology.voters or choose_voters(topology.members, ())
-        self._attempt = None
+        self._end_attempt()
         # The latest ``Prepare`` that arrived during the wait after the start, with its sender.
         self._postponed: tuple[int, Prepare] | None = None
         self._hash = topology_hash(topology)
@@ -129,7 +132,7 @@ class TopologyPaxos:
         ballot = Ballot(self._highest, core.me, core.store.nonce)
         attempt = _Attempt(ballot, with_note(core.ring.topology, topology, core.env.wall))
         self._attempt = attempt
-        core.timers.at(core.env.now + BALLOT_TIMEOUT_US, partial(self._abandon, attempt))
+        self._ballot_timer.start(BALLOT_TIMEOUT_US)
         for voter in self.voters:
             self.send(voter, Prepare(core.ring.epoch, self._hash, ballot))
 
@@ -161,9 +164,9 @@ class TopologyPaxos:
         else:
             self.on_message(member, message)
 
-    def _abandon(self, attempt: _Attempt) -> None:
-        if self._attempt is attempt:
-            self._attempt = None
+    def _end_attempt(self) -> None:
+        self._attempt = None
+        self._ballot_timer.stop()
 
     # Messages.
 
@@ -300,7 +303,7 @@ class TopologyPaxos:
         if attempt is None:
             return
         if promise.ballot > attempt.ballot:
-            self._attempt = None  # Another proposer has a higher ballot.
+            self._end_attempt()  # Another proposer has a higher ballot.
             return
         if promise.ballot != attempt.ballot or attempt.is_in_phase_2:
             return
@@ -339,5 +342,5 @@ class TopologyPaxos:
             return
         attempt.accepted_by[member] = None
         if self.is_quorum(attempt.accepted_by):
-            self._attempt = None
+            self._end_attempt()
             self._core.topology_sync.spread(attempt.topology, self._core.peer_ids)

@@ -27,6 +27,7 @@ from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.partition_state import WRITABLE_STATES, Partition, ReplicaRole
 from kvorum.protocol.replicas.record_sender import RecordSender
 from kvorum.protocol.requests.put import PutCoordinator
+from kvorum.protocol.timers import Timer
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.batch_client import OK
 
@@ -82,7 +83,7 @@ class ProgressReporter(Task):
         self._controller = planning
         # The report in progress, which spans many event loop iterations.
         self._report: Iterator[int] | None = None
-        self._quiet_at = -1  # When ``report_soon`` starts a report, or -1 if none is requested.
+        self._quiet_timer = Timer(core.timers, self._on_quiet)
         # For each partition that this node is handing over, the owners that have not yet confirmed
         # that the partition's data is on their disks.
         self._confirmations: dict[int, _DrainConfirmations] = {}
@@ -95,18 +96,12 @@ class ProgressReporter(Task):
 
     def report_soon(self) -> None:
         """Report before the next periodic report is due, because this node may be ready."""
-        core = self._core
-        if self._quiet_at < 0:
-            core.timers.at(core.env.now + QUIET_US, self._on_quiet)
-        self._quiet_at = core.env.now + QUIET_US
+        self._quiet_timer.start(QUIET_US)
 
     def _on_quiet(self) -> None:
-        core = self._core
-        if core.env.now < self._quiet_at or self._report is not None:
-            core.timers.at(max(self._quiet_at, core.env.now + QUIET_US // 4), self._on_quiet)
-            return
-        self._quiet_at = -1
-        if not core.catch_up.busy and not self._controller.is_idle:
+        if self._report is not None:
+            self._quiet_timer.start(QUIET_US // 4)
+        elif not self._core.catch_up.busy and not self._controller.is_idle:
             self.start_report()
 
     def start_report(self) -> None:

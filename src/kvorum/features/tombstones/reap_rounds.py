@@ -32,6 +32,7 @@ from functools import partial
 from itertools import takewhile
 from typing import Final, NamedTuple
 
+from kvorum.backoff import doubled_pause_us
 from kvorum.model.keyspace import KEY_NOTE_REAPED, SPACE_RAISED
 from kvorum.model.records.reapable import reap_note, retired_actors, without_actors
 from kvorum.model.records.record import record_digest
@@ -94,7 +95,7 @@ COMMITTING: Final = 3
 class ReapBackoff(NamedTuple):
     """Delays the next tombstone removal in a partition whose last round removed nothing."""
 
-    intervals: int
+    doublings: int
     until: int
 
 
@@ -199,7 +200,7 @@ class ReapRounds(Task):
         # For each partition, the unresponsive members that blocked its last tombstone removal
         # round.
         self._blocked: dict[int, list[int]] = {}
-        core.timers.at(core.env.now + self._interval_us, self.on_timer)
+        core.timers.every(self._interval_us, self.on_timer)
 
     # The coordinator's first two phases: collect the nodes' reap generations, and reserve a higher
     # one.
@@ -207,7 +208,6 @@ class ReapRounds(Task):
     def on_timer(self) -> None:
         """Abort overdue tombstone removals, and queue the partitions that need one."""
         core = self._core
-        core.timers.at(core.env.now + self._interval_us, self.on_timer)
         for round_ in list(self._rounds.values()):
             if core.env.now - round_.started_at > ROUND_TIMEOUT_US:
                 self._blocked[round_.partition] = list(round_.awaited)
@@ -321,7 +321,7 @@ class ReapRounds(Task):
                 break
         if waiting and not keys:
             pause_us = min(waiting, WAITING_INTERVALS_MAX) * self._interval_us
-            self._backoffs[partition] = ReapBackoff(1, self._core.env.now + pause_us)
+            self._backoffs[partition] = ReapBackoff(0, self._core.env.now + pause_us)
         if read < len(rows) or read == limit:
             self._read_to[queue, partition] = rows[read - 1].position
         elif after and not keys:
@@ -636,7 +636,7 @@ class ReapRounds(Task):
             return
         core.env.counters.reap_rounds_void += 1
         last = self._backoffs.get(partition)
-        intervals = 1 if last is None else min(2 * last.intervals, BACKOFF_INTERVALS_MAX)
-        until = core.env.now + intervals * self._interval_us
-        jitter = self._random.randrange(self._interval_us)
-        self._backoffs[partition] = ReapBackoff(intervals, until + jitter)
+        doublings, interval_us = 0 if last is None else last.doublings + 1, self._interval_us
+        pause_us = doubled_pause_us(interval_us, BACKOFF_INTERVALS_MAX * interval_us, doublings)
+        until = core.env.now + pause_us + self._random.randrange(interval_us)
+        self._backoffs[partition] = ReapBackoff(doublings, until)

@@ -24,6 +24,7 @@ from kvorum.protocol.connections.session import SessionConnection
 from kvorum.protocol.outcomes import count_refusal
 from kvorum.protocol.requests.call_limit import OVERLOADED_TEXT
 from kvorum.protocol.shared_state import SharedState
+from kvorum.protocol.timers import Timer
 from kvorum.wire.client_frames import (
     GET_HEAD_BYTES,
     REQUEST_NUMBER_OFFSET,
@@ -105,7 +106,7 @@ class FairQueue:
         self._shared = shared
         self._env = shared.env
         self._waiting: dict[Backlog, None] = {}  # In the order of their turns.
-        self._is_armed = False
+        self._turn_timer = Timer(shared.timers, self._grant_turns)
         self._iteration_at = -1
         self._left = 0  # How many more new requests may start at once in this iteration.
         self._last_sender: Backlog | None = None
@@ -146,7 +147,7 @@ class FairQueue:
         backlog.granted = 0
         if backlog.size:
             self._waiting[backlog] = None
-            self._arm()
+            self._turn_timer.start_within(1)
         return started
 
     def enqueue(self, backlog: Backlog, payloads: list[bytes]) -> None:
@@ -170,14 +171,8 @@ class FairQueue:
     def _share(self) -> int:
         return SHARE if self._env.now < self._contended_until else ITERATION_REQUESTS_MAX
 
-    def _arm(self) -> None:
-        if not self._is_armed:
-            self._is_armed = True
-            self._shared.timers.at(self._env.now + 1, self._grant_turns)
-
     def _grant_turns(self) -> None:
         """Let the next waiting connections start their shares. They queue again in ``admit``."""
-        self._is_armed = False
         waiting = _by_turns(
             [one for one in self._waiting if one.size and not one.connection.closed]
         )
@@ -192,7 +187,7 @@ class FairQueue:
             backlog.connection.schedule_held_frames()
         self._waiting = dict.fromkeys(waiting[turns:])
         if self._waiting:
-            self._arm()
+            self._turn_timer.start_within(1)
 
     def _shed(self, backlog: Backlog) -> None:
         """Refuse a connection's oldest gets and puts, as far as they have waited too long."""

@@ -37,6 +37,7 @@ from kvorum.protocol.replicas.partition_state import Partitions
 from kvorum.protocol.replicas.reap_generations import ReapGenerations
 from kvorum.protocol.replicas.record_sender import LOST, RecordSender
 from kvorum.protocol.shared_state import SharedState
+from kvorum.protocol.timers import RETRY_PAUSE_MAX_US, RETRY_PAUSE_US, default_backoff
 from kvorum.wire.batch_client import (
     LATER,
     MALFORMED,
@@ -55,9 +56,6 @@ CREDIT_BYTES: Final = 4 << 20
 # Maximum number of hints in flight to an owner that has not yet said how many it can accept.
 INITIAL_CREDIT_ENTRIES: Final = 8
 INITIAL_CREDIT_BYTES: Final = 64 << 10
-# How long to pause the handoff to an owner after that owner's first refusal of a hint.
-BACKOFF_MIN_US: Final = 100_000
-BACKOFF_MAX_US: Final = 10_000_000  # The pause doubles with each further refusal, up to this limit.
 # When an owner refuses a hint, that one hint can be postponed while the owner's other hints are
 # still sent. This is the maximum number of postponed hints per owner.
 PARKED_MAX: Final = 1_000
@@ -71,14 +69,16 @@ class Recipient:
     """The state of hinted handoff to one owner: the hints in flight, and the owner's limit."""
 
     def __init__(self) -> None:
-        self.in_flight: dict[bytes, None] = {}  # The keys of the hints in flight.
-        self.bytes = 0  # Total size of the hints in flight.
+        # The keys and the total size of the hints in flight.
+        self.in_flight: dict[bytes, None] = {}
+        self.bytes = 0
         self.credit_entries = 0
         self.credit_bytes = 0
         self.credit_until = -1
         self.offered_at = -OFFER_INTERVAL_US
-        self.not_before = 0  # End of the backoff after a refusal.
-        self.backoff_us = BACKOFF_MIN_US  # Length of the next backoff.
+        # After the owner has refused a hint, no hints are sent to it before this time.
+        self.not_before = 0
+        self.backoff = default_backoff()
         # For each key whose hint is postponed, for example after a refusal, the time of the next
         # attempt.
         self.parked: dict[bytes, int] = {}
@@ -312,7 +312,7 @@ class Handoff(Task):
         if generation < 0:
             # This node does not serve the partition yet, which is normal shortly after a start. Try
             # this hint again later.
-            self._park(owner, recipient, key, BACKOFF_MIN_US)
+            self._park(owner, recipient, key, RETRY_PAUSE_US)
             return RECORD_READ
         self.env.faults.crash("handoff.before_send")
         stored = with_local_dot(hint.copy, NO_LOCAL_DOT)
@@ -357,15 +357,14 @@ class Handoff(Task):
         else:
             self.env.counters.hints_put_off += 1
             if status in KEY_REFUSALS:
-                self._park(delivery.peer, recipient, delivery.key, BACKOFF_MAX_US)
+                self._park(delivery.peer, recipient, delivery.key, RETRY_PAUSE_MAX_US)
                 return
-            recipient.not_before = self.env.now + recipient.backoff_us
-            recipient.backoff_us = min(2 * recipient.backoff_us, BACKOFF_MAX_US)
+            recipient.not_before = self.env.now + recipient.backoff.next_pause_us()
 
     def _on_delivered(self, delivery: HintDelivery, recipient: Recipient) -> None:
         """Remove a delivered hint, unless it has changed since it was sent."""
         shared = self._shared
-        recipient.backoff_us = BACKOFF_MIN_US
+        recipient.backoff.reset()
         if not shared.store.writable or self.env.faults.hit("handoff.send_again"):
             # The store does not accept writes, so the hint cannot be removed. It will be sent again
             # later, which is harmless.

@@ -35,6 +35,7 @@ from kvorum.model.cluster.member_status import (
 )
 from kvorum.protocol.core import Core
 from kvorum.protocol.members.gossip import Gossip
+from kvorum.protocol.timers import Timer
 from kvorum.wire.messages.gossip import Probe, ProbeAck, ProbeNack, ProbeRelayed, ProbeRequest
 
 # The worst value of the local health score, which rises when this node itself seems slow. Probe
@@ -67,10 +68,9 @@ class ProbeRound:
         self.number = number
         self.began = now
         self.answered = False
-        # Number of other members (helpers) that were asked to probe the target for this node.
+        # The number of other members (helpers) that were asked to probe the target for this node.
         self.helpers = 0
-        # Number of helpers (members asked to probe the target for this node) that have reported
-        # that they could not reach the target.
+        # The number of helpers that have reported that they could not reach the target.
         self.nacks = 0
 
 
@@ -85,11 +85,11 @@ class IndirectProbe(NamedTuple):
 class Suspicion:
     """Tracks a member that is suspected of having failed, until it responds or is declared dead."""
 
-    def __init__(self, status: MemberStatus, now: int, mine: bool) -> None:
-        self.member = status.member
+    def __init__(self, status: MemberStatus, now: int, mine: bool, timer: Timer) -> None:
         self.began = now
-        self.deadline = 0
-        self.is_local = mine  # Whether a probe by this node raised the suspicion.
+        self.timer = timer
+        # Whether a probe by this node raised the suspicion.
+        self.is_local = mine
         # The members that suspect this member, beginning with the one that raised the suspicion.
         self.confirmed_by: dict[int, None] = {status.by: None}
 
@@ -106,7 +106,8 @@ class FailureDetector:
         # Lifeguard's local health score. 0 is healthy, and higher values lengthen this node's
         # timeouts.
         self.health = 0
-        self._heard_at = core.env.now  # When a message last arrived from any member.
+        # The time at which a message last arrived from any member.
+        self._heard_at = core.env.now
         self._last_number = 0
         self._order: list[int] = []
         # Index of the next target in ``_order``, which is shuffled again after each pass.
@@ -115,6 +116,7 @@ class FailureDetector:
         self._urgent: dict[int, None] = {}
         self._urgent_last = False
         self._round: ProbeRound | None = None
+        self._probe_timer = Timer(core.timers, self._probe_indirectly)
         # The probes that this node is making on behalf of other members, by this node's probe
         # number.
         self._indirect_probes: dict[int, IndirectProbe] = {}
@@ -134,7 +136,7 @@ class FailureDetector:
         for member in [
             suspect for suspect in self._suspicions if self._members.of(suspect) is None
         ]:
-            del self._suspicions[member]
+            self._suspicions.pop(member).timer.stop()
         if self._round is not None and self._round.target not in self._order:
             self._round = None
 
@@ -149,6 +151,7 @@ class FailureDetector:
         if self._round is not None and not was_paused:
             self._evaluate_round(self._round)
         self._round = None
+        self._probe_timer.stop()
         target = self._next_target()
         if target:
             self._probe(target)
@@ -187,12 +190,9 @@ class FailureDetector:
             # Allow extra time if the target is in another region, because the network latency alone
             # can be as long as the probe timeout.
             latency = env.links[target].latency.mean if self._core.ring.is_remote(target) else 0
-            self._core.timers.at(
-                env.now + latency + self._timeout_us * (1 + self.health),
-                partial(self.probe_indirectly, self._round),
-            )
+            self._probe_timer.start(latency + self._timeout_us * (1 + self.health))
         else:
-            self.probe_indirectly(self._round)
+            self._probe_indirectly()
 
     def _probe_gone(self) -> None:
         """Probe the next member that is dead or has left, provided that it is connected."""
@@ -222,11 +222,11 @@ class FailureDetector:
         self._last_number += 1
         return self._last_number
 
-    def probe_indirectly(self, round_: ProbeRound) -> None:
+    def _probe_indirectly(self) -> None:
         """If the target has not responded, probe it again and ask other members to probe it too."""
-        if round_.answered or round_ is not self._round:
+        env, round_ = self._core.env, self._round
+        if round_ is None or round_.answered:
             return
-        env = self._core.env
         news = self._gossip.news_for(round_.target)
         env.send(round_.target, Probe(round_.number, env.now, news))
         wanted = self._core.config.indirect_probes
@@ -343,14 +343,17 @@ class FailureDetector:
         """Start or end a suspicion after a member's known state has changed."""
         member = status.member
         suspicion = self._suspicions.pop(member, None)
-        if suspicion is not None and suspicion.is_local and status.state == MemberState.ALIVE:
-            self._core.env.counters.false_suspicions += 1
+        if suspicion is not None:
+            suspicion.timer.stop()
+            if suspicion.is_local and status.state == MemberState.ALIVE:
+                self._core.env.counters.false_suspicions += 1
         if status.state == MemberState.SUSPECT:
             mine = status.by == self._core.me
             if mine:
                 self._core.env.counters.suspicions += 1
-            suspicion = self._suspicions[member] = Suspicion(status, self._core.env.now, mine)
-            self._arm(suspicion)
+            timer = Timer(self._core.timers, partial(self._on_suspicion_due, member))
+            timer.start(self.suspicion_timeout(0))
+            self._suspicions[member] = Suspicion(status, self._core.env.now, mine, timer)
         if status.state != current.state:
             self._report(current, status)
 
@@ -372,7 +375,8 @@ class FailureDetector:
         if len(suspicion.confirmed_by) > self._confirmations_wanted:
             return False
         suspicion.confirmed_by[status.by] = None
-        self._arm(suspicion)
+        confirmations = len(suspicion.confirmed_by) - 1
+        suspicion.timer.start_at(suspicion.began + self.suspicion_timeout(confirmations))
         return True
 
     @property
@@ -396,25 +400,16 @@ class FailureDetector:
         span = shortest * (config.suspicion_max_factor - 1)
         return shortest + span * (1000 - SHRINK_PERMILLE[confirmations]) // 1000
 
-    def _arm(self, suspicion: Suspicion) -> None:
-        """Set a suspicion's deadline according to its number of confirmations."""
-        confirmations = len(suspicion.confirmed_by) - 1
-        suspicion.deadline = suspicion.began + self.suspicion_timeout(confirmations)
-        self._core.timers.at(suspicion.deadline, partial(self._on_suspicion_due, suspicion))
-
-    def _on_suspicion_due(self, suspicion: Suspicion) -> None:
+    def _on_suspicion_due(self, member: int) -> None:
         """Declare a suspect dead if it has not refuted the suspicion in time."""
-        now = self._core.env.now
-        if self._suspicions.get(suspicion.member) is not suspicion or now < suspicion.deadline:
-            return  # The suspicion has ended, or this timer is outdated.
+        suspicion = self._suspicions[member]
         if self._heard_at <= suspicion.began and len(self._members) > 1:
             # Extend the deadline and do not declare the member dead. No member at all has been
             # heard from since the suspicion began, so this node is probably the one that is cut
             # off.
-            suspicion.deadline = now + self.suspicion_timeout(CONFIRMATIONS)
-            self._core.timers.at(suspicion.deadline, partial(self._on_suspicion_due, suspicion))
+            suspicion.timer.start(self.suspicion_timeout(CONFIRMATIONS))
             return
-        current = self._members.of(suspicion.member)
+        current = self._members.of(member)
         assert current is not None
         self._core.env.counters.deaths_declared += 1
         self._gossip.learn(accusation(current, MemberState.DEAD, self._core.me))

@@ -85,9 +85,6 @@ class Scrub(Task):
         self._background = background
         self._catch_up = catch_up
         store = shared.store
-        self._pause_us = max(
-            shared.config.scrub_interval_s * 1_000_000 * SCRUB_LEAVES // LEAVES, 1_000
-        )
         # The number of damaged records that the store had quarantined at the last call of
         # ``check_quarantine``.
         self._quarantines = 0
@@ -112,7 +109,8 @@ class Scrub(Task):
             store.summaries.source = self._summarize
             if store.start_count > 1:
                 self._load(leaves, saved_stats, store.summary)
-        shared.timers.at(shared.env.now + self._pause_us, self.on_timer)
+        pause_us = shared.config.scrub_interval_s * 1_000_000 * SCRUB_LEAVES // LEAVES
+        shared.timers.every(max(pause_us, 1_000), self.on_timer)
 
     def _load(
         self, leaves: bytes, saved_stats: list[EncodedTableStats] | None, summary: Summary | None
@@ -239,7 +237,6 @@ class Scrub(Task):
             self._scrub_until = min(self._scrub_at + SCRUB_LEAVES, LEAVES)
             self._begin(self._scrub_at, self._scrub_until)
         self._background.wake(self)
-        shared.timers.at(shared.env.now + self._pause_us, self.on_timer)
 
     def _begin(self, first: int, end: int) -> None:
         self._scanner.begin(leaf_start(first), leaf_start(min(end, LEAVES)))

@@ -17,6 +17,7 @@ from collections.abc import Callable
 from typing import Final
 
 from kvorum.protocol.shared_state import SharedState
+from kvorum.protocol.timers import Timer
 
 INITIAL_LIMIT: Final = 64
 LIMIT_MIN: Final = 16
@@ -33,20 +34,20 @@ class CallLimit:
 
     def __init__(self, shared: SharedState) -> None:
         self._env = shared.env
-        self._timers = shared.timers
         self.limit = INITIAL_LIMIT
-        # When each call has started, whether few others were running then, and its weight.
-        # Oldest first.
+        # For each running call, oldest first: its start time, whether few other calls were running
+        # at that time, and its weight.
         self._running: dict[object, tuple[int, bool, int]] = {}
-        self._load = 0  # The sum of these weights.
+        # The total weight of the running calls.
+        self._load = 0
         # The moving average of the duration without load, which is long in a distant region.
         self._unloaded_us = 0
-        # When each call has arrived, the callback for the decision, its weight and its tenant.
-        # Oldest first.
+        # For each waiting call, oldest first: its arrival time, the callback for the decision, its
+        # weight and its tenant.
         self._waiting: dict[object, tuple[int, Callable[[bool], None], int, str]] = {}
         # The waiting calls of each tenant, in the order of the tenants' turns.
         self._turns: dict[str, dict[object, None]] = {}
-        self._check_at = -1
+        self._check_timer = Timer(shared.timers, self._check)
         self._overloaded_until = 0
 
     def try_start(self, call: object, weight: int = 1) -> bool:
@@ -66,7 +67,7 @@ class CallLimit:
         """Queue a call. A timer passes True to the callback if it may start, or False if not."""
         self._waiting[call] = self._env.now, on_decision, weight, tenant
         self._turns.setdefault(tenant, {})[call] = None
-        self._check_within(CHECK_INTERVAL_US)
+        self._check_timer.start_within(CHECK_INTERVAL_US)
 
     def is_waiting(self, call: object) -> bool:
         return call in self._waiting
@@ -92,7 +93,7 @@ class CallLimit:
         if self._waiting:
             if call in self._waiting:
                 self._dequeue(call)
-            self._check_within(1)
+            self._check_timer.start_within(1)
 
     def _dequeue(self, call: object) -> None:
         tenant = self._waiting.pop(call)[3]
@@ -100,21 +101,13 @@ class CallLimit:
         if not self._turns[tenant]:
             del self._turns[tenant]
 
-    def _check_within(self, delay_us: int) -> None:
-        at = self._env.now + delay_us
-        if self._check_at < 0 or at < self._check_at:
-            self._check_at = at
-            self._timers.at(at, self._check)
-
     def _check(self) -> None:
         now, running, waiting = self._env.now, self._running, self._waiting
-        if not 0 <= self._check_at <= now:
-            return
         while running and now - next(iter(running.values()))[0] >= SLOW_US + self._unloaded_us:
             self.finish(next(iter(running)))
         # A call that ends at once makes room only for the next iteration, which keeps this short.
         room = self.limit - self._load
-        self._check_at = -1
+        self._check_timer.stop()  # ``finish`` may have started the timer.
         while waiting:
             may_start = room > 0
             call = (
@@ -122,7 +115,7 @@ class CallLimit:
             )
             arrived, on_decision, weight, tenant = waiting[call]
             if not may_start and now - arrived < WAIT_MAX_US:
-                self._check_within(CHECK_INTERVAL_US)
+                self._check_timer.start_within(CHECK_INTERVAL_US)
                 return
             if may_start:
                 room -= weight

@@ -21,14 +21,15 @@ from typing import Final
 
 import structlog
 
+from kvorum.backoff import Backoff
+from kvorum.protocol.timers import RETRY_PAUSE_US
 from kvorum.server.disk.flush_pace import FlushPace
 from kvorum.storage.engine import EngineFailed, EngineFull
 from kvorum.storage.flush import MemtableFlush
 from kvorum.storage.wal import WalSyncTicket
 from kvorum.storage.write_buffer import Memtable, WriteBuffer
 
-FIRST_PAUSE_SECONDS: Final = 0.1
-LAST_PAUSE_SECONDS: Final = 5.0
+LONGEST_PAUSE_US: Final = 5_000_000
 TRIM_PAUSE_SECONDS: Final = 1.0
 # After each step of a compaction, the thread pauses as long as the step took, up to this limit.
 COMPACTION_PAUSE_SECONDS_MAX: Final = 0.1
@@ -175,15 +176,14 @@ class FlushThreads:
         if self._has_failed:
             return
         error = None
-        pause = FIRST_PAUSE_SECONDS
+        backoff = Backoff(RETRY_PAUSE_US, LONGEST_PAUSE_US)
         try:
             commit = MemtableFlush(self._buffer.engine, frozen)
             self._pace.begin()
             while not commit.done and not self._stopping.is_set():
                 try:
                     self._commit_and_pause(commit, frozen)
-                    if pause > FIRST_PAUSE_SECONDS:
-                        pause = FIRST_PAUSE_SECONDS
+                    if backoff.reset():
                         self._report(partial(self._set_transient_error, None))
                 except EngineFailed as failed:
                     # The error is transient if it is an `EngineFull`, or if the engine has marked
@@ -192,8 +192,7 @@ class FlushThreads:
                     if not (isinstance(failed, EngineFull) or self._buffer.engine.away):
                         raise
                     self._report(partial(self._set_transient_error, EngineFull(str(failed))))
-                    self._stopping.wait(pause)
-                    pause = min(pause * 2, LAST_PAUSE_SECONDS)
+                    self._stopping.wait(backoff.next_pause_seconds())
             if not commit.done:
                 # The node is stopping. The write-ahead log still contains the unflushed writes.
                 return
