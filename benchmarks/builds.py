@@ -13,14 +13,16 @@ import tempfile
 from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
 import psutil
+import typer
 from rich.console import Console
 
 from benchmarks.harness.clusters import kvorum_cluster
 from benchmarks.harness.load import Load, Step
-from benchmarks.harness.results import append, show
+from benchmarks.harness.options import Keys, Results, Rounds, Seconds
+from benchmarks.harness.results import RESULTS, append, show
 from benchmarks.requests.macro import DURABILITIES, LOADS, settle
 from scripts import compiled
 
@@ -147,3 +149,16 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
     show(FIGURE, rows, console)
     append("builds", rows, results)
     return rows
+
+
+def command(
+    seconds: Seconds = 2.0,
+    rounds: Rounds = 5,
+    keys: Keys = 20_000,
+    value_bytes: Annotated[int, typer.Option(help="Size of each value.")] = 256,
+    seeds: Annotated[int, typer.Option(help="Seeds to simulate in each round.")] = 10,
+    results: Results = RESULTS,
+) -> None:
+    """Compare the compiled build with pure Python, on real nodes and in the simulator."""
+    plan = Plan(rounds, seconds, keys=keys, value_bytes=value_bytes, seeds=seeds)
+    run(plan, Console(), results)

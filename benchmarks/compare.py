@@ -15,14 +15,17 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
+import typer
 from rich.console import Console
 from rich.table import Table
 
 from benchmarks.harness.clusters import ClusterFailed, kvorum_cluster
 from benchmarks.harness.load import Load, Step
-from benchmarks.harness.results import ROOT, append
+from benchmarks.harness.options import Check, Keys, Only, Results, Rounds, Seconds, require_some
+from benchmarks.harness.results import RESULTS, ROOT, append
+from benchmarks.requests import macro
 from benchmarks.requests.macro import DURABILITIES, LIMIT, LOADS, VALUE_BYTES, settle
 from benchmarks.requests.macro import Plan as Macro
 from kvorum.cli.framework.error_handling import INTERRUPTED
@@ -219,3 +222,22 @@ def main(comparison: Comparison, check: bool, results: Path) -> int:
     except KeyboardInterrupt:
         return INTERRUPTED
     return 1 if check and not passed else 0
+
+
+def command(
+    old: Annotated[str, typer.Argument(help="The commit to compare with.")],
+    new: Annotated[str, typer.Argument(help="The commit to check.")],
+    rounds: Rounds = 15,
+    seconds: Seconds = 0.5,
+    keys: Keys = 100_000,
+    only: Only = None,
+    ratio_max: Annotated[
+        float, typer.Option(min=0, help="Highest acceptable ratio of NEW's CPU time to OLD's.")
+    ] = GATE_RATIO_MAX,
+    check: Check = False,
+    results: Results = RESULTS,
+) -> None:
+    """Compare the CPU time per operation of two commits."""
+    require_some(macro.Plan(only=tuple(only or ())).chosen(), only or ())
+    comparison = Comparison(old, new, rounds, seconds, keys, tuple(only or ()), ratio_max)
+    raise typer.Exit(main(comparison, check, results))

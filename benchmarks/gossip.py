@@ -7,12 +7,14 @@ a power loss. In a process crash, the other nodes see their connections close.
 
 import time
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
+import typer
 from rich.console import Console
 
 from benchmarks.harness.gossip_world import SECOND, GossipNode, GossipWorld
-from benchmarks.harness.results import append, show
+from benchmarks.harness.options import Results
+from benchmarks.harness.results import RESULTS, append, show
 from kvorum.model.cluster.member_status import MemberState
 
 WARM: Final = 20 * SECOND  # time for the initial gossip to reach all members
@@ -150,3 +152,22 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
         show(figure, [row for row in rows if row["figure"] == figure], console)
     append("gossip", rows, results)
     return rows
+
+
+def command(
+    nodes: Annotated[list[int] | None, typer.Option(help="Cluster size. Repeatable.")] = None,
+    node_hours: Annotated[
+        float, typer.Option(help="Node-hours to simulate for each cluster size and loss rate.")
+    ] = 10.0,
+    crashes: Annotated[int, typer.Option(help="Crashes of each kind per cluster size.")] = 10,
+    rumours: Annotated[int, typer.Option(help="Broadcasts per cluster size.")] = 10,
+    results: Results = RESULTS,
+) -> None:
+    """Simulate failure detection: detection time, false suspicions and traffic."""
+    plan = Plan(
+        tuple(nodes or Plan().counts),
+        node_hours=node_hours,
+        crashes=crashes,
+        rumours=rumours,
+    )
+    run(plan, Console(), results)

@@ -2,6 +2,9 @@
 
 Each point of a curve has its own cluster. The load alternates between that cluster and a fixed
 reference cluster, so each ratio compares two measurements that are only seconds apart.
+
+Few connections cost more per request, because nodes batch requests that arrive together. Millions
+of keys make puts more expensive, because nearly every put then rewrites a different LMDB page.
 """
 
 import asyncio
@@ -11,15 +14,17 @@ import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
 import psutil
+import typer
 from rich.console import Console
 
 import kvorum
 from benchmarks.harness.clusters import NODES, Cluster, kvorum_cluster
 from benchmarks.harness.load import Load, Step
-from benchmarks.harness.results import append, show
+from benchmarks.harness.options import Results, Rounds, Seconds, require_some
+from benchmarks.harness.results import RESULTS, append, show
 from benchmarks.requests.macro import DURABILITIES, cpu_seconds, settle
 from kvorum.evaluate.plot import Panel, draw, log_axis, low_axis
 from kvorum.model.quorum import DurabilityName
@@ -229,3 +234,26 @@ def run(
     if picture_file is not None:
         picture_file.write_text(picture(rows))
     return rows
+
+
+def command(
+    seconds: Seconds = 1.0,
+    rounds: Rounds = 5,
+    only: Annotated[
+        list[str] | None,
+        typer.Option(help="Select curves whose name contains this text. Repeatable."),
+    ] = None,
+    most: Annotated[int, typer.Option(help="Skip the points above this amount.")] = 1_000_000,
+    picture: Annotated[
+        Path | None, typer.Option(help="SVG file for a chart of the curves.")
+    ] = None,
+    results: Results = RESULTS,
+) -> None:
+    """Measure the cost of a request with more keys, bytes, connections, tables and sort keys."""
+    amounts = {
+        curve: tuple(amount for amount in some if amount <= most)
+        for curve, some in Plan().amounts.items()
+        if not only or any(word in curve for word in only)
+    }
+    require_some(list(amounts), only or ())
+    run(Plan(amounts, seconds=seconds, rounds=rounds), Console(), results, picture)

@@ -7,14 +7,16 @@ result includes the overhead of the calling loop, about 20 to 40 ns.
 import statistics
 import time
 from pathlib import Path
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
+import typer
 from rich.console import Console
 from rich.table import Table
 
 from benchmarks.harness import micro_cases
 from benchmarks.harness.micro_case import Case, Repeat
-from benchmarks.harness.results import append, commit, machine
+from benchmarks.harness.options import Results, Seconds, require_some
+from benchmarks.harness.results import RESULTS, append, commit, machine
 from benchmarks.requests import coordination
 
 DEFAULT_SECONDS: Final = 0.5
@@ -75,3 +77,19 @@ def run(seconds: float, only: tuple[str, ...], console: Console, results: Path |
     console.print(table)
     if results is not None:
         append("micro", rows, results)
+
+
+def command(
+    seconds: Seconds = DEFAULT_SECONDS,
+    only: Annotated[
+        list[str] | None,
+        typer.Option(
+            help="Select cases whose name contains this text. If repeated, all must match."
+        ),
+    ] = None,
+    results: Results = RESULTS,
+) -> None:
+    """Measure single components, in nanoseconds per call."""
+    words = tuple(only or ())
+    require_some(chosen(words), words)
+    run(seconds, words, Console(), results)

@@ -8,11 +8,13 @@ of the Dynamo paper's partitioning strategies.
 import time
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
+import typer
 from rich.console import Console
 
-from benchmarks.harness.results import append, show
+from benchmarks.harness.options import Results
+from benchmarks.harness.results import RESULTS, append, show
 from kvorum.evaluate import partitioning_strategies
 from kvorum.model.cluster.topology import Member
 from kvorum.model.placement.rebalance import PartitionPlacement, least_moves, rebalance
@@ -128,3 +130,14 @@ def run(
         partitioning_strategies.picture(strategy_rows)
     )
     return growth + large + strategy_rows
+
+
+def command(
+    partitions: Annotated[int, typer.Option(min=1, help="Number of partitions.")] = 1024,
+    picture: Annotated[
+        Path | None, typer.Option(help="SVG file for a chart of the partitioning strategies.")
+    ] = None,
+    results: Results = RESULTS,
+) -> None:
+    """Measure data movement and balance in a growing cluster, and the paper's strategies."""
+    run(Plan(partitions=partitions), Console(), results, picture)

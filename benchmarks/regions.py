@@ -19,14 +19,16 @@ from itertools import product
 from pathlib import Path
 from random import Random
 from statistics import median
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 from unittest.mock import patch
 
+import typer
 from rich.console import Console
 
 from benchmarks.harness.clusters import NODES, Cluster, kvorum_cluster
 from benchmarks.harness.load import Load, Step
-from benchmarks.harness.results import append, show
+from benchmarks.harness.options import IsCompiled, Keys, Results, Seconds
+from benchmarks.harness.results import RESULTS, append, show
 from benchmarks.requests.macro import DURABILITIES, VALUE_BYTES, settle
 from kvorum.client.net.addresses import Address
 from kvorum.client.ops.requests import make_put
@@ -305,3 +307,28 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
         show(figure, [row for row in rows if row["figure"] == figure], console)
     append("regions", rows, results)
     return rows
+
+
+def command(
+    seconds: Seconds = 15.0,
+    cut_seconds: Annotated[float, typer.Option(help="Duration of the network partition.")] = 600.0,
+    milliseconds: Annotated[
+        int, typer.Option(min=0, help="Round-trip time between the regions.")
+    ] = 80,
+    writes: Annotated[
+        float, typer.Option(help="Writes per second in each region while partitioned.")
+    ] = 200.0,
+    keys: Keys = 100_000,
+    is_compiled: IsCompiled = False,
+    results: Results = RESULTS,
+) -> None:
+    """Compare two regions with one, and measure recovery from a network partition. Needs root."""
+    plan = Plan(
+        keys=keys,
+        writes=writes,
+        seconds=seconds,
+        cut_seconds=cut_seconds,
+        round_trip_ms=milliseconds,
+        is_compiled=is_compiled,
+    )
+    run(plan, Console(), results)

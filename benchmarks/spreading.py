@@ -13,14 +13,16 @@ from contextlib import contextmanager
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
+import typer
 from rich.console import Console
 
 from benchmarks.gossip import percentile
 from benchmarks.harness.gossip_world import SECOND, GossipNode, GossipWorld
-from benchmarks.harness.results import append, show
+from benchmarks.harness.options import Results
+from benchmarks.harness.results import RESULTS, append, show
 from benchmarks.placement import some_members
 from kvorum.features.rebalancing.transitions import MoveTransitions, successor_of, transition_error
 from kvorum.model.cluster.topology import (
@@ -229,3 +231,12 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
     show(KNOWN, known, console)
     append("spreading", planned + known, results)
     return planned + known
+
+
+def command(
+    members: Annotated[int, typer.Option(min=10, help="Number of members.")] = 1000,
+    partitions: Annotated[int, typer.Option(min=1, help="Number of partitions.")] = 16_384,
+    results: Results = RESULTS,
+) -> None:
+    """Measure how long it takes to plan a join and to propagate it in a large cluster."""
+    run(Plan(members, partitions), Console(), results)

@@ -6,11 +6,13 @@ import tempfile
 import time
 from pathlib import Path
 from resource import RUSAGE_CHILDREN, getrusage
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
+import typer
 from rich.console import Console
 
-from benchmarks.harness.results import append, show
+from benchmarks.harness.options import Results
+from benchmarks.harness.results import RESULTS, append, show
 
 FIGURE: Final = "Tests that each use a simulated cluster"
 # The example from docs/testing.md: four nodes, a network partition, writes on both sides, and
@@ -58,3 +60,12 @@ def run(tests: int, processes: int, console: Console, results: Path) -> list[dic
     show(FIGURE, [row], console)
     append("testing", [row], results)
     return [row]
+
+
+def command(
+    tests: Annotated[int, typer.Option(min=1, help="Number of tests, each with four nodes.")] = 100,
+    processes: Annotated[int, typer.Option(min=1, help="Number of pytest worker processes.")] = 2,
+    results: Results = RESULTS,
+) -> None:
+    """Measure the run time of application tests that each use a simulated cluster."""
+    run(tests, processes, Console(), results)

@@ -7,11 +7,13 @@ zone.
 
 from pathlib import Path
 from statistics import median
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
+import typer
 from rich.console import Console
 
-from benchmarks.harness.results import append, show
+from benchmarks.harness.options import Results
+from benchmarks.harness.results import RESULTS, append, show
 from kvorum.client.net.addresses import Address
 from kvorum.client.ops.requests import Get, Put, make_get, make_put
 from kvorum.model.quorum import Durability
@@ -132,3 +134,12 @@ def run(round_trip_ms: int, keys: int, console: Console, results: Path) -> list[
     show(f"Gets with {round_trip_ms} ms between zones, n={N}", rows, console)
     append("zones", rows, results)
     return rows
+
+
+def command(
+    milliseconds: Annotated[int, typer.Option(min=0, help="Round-trip time between zones.")] = 80,
+    keys: Annotated[int, typer.Option(min=1, help="Keys to read from each zone.")] = 200,
+    results: Results = RESULTS,
+) -> None:
+    """Simulate gets across distant zones: latency, and the share that stays in its zone."""
+    run(milliseconds, keys, Console(), results)

@@ -15,14 +15,16 @@ from itertools import groupby
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
+import typer
 from rich.console import Console
 
 from benchmarks.everyday.journeys import STEPS, in_pure_python
 from benchmarks.everyday.session import StepFailed
 from benchmarks.harness.installations import copy_package, is_compiled
-from benchmarks.harness.results import ROOT, append, show
+from benchmarks.harness.options import BASELINE, Build, Check, Records, Results, require_some
+from benchmarks.harness.results import RESULTS, ROOT, append, show
 from scripts import compiled
 
 FIGURE: Final = "Everyday work: the new build relative to the baseline"
@@ -126,3 +128,27 @@ def run(plan: Plan, console: Console, results: Path) -> bool:
     for text in found:
         console.print(text, style="red")
     return not found
+
+
+def command(
+    baseline: Annotated[Path, BASELINE],
+    build: Build = None,
+    rounds: Annotated[int, typer.Option(min=1, help="Runs of each build.")] = 3,
+    records: Records = 100_000,
+    only: Annotated[
+        list[str] | None,
+        typer.Option(help="Add the steps with this text, such as join or demo. Repeatable."),
+    ] = None,
+    check: Check = False,
+    results: Results = RESULTS,
+) -> None:
+    """Compare the wall time and CPU time of everyday work on real nodes with an earlier build."""
+    plan = Plan(baseline, build, rounds, records, tuple(only or ()))
+    for text in plan.only:
+        require_some(plan._replace(only=(text,)).chosen(), [text])
+    try:
+        has_passed = run(plan, Console(), results)
+    except StepFailed as error:
+        raise SystemExit(str(error)) from None
+    if check and not has_passed:
+        raise typer.Exit(1)

@@ -7,13 +7,15 @@ import os
 import tempfile
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 from unittest.mock import patch
 
+import typer
 from rich.console import Console
 
+from benchmarks.harness.options import IsCompiled, Results
 from benchmarks.harness.other_stores import NotInstalled
-from benchmarks.harness.results import append, show
+from benchmarks.harness.results import RESULTS, append, show
 from benchmarks.large import kvorum_steps, redis_steps
 from benchmarks.large.kvorum_steps import DISK, LOAD_CPU, MEMORY, SLOWEST_WRITE
 from benchmarks.large.plan import Plan, Step
@@ -141,3 +143,31 @@ def run(plan: Plan, console: Console, results: Path) -> Values:
     ]
     append("large", rows, results)
     return values
+
+
+def command(
+    records: Annotated[
+        list[int] | None,
+        typer.Option(min=1, help="Number of records. Repeatable. Default: 200000 and 2000000."),
+    ] = None,
+    only: Annotated[
+        list[Step] | None,
+        typer.Option(help="Run only this step after the load. Repeatable."),
+    ] = None,
+    restore: Annotated[
+        bool, typer.Option("--restore", help="Add the restore to the steps of --only.")
+    ] = False,
+    value_bytes: Annotated[int, typer.Option(min=0, help="Size of each value.")] = 200,
+    engine: Annotated[str, typer.Option(help="A storage engine that uses files.")] = "lmdb",
+    calls: Annotated[int, typer.Option(min=1, help="Concurrent put_many calls of the load.")] = 1,
+    is_compiled: IsCompiled = False,
+    results: Results = RESULTS,
+) -> None:
+    """Measure load, recovery, reboot, refill, export, backup and restore, beside Redis."""
+    if engine == "memory":
+        raise typer.BadParameter("the nodes need data directories", param_hint="--engine")
+    default = Plan()
+    steps = frozenset(only or default.steps) | ({Step.RESTORE} if restore else set())
+    sizes = tuple(sorted(set(records or default.sizes)))
+    plan = Plan(sizes, steps, value_bytes, engine, is_compiled=is_compiled, calls=calls)
+    run(plan, Console(), results)

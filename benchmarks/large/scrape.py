@@ -1,4 +1,7 @@
-"""Measure how long a metrics scrape with many tables delays other requests."""
+"""Measure how long a metrics scrape with many tables delays other requests.
+
+The result is the slowest get during the scrape, which bounds the longest step of the scrape.
+"""
 
 import os
 import time
@@ -7,13 +10,15 @@ from contextlib import closing
 from http.client import HTTPConnection
 from pathlib import Path
 from statistics import median
-from typing import Any, Final
+from typing import Annotated, Any, Final
 from unittest.mock import patch
 
+import typer
 from rich.console import Console
 
 import kvorum
-from benchmarks.harness.results import append, show
+from benchmarks.harness.options import IsCompiled, Results
+from benchmarks.harness.results import RESULTS, append, show
 from benchmarks.large.plan import check_count
 from kvorum.cli.node.child_processes import LocalCluster
 from kvorum.client.net.addresses import Address
@@ -70,3 +75,12 @@ def run(tables: int, is_compiled: bool, console: Console, results: Path) -> dict
     show(FIGURE, [row], console)
     append("scrape", [{"figure": FIGURE} | row], results)
     return row
+
+
+def command(
+    tables: Annotated[int, typer.Option(min=1, help="Number of tables.")] = 1000,
+    is_compiled: IsCompiled = False,
+    results: Results = RESULTS,
+) -> None:
+    """Measure how long a metrics scrape with many tables delays other requests."""
+    run(tables, is_compiled, Console(), results)

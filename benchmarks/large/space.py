@@ -9,15 +9,17 @@ from itertools import islice
 from pathlib import Path
 from random import Random
 from string import ascii_lowercase
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 from unittest.mock import patch
 
 import psutil
+import typer
 from rich.console import Console
 
 import kvorum
+from benchmarks.harness.options import IsCompiled, Results
 from benchmarks.harness.progress import reporting
-from benchmarks.harness.results import append, show
+from benchmarks.harness.results import RESULTS, append, show
 from benchmarks.large.kvorum_steps import disk_bytes
 from benchmarks.large.plan import check_count
 from kvorum.cli.node.child_processes import LocalCluster
@@ -94,3 +96,12 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
     show(FIGURE, rows, console)
     append("space", [{"figure": FIGURE, "records": plan.records} | row for row in rows], results)
     return rows
+
+
+def command(
+    records: Annotated[int, typer.Option(min=1, help="Number of records.")] = Plan().records,
+    is_compiled: IsCompiled = False,
+    results: Results = RESULTS,
+) -> None:
+    """Compare the disk space and the written bytes of LMDB and RocksDB for JSON values."""
+    run(Plan(records, is_compiled=is_compiled), Console(), results)

@@ -22,14 +22,16 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 from random import Random
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
 import psutil
+import typer
 from rich.console import Console
 
+from benchmarks.harness.options import Results
 from benchmarks.harness.private_memory import PeakMemory
 from benchmarks.harness.progress import reporting
-from benchmarks.harness.results import ROOT, append, show
+from benchmarks.harness.results import RESULTS, ROOT, append, show
 from benchmarks.large.kvorum_steps import disk_bytes
 from benchmarks.large.plan import check_count
 from kvorum.config import NodeConfig
@@ -230,3 +232,28 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
     setup = {"record_bytes": plan.record_bytes, "flush_bytes": plan.flush_bytes}
     append("stores", [row | setup for row in rows], results)
     return rows
+
+
+def command(
+    engine: Annotated[
+        list[str] | None,
+        typer.Option(help="An engine that uses files. Repeatable. Default: lmdb and rocksdb."),
+    ] = None,
+    records: Annotated[
+        list[int] | None,
+        typer.Option(min=1, help="Store size. Repeatable. Default: 200000, 2000000 and 10000000."),
+    ] = None,
+    measured_records: Annotated[
+        int, typer.Option(min=1, help="Records to write in random order at each size.")
+    ] = Plan().measured_records,
+    flush_bytes: Annotated[
+        int, typer.Option(min=1, help="The setting flush_bytes.")
+    ] = Plan().flush_bytes,
+    results: Results = RESULTS,
+) -> None:
+    """Compare the cost of writes and reads in LMDB and RocksDB as one store grows."""
+    default = Plan()
+    sizes = tuple(sorted(set(records or default.sizes)))
+    engines = tuple(engine or default.engines)
+    plan = Plan(engines, sizes, measured_records, flush_bytes=flush_bytes)
+    run(plan, Console(), results)

@@ -15,14 +15,16 @@ from concurrent.futures import ProcessPoolExecutor
 from multiprocessing import get_context
 from pathlib import Path
 from random import Random
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
 import psutil
+import typer
 from rich.console import Console
 
 import kvorum
 from benchmarks.harness.clusters import Cluster, kvorum_cluster
-from benchmarks.harness.results import append, show
+from benchmarks.harness.options import IsCompiled, Results, Rounds, Seconds
+from benchmarks.harness.results import RESULTS, append, show
 from kvorum.operating_system import drop_cached_pages
 from scripts import compiled
 
@@ -138,3 +140,20 @@ def run(plan: Plan, console: Console, results: Path) -> dict[str, Any]:
     show(FIGURE, [row], console)
     append("cold", [row], results)
     return row
+
+
+def command(
+    records: Annotated[
+        int, typer.Option(min=200, help="Number of records. Each round reads an eighth of them.")
+    ] = Plan().records,
+    seconds: Seconds = 3.0,
+    rounds: Rounds = 3,
+    engine: Annotated[str, typer.Option(help="A storage engine that uses files.")] = "lmdb",
+    is_compiled: IsCompiled = False,
+    results: Results = RESULTS,
+) -> None:
+    """Measure gets of cached keys while another client reads from the disk. Needs Linux."""
+    if engine == "memory":
+        raise typer.BadParameter("the nodes need data directories", param_hint="--engine")
+    plan = Plan(records, seconds, rounds, engine, is_compiled)
+    run(plan, Console(), results)

@@ -3,6 +3,9 @@
 Both use the same one of three nodes. The measured user writes and reads on a fixed schedule, so
 that a stall counts for every request that it delays. Twice a second, it also opens a new connection
 and waits for a change. Each measurement is compared with one at rest just before it.
+
+The limited user leaks connections, leaks change feeds, scans with a filter and replays a feed.
+``--check`` allows no failed request, and a p99 of three times that at rest.
 """
 
 import os
@@ -14,13 +17,15 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
 import psutil
+import typer
 from rich.console import Console
 
 from benchmarks.harness.clusters import pinned
-from benchmarks.harness.results import ROOT, append, show
+from benchmarks.harness.options import Check, Results, Rounds, Seconds
+from benchmarks.harness.results import RESULTS, ROOT, append, show
 from benchmarks.latency.team_mistakes import ITEMS, ORDERS
 from benchmarks.requests.macro import cpu_seconds
 from kvorum.cli.cluster.certificates import make_file
@@ -170,3 +175,16 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
     show(FIGURE, rows, console)
     append("teams", rows, results)
     return rows
+
+
+def command(
+    seconds: Seconds = 10.0,
+    rounds: Rounds = 3,
+    units: Annotated[int, typer.Option(min=0, help="The limit on work, or 0 for none.")] = 500,
+    check: Check = False,
+    results: Results = RESULTS,
+) -> None:
+    """Measure one user's latency while another leaks, scans and replays a feed."""
+    rows = run(Plan(rounds, seconds, units), Console(), results)
+    if check and any(row["failed"] or row["ratio"] > RATIO_MAX for row in rows):
+        raise typer.Exit(1)

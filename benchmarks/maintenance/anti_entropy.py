@@ -9,11 +9,13 @@ compare their ratios.
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
+import typer
 from rich.console import Console
 
-from benchmarks.harness.results import append, show
+from benchmarks.harness.options import Results
+from benchmarks.harness.results import RESULTS, append, show
 from kvorum.config import NodeConfig
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.quorum import Durability
@@ -275,3 +277,17 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
         show(figure, of_figure, console)
     append("exchange", rows, results)
     return rows
+
+
+def command(
+    keys: Annotated[
+        list[int] | None,
+        typer.Option(help="Measure only three nodes with this many keys. Repeatable."),
+    ] = None,
+    differences: Annotated[int, typer.Option(help="Differences to repair in each cluster.")] = 5,
+    results: Results = RESULTS,
+) -> None:
+    """Simulate anti-entropy: its cost between equal replicas, and to repair one record."""
+    shapes = tuple(Shape(3, 64, count) for count in keys or ())
+    plan = Plan(shapes or Plan().shapes, differences=differences)
+    run(plan, Console(), results)

@@ -13,12 +13,14 @@ from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from random import Random
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
+import typer
 from rich.console import Console
 
 import kvorum
-from benchmarks.harness.results import append, show
+from benchmarks.harness.options import Keys, Results
+from benchmarks.harness.results import RESULTS, append, show
 from kvorum.backup.create import make_backup
 from kvorum.backup.repository import Backup, BackupRepository, backups_in
 from kvorum.backup.restore import Restore
@@ -156,3 +158,14 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
     show(FIGURE, rows, console)
     append("backups", rows, results)
     return rows
+
+
+def command(
+    days: Annotated[
+        int, typer.Option(min=1, help="Days of hourly backups. The last 30 are kept.")
+    ] = 35,
+    keys: Keys = 1000,
+    results: Results = RESULTS,
+) -> None:
+    """Check that weeks of hourly backups stay complete, and measure their size."""
+    run(Plan(hours=24 * days, keys=keys), Console(), results)

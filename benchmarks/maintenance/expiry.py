@@ -10,14 +10,16 @@ import tempfile
 import time
 from pathlib import Path
 from random import Random
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
+import typer
 from rich.console import Console
 
 import kvorum
 from benchmarks.harness.clusters import kvorum_cluster
+from benchmarks.harness.options import IsCompiled, Results
 from benchmarks.harness.private_memory import PeakMemory
-from benchmarks.harness.results import append, show
+from benchmarks.harness.results import RESULTS, append, show
 from scripts import compiled
 
 FIGURE: Final = "Expiry events and memory with many expiring keys"
@@ -111,3 +113,13 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
     show(FIGURE, rows, console)
     append("expiry", rows, results)
     return rows
+
+
+def command(
+    keys: Annotated[int, typer.Option(min=1, help="Expiring keys on the node.")] = 2_000_000,
+    per_second: Annotated[int, typer.Option(min=10, help="Expiries in each second.")] = 1_000,
+    is_compiled: IsCompiled = False,
+    results: Results = RESULTS,
+) -> None:
+    """Measure memory and the delay of expiry events with many expiring keys, and after a crash."""
+    run(Plan(keys, per_second, is_compiled=is_compiled), Console(), results)

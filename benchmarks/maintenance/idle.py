@@ -1,9 +1,9 @@
 """Measure the CPU time and traffic of an idle cluster, per node and second.
 
 The nodes are real processes whose replicas are known to be equal. Their remaining work is gossip,
-anti-entropy and other periodic tasks. The ``gossip`` and ``exchange`` benchmarks measure the first
-two separately, in simulation. The byte count covers all write system calls. Nearly all of those
-bytes go to peers, because an idle node does not write to its disk.
+anti-entropy and other periodic tasks. The ``gossip`` and ``anti-entropy`` benchmarks measure the
+first two separately, in simulation. The byte count covers all write system calls. Nearly all of
+those bytes go to peers, because an idle node does not write to its disk.
 """
 
 import os
@@ -11,14 +11,16 @@ import tempfile
 import time
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
 import psutil
+import typer
 from rich.console import Console
 
-from benchmarks.harness.clusters import kvorum_cluster
+from benchmarks.harness.clusters import NODES_MAX, kvorum_cluster
 from benchmarks.harness.load import Load
-from benchmarks.harness.results import append, show
+from benchmarks.harness.options import Keys, Results, Seconds
+from benchmarks.harness.results import RESULTS, append, show
 from benchmarks.requests.macro import DURABILITIES, VALUE_BYTES, settle
 
 IDLE: Final = "Cost of an idle cluster, per node and second"
@@ -79,3 +81,21 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
     show(IDLE, rows, console)
     append("idle", rows, results)
     return rows
+
+
+def command(
+    nodes: Annotated[
+        list[int] | None,
+        typer.Option(min=1, max=NODES_MAX, help="Cluster size. Repeatable."),
+    ] = None,
+    keys: Keys = 10_000,
+    warm_seconds: Annotated[
+        float, typer.Option(help="Warm-up, during which anti-entropy compares the replicas.")
+    ] = 30.0,
+    seconds: Seconds = 60.0,
+    results: Results = RESULTS,
+) -> None:
+    """Measure the CPU time and traffic of idle nodes."""
+    counts = tuple(nodes or Plan().counts)
+    plan = Plan(counts=counts, keys=keys, warm_seconds=warm_seconds, seconds=seconds)
+    run(plan, Console(), results)

@@ -12,14 +12,16 @@ import sys
 import tempfile
 import time
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
 import psutil
+import typer
 from rich.console import Console
 
 from benchmarks.harness.clusters import Cluster, kvorum_cluster
 from benchmarks.harness.load import Load, Step
-from benchmarks.harness.results import append, show
+from benchmarks.harness.options import IsCompiled, Results, Rounds
+from benchmarks.harness.results import RESULTS, append, show
 from benchmarks.requests.macro import cpu_seconds, settle
 from scripts import compiled
 
@@ -109,3 +111,15 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
     console.print(f"medians: {rate:,.0f} records per second, ratio {ratio:.2f}")
     append("import", rows, results)
     return rows
+
+
+def command(
+    records: Annotated[int, typer.Option(min=1, help="Number of rows to import.")] = 200_000,
+    value_bytes: Annotated[int, typer.Option(min=0, help="Size of each value.")] = 100,
+    rounds: Rounds = 3,
+    is_compiled: IsCompiled = False,
+    results: Results = RESULTS,
+) -> None:
+    """Compare the throughput of kvorum import with that of the C load generator."""
+    plan = Plan(records, value_bytes, rounds, is_compiled=is_compiled)
+    run(plan, Console(), results)

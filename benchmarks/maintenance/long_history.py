@@ -26,7 +26,7 @@ from benchmarks.harness.clusters import Cluster, ClusterFailed, kvorum_cluster
 from benchmarks.harness.delayed_bucket import URL, delayed_bucket
 from benchmarks.harness.other_stores import NotInstalled, redis_command, redis_servers
 from benchmarks.harness.results import append, show
-from benchmarks.maintenance.continuous_backup import (
+from benchmarks.maintenance.continuous_backup_costs import (
     GROWTH,
     Programs,
     Service,

@@ -11,14 +11,16 @@ import shutil
 import tempfile
 import time
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
 import psutil
+import typer
 from rich.console import Console
 
 import kvorum
 from benchmarks.harness.clusters import local_topology
-from benchmarks.harness.results import append, show
+from benchmarks.harness.options import Results, Rounds
+from benchmarks.harness.results import RESULTS, append, show
 from kvorum.cli.node.child_processes import LocalCluster
 from kvorum.wire.messages import StatusAnswer
 
@@ -112,3 +114,13 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
     show(FILL, rows, console)
     append("fill", rows, results)
     return rows
+
+
+def command(
+    records: Annotated[int, typer.Option(min=1, help="Number of records to restore.")] = 50_000,
+    value_bytes: Annotated[int, typer.Option(min=0, help="Size of each value.")] = 1024,
+    rounds: Rounds = 3,
+    results: Results = RESULTS,
+) -> None:
+    """Measure how fast a node with an empty disk gets its data back from other replicas."""
+    run(Plan(records, value_bytes, rounds=rounds), Console(), results)

@@ -9,16 +9,18 @@ import statistics
 import tempfile
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
 import psutil
+import typer
 from rich.console import Console
 
 import kvorum
 from benchmarks.harness.clusters import NAMES, NODES, Cluster, kvorum_cluster
+from benchmarks.harness.options import IsCompiled, Results, Rounds
 from benchmarks.harness.other_stores import wait_until
-from benchmarks.harness.results import append, show
-from benchmarks.requests.dynamodb import call_operation, create_table
+from benchmarks.harness.results import RESULTS, append, show
+from benchmarks.requests.dynamodb_throughput import call_operation, create_table
 from benchmarks.requests.macro import cpu_seconds, settle
 from scripts import compiled
 
@@ -132,3 +134,13 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
     show(FIGURE, rows, console)
     append("scan", rows, results)
     return rows
+
+
+def command(
+    items: Annotated[int, typer.Option(min=1, help="Items in the large table.")] = 20_000,
+    rounds: Rounds = 3,
+    is_compiled: IsCompiled = False,
+    results: Results = RESULTS,
+) -> None:
+    """Compare the CPU time of a DynamoDB Scan with 1,024 partitions and with four."""
+    run(Plan(large=items, rounds=rounds, is_compiled=is_compiled), Console(), results)

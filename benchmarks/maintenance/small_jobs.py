@@ -1,7 +1,11 @@
 """Check that small jobs cost no more in a large store, and that idle change feeds cost little.
 
 Three real nodes run each job beside a small and then beside a large number of other records. CPU
-times are summed over all nodes. The nodes use the build that this process has imported.
+times are summed over all nodes. The nodes use the build that this process has imported, so set
+``PYTHONPATH`` to measure the compiled build.
+
+Both stores are read into the page cache first, because the jobs cost several times as much if the
+large store is only partly cached.
 """
 
 import http.client
@@ -12,14 +16,16 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
 import psutil
+import typer
 from rich.console import Console
 
 import kvorum
 from benchmarks.harness.clusters import local_topology
-from benchmarks.harness.results import append, show
+from benchmarks.harness.options import Results
+from benchmarks.harness.results import RESULTS, append, show
 from benchmarks.requests.macro import cpu_seconds, settle
 from kvorum.cli.node.child_processes import LocalCluster, NodePorts, free_ports
 from kvorum.client.inspection_results import answers_in
@@ -191,3 +197,13 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
     show(f"{FIGURE} ({plan.small:,} and {plan.large:,} other records)", rows, console)
     append("jobs", rows, results)
     return rows
+
+
+def command(
+    small: Annotated[int, typer.Option(min=1, help="Other records at first.")] = 50_000,
+    large: Annotated[int, typer.Option(min=1, help="Other records afterwards.")] = 1_000_000,
+    feeds: Annotated[int, typer.Option(min=1, help="Idle change feeds.")] = 1_000,
+    results: Results = RESULTS,
+) -> None:
+    """Compare catching up, listing and expiry in a small and a large store; measure idle feeds."""
+    run(Plan(small, large, feeds), Console(), results)

@@ -10,17 +10,19 @@ import tempfile
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
 import psutil
+import typer
 from rich.console import Console
 
 import kvorum
 from benchmarks.harness.clusters import NAMES, NODES, Cluster, kvorum_cluster
 from benchmarks.harness.load import Load
+from benchmarks.harness.options import IsCompiled, Results, Rounds
 from benchmarks.harness.other_stores import wait_until
-from benchmarks.harness.results import append, show
-from benchmarks.requests.dynamodb import call_operation, create_table
+from benchmarks.harness.results import RESULTS, append, show
+from benchmarks.requests.dynamodb_throughput import call_operation, create_table
 from benchmarks.requests.macro import cpu_seconds, settle
 from scripts import compiled
 
@@ -161,3 +163,14 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
     show(FIGURE, rows, console)
     append("beside", rows, results)
     return rows
+
+
+def command(
+    records: Annotated[int, typer.Option(min=1, help="Records in the small table.")] = 1_000,
+    others: Annotated[int, typer.Option(min=1, help="Records in another table.")] = 100_000,
+    rounds: Rounds = 9,
+    is_compiled: IsCompiled = False,
+    results: Results = RESULTS,
+) -> None:
+    """Check whether a large table slows down reading and dropping a small one."""
+    run(Plan(records, others, rounds, is_compiled), Console(), results)

@@ -16,13 +16,15 @@ import time
 from pathlib import Path
 from random import Random
 from threading import Event, Thread
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
+import typer
 from rich.console import Console
 
 import kvorum
 from benchmarks.harness.clusters import NODES, ClusterFailed, local_topology
-from benchmarks.harness.results import append, show
+from benchmarks.harness.options import IsCompiled, Results
+from benchmarks.harness.results import RESULTS, append, show
 from kvorum.cli.node.child_processes import LocalCluster, free_ports
 from kvorum.client.net.addresses import Address
 from kvorum.model.cluster.topology import DEFAULT_N, Topology
@@ -213,3 +215,19 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
     show(CLIENTS, rows[1:], console)
     append("upkeep", rows, results)
     return rows
+
+
+def command(
+    records: Annotated[
+        int, typer.Option(min=1000, help="Records for the new node, if --load-seconds allows.")
+    ] = Plan().records,
+    load_seconds: Annotated[float, typer.Option(help="Time limit for loading records.")] = 300.0,
+    join_seconds: Annotated[float, typer.Option(help="Time limit for the join.")] = 300.0,
+    is_compiled: IsCompiled = False,
+    results: Results = RESULTS,
+) -> None:
+    """Measure client latency during a backup, a disk replacement and a join."""
+    plan = Plan(
+        records, load_seconds=load_seconds, join_seconds=join_seconds, is_compiled=is_compiled
+    )
+    run(plan, Console(), results)

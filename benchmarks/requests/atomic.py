@@ -16,7 +16,8 @@ from rich.console import Console
 
 from benchmarks.harness.clusters import Cluster, kvorum_cluster
 from benchmarks.harness.load import TABLE_DURABILITY, Load, Step
-from benchmarks.harness.results import append, show
+from benchmarks.harness.options import IsCompiled, Keys, Results, Rounds, Seconds
+from benchmarks.harness.results import RESULTS, append, show
 from benchmarks.requests.macro import VALUE_BYTES, settle
 from kvorum.client.sync_client import Client
 from kvorum.model.cluster.topology import Topology
@@ -117,3 +118,15 @@ def _row(load: str, costs: list[tuple[float, float]]) -> dict[str, Any]:
         "lowest": min(ratios),
         "highest": max(ratios),
     }
+
+
+def command(
+    seconds: Seconds = 2.0,
+    rounds: Rounds = 9,
+    keys: Keys = 10_000,
+    is_compiled: IsCompiled = False,
+    results: Results = RESULTS,
+) -> None:
+    """Compare the CPU time of puts and gets in an atomic table and an ordinary table."""
+    plan = Plan(rounds, seconds, keys, is_compiled=is_compiled)
+    run(plan, Console(), results)

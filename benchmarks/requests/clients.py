@@ -13,14 +13,16 @@ from contextlib import ExitStack
 from importlib.util import find_spec
 from pathlib import Path
 from statistics import median
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
+import typer
 from rich.console import Console
 
 from benchmarks.harness.client_loads import OURS
 from benchmarks.harness.clusters import kvorum_cluster, pinned
+from benchmarks.harness.options import IsCompiled, Results, Rounds
 from benchmarks.harness.other_stores import STORES, NotInstalled
-from benchmarks.harness.results import ROOT, append, show
+from benchmarks.harness.results import RESULTS, ROOT, append, show
 from scripts import compiled
 
 FIGURE: Final = "Client CPU time per request, in microseconds"
@@ -79,3 +81,13 @@ def row_of(request: str, costs: dict[str, list[float]], other: str) -> dict[str,
         row |= {"redis-py": median(costs[other]), "ratio": median(ratios)}
         row |= {"from": ratios[0], "to": ratios[-1], "beside": other}
     return row
+
+
+def command(
+    rounds: Rounds = 7,
+    requests: Annotated[int, typer.Option(min=1, help="Requests of each kind per round.")] = 2000,
+    is_compiled: IsCompiled = False,
+    results: Results = RESULTS,
+) -> None:
+    """Compare the Python client's CPU time per request with redis-py's, if that is installed."""
+    run(Plan(rounds, requests, is_compiled), Console(), results)

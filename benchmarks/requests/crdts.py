@@ -8,14 +8,16 @@ import tempfile
 from collections.abc import Callable
 from pathlib import Path
 from statistics import median
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
 import psutil
+import typer
 from rich.console import Console
 
 import kvorum
 from benchmarks.harness.clusters import kvorum_cluster
-from benchmarks.harness.results import append, show
+from benchmarks.harness.options import IsCompiled, Results, Rounds
+from benchmarks.harness.results import RESULTS, append, show
 from benchmarks.requests.macro import DURABILITIES, cpu_seconds, settle
 from kvorum.model.quorum import Durability
 from scripts import compiled
@@ -85,3 +87,14 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
     show(FIGURE, rows, console)
     append("merges", rows, results)
     return rows
+
+
+def command(
+    requests: Annotated[int, typer.Option(min=1, help="Requests of each kind per round.")] = 1000,
+    rounds: Rounds = 3,
+    is_compiled: IsCompiled = False,
+    results: Results = RESULTS,
+) -> None:
+    """Compare the CPU time of updates to sets, maps and counters with that of puts."""
+    plan = Plan(requests=requests, rounds=rounds, is_compiled=is_compiled)
+    run(plan, Console(), results)

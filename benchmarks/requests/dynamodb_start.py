@@ -10,11 +10,13 @@ import statistics
 import subprocess
 import sys
 from pathlib import Path
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
+import typer
 from rich.console import Console
 
-from benchmarks.harness.results import append, show
+from benchmarks.harness.options import Results, Rounds
+from benchmarks.harness.results import RESULTS, append, show
 
 FIGURE: Final = "From the start to the first ListTables response"
 PRELUDE: Final = """
@@ -94,3 +96,14 @@ def run(rounds: int, moto_server: str, console: Console, results: Path) -> list[
     show(FIGURE, rows, console)
     append("dynamodb_start", rows, results)
     return rows
+
+
+def command(
+    rounds: Rounds = 7,
+    moto_server: Annotated[
+        str, typer.Option(help="Path of moto's server program.")
+    ] = "moto_server",
+    results: Results = RESULTS,
+) -> None:
+    """Compare the startup time of the kvorum_dynamodb fixture with that of moto's server."""
+    run(rounds, moto_server, Console(), results)

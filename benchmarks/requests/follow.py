@@ -13,14 +13,16 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from random import Random
 from statistics import median
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
 import psutil
+import typer
 from rich.console import Console
 
 import kvorum
 from benchmarks.harness.clusters import Cluster, ClusterFailed, kvorum_cluster
-from benchmarks.harness.results import append, show
+from benchmarks.harness.options import IsCompiled, Results, Rounds
+from benchmarks.harness.results import RESULTS, append, show
 from benchmarks.requests.macro import cpu_seconds, settle
 from kvorum.errors import TRANSIENT_ERRORS
 from kvorum.triggers import run_trigger
@@ -158,3 +160,13 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
     show(FIGURE, rows, console)
     append("follow", rows, results)
     return rows
+
+
+def command(
+    puts: Annotated[int, typer.Option(min=100, help="Puts to each table per round.")] = 4000,
+    rounds: Rounds = 5,
+    is_compiled: IsCompiled = False,
+    results: Results = RESULTS,
+) -> None:
+    """Measure what a consumer of follow() costs the nodes, and the delay of a trigger."""
+    run(Plan(puts, rounds, is_compiled=is_compiled), Console(), results)

@@ -16,15 +16,17 @@ import tempfile
 import time
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
 import psutil
+import typer
 from rich.console import Console
 from rich.table import Table
 
 from benchmarks.harness.clusters import Cluster, kvorum_cluster, pinned
 from benchmarks.harness.load import Load, LoadFailed, Step
-from benchmarks.harness.results import append, commit, machine
+from benchmarks.harness.options import Check, Keys, Results, Rounds, Seconds
+from benchmarks.harness.results import RESULTS, append, commit, machine
 from benchmarks.requests.macro import cpu_seconds, settle
 
 SCRIPT: Final = Path(__file__).parents[1] / "limit" / "http.lua"
@@ -204,3 +206,19 @@ def run(plan: Plan, console: Console, results: Path | None) -> bool:
     if results is not None:
         append("http", rows, results)
     return gate(rows, console)
+
+
+def command(
+    seconds: Seconds = 2.0,
+    rounds: Rounds = 5,
+    keys: Keys = 100_000,
+    idle_seconds: Annotated[
+        float, typer.Option(help="How long to measure the cost of 100 idle connections.")
+    ] = 30.0,
+    check: Check = False,
+    results: Results = RESULTS,
+) -> None:
+    """Compare HTTP with the native protocol on the same nodes. Needs wrk."""
+    plan = Plan(seconds, rounds, keys, idle_seconds)
+    if not run(plan, Console(), results) and check:
+        raise typer.Exit(1)

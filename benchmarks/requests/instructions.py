@@ -23,8 +23,9 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
+import typer
 from mypyc.namegen import make_module_translation_map
 from rich.console import Console
 
@@ -33,8 +34,9 @@ from benchmarks.harness.clusters import HELLO, kvorum_cluster
 from benchmarks.harness.installations import copy_package
 from benchmarks.harness.load import Load, Step
 from benchmarks.harness.micro_cases import BATCH, VALUE
+from benchmarks.harness.options import BASELINE, Build, Records, Results, require_some
 from benchmarks.harness.progress import reporting
-from benchmarks.harness.results import ROOT, append, show
+from benchmarks.harness.results import RESULTS, ROOT, append, show
 from benchmarks.requests import flushed_nodes
 from kvorum.compiler.modules import compiled_modules
 from kvorum.model.quorum import Durability
@@ -282,3 +284,22 @@ def _run_other_parts(console: Console) -> list[dict[str, Any]]:
     ]
     show(SYSTEM_CALLS, system_calls, console)
     return rows + system_calls
+
+
+def command(
+    baseline: Annotated[Path | None, BASELINE] = None,
+    build: Build = None,
+    records: Records = 100_000,
+    only: Annotated[
+        list[str] | None,
+        typer.Option(help="Select the cases with this text, such as get or large. Repeatable."),
+    ] = None,
+    results: Results = RESULTS,
+) -> None:
+    """Count the instructions per put and get in the compiled build. Needs valgrind.
+
+    With --baseline, --build or --only, only the cases with flushed LMDB files run.
+    """
+    plan = Plan(build, baseline, records, tuple(only or ()))
+    require_some(plan.chosen(), plan.only)
+    run(plan, Console(), results)

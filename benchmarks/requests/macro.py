@@ -13,15 +13,17 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
 import psutil
+import typer
 from rich.console import Console
 from rich.table import Table
 
 from benchmarks.harness.clusters import Cluster, kvorum_cluster, limit_cluster
 from benchmarks.harness.load import TABLE_DURABILITY, Load, Step
-from benchmarks.harness.results import append, commit, machine
+from benchmarks.harness.options import Check, Keys, Only, Results, Rounds, Seconds, require_some
+from benchmarks.harness.results import RESULTS, append, commit, machine
 
 SHAPES: Final = ((1, 1), (64, 1), (256, 1), (16, 16))
 LOADS: Final = {"put": 100, "get": 0, "mix": 50}
@@ -184,3 +186,19 @@ def run(plan: Plan, console: Console, results: Path | None) -> bool:
     if results is not None:
         append("macro", rows, results)
     return gate(rows, console)
+
+
+def command(
+    seconds: Seconds = 2.0,
+    warm_seconds: Annotated[float, typer.Option(help="Warm-up before each measurement.")] = 0.5,
+    rounds: Rounds = 3,
+    keys: Keys = 100_000,
+    only: Only = None,
+    check: Check = False,
+    results: Results = RESULTS,
+) -> None:
+    """Compare the CPU time of three nodes under load with that of the C baseline."""
+    plan = Plan(seconds, warm_seconds, rounds, keys, tuple(only or ()))
+    require_some(plan.chosen(), plan.only)
+    if not run(plan, Console(), results) and check:
+        raise typer.Exit(1)

@@ -15,9 +15,10 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
 import psutil
+import typer
 from rich.console import Console
 
 from benchmarks.harness.bar_chart import bars
@@ -30,8 +31,9 @@ from benchmarks.harness.clusters import (
     pinned,
 )
 from benchmarks.harness.load import TABLE_DURABILITY, Load, LoadFailed, Step
+from benchmarks.harness.options import Keys, Results, Rounds, Seconds
 from benchmarks.harness.other_stores import STORES, NotInstalled
-from benchmarks.harness.results import append
+from benchmarks.harness.results import RESULTS, append
 from benchmarks.requests.atomic import create_atomic_table, first_owners
 from benchmarks.requests.macro import settle
 from kvorum.model.quorum import Durability
@@ -276,3 +278,23 @@ def run(
         console.print(f"not measured: {name}: {reason}")
     append("peers", rows, results)
     return rows
+
+
+def command(
+    seconds: Seconds = 2.0,
+    rounds: Rounds = 5,
+    keys: Keys = 20_000,
+    value_bytes: Annotated[int, typer.Option(help="Size of each value.")] = 256,
+    rate: Annotated[float, typer.Option(help="Puts per second while latency is measured.")] = 500,
+    only: Annotated[
+        list[str] | None,
+        typer.Option(help="Select stores whose name contains this text. Repeatable."),
+    ] = None,
+    picture: Annotated[Path | None, typer.Option(help="SVG file for a chart of the puts.")] = None,
+    results: Results = RESULTS,
+) -> None:
+    """Compare the compiled build with Redis, etcd and Cassandra, if they are installed."""
+    plan = Plan(
+        rounds, seconds, keys=keys, value_bytes=value_bytes, rate=rate, only=tuple(only or ())
+    )
+    run(plan, Console(), results, picture)

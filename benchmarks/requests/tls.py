@@ -15,13 +15,15 @@ from collections.abc import Iterator
 from contextlib import AsyncExitStack, ExitStack, contextmanager
 from itertools import cycle
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
 import psutil
+import typer
 from rich.console import Console
 
 from benchmarks.harness.clusters import local_topology, pinned
-from benchmarks.harness.results import ROOT, append, show
+from benchmarks.harness.options import Results, Rounds, Seconds
+from benchmarks.harness.results import RESULTS, ROOT, append, show
 from benchmarks.requests.macro import cpu_seconds, settle
 from kvorum.cli.cluster.certificates import make_file
 from kvorum.cli.node.child_processes import LocalCluster
@@ -181,3 +183,16 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
     show(FIGURE, rows, console)
     append("secure", rows, results)
     return rows
+
+
+def command(
+    seconds: Seconds = 2.0,
+    rounds: Rounds = 9,
+    connections: Annotated[int, typer.Option(min=1, help="Number of client connections.")] = 64,
+    before: Annotated[
+        str, typer.Option(help="Also measure the nodes of this commit, without TLS.")
+    ] = "",
+    results: Results = RESULTS,
+) -> None:
+    """Measure the CPU overhead of TLS between nodes and with clients."""
+    run(Plan(rounds, seconds, connections, before), Console(), results)

@@ -2,12 +2,14 @@
 
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
+import typer
 from rich.console import Console
 
+from benchmarks.harness.options import IsCompiled, Results, Seconds
 from benchmarks.harness.progress import reporting
-from benchmarks.harness.results import append, show
+from benchmarks.harness.results import RESULTS, append, show
 from benchmarks.slow_disk.nodes import Nodes
 from benchmarks.slow_disk.phases import PHASES, Phases
 from scripts import compiled
@@ -61,3 +63,27 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
     setup = {"figure": FIGURE, "engine": plan.engine, "records": plan.records}
     append("slow-disk", [setup | row for row in rows], results)
     return rows
+
+
+def command(
+    records: Annotated[int, typer.Option(min=500, help="Records on each node.")] = 1_000_000,
+    seconds: Seconds = 10.0,
+    engine: Annotated[str, typer.Option(help="lmdb or rocksdb.")] = "lmdb",
+    phases: Annotated[str, typer.Option(help="The phases to run.")] = ",".join(PHASES),
+    baseline: Annotated[
+        Path | None, typer.Option(exists=True, help="A directory with a kvorum package to compare.")
+    ] = None,
+    keep: Annotated[
+        Path | None, typer.Option(help="A directory in memory that keeps the loaded disks.")
+    ] = None,
+    is_compiled: IsCompiled = False,
+    results: Results = RESULTS,
+) -> None:
+    """Measure restarts, scans and background work on slow volumes. Needs root and libfuse3-dev."""
+    chosen = tuple(phases.split(","))
+    if not set(chosen) <= set(PHASES):
+        raise typer.BadParameter(f"choose from {','.join(PHASES)}", param_hint="--phases")
+    if engine not in ("lmdb", "rocksdb"):
+        raise typer.BadParameter("choose lmdb or rocksdb", param_hint="--engine")
+    plan = Plan(records, seconds, engine, chosen, is_compiled, baseline, keep)
+    run(plan, Console(), results)

@@ -12,7 +12,7 @@ from rich.console import Console
 from typer.testing import CliRunner
 
 from benchmarks import compare, growth, micro, testing
-from benchmarks.__main__ import app
+from benchmarks.__main__ import app_of
 from benchmarks.harness.clusters import limit_cluster
 from benchmarks.harness.load import Load, Step
 from benchmarks.harness.micro_case import Case
@@ -20,7 +20,7 @@ from benchmarks.harness.results import ROOT, machine
 from benchmarks.latency import cold_reads
 from benchmarks.maintenance import (
     backups,
-    continuous_backup,
+    continuous_backup_costs,
     expiry,
     idle,
     importing,
@@ -35,9 +35,9 @@ from benchmarks.requests import (
     atomic,
     clients,
     crdts,
-    dynamodb,
     dynamodb_costs,
     dynamodb_start,
+    dynamodb_throughput,
     follow,
     http,
     macro,
@@ -76,7 +76,7 @@ def test_micro_benchmark_saves_results_with_commit_and_machine(tmp_path: Path):
 
 @pytest.mark.parametrize("command", [["macro", "--check"], ["micro"], ["compare", "HEAD", "HEAD"]])
 def test_benchmark_filter_that_matches_no_case_is_rejected(command: list[str]):
-    refused = CliRunner().invoke(app, [*command, "--only", "mxi"])
+    refused = CliRunner().invoke(app_of(command[0]), [*command[1:], "--only", "mxi"])
 
     assert refused.exit_code == 2
     assert "no measurement matches 'mxi'" in refused.output
@@ -165,8 +165,8 @@ def test_backups_benchmark_removes_expired_backups(tmp_path: Path):
 @pytest.mark.usefixtures("_skip_settling")
 @pytest.mark.timeout(600)
 def test_continuous_backup_benchmark_reports_each_ratio(tmp_path: Path):
-    plan = continuous_backup.Plan(records=1000, rate=200, seconds=1.0, partitions=16)
-    *rows, join = continuous_backup.run(plan, Console(quiet=True), tmp_path)
+    plan = continuous_backup_costs.Plan(records=1000, rate=200, seconds=1.0, partitions=16)
+    *rows, join = continuous_backup_costs.run(plan, Console(quiet=True), tmp_path)
 
     assert join["value"] <= join["relative_to"] > 0
     assert len(rows) == 6
@@ -269,10 +269,14 @@ def test_http_benchmark_measures_both_protocols(tmp_path: Path):
 @requires("wrk")
 @pytest.mark.usefixtures("_skip_settling")
 def test_dynamodb_benchmark_measures_one_and_three_nodes(tmp_path: Path):
-    rows = dynamodb.run(dynamodb.Plan(1, 1, KEYS), Console(quiet=True), tmp_path)
+    rows = dynamodb_throughput.run(
+        dynamodb_throughput.Plan(1, 1, KEYS), Console(quiet=True), tmp_path
+    )
 
     stores = [(row["store"], row["operation"]) for row in rows if "kvorum" in row["store"]]
-    assert stores == list(product(("kvorum, 1 node", "kvorum, 3 nodes"), dynamodb.OPERATIONS))
+    assert stores == list(
+        product(("kvorum, 1 node", "kvorum, 3 nodes"), dynamodb_throughput.OPERATIONS)
+    )
     assert all(row["a second"] > 0 for row in rows)
 
 

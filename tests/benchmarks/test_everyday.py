@@ -8,7 +8,7 @@ from rich.console import Console
 from typer.testing import CliRunner
 
 import kvorum
-from benchmarks.__main__ import app
+from benchmarks.__main__ import app_of
 from benchmarks.everyday import comparison
 from benchmarks.requests import flushed_nodes
 from tests.support.requirements import requires
@@ -46,7 +46,7 @@ def test_check_fails_if_a_step_costs_much_more_or_fails_requests(old, new, regre
 
 def test_directory_without_kvorum_and_unknown_step_are_rejected(tmp_path):
     for options in ([tmp_path], [PACKAGE.parent, "--only", "join", "--only", "jion"]):
-        result = CliRunner().invoke(app, ["everyday", "--baseline", *map(str, options)])
+        result = CliRunner().invoke(app_of("everyday"), ["--baseline", *map(str, options)])
         assert result.exit_code == 2
 
 

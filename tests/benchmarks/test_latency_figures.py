@@ -2,7 +2,7 @@
 
 from rich.console import Console
 
-from benchmarks.latency.disturbances import Plan, run
+from benchmarks.latency.tail_latency import Plan, run
 
 
 def test_each_phase_has_latencies_relative_to_rest(tmp_path):

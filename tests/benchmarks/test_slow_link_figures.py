@@ -2,7 +2,7 @@
 
 import pytest
 
-from benchmarks.links.comparison import measure
+from benchmarks.slow_link.comparison import measure
 from scripts import compiled
 from tests.support.requirements import requires
 

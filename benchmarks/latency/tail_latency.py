@@ -10,15 +10,17 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from time import monotonic, sleep
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
+import typer
 from rich.bar import Bar
 from rich.console import Console
 from rich.table import Table
 
 import kvorum
 from benchmarks.harness.clusters import NODES, ClusterFailed, local_topology
-from benchmarks.harness.results import append, show
+from benchmarks.harness.options import IsCompiled, Results, Seconds
+from benchmarks.harness.results import RESULTS, append, show
 from benchmarks.latency.clients import FAILED, VALUE
 from benchmarks.latency.overload import goodput
 from benchmarks.maintenance.upkeep import LOST, NEW, back_up, has_joined
@@ -216,3 +218,24 @@ def run(plan: Plan, console: Console, results: Path) -> list[dict[str, Any]]:
         all_rows += rows
     append("latency", all_rows, results)
     return all_rows
+
+
+def command(
+    only: Annotated[
+        list[str] | None,
+        typer.Option(help="Select a kind of table or a phase, such as atomic or join. Repeatable."),
+    ] = None,
+    records: Annotated[int, typer.Option(min=1, help="Records in the cluster.")] = 150_000,
+    seconds: Seconds = 10.0,
+    is_compiled: IsCompiled = False,
+    results: Results = RESULTS,
+) -> None:
+    """Measure tail latency while a node is slow, or the cluster is busy or overloaded."""
+    known = (*KINDS, *PHASES)
+    if not set(only or ()) <= set(known):
+        raise typer.BadParameter(f"choose among {', '.join(known)}", param_hint="--only")
+    kinds, phases = (
+        tuple(name for name in names if name in (only or ())) or names for names in (KINDS, PHASES)
+    )
+    plan = Plan(kinds, phases, records, seconds, is_compiled=is_compiled)
+    run(plan, Console(), results)

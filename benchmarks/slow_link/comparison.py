@@ -7,12 +7,14 @@ import sys
 from itertools import product
 from pathlib import Path
 from statistics import median
-from typing import Any, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
+import typer
 from rich.console import Console
 
-from benchmarks.harness.results import ROOT, append, show
-from benchmarks.links.scenarios import SCENARIOS
+from benchmarks.harness.options import IsCompiled, Results, Rounds
+from benchmarks.harness.results import RESULTS, ROOT, append, show
+from benchmarks.slow_link.scenarios import SCENARIOS
 from scripts import compiled
 
 
@@ -26,7 +28,7 @@ class Plan(NamedTuple):
 
 def measure(source: Path, scenario: str, mbit: float) -> Any:
     """Run one scenario in its own network namespaces, with the kvorum package in ``source``."""
-    command = ["unshare", "--net", sys.executable, "-m", "benchmarks.links.scenarios"]
+    command = ["unshare", "--net", sys.executable, "-m", "benchmarks.slow_link.scenarios"]
     environment = os.environ | {"PYTHONPATH": str(source.resolve())}
     return json.loads(
         subprocess.check_output([*command, scenario, str(mbit)], cwd=ROOT, env=environment)
@@ -59,3 +61,33 @@ def run(plan: Plan, console: Console, results: Path) -> None:
         ]
     show("Bytes and time on a slow link, relative to one copy of the data", rows, console)
     append("slow-link", rows, results)
+
+
+def command(
+    mbit: Annotated[
+        list[float] | None,
+        typer.Option(min=0.1, help="Bandwidth in Mbit/s. Repeatable. Default: 1, 20 and 1000."),
+    ] = None,
+    only: Annotated[
+        list[str] | None, typer.Option(help=f"Select among {', '.join(SCENARIOS)}. Repeatable.")
+    ] = None,
+    rounds: Rounds = 3,
+    baseline: Annotated[
+        Path | None, typer.Option(help="Also measure the kvorum package in this directory.")
+    ] = None,
+    is_compiled: IsCompiled = False,
+    results: Results = RESULTS,
+) -> None:
+    """Compare the bytes that a slow link carries with the bytes needed. Needs root and tc."""
+    if not set(only or ()) <= set(SCENARIOS):
+        raise typer.BadParameter(f"choose among {', '.join(SCENARIOS)}", param_hint="--only")
+    if baseline is not None and not (baseline / "kvorum").is_dir():
+        raise typer.BadParameter(f"{baseline} has no folder kvorum", param_hint="--baseline")
+    plan = Plan(
+        tuple(mbit or Plan().mbits),
+        tuple(only or SCENARIOS),
+        rounds,
+        baseline,
+        is_compiled,
+    )
+    run(plan, Console(), results)

@@ -1,6 +1,6 @@
 """Runs one transfer over a slow link, and prints the result as JSON.
 
-    unshare --net python -m benchmarks.links.scenarios NAME MBIT
+    unshare --net python -m benchmarks.slow_link.scenarios NAME MBIT
 
 The client and the nodes come from the kvorum package on ``PYTHONPATH``. That may be an earlier
 release, so this module uses only public interfaces.
@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import kvorum
-from benchmarks.links.shaped_link import FAR, NEAR, ShapedLink, shaped_link
+from benchmarks.slow_link.shaped_link import FAR, NEAR, ShapedLink, shaped_link
 
 KVORUM: Final = [sys.executable, "-m", "kvorum"]
 # The data takes about this long to cross the link, within the bounds below.
