@@ -38,6 +38,7 @@ nav:
   - Run a cluster:
       - Production checklist: operate/production.md
       - Running a cluster: operate/cluster.md
+      - Load balancers: operate/load-balancers.md
       - Kubernetes: operate/kubernetes.md
       - Autoscaling: operate/autoscaling.md
       - Security: operate/security.md
@@ -60,6 +61,7 @@ nav:
       - Command line: reference/cli.md
       - Python client: reference/python.md
       - HTTP API: reference/http.md
+      - DynamoDB API in detail: reference/dynamodb.md
       - Settings: reference/settings.md
       - Metrics: reference/metrics.md
       - Log events: reference/events.md

@@ -25,7 +25,7 @@ class Exemption(Enum):
     )
     # A table, a user's change or a topology, on the nodes that have lost it with their data.
     LOST_METADATA = (
-        "limitations.md#ways-to-lose-data",
+        "limitations.md#after-several-faults-at-once",
         "Table settings, users and the topology can be lost too",
     )
     # A write whose partition has moved to nodes without disks, which have all stopped since. Also a
@@ -33,11 +33,14 @@ class Exemption(Enum):
     MEMORY_ENGINE = ("operate/engines.md#storage-engines", "The node loses all data when it stops")
     # A key that has no intact replica left.
     CORRUPT_EVERYWHERE = (
-        "limitations.md#ways-to-lose-data",
+        "limitations.md#after-several-faults-at-once",
         "A record that is corrupt on all replicas cannot be read",
     )
     # The writes and responses of a region that was declared lost.
-    FAILOVER = ("limitations.md#ways-to-lose-data", "loses the writes within the replication lag")
+    FAILOVER = (
+        "limitations.md#by-an-operators-action",
+        "loses the writes within the replication lag",
+    )
     # A write that asked for one disk, on a member that the cluster has forgotten.
     FORGOTTEN_NODE = (
         "operate/cluster.md#remove-dead-nodes-automatically",
@@ -53,7 +56,7 @@ class Exemption(Enum):
     )
     # A row that a bare engine hides in the engine tests. No simulation uses this.
     UNNOTICED_DAMAGE = (
-        "limitations.md#ways-to-lose-data",
+        "limitations.md#after-several-faults-at-once",
         "Some damage is found late",
     )
     # A deleted value, on replicas whose disks no longer record the removal of its tombstone.
@@ -75,14 +78,14 @@ class Exemption(Enum):
     # node without peers. Also expiry that waits for the scrub after such clocks were set back. The
     # single wrong clock of ``faults/clock_faults.py`` has no exemption.
     UNCORRECTABLE_CLOCKS = (
-        "limitations.md#ways-to-lose-data",
+        "limitations.md#after-several-faults-at-once",
         "Wrong clocks need a majority to correct them",
     )
 
     # The order and visibility of writes.
 
     # Two writes of a last-write-wins key that are closer together than their nodes' clocks.
-    CLOCK_ORDER = ("operate/failures.md#clocks", "A write can lose to an earlier one")
+    CLOCK_ORDER = ("concepts.md#clocks", "A write can lose to an earlier one")
     # A write with ``retry=True`` that a later write has not replaced.
     DUPLICATE_SIBLING = (
         "reference/python.md#errors-and-retries",
@@ -125,7 +128,7 @@ class Exemption(Enum):
     )
     # A DynamoDB call on a node with a new disk, if there is a second such node.
     EMPTY_CATALOG = (
-        "dynamodb.md#consistency-and-availability",
+        "reference/dynamodb.md#outages",
         "New nodes that can reach only each other report all tables as missing",
     )
 
@@ -165,7 +168,7 @@ class Exemption(Enum):
     )
     # Commit records and index entries, in a run in which a DynamoDB call may have been interrupted.
     INTERRUPTED_CALL = (
-        "dynamodb.md#transactions",
+        "reference/dynamodb.md#interrupted-transactions",
         "can also leave a small commit record that never expires",
     )
 
