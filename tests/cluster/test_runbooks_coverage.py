@@ -10,7 +10,6 @@ from tests.support.processes.runbooks import PAGES, sections_of, steps_in
 # The procedures that ``Site.follow`` does not run, as patterns, each with the reason.
 NOT_FOLLOWED = {
     "alerts.md: Kvorum*": "These lists are diagnostic checklists, which have no fixed outcome.",
-    "backup-storage.md: Run the service under systemd": "The tests cannot start systemd.",
     "backup-storage.md: When the location is full": "test_bucket_environment.py prunes one.",
     "failures.md: Damaged files": "The node takes these steps by itself, in test_damage.py.",
     "kubernetes.md: Install": "tests/kubernetes installs the chart on a real control plane.",

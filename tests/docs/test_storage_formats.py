@@ -34,5 +34,5 @@ def test_all_named_storage_keys_are_defined_in_one_module() -> None:
 
 def test_every_key_space_is_documented() -> None:
     spaces = [value[0] for name, value in vars(stored_keys).items() if name.startswith("SPACE_")]
-    table = STORAGE[STORAGE.index("| Space |") : STORAGE.index("## Due index")]
+    table = STORAGE[STORAGE.index("| Space |") : STORAGE.index("## Engine values")]
     assert re.findall(r"^\| (\d) \|", table, re.M) == [str(space) for space in sorted({*spaces})]
