@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from kvorum.admin import availability
 from kvorum.admin.availability import _outage_seen_by
-from kvorum.features.atomic.raft.groups import RaftGroups
+from kvorum.features.atomic.raft.leadership_transfer import LeadershipTransfer
 from kvorum.protocol.damage.handover import Handover
 from kvorum.protocol.members.refills import RefillSurvey, Verdict
 from kvorum.simulator.runtime.damage_repair import SimulatedRepair
@@ -38,13 +38,12 @@ def stays_down_until_all_owners_are_up(patch):
 
 
 def steps_down_without_a_successor(patch):
-    patch.setattr(
-        RaftGroups, "_offer_leadership", lambda self, leader: leader_steps_down(self, leader)
-    )
+    patch.setattr(LeadershipTransfer, "_offer_leadership", leader_steps_down)
 
 
-def leader_steps_down(groups, leader):
-    groups._timers.at(groups.env.now, lambda: groups.step_down(leader.log))
+def leader_steps_down(transfer, leader):
+    core = transfer._core
+    core.timers.at(core.env.now, lambda: leader.groups.step_down(leader.log))
 
 
 def status_ignores_the_old_owners(patch):

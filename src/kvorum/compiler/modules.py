@@ -33,8 +33,8 @@ COMPILED: Final = {
     "features": "read_your_writes",
     "features/atomic": "feature key_turns leader_scan log_survey mutations owner_quorum relay_flags"
     " description_fences dynamodb_storage replica_reads requests",
-    "features/atomic/raft": "append_entries apply cross_checks entry groups leader log open_checks"
-    " primary_region retention",
+    "features/atomic/raft": "append_entries apply cross_checks elections entry follower groups"
+    " leader log obstacles open_checks primary_region retention upkeep",
     "features/ranges": "range_read",
     "http": "connection exchange request_parser",
     "model": "binary key_hashing latency_estimator merkle quorum request_settings",

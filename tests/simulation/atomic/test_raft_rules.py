@@ -11,7 +11,8 @@ from msgspec.structs import replace
 
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.history_transfer import HistoryTransfers
-from kvorum.features.atomic.raft import groups as seats
+from kvorum.features.atomic.raft import follower
+from kvorum.features.atomic.raft.elections import Elections
 from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.leader import PendingRequest, RaftLeader
 from kvorum.features.atomic.raft.log import RaftLog
@@ -42,7 +43,9 @@ def start_election(mover: Mover, member: int, given_by: int = 0) -> None:
         leader.run_turn(lambda: leader_groups.step_down(leader_groups.open(mover.partition)))
     process = mover.process(member)
     groups = process.node.feature(AtomicTables).groups
-    process.run_turn(lambda: groups.campaign(groups.open(mover.partition)))
+    process.run_turn(
+        lambda: process.node.feature(AtomicTables).elections.campaign(groups.open(mover.partition))
+    )
 
 
 # Scenarios.
@@ -208,7 +211,7 @@ def votes_before_anti_entropy(patch: Patch) -> None:
         log.is_voting = log.is_voting or log.in_sync_epoch == self.epoch_of(log.partition)
         return log.is_voting
 
-    patch.setattr(RaftGroups, "_try_become_voting", settle)
+    patch.setattr(RaftGroups, "try_become_voting", settle)
 
 
 def reads_without_confirming_leadership(patch: Patch) -> None:
@@ -225,41 +228,41 @@ def reads_without_confirming_leadership(patch: Patch) -> None:
 
 
 def applies_uncommitted_entries(patch: Patch) -> None:
-    original = seats.decode_append_entries
+    original = follower.decode_append_entries
 
     def unpack_rows(body: bytes) -> tuple[int, int, int, int, int, int, list[bytes]]:
         term, before, before_term, _, *rest = original(body)
         return term, before, before_term, 1 << 62, *rest
 
-    patch.setattr(seats, "decode_append_entries", unpack_rows)
+    patch.setattr(follower, "decode_append_entries", unpack_rows)
 
 
 def commits_without_the_future_owners(patch: Patch) -> None:
     original = RaftLeader.__init__
 
-    def begin(self: RaftLeader, groups: RaftGroups, log: RaftLog, given_by: int = 0) -> None:
-        original(self, groups, log, given_by)
+    def begin(self: RaftLeader, *arguments: object) -> None:
+        original(self, *arguments)
         self._quorum_masks = self._quorum_masks[:1]
 
     patch.setattr(RaftLeader, "__init__", begin)
 
 
 def follows_leaders_of_older_epochs(patch: Patch) -> None:
-    original = ReplicaHandler.on_append_entries, RaftGroups._on_request_vote, RaftGroups._on_vote
+    original = ReplicaHandler.on_append_entries, Elections._on_request_vote, Elections._on_vote
 
     def on_log(self: ReplicaHandler, key: bytes, body: bytes, epoch: int) -> int:
         partition = self._ring.partition_of_engine_key(key)
         return original[0](self, key, body, self._ring.partition_epoch(partition))
 
-    def on_request_vote(self: RaftGroups, member: int, request: RequestVote) -> None:
-        original[1](self, member, replace(request, epoch=self.epoch_of(request.partition)))
+    def on_request_vote(self: Elections, member: int, request: RequestVote) -> None:
+        original[1](self, member, replace(request, epoch=self._groups.epoch_of(request.partition)))
 
-    def on_vote(self: RaftGroups, member: int, vote: RequestVoteResponse) -> None:
-        original[2](self, member, replace(vote, epoch=self.epoch_of(vote.partition)))
+    def on_vote(self: Elections, member: int, vote: RequestVoteResponse) -> None:
+        original[2](self, member, replace(vote, epoch=self._groups.epoch_of(vote.partition)))
 
     patch.setattr(ReplicaHandler, "on_append_entries", on_log)
-    patch.setattr(RaftGroups, "_on_request_vote", on_request_vote)
-    patch.setattr(RaftGroups, "_on_vote", on_vote)
+    patch.setattr(Elections, "_on_request_vote", on_request_vote)
+    patch.setattr(Elections, "_on_vote", on_vote)
 
 
 def is_ready_without_a_leader(patch: Patch) -> None:

@@ -161,7 +161,11 @@ def test_unconfirmed_entry_is_checked_again_in_the_leaders_next_term(lab, under_
     for follower in leader.followers:
         follower.checks_from = 1 << 60
     process = lab.machine(lab.leader).process
-    process.schedule.after(50_000, process.defer, lambda: groups.campaign(leader.log))
+    process.schedule.after(
+        50_000,
+        process.defer,
+        lambda: process.node.feature(AtomicTables).elections.campaign(leader.log),
+    )
     assert lab.accounts.add("k").value == b"1001"
     assert lab.refilled() == [lab.leader]
     assert lab.machine(lab.leader).stored(key).endswith(b"1001")

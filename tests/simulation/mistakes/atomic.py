@@ -87,7 +87,7 @@ def feeds_uncommitted_changes(patch: Patch) -> None:
     def read(
         self: ChangeFeeds, request: int, table_id: bytes, position: list[int], most: int
     ) -> ChangesAnswer:
-        applied = {log: log.applied_index for log in self._groups._logs.values()}
+        applied = {log: log.applied_index for log in self._groups.logs.values()}
         for log in applied:
             log.applied_index = log.last_index
         response = original(self, request, table_id, position, most)

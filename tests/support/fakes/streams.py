@@ -38,7 +38,7 @@ class StreamedTable:
     def expire_logs(self) -> None:
         """Discard all Raft entries, as if they had become too old."""
         groups = self.node.one.node.feature(AtomicTables).groups
-        for log in groups._logs.values():
+        for log in groups.logs.values():
             log.compact(0, -1)
             groups.retention.enforce(log, groups.env.wall + 2 * RETENTION_US.value, 1)
             assert log.first_stored_index > log.last_index

@@ -215,7 +215,7 @@ FATAL = [
     ("features.load.feature:LoadMonitor.on_probe_interval", delete, ZeroDivisionError),
     ("features.slow_peers:SlowPeers.on_probe_interval", delete, ZeroDivisionError),
     ("features.tombstones.reap_rounds:ReapRounds.work_for", delete, ZeroDivisionError),
-    ("features.atomic.raft.groups:RaftGroups.check_logs", read_changes, ZeroDivisionError),
+    ("features.atomic.raft.upkeep:LogUpkeep.check_logs", read_changes, ZeroDivisionError),
     ("features.listing.key_scans:KeyScans._read_chunk", list_keys, AssertionError),
 ]
 

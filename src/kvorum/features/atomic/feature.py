@@ -23,7 +23,9 @@ from kvorum.features.atomic.history_transfer import HistoryTransfers
 from kvorum.features.atomic.last_descriptions import LastDescriptions
 from kvorum.features.atomic.log_survey import LogSurveys
 from kvorum.features.atomic.occupancy import OccupancyQueries
+from kvorum.features.atomic.raft.follower import RaftFollower
 from kvorum.features.atomic.raft.log_drain import LogDrain
+from kvorum.features.atomic.raft.upkeep import LogUpkeep
 from kvorum.features.atomic.replica_reads import ReplicaReads
 from kvorum.features.atomic.requests import AtomicRequests
 from kvorum.features.atomic.waiting_feeds import WaitingFeeds
@@ -74,8 +76,10 @@ class AtomicTables(Feature):
         "_replica",
         "_ring",
         "_waiting",
+        "elections",
         "entry_repair",
         "feeds",
+        "follower",
         "groups",
         "handovers",
         "histories",
@@ -84,6 +88,7 @@ class AtomicTables(Feature):
         "occupancy",
         "replica_reads",
         "requests",
+        "upkeep",
     )
 
     def __init__(self, core: Core) -> None:
@@ -92,6 +97,9 @@ class AtomicTables(Feature):
         self._ring = core.ring
         self.requests = AtomicRequests(core)
         self.groups = self.requests.groups
+        self.elections = self.requests.elections
+        self.follower = RaftFollower(core, self.groups, self.elections)
+        self.upkeep = LogUpkeep(core, self.groups, self.elections, self.requests.transfer)
         self.feeds = self.requests.feeds
         self._waiting = WaitingFeeds(core, self.feeds)
         self.occupancy = OccupancyQueries(core, self.groups)
@@ -112,14 +120,14 @@ class AtomicTables(Feature):
 
     @override
     def message_handlers(self) -> Mapping[type[Message], MessageHandler]:
-        handler = self.groups.on_message
+        handler = self.elections.on_message
         return {
             RequestVote: handler,
             RequestVoteResponse: handler,
             RaftWakeUp: handler,
-            RaftTerms: handler,
-            DiskProbe: self.groups.hung_disks.on_probe,
-            DiskProbeResponse: self.groups.hung_disks.on_response,
+            RaftTerms: self.groups.on_terms,
+            DiskProbe: self.elections.hung_disks.on_probe,
+            DiskProbeResponse: self.elections.hung_disks.on_response,
             OccupancyQuery: self.occupancy.on_query,
             OccupancyResponse: self._core.queries.on_response,
             ReplicaReadQuery: self.replica_reads.on_query,
@@ -166,12 +174,14 @@ class AtomicTables(Feature):
         self.handovers.on_topology(changed)
         if self.groups.primary_region.on_topology():
             self.groups.on_primary_region_changed()
+            self.elections.on_topology(self.groups.partitions)
         # Normally the Raft groups are affected only by partitions that move within this node's
         # region. While another region is being promoted to primary, that region's owners receive
         # Raft entries too, so partitions that moved there are included.
-        self.groups.on_topology(
-            self._ring.affected if self.groups.primary_region.is_moving else changed
-        )
+        if self.groups.primary_region.is_moving:
+            changed = self._ring.affected
+        self.groups.on_topology(changed)
+        self.elections.on_topology(changed)
 
     @override
     def on_partition_left(self, partition: int) -> None:
@@ -195,7 +205,7 @@ class AtomicTables(Feature):
 
     @override
     def hasten_drain(self, overdue: list[int]) -> None:
-        self.groups.spread_commit_indexes(overdue)
+        self.upkeep.spread_commit_indexes(overdue)
 
     @override
     def on_sweep(self) -> bool:
@@ -204,7 +214,7 @@ class AtomicTables(Feature):
     @override
     def on_probe_interval(self) -> None:
         self.groups.retention.fit_disk(self._core.space.meter.capacity)
-        self.groups.check_logs()
+        self.upkeep.check_logs()
         self.histories.start_rounds()
         self.entry_repair.start()
 
@@ -256,4 +266,4 @@ class AtomicTables(Feature):
         if epoch > self.groups.epoch_of(partition):
             self._replica.saw_newer_topology = True
             return LATER, b""
-        return self.groups.on_append_entries(partition, epoch, body)
+        return self.follower.on_append_entries(partition, epoch, body)

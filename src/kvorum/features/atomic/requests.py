@@ -56,6 +56,7 @@ from kvorum.features.atomic.mutations import (
     next_value,
 )
 from kvorum.features.atomic.pending_writes import pending_writes
+from kvorum.features.atomic.raft.elections import Elections
 from kvorum.features.atomic.raft.entry import (
     EXPIRED,
     HAS_PREVIOUS,
@@ -64,10 +65,12 @@ from kvorum.features.atomic.raft.entry import (
     previous_record_of,
     records_of,
 )
+from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.leader import PendingRequest, RaftLeader
+from kvorum.features.atomic.raft.leadership_transfer import LeadershipTransfer
 from kvorum.features.atomic.raft.log import NO_LEADER_ID, RaftLog
+from kvorum.features.atomic.raft.obstacles import WRITE, Obstacles
 from kvorum.features.atomic.raft.primary_region import PrimaryRegion
-from kvorum.features.atomic.raft_factory import create_raft_groups
 from kvorum.features.atomic.relay_flags import is_relayed, with_relay_flags
 from kvorum.model.binary import write_u64_be
 from kvorum.model.dynamodb_names import FUNCTION_PREFIX
@@ -214,11 +217,14 @@ class AtomicRequests(TableKind):
         "_turns",
         "_waiting",
         "config",
+        "elections",
         "env",
         "feeds",
         "fences",
         "groups",
         "in_flight",
+        "obstacles",
+        "transfer",
     )  # fmt: skip
 
     def __init__(self, core: Core) -> None:
@@ -230,7 +236,10 @@ class AtomicRequests(TableKind):
         # concurrent requests also apply to atomic tables.
         self._requests = core.requests
         self._table = core.registry.live
-        self.groups = create_raft_groups(core, self.on_leader, self.on_leader_known_to)
+        self.groups = groups = RaftGroups(core)
+        self.obstacles = obstacles = Obstacles(core, groups)
+        self.elections = Elections(core, groups, obstacles, self.on_leader, self.on_leader_known_to)
+        self.transfer = LeadershipTransfer(core, groups, obstacles, self.elections)
         self.feeds = ChangeFeeds(core, self.groups)
         # The requests that are waiting for a leader, by partition.
         self._waiting: dict[int, list[AtomicRequest]] = {}
@@ -358,8 +367,8 @@ class AtomicRequests(TableKind):
             )
             if leader_id not in (NO_LEADER_ID, groups.me) and not is_relayed(request.payload):
                 self._forward(request, True, [groups.me, leader_id])
-            elif groups.must_hand_over(partition):
-                groups.appoint_successor(log)
+            elif self.obstacles.must_hand_over(partition):
+                self.elections.appoint_successor(log)
                 self._hand_over(request)
             else:
                 self._wait_for_leader(request, log)
@@ -415,7 +424,7 @@ class AtomicRequests(TableKind):
 
     def _wait_for_leader(self, request: AtomicRequest, log: RaftLog) -> None:
         self._waiting.setdefault(log.partition, []).append(request)
-        self.groups.campaign_if_leaderless(log)
+        self.elections.campaign_if_leaderless(log)
 
     def on_leader(self, log: RaftLog) -> None:
         """Resume the requests that were waiting for a leader."""
@@ -458,7 +467,7 @@ class AtomicRequests(TableKind):
             elif not self._handle_duplicate(request, put, leader):
                 self._write(request, put, record, leader)
         except CorruptRecord:
-            if self.groups.on_corrupt_record(leader.log):
+            if self.transfer.on_corrupt_record(leader.log):
                 self.route(request)
             else:
                 self._fail(request, OVERLOADED, CORRUPT_ON_LEADER)
@@ -609,7 +618,7 @@ class AtomicRequests(TableKind):
             groups.primary_region.preferred_leader(partition) == groups.me
             or overdue_us > PREFERRED_LEADER_WAIT_US
         ):
-            groups.campaign_if_leaderless(groups.open(partition))
+            self.elections.campaign_if_leaderless(groups.open(partition))
 
     def _delete_expired(self, key: bytes, partition_key: bytes, leader: RaftLeader) -> None:
         """Append a delete to the Raft log if the key's value has expired.
@@ -690,13 +699,8 @@ class AtomicRequests(TableKind):
         table = self._table(put.table_id)
         if table is None:
             raise NotWritten(BAD_REQUEST, "the table has been dropped")
-        space = self._core.space
-        space.refresh()
-        if (
-            not self._core.store.writable
-            or space.sits_out(request.partition)
-            or self.groups.primary_region.missing_majority(request.partition)
-        ):
+        self._core.space.refresh()
+        if self.obstacles.find(WRITE, request.partition) is not None:
             # Step down, so that another owner with free disk space and a reachable majority can
             # take over. This node starts no election until it has both again.
             self.groups.step_down(leader.log)
@@ -881,7 +885,7 @@ class AtomicRequests(TableKind):
             return
         # The waiting requests must be routed again, because the partition has moved away, this
         # region has just become the primary region, or this node's disk has failed.
-        if not primary_region.owns(partition) or self.groups.must_hand_over(partition):
+        if not primary_region.owns(partition) or self.obstacles.must_hand_over(partition):
             for request in self._waiting.pop(partition):
                 self.route(request)
             return
@@ -899,7 +903,7 @@ class AtomicRequests(TableKind):
             )
             self._give_up(request, text or MAJORITY_TIMED_OUT)
         if waiting:
-            self.groups.campaign_if_leaderless(self.groups.open(partition))
+            self.elections.campaign_if_leaderless(self.groups.open(partition))
         else:
             self._waiting.pop(partition, None)
 

@@ -150,7 +150,7 @@ def test_busy_table_does_not_push_out_a_stream(
         table.client.put_item(TableName="cache", Item=item)
     groups = table.node.one.node.feature(AtomicTables).groups
     groups.retention.bytes_max = 60_000
-    logs = list(groups._logs.values())
+    logs = list(groups.logs.values())
     for log in 2 * logs:
         log.compact(0, -1)
         groups.retention.enforce(log, groups.env.wall, len(logs))

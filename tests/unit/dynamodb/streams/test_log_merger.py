@@ -29,7 +29,7 @@ def test_log_trimming_invalidates_all_positions_before_the_gap(
         event["dynamodb"]["SequenceNumber"] for event in table.follow([table.iterator(shard)])
     ]
     response = table.streams.get_records(ShardIterator=table.iterator(shard), Limit=1)
-    for raft_log in table.node.one.node.feature(AtomicTables).groups._logs.values():
+    for raft_log in table.node.one.node.feature(AtomicTables).groups.logs.values():
         raft_log._store.drop_range(
             raft_log._key(0), raft_log._key(parse_sequence_number(numbers[1])[2] + 1)
         )

@@ -29,7 +29,7 @@ def poll_later(table):
 def large_changes_after_retention(table):
     """Compact all logs, and return how many changes of large items are still stored."""
     store, groups = table.node.one.store, table.node.one.node.feature(AtomicTables).groups
-    for log in [*groups._logs.values()] * 2:
+    for log in [*groups.logs.values()] * 2:
         log.compact(0, -1)
         while groups.retention.enforce(log, groups.env.wall, 1):
             pass

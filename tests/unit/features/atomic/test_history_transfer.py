@@ -95,7 +95,7 @@ def test_copy_bridges_entries_that_each_source_lacks(cluster):
         fill(cluster)
     compact(cluster)
     for groups, offsets in zip(all_groups(cluster)[1:], [(1, 3), (2, 4)], strict=True):
-        for log in groups._logs.values():
+        for log in groups.logs.values():
             for offset in offsets:
                 log._store.delete(log_key(log.partition, log.first_stored_index + offset))
     replace_disk(cluster, "a")

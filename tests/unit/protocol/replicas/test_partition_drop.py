@@ -138,7 +138,7 @@ def test_dropped_raft_log_loses_its_entries_its_leadership_and_its_share_of_the_
     one.advance(1_000_000)
     one.client.stored()
     groups = one.node.feature(AtomicTables).groups
-    (log,) = [log for log in groups._logs.values() if log.index_by_put_id]
+    (log,) = [log for log in groups.logs.values() if log.index_by_put_id]
     log.compact(0, -1)
     groups.retention.enforce(log, one.env.wall, 1)
     assert groups.retention.size_bytes

@@ -2,7 +2,8 @@
 
 Section numbers in this package refer to the extended version of *In Search of an Understandable
 Consensus Algorithm* (Ongaro and Ousterhout, 2014). The members of a partition's Raft group are its
-owners in the primary region. Start reading at ``log.py``, then ``leader.py`` and ``groups.py``.
+owners in the primary region. Start reading at ``log.py``, then ``leader.py``, ``follower.py`` and
+``elections.py``. ``groups.py`` holds the logs of a node, and ``upkeep.py`` checks them regularly.
 
 From the paper to the code
 --------------------------
@@ -13,11 +14,11 @@ Paper                              Code
 Roles and terms (5.1)              ``log.py``: ``Role``, ``RaftLog.enter_term``, ``next_term``
 State on all servers (figure 2)    ``log.py``: ``RaftLog``; ``entry.py`` encodes an entry
 State on leaders (figure 2)        ``leader.py``: ``RaftLeader``, ``FollowerProgress``
-Starting an election (5.2)         ``groups.py``: ``RaftGroups.campaign``
+Starting an election (5.2)         ``elections.py``: ``Elections.campaign``; ``obstacles.py``
 RequestVote, sender (5.2)          ``leader.py``: ``RaftLeader.campaign``, ``record_vote``
-RequestVote, receiver (5.2)        ``groups.py``: ``RaftGroups._on_request_vote``
+RequestVote, receiver (5.2)        ``elections.py``: ``Elections._on_request_vote``
 AppendEntries, sender (5.3)        ``leader.py``: ``RaftLeader.send_entries``
-AppendEntries, receiver (5.3)      ``groups.py``: ``RaftGroups.on_append_entries``
+AppendEntries, receiver (5.3)      ``follower.py``: ``RaftFollower.on_append_entries``
 Log consistency check (5.3)        ``log.py``: ``RaftLog.append_entries``
 Message formats                    ``append_entries.py`` and ``wire/messages/raft.py``
 Election restriction (5.4.1)       ``log.py``: ``RaftLog.is_more_up_to_date``
@@ -104,7 +105,7 @@ is b's term with the counter 2, and ``#3`` is the third entry of the log. For th
 
 12. **Leadership returns to the partition's first owner,** so that the load is spread evenly and
     most requests reach the leader without being forwarded. A leader that the other owners find slow
-    hands over to the next owner.
+    hands over to the next owner (``leadership_transfer.py``).
     Traces: ``first_owner_returns``, ``leader_is_slow``.
 
 13. **A follower confirms the leader's reads.** Because entries contain results, a leader with a
@@ -113,7 +114,7 @@ is b's term with the counter 2, and ``#3`` is the third entry of the log. For th
 
 14. **A leader with a failing disk gives up its term.** In the paper, a server either works or
     stops. Here, a node whose disk hangs, is full or has a corrupt record remains reachable. It
-    therefore appoints a successor and does not campaign (``RaftGroups.must_hand_over``). A node
+    therefore appoints a successor and does not campaign (``obstacles.py``). A node
     whose disk is nearly exhausted also refuses entries, if the others have a majority without it.
     Traces: ``leader_disk_hangs``, ``all_disks_hang``, ``leader_disk_is_full``,
     ``leader_finds_corrupt_record``, ``corrupt_record_awaits_repair``.

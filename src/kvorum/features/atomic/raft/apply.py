@@ -11,47 +11,20 @@ from kvorum.features.atomic.raft.log import RaftLog
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET
 from kvorum.model.keyspace import KEY_NOTE_SKIPPED
 from kvorum.model.records.stored_record import record_offset
-from kvorum.model.tables import TableRegistry
-from kvorum.protocol.anti_entropy.region_lag import ReplicationLag
-from kvorum.protocol.replicas.partition_state import Partitions
-from kvorum.protocol.replicas.record_store import RecordStore
-from kvorum.protocol.requests.replica_set import RemoteReplica
-from kvorum.storage.store import Store
-
-# A callback that sends a record to the other regions. Its arguments are the storage engine key, the
-# stored record, the partition's reap generation (the number that increases before tombstones are
-# removed), and the owners in each region.
-RegionReplicator = Callable[[bytes, bytes, int, list[list[RemoteReplica]]], None]
+from kvorum.protocol.core import Core
+from kvorum.protocol.requests.cross_region_write import replicate_to_regions
 
 
 class StateMachine:
     """Applies committed entries to the records of this node's atomic tables."""
 
-    __slots__ = (
-        "_dropped_table_ids",
-        "_lag",
-        "_partitions",
-        "_records",
-        "_replicate_to_regions",
-        "_store",
-        "on_expiry",
-    )
+    __slots__ = ("_core", "_dropped_table_ids", "_records", "_store", "on_expiry")
 
-    def __init__(
-        self,
-        store: Store,
-        records: RecordStore,
-        partitions: Partitions,
-        registry: TableRegistry,
-        lag: ReplicationLag,
-        replicate_to_regions: RegionReplicator,
-    ) -> None:
-        self._store = store
-        self._records = records
-        self._partitions = partitions
-        self._dropped_table_ids = registry.dropped_ids
-        self._lag = lag
-        self._replicate_to_regions = replicate_to_regions
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self._store = core.store
+        self._records = core.records
+        self._dropped_table_ids = core.registry.dropped_ids
         # On the leader, receives each committed entry that deletes an expired value.
         self.on_expiry: Callable[[bytes], None] | None = None
 
@@ -86,13 +59,13 @@ class StateMachine:
                     # entry could not be applied, so its records were not sent to the other regions.
                     # Report those regions as lagging.
                     if regions:
-                        self._lag.record_unsent()
+                        self._core.anti_entropy.lag.record_unsent()
                     return
                 if leader is not None and leader.unapplied_records.get(key) is stored:
                     del leader.unapplied_records[key]
                 if regions:
-                    generation = self._partitions.current[log.partition]
-                    self._replicate_to_regions(key, stored, generation, regions)
+                    generation = self._core.partitions.current[log.partition]
+                    replicate_to_regions(self._core, key, stored, generation, regions)
             entry = log.unapplied[offset][0]
             if leader is not None and entry[1] & EXPIRED and self.on_expiry is not None:
                 self.on_expiry(entry)

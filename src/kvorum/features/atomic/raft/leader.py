@@ -24,6 +24,7 @@ the fastest owners that make a majority, and to the others only if one of them i
 
 from abc import ABC, abstractmethod
 from collections import deque
+from collections.abc import Callable
 from enum import Enum
 from typing import TYPE_CHECKING, Final
 
@@ -48,7 +49,6 @@ from kvorum.features.atomic.raft.entry import (
 )
 from kvorum.features.atomic.raft.log import (
     NEVER,
-    NO_LEADER_ID,
     RaftLog,
     Role,
     leader_of_term,
@@ -305,6 +305,7 @@ class RaftLeader:
         "_campaigned_at",
         "_heartbeat_at",
         "_me",
+        "_on_elected",
         "_only_behind",
         "_owners",
         "_quorum_masks",
@@ -330,11 +331,16 @@ class RaftLeader:
     )
 
     def __init__(
-        self, groups: "RaftGroups", log: RaftLog, transferred_by: int = NO_LEADER_ID
+        self,
+        groups: "RaftGroups",
+        log: RaftLog,
+        transferred_by: int,
+        on_elected: Callable[[RaftLog], None],
     ) -> None:
         self.groups = groups
         self.log = log
         self._transferred_by = transferred_by
+        self._on_elected = on_elected
         self._campaigned_at: int = groups.env.now
         self._me = groups.me
         # The key that identifies the partition in AppendEntries requests.
@@ -490,7 +496,7 @@ class RaftLeader:
         groups.leaders[log.partition] = self
         groups.env.counters.log_leads += 1
         self.append(put_id, [])
-        groups.on_elected(log)
+        self._on_elected(log)
 
     # Log replication (section 5.3).
 

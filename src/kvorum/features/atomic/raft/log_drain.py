@@ -16,7 +16,7 @@ LOADED_AT_ONCE: Final = 32
 class LogDrain:
     """Waits until the entries that are now in this node's Raft logs have been applied.
 
-    This class only opens the logs. The periodic check in ``RaftGroups`` then applies their entries.
+    This class only opens the logs. The periodic check in ``upkeep.py`` then applies their entries.
     """
 
     def __init__(self, groups: RaftGroups) -> None:

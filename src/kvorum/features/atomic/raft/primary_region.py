@@ -14,12 +14,8 @@ majority of the learners (Raft paper, section 6).
 from collections.abc import Sequence
 
 from kvorum.model.cluster.regions import Entries, entries_of, primary_region_of, region_name
-from kvorum.model.cluster.ring import Ring
-from kvorum.protocol.anti_entropy.sessions import AntiEntropy
-from kvorum.protocol.environment import Environment
-from kvorum.protocol.peer_features import PeerFeatures
-from kvorum.protocol.replicas.catch_up import CatchUp
-from kvorum.protocol.replicas.partition_state import NOT_READY, Partitions
+from kvorum.protocol.core import Core
+from kvorum.protocol.replicas.partition_state import NOT_READY
 
 
 class PrimaryRegion:
@@ -47,23 +43,15 @@ class PrimaryRegion:
         "replicated",
     )
 
-    def __init__(
-        self,
-        me: int,
-        ring: Ring,
-        env: Environment,
-        partitions: Partitions,
-        peer_features: PeerFeatures,
-        anti_entropy: AntiEntropy,
-        catch_up: CatchUp,
-    ) -> None:
-        self._me = me
+    def __init__(self, core: Core) -> None:
+        ring, partitions = core.ring, core.partitions
+        self._me = core.me
         self._ring = ring
-        self._env = env
+        self._env = core.env
         self._partitions = partitions
-        self._peer_features = peer_features
-        self._anti_entropy = anti_entropy
-        self._catch_up = catch_up
+        self._peer_features = core.peer_features
+        self._anti_entropy = core.anti_entropy
+        self._catch_up = core.catch_up
         self._no_partitions = [NOT_READY] * ring.partitions
         # The partition assignments of the primary region, if this node is in another region.
         self._assignments: Entries = ()
@@ -74,7 +62,8 @@ class PrimaryRegion:
         self._change_epoch = 0
         self.region = ""
         self.is_here = True
-        self.is_moving_here = False  # Whether this node's region is becoming the primary region.
+        # Whether this node's region is becoming the primary region.
+        self.is_moving_here = False
         # Whether a promotion is in its joint consensus phase. Commits and reads then also require a
         # majority of the owners in the region that is being promoted.
         self.is_joint = False

@@ -5,7 +5,8 @@ import pytest
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.raft.append_entries import IN_SYNC, LOG_START, encode_append_entries
 from kvorum.features.atomic.raft.entry import encode_entry
-from kvorum.features.atomic.raft.groups import CHECK_PAUSE_US, RaftGroups
+from kvorum.features.atomic.raft.groups import RaftGroups
+from kvorum.features.atomic.raft.upkeep import CHECK_PAUSE_US
 from kvorum.model.records.record import lww_record
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.protocol.replicas.reap_generations import make_generation
@@ -33,8 +34,8 @@ def restarted(is_voting: bool = True) -> tuple[OneNode, RaftGroups, ColdDisk]:
 
 def test_reported_logs_are_opened_after_threads_have_read_them_together() -> None:
     harness, groups, disk = restarted()
-    groups.on_message(2, RaftTerms([(partition, TERM) for partition in PARTITIONS]))
-    groups.check_logs()
+    groups.on_terms(2, RaftTerms([(partition, TERM) for partition in PARTITIONS]))
+    harness.node.feature(AtomicTables).upkeep.check_logs()
     assert not any(map(groups.is_loaded, PARTITIONS))
     assert len(disk.reads) == len(PARTITIONS)
     while disk.reads:
@@ -45,7 +46,7 @@ def test_reported_logs_are_opened_after_threads_have_read_them_together() -> Non
 
 def test_non_voting_log_learns_a_reported_term_at_once() -> None:
     _, groups, _ = restarted(is_voting=False)
-    groups.on_message(2, RaftTerms([(0, LATER_TERM)]))
+    groups.on_terms(2, RaftTerms([(0, LATER_TERM)]))
     assert groups.loaded(0).term == LATER_TERM
 
 
@@ -62,14 +63,14 @@ def test_records_of_several_entries_are_read_together(
     monkeypatch.setattr(DurableMemoryEngine, "read_ahead", lambda engine, keys: read.append(keys))
     epoch = harness.ring.partition_epoch(partition)
     body = encode_append_entries(TERM, 0, 0, 0, 0, IN_SYNC | LOG_START, entries)
-    groups.on_append_entries(partition, epoch, body)
+    harness.node.feature(AtomicTables).follower.on_append_entries(partition, epoch, body)
     commit, wait = encode_append_entries(TERM, 3, TERM, 3, 0, IN_SYNC, []), Wait(lambda: None)
     if is_prefetched:
         harness.node.feature(AtomicTables).requests.prefetch_entries(partition, commit, wait)
         assert wait.pending == len(keys)
         while disk.reads:
             disk.finish()
-    groups.on_append_entries(partition, epoch, commit)
+    harness.node.feature(AtomicTables).follower.on_append_entries(partition, epoch, commit)
     assert groups.loaded(partition).applied_index == len(keys)
     assert read == ([] if is_prefetched else [keys])
 

@@ -54,7 +54,9 @@ def append_entries(
     body = encode_append_entries(
         make_generation(1, 1), prev_index, prev_term, 1 << 40, 0, flags, entries
     )
-    return groups.on_append_entries(PARTITION, groups.epoch_of(PARTITION), body)[0]
+    return harness.node.feature(AtomicTables).follower.on_append_entries(
+        PARTITION, groups.epoch_of(PARTITION), body
+    )[0]
 
 
 def test_learner_is_ready_after_log_sync_and_anti_entropy() -> None:
@@ -87,7 +89,7 @@ def test_commit_needs_a_majority_of_learners_only_during_joint_consensus() -> No
     for joint in (False, True):
         harness, log = node(1, promoting_us(joint=joint))
         feature = harness.node.feature(AtomicTables)
-        feature.groups.campaign(log)
+        feature.elections.campaign(log)
         harness.sync()
         leader = log.leadership
         assert leader is not None
@@ -141,7 +143,7 @@ def test_log_indexes_keep_increasing_across_a_region_failover() -> None:
     assert groups.primary_region.is_here
     log = groups.open(PARTITION)
     assert log.last_index == 0
-    groups.campaign(log)
+    harness.node.feature(AtomicTables).elections.campaign(log)
     harness.sync()
     vote = RequestVoteResponse(PARTITION, groups.epoch_of(PARTITION), log.term, True, log.term)
     harness.node.on_control(4, vote)

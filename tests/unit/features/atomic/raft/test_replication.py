@@ -53,14 +53,14 @@ def receive_entries(harness: OneNode, flags: int, count: int) -> None:
     body = encode_append_entries(
         term, 0, 0, 0, 0, flags, [encode_entry(term, harness.env.wall)] * count
     )
-    harness.node.feature(AtomicTables).groups.on_append_entries(
+    harness.node.feature(AtomicTables).follower.on_append_entries(
         PARTITION, harness.ring.partition_epoch(PARTITION), body
     )
 
 
 def win_election(harness: OneNode, log: RaftLog) -> None:
     """Make the node the leader with the vote of node 2."""
-    harness.node.feature(AtomicTables).groups.campaign(log)
+    harness.node.feature(AtomicTables).elections.campaign(log)
     harness.sync()
     vote = RequestVoteResponse(
         PARTITION, harness.ring.partition_epoch(PARTITION), log.term, True, log.term
@@ -82,7 +82,7 @@ def test_raft_role_changes_between_follower_and_candidate_and_leader() -> None:
     harness, log = follower()
     groups = harness.node.feature(AtomicTables).groups
     roles = [log.role]
-    groups.campaign(log)
+    harness.node.feature(AtomicTables).elections.campaign(log)
     harness.sync()
     roles.append(log.role)
     leadership = log.leadership
@@ -91,7 +91,7 @@ def test_raft_role_changes_between_follower_and_candidate_and_leader() -> None:
     roles.append(log.role)
     groups.on_higher_term(log, make_generation(9, 3))
     assert [*roles, log.role] == [Role.FOLLOWER, Role.CANDIDATE, Role.LEADER, Role.FOLLOWER]
-    groups.campaign(log)
+    harness.node.feature(AtomicTables).elections.campaign(log)
     assert (log.role, leadership.role) == (Role.CANDIDATE, Role.FOLLOWER)
 
 
@@ -108,10 +108,12 @@ def test_leader_rejects_entries_from_another_leader_of_the_same_term() -> None:
     harness, log = follower()
     groups = harness.node.feature(AtomicTables).groups
     win_election(harness, log)
-    groups._handshaken[harness.node.me] = False
+    groups._core.peer_features.volatile[harness.node.me] = False
     last_entry = log.entry_at(log.last_index)
     body = encode_append_entries(log.term, log.last_index - 1, 0, 0, 0, 0, [encode_entry(1, 1)])
-    response = groups.on_append_entries(PARTITION, groups.epoch_of(PARTITION), body)
+    response = harness.node.feature(AtomicTables).follower.on_append_entries(
+        PARTITION, groups.epoch_of(PARTITION), body
+    )
     assert response == (RECORD, encode_rejection(STALE_TERM, log.term, 0))
     assert (log.role, log.entry_at(log.last_index)) == (Role.LEADER, last_entry)
 
@@ -166,7 +168,7 @@ def test_uninitialized_replica_votes_in_first_election_only_after_anti_entropy()
 
 def win_with_non_voting_owners(harness: OneNode, log: RaftLog) -> None:
     """Start an election in which all other owners grant their vote as non-voting replicas."""
-    harness.node.feature(AtomicTables).groups.campaign(log)
+    harness.node.feature(AtomicTables).elections.campaign(log)
     harness.sync()
     epoch = harness.ring.partition_epoch(PARTITION)
     for member in harness.others:
@@ -220,7 +222,7 @@ def test_malformed_entry_does_not_truncate_log() -> None:
     body = encode_append_entries(make_generation(2, 3), 0, 0, 0, 0, 0, [b"cut short"])
     epoch = harness.ring.partition_epoch(PARTITION)
     assert (
-        harness.node.feature(AtomicTables).groups.on_append_entries(PARTITION, epoch, body)[0]
+        harness.node.feature(AtomicTables).follower.on_append_entries(PARTITION, epoch, body)[0]
         == MALFORMED
     )
     assert log.last_index == 1
@@ -346,7 +348,7 @@ def test_owners_announce_their_raft_logs_when_a_partition_moves() -> None:
     harness = OneNode(count=3, n=3)
     harness.node.tables.learn([SEATS])
     harness.put(table=SEATS.id, sloppy=DEFAULT)
-    (partition,) = harness.node.feature(AtomicTables).groups._logs
+    (partition,) = harness.node.feature(AtomicTables).groups.logs
     harness.env.sent.clear()
     harness.node.feature(AtomicTables).groups.on_topology([partition])
     announcements = {
@@ -373,7 +375,7 @@ def test_periodic_maintenance_visits_raft_logs_in_bounded_batches(
         return original(log, before, bytes_max)
 
     monkeypatch.setattr(RaftLog, "compact", recording_compact)
-    groups.check_logs()
+    harness.node.feature(AtomicTables).upkeep.check_logs()
     for _ in range(10):
         harness.advance(10_000)
     assert sorted(partition for batch in batches.values() for partition in batch) == list(
@@ -424,7 +426,7 @@ def receive_new_log(
         encode_entry(term, harness.env.wall)
     ] * (rows - 1)
     body = encode_append_entries(term, origin, 0, decided, 0, IN_SYNC | LOG_START, entries)
-    return harness.node.feature(AtomicTables).groups.on_append_entries(
+    return harness.node.feature(AtomicTables).follower.on_append_entries(
         PARTITION, harness.ring.partition_epoch(PARTITION), body
     )[0]
 
@@ -507,8 +509,9 @@ def test_follower_resyncs_from_the_start_when_the_leader_has_a_different_log() -
     body = encode_append_entries(
         term, WALL - HOUR_US, term, 0, 0, IN_SYNC, [encode_entry(term, harness.env.wall)]
     )
-    groups = harness.node.feature(AtomicTables).groups
-    response = groups.on_append_entries(PARTITION, harness.ring.partition_epoch(PARTITION), body)
+    response = harness.node.feature(AtomicTables).follower.on_append_entries(
+        PARTITION, harness.ring.partition_epoch(PARTITION), body
+    )
     assert response == (RECORD, encode_rejection(LOG_MISMATCH, term, 0))
 
 
@@ -551,11 +554,11 @@ def test_raft_logs_are_not_loaded_while_the_storage_engine_is_unavailable() -> N
     groups = harness.node.feature(AtomicTables).groups
     harness.engine.away = "the database server is away"
     for _ in range(3):
-        groups.check_logs()
-    assert not groups._logs
+        harness.node.feature(AtomicTables).upkeep.check_logs()
+    assert not groups.logs
     harness.engine.away = ""
-    groups.check_logs()
-    (log,) = groups._logs.values()
+    harness.node.feature(AtomicTables).upkeep.check_logs()
+    (log,) = groups.logs.values()
     assert log.last_index
 
 
@@ -579,13 +582,15 @@ def test_replica_with_unreadable_log_neither_campaigns_nor_accepts_entries(
         is_voting, term = log.is_voting, log.term
         assert not log.is_readable
         assert not groups.is_ready(partition)
-        groups.campaign(log)
+        harness.node.feature(AtomicTables).elections.campaign(log)
         assert not groups.leaders
         assert log.leadership is None
-        groups._handshaken[harness.node.me] = False
+        groups._core.peer_features.volatile[harness.node.me] = False
         body = encode_append_entries(make_generation(9, harness.node.me), 0, 0, 0, 0, IN_SYNC, [])
         assert (
-            groups.on_append_entries(partition, harness.ring.partition_epoch(partition), body)[0]
+            harness.node.feature(AtomicTables).follower.on_append_entries(
+                partition, harness.ring.partition_epoch(partition), body
+            )[0]
             == LATER
         )
     log = groups.open(partition)
