@@ -37,7 +37,7 @@ COMPILED: Final = {
     " leader log obstacles open_checks primary_region retention upkeep",
     "features/ranges": "range_read",
     "http": "connection exchange request_parser",
-    "model": "binary key_hashing latency_estimator merkle quorum request_settings",
+    "model": "binary key_hashing latency_estimator merkle quorum request_settings token_bucket",
     "model/cluster": "ring",
     "model/records": "causal_context crdt_counter crdt_set_map hybrid_clock liveness merge"
     " record stored_record version_vector",

@@ -38,7 +38,6 @@ USER_LIMITS: Final = (BYTES, WORK, REQUESTS)  # In the order in which they are c
 LIMIT_NAMES: Final = {"requests": REQUESTS, "bytes": BYTES, "work": WORK}
 # The highest allowed rate limit. Some JSON parsers cannot represent larger integers exactly.
 RATE_MAX: Final = 1 << 53
-SECOND: Final = 1_000_000
 Rate = Annotated[int, msgspec.Meta(ge=0, le=RATE_MAX)]
 TABLE_SUBJECT: Final = re.compile(r"@[0-9a-f]{16}")
 
@@ -97,23 +96,3 @@ def limit_text(kind: str, limit: int) -> str:
 def limits_text(limits: Mapping[str, int]) -> str:
     """Format limits, keyed by public name, for display, for example as ``500/s and 2MB/s``."""
     return " and ".join(limit_text(LIMIT_NAMES[name], limit) for name, limit in limits.items())
-
-
-class TokenBucket:
-    """A token bucket for one limit on one node.
-
-    ``left`` is in millionths of a request or byte, and is negative after the limit was overdrawn.
-    """
-
-    def __init__(self, now: int) -> None:
-        self._refilled_at = now - SECOND
-        self.left = 0
-
-    def wait(self, now: int, limit: int, wanted: int) -> int:
-        """Refill the bucket, and return the microseconds until it holds ``wanted`` tokens.
-
-        The bucket holds at most one second's worth of tokens.
-        """
-        self.left = left = min(self.left + (now - self._refilled_at) * limit, limit * SECOND)
-        self._refilled_at = now
-        return 0 if left >= wanted else (wanted - left) // limit + 1

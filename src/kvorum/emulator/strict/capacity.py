@@ -18,10 +18,11 @@ from kvorum.dynamodb.throttling import throttled
 from kvorum.emulator.behaviors import Behavior
 from kvorum.emulator.explanations import Explanations
 from kvorum.emulator.item_calls import BATCHES, TRANSACTIONS, Document, ItemCall, Part
-from kvorum.emulator.strict.token_bucket import TokenBucket
+from kvorum.model.token_bucket import TokenBucket
 from kvorum.protocol.environment import Environment
 
 BURST_SECONDS: Final = 300  # AWS keeps unused capacity for this long.
+TOKENS_PER_UNIT: Final = 1_000_000  # A call is admitted if any fraction of a unit is left.
 GLOBAL: Final = "GlobalSecondaryIndexes"
 DETAILS: Final = ("Table", GLOBAL, "LocalSecondaryIndexes")
 
@@ -81,8 +82,7 @@ class Capacity:
         for limit in limits:
             index = "" if limit is record else limit.name
             units = limit.write_units if items.is_write else limit.read_units
-            bucket = self._buckets[record.id, index, items.is_write]
-            available = bucket.available(self._env.now, units, units * BURST_SECONDS)
+            available = self._available((record.id, index, items.is_write), units)
             if units and available <= (0 if index else planned):
                 owner = f"the index {index}" if index else "the table"
                 self._explanations.add(
@@ -94,6 +94,14 @@ class Capacity:
                 return throttled(record, region, items.is_write, index)
         return None
 
+    def _available(self, key: tuple[str, str, bool], units: int) -> float:
+        """Return the unused capacity. A change of the provisioned ``units`` fills the bucket."""
+        rate = units * TOKENS_PER_UNIT
+        if self._buckets[key].burst != rate * BURST_SECONDS:
+            del self._buckets[key]
+        tokens = self._buckets[key].available(self._env.now, rate, rate * BURST_SECONDS)
+        return tokens / TOKENS_PER_UNIT
+
     def charge(self, items: ItemCall, response: Document, wanted: str | None) -> None:
         """Charge the ConsumedCapacity of a response, and reduce it to the ``wanted`` detail."""
         records = {part.table.name: part.table.record for part in items.parts}
@@ -103,7 +111,7 @@ class Capacity:
             units = {name: one["CapacityUnits"] for name, one in entry.get(GLOBAL, {}).items()}
             units[""] = entry["CapacityUnits"] - sum(units.values())
             for index, amount in units.items():
-                self._buckets[table_id, index, items.is_write].take(amount)
+                self._buckets[table_id, index, items.is_write].take(int(amount * TOKENS_PER_UNIT))
             for detail in DETAILS if wanted == "TOTAL" else ():
                 entry.pop(detail, None)
         if wanted in (None, "NONE"):
@@ -111,4 +119,4 @@ class Capacity:
 
     def charge_failed_condition(self, items: ItemCall) -> None:
         """Charge the smallest amount that AWS charges for a write whose condition was false."""
-        self._buckets[items.parts[0].table.record.id, "", True].take(1)
+        self._buckets[items.parts[0].table.record.id, "", True].take(TOKENS_PER_UNIT)

@@ -18,7 +18,7 @@ from kvorum.dynamodb.store.index_maintenance import StorageKey
 from kvorum.emulator.behaviors import Behavior
 from kvorum.emulator.explanations import Explanations
 from kvorum.emulator.item_calls import SINGLE_WRITES, TRANSACTIONS, ItemCall
-from kvorum.emulator.strict.token_bucket import TokenBucket
+from kvorum.model.token_bucket import TokenBucket
 
 POLL_SECONDS: Final = 0.001
 HOLD_US: Final = 25_000  # On a busy machine, threads miss each other if the hold is half as long.

@@ -32,6 +32,7 @@ from kvorum.model.key_hashing import (
 from kvorum.model.keyspace import SPACE_LOG
 from kvorum.model.merkle import LEAVES, MerkleTrees, leaf_of, leaf_start
 from kvorum.model.records.stored_record import HEAD_BYTES, partition_key_of
+from kvorum.model.token_bucket import TokenBucket
 from kvorum.protocol.replicas.scanner import ROWS_MAX, Scanner
 from kvorum.protocol.shared_state import SharedState
 from kvorum.storage.engine import EngineFailed, Ranges, Rows
@@ -90,10 +91,10 @@ class ReadChecks:
         self._registry = shared.registry
         engine = buffer.engine.capabilities
         self._is_trusted = engine.trusted
-        self._budget = CHECKED_ROWS_PER_SECOND.value
-        self._refilled_at = shared.env.now
-        self._is_large = bytearray(LEAVES)  # 1 for each leaf that was too large to read again.
-        self._large_until = 0  # When ``_is_large`` is cleared.
+        self._budget = TokenBucket()
+        # Marks the leaves that were too large to read again. All marks expire at ``_large_until``.
+        self._is_large = bytearray(LEAVES)
+        self._large_until = 0
         buffer.notes_reads = not (engine.trusted or engine.checksummed or engine.remote)
         buffer.is_key_intact = self._is_key_intact
 
@@ -139,16 +140,19 @@ class ReadChecks:
             if buffer.overrides(key):
                 keys[key] = buffer.get(key)
             stored = keys[key]
-            self._budget -= 1 + (len(stored or b"") >> BYTES_SHIFT)
+            self._budget.take(1 + (len(stored or b"") >> BYTES_SHIFT))
             if stored != b"" and not self._is_whole_leaf(key, stored):
                 doubtful.setdefault(leaf, []).append(key)
-            if len(doubtful) >= leaves_max or self._budget <= 0:
+            if len(doubtful) >= leaves_max or self._rows_left() <= 0:
                 break
         # Scans cost less for each record than gets do, so fewer leaves are read for them.
         leaves_max = min(leaves_max, len(doubtful) + leaves_max // 4)
         for runs, rows in scans:
             # Long scans, such as those of a backup, leave half of the budget to single keys.
-            if len(doubtful) >= leaves_max or self._budget <= CHECKED_ROWS_PER_SECOND.value // 2:
+            if (
+                len(doubtful) >= leaves_max
+                or self._rows_left() <= CHECKED_ROWS_PER_SECOND.value // 2
+            ):
                 break
             first, end = leaves_between(runs[0][0], runs[-1][1])
             if end == first + 1 and self._is_large[first]:
@@ -193,20 +197,20 @@ class ReadChecks:
         """Return the leaves in some ranges of keys whose records are not exactly ``rows``."""
         spans = [leaves_between(lo, hi) for lo, hi in runs]
         size = sum([len(stored) for _, stored in rows])
-        self._budget -= len(runs) + len(rows) + (size >> BYTES_SHIFT)
-        self._budget -= sum([end - first for first, end in spans]) >> EMPTY_LEAVES_SHIFT
-        self._budget = max(self._budget, 0)
+        cost = len(runs) + len(rows) + (size >> BYTES_SHIFT)
+        cost += sum([end - first for first, end in spans]) >> EMPTY_LEAVES_SHIFT
+        self._budget.take(min(cost, self._rows_left()))  # Long scans leave no debt.
         return self._trees.differing_leaves(spans, rows)
 
+    def _rows_left(self) -> int:
+        rate = CHECKED_ROWS_PER_SECOND.value
+        return self._budget.available(self._env.now, rate, rate)
+
     def _can_afford(self, cost: int) -> bool:
-        now, rate = self._env.now, CHECKED_ROWS_PER_SECOND.value
-        earned = (now - self._refilled_at) * rate // 1_000_000
-        if earned:
-            self._budget, self._refilled_at = self._budget + earned, now
-        self._budget = min(self._budget, rate)
+        now = self._env.now
         if now >= self._large_until:
             self._is_large, self._large_until = bytearray(LEAVES), now + LARGE_LEAVES_US
-        return not CHECKED_ROWS_PER_SECOND.note(self._budget <= cost)
+        return not CHECKED_ROWS_PER_SECOND.note(self._rows_left() <= cost)
 
     def _checked_leaf(self, leaf: int) -> dict[bytes, bytes] | None:
         """Read a small leaf, and return its records if they match its hash."""
@@ -224,7 +228,7 @@ class ReadChecks:
         finally:
             buffer.notes_reads = True
         size = sum([len(stored) for _, stored in rows])
-        self._budget -= SCAN_COST + len(rows) + (size >> BYTES_SHIFT)
+        self._budget.take(SCAN_COST + len(rows) + (size >> BYTES_SHIFT))
         self._mark_damaged_leaves()
         if CHECKED_LEAF_ROWS.note(len(rows) > rows_max or size > bytes_max):
             self._is_large[leaf] = 1

@@ -18,13 +18,12 @@ from kvorum.model.key_hashing import TABLE_ID_BYTES
 from kvorum.model.rate_limits import (
     BYTES,
     REQUESTS,
-    SECOND,
     UNIT_BYTES,
     USER_LIMITS,
     WORK,
-    TokenBucket,
     limit_text,
 )
+from kvorum.model.token_bucket import TokenBucket
 from kvorum.overrides import override
 from kvorum.protocol.environment import ClientChannel, begin_request
 from kvorum.protocol.outcomes import count_refusal
@@ -121,30 +120,31 @@ class RateLimiter:
                 text = f"{name} is over its limit of {limit_text(kind, limit)} at this node; "
                 return Throttled(f"{text}retry in {wait_ms} ms", wait_ms)
         if REQUESTS in kinds:
-            self._charge(subject, REQUESTS, SECOND)
-        self._charge(subject, WORK, SECOND)
+            self._charge(subject, REQUESTS, 1)
+        self._charge(subject, WORK, 1)
         return None
 
     def wait_us(self, subject: str, kind: str) -> int:
         """Return the time until one kind of limit admits another request."""
         limit = self._tables.users.limit(subject, kind)
         # The size of the response is not known yet, so any budget of bytes or work is enough.
-        wanted = SECOND if kind == REQUESTS else 1
-        return limit and self._bucket(subject, kind).wait(self._shared.env.now, limit, wanted)
+        wanted = 1 if kind == REQUESTS else 0
+        now = self._shared.env.now
+        return limit and self._bucket(subject, kind, limit).wait_us(now, limit, limit, wanted)
 
     def count_bytes(self, subject: str, size: int) -> None:
         """Count bytes sent or received against the limits of ``subject``."""
         if subject in self._ever_limited:
-            self._charge(subject, BYTES, size * SECOND)
+            self._charge(subject, BYTES, size)
             self.count_work(subject, 0, size)
 
     def count_work(self, user: str, records: int, size: int = 0) -> None:
         """Count records and bytes against a user's limit on work."""
-        self._charge(user, WORK, records * SECOND + size * SECOND // UNIT_BYTES)
+        self._charge(user, WORK, records * UNIT_BYTES + size, UNIT_BYTES)
 
-    def _charge(self, subject: str, kind: str, millionths: int) -> None:
-        if self._tables.users.limit(subject, kind):
-            self._bucket(subject, kind).left -= millionths
+    def _charge(self, subject: str, kind: str, tokens: int, divisor: int = 1) -> None:
+        if limit := self._tables.users.limit(subject, kind):
+            self._bucket(subject, kind, limit).take(tokens, divisor)
 
     def try_admit(
         self,
@@ -166,10 +166,11 @@ class RateLimiter:
         self.count_bytes(subject, size)
         return True
 
-    def _bucket(self, subject: str, kind: str) -> TokenBucket:
+    def _bucket(self, subject: str, kind: str, limit: int) -> TokenBucket:
         bucket = self._buckets.get((subject, kind))
         if bucket is None:
-            bucket = self._buckets[subject, kind] = TokenBucket(self._shared.env.now)
+            bucket = self._buckets[subject, kind] = TokenBucket()
+            bucket.available(self._shared.env.now, limit, limit)  # Start earning tokens now.
         return bucket
 
     def is_counted(self, message: Any) -> bool:
@@ -213,7 +214,7 @@ class RateLimiter:
         if subject is None or table is None:
             return client
         if client.continues_call(payload):
-            self._charge(subject, REQUESTS, SECOND)
+            self._charge(subject, REQUESTS, 1)
             self.count_bytes(subject, len(payload))
         elif self.try_admit(client, number, len(payload), subject, f"table {table.name}"):
             client.on_admitted(payload)

@@ -7,7 +7,7 @@ import pytest
 from kvorum.client.users import decode_users
 from kvorum.errors import BAD_REQUEST, THROTTLED
 from kvorum.model.key_hashing import SPACE_HINTS
-from kvorum.model.rate_limits import BYTES, REQUESTS, SECOND, WORK
+from kvorum.model.rate_limits import BYTES, REQUESTS, WORK
 from kvorum.model.tables import CONSUMERS
 from kvorum.model.users import OWNER, TABLES, AccessLevel
 from kvorum.wire.messages import TableSet
@@ -19,6 +19,7 @@ from kvorum.wire.messages.users import UserList
 from tests.support.fakes.dynamodb import defined, index, table
 from tests.support.fakes.secure_node import SecureNode, basic
 
+SECOND = 1_000_000
 ITEMS = [{"id": {"S": str(number)}} for number in range(200)]
 
 
