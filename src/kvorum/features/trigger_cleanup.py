@@ -33,7 +33,9 @@ class _Deletes(ClientChannel):
 
     def __init__(self) -> None:
         super().__init__()
-        self.forwards = True  # The metrics must not count the deletes as a client's requests.
+        # Pose as a forwarding node, so that the metrics do not count the deletes as client
+        # requests.
+        self.forwards = True
 
     @override
     def send(self, frame: bytes) -> None:
@@ -46,7 +48,8 @@ class TriggerCleanup(Feature):
     def __init__(self, core: Core) -> None:
         self._core = core
         self._deletes = _Deletes()
-        self._due: list[bytes] = []  # The ids of the dropped tables to check. The last one is next.
+        # The ids of the dropped tables to check. They are taken from the end of the list.
+        self._due: list[bytes] = []
         # The unfinished scans, each with the id of the table that it reads and the partition key.
         self._scans: list[tuple[Scanner, bytes, bytes]] = []
 

@@ -111,10 +111,15 @@ class PeerClocks:
         self._max_clock_skew = max_clock_skew
         self._on_change = on_change
         self._reports: dict[int, _Report] = {}
-        self._base = env.wall - env.now  # The base of the corrected time at the last comparison.
-        self._jumped_at = 0  # Readings that were requested before this time cannot correct it.
-        self._is_outdated = False  # Whether a peer has reported since the last comparison.
-        self._is_disputed = False  # Whether most peers disagree with the corrected time.
+        # The corrected wall time minus the monotonic time, as of the last comparison with peers.
+        self._base = env.wall - env.now
+        # The time at which this node's wall clock last jumped. Readings that were requested earlier
+        # cannot be used to correct the clock.
+        self._jumped_at = 0
+        # Whether a peer has reported its time since the last comparison.
+        self._is_outdated = False
+        # Whether most peers disagree with the corrected time.
+        self._is_disputed = False
         self.wait_left_us = env.clock_wait_us
         # Whether requests that depend on the time must be refused with ``WAITING_FOR_CLOCKS``.
         self.is_waiting = self.wait_left_us > 0 and self._has_peers()

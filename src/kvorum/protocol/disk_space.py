@@ -42,7 +42,8 @@ class DiskSpace:
         self._notice_us = NOTICE_INTERVALS * config.probe_interval_ms * 1000
         self.meter = SpaceMeter(store.buffer, env.free_disk_space, config.disk_reserve_bytes)
         self._data_bytes: Callable[[], int | None] = lambda: None
-        self.full_members: dict[int, int] = {}  # Their levels. This node can be one of them.
+        # The level of each member whose disk is full. This node can be one of these members.
+        self.full_members: dict[int, int] = {}
         self._valid_until: dict[int, int] = {}
 
     def start(self, data_bytes: Callable[[], int | None]) -> None:

@@ -161,8 +161,10 @@ class PendingWrites:
     __slots__ = ("records", "unknown")
 
     def __init__(self, records: dict[bytes, bytes], unknown: set[int]) -> None:
-        self.records = records  # Stored records by engine key. They may never be committed.
-        self.unknown = unknown  # The partitions of which this node may have lost such writes.
+        # The stored records of the pending writes, by engine key. They may never be committed.
+        self.records = records
+        # The partitions in which this node may have lost pending writes.
+        self.unknown = unknown
 
 
 class TableKind(ABC):

@@ -148,7 +148,8 @@ class OpenRequest:
         self._reads = reads
         self._number = number
         self.client = client
-        self.tenant = client.tenant  # An HTTP connection can change its tenant later.
+        # The tenant is copied, because an HTTP connection can change its tenant later.
+        self.tenant = client.tenant
         # Set this before the first write, so that a failure is reported as an unknown outcome.
         self.may_have_written = False
 

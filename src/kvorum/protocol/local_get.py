@@ -21,8 +21,10 @@ from kvorum.wire.framing import GET_OK, LENGTH_BYTES, REFUSED
 @dataclass(frozen=True, slots=True)
 class GetResult:
     flags: int
-    replica_ids: bytes  # The encoded ids of the replicas that were read.
-    values: list[Value]  # Including tombstones.
+    # The encoded ids of the replicas that were read.
+    replica_ids: bytes
+    # The values of the key, including tombstones.
+    values: list[Value]
 
 
 def local_get(core: Core, frame: bytes, on_result: Callable[[GetResult | Refused], None]) -> None:
@@ -34,7 +36,8 @@ def local_get(core: Core, frame: bytes, on_result: Callable[[GetResult | Refused
 class _Channel(ClientChannel):
     def __init__(self, core: Core, on_result: Callable[[GetResult | Refused], None]) -> None:
         super().__init__()
-        self.forwards = True  # Keeps the get out of the metrics of client requests.
+        # Pose as a forwarding node, so that the metrics do not count the get as a client request.
+        self.forwards = True
         self._core = core
         self._on_result = on_result
 

@@ -29,7 +29,8 @@ GET_WAIT_US: Final = 1_000
 class _Frame(NamedTuple):
     payload: bytes
     wait: Wait
-    waiting_gets: list[bytes]  # The result of ``prefetch_batch``.
+    # The engine keys of the gets in a batch that are waiting for the disk.
+    waiting_gets: list[bytes]
     planned_at: int
 
 

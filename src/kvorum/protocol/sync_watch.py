@@ -13,7 +13,9 @@ class SyncWatch:
 
     def __init__(self, shared: SharedState) -> None:
         self._shared = shared
-        self._position = -1  # The durable position at the last check, if data was waiting then.
+        # The durable position of the write-ahead log at the last check, or -1 if no data was
+        # waiting for a sync at that time.
+        self._position = -1
         self._waited_us = 0
 
     @property

@@ -247,7 +247,9 @@ def _send(call: ApiCall, writes: list[PendingWrite]) -> Steps[None]:
 
 def _renew_descriptions(call: ApiCall, writes: list[PendingWrite]) -> Steps[list[PendingWrite]]:
     """Give outdated writes a newer description, and return those that can be sent again."""
-    call.outlive_connection()  # The writes may need index entries from now on.
+    # The newer description may add an index. Finish even if the client disconnects, so that no
+    # index entries are left behind.
+    call.outlive_connection()
     renewed: list[PendingWrite] = []
     failures: dict[bytes, Failure] = {}  # By table id.
     for pending in writes:

@@ -66,7 +66,8 @@ class DescriptionFences:
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self._cached: dict[int, _CachedFences] = {}  # By partition.
+        # The cached fences of each partition.
+        self._cached: dict[int, _CachedFences] = {}
         self._catalog_id = b""  # The table for which ``_partition_keys`` is valid.
         self._partition_keys: dict[int, bytes] = {}
         self._keys_tried = 0

@@ -65,7 +65,8 @@ class ReplicaReads:
         self._groups = groups
         self._quorum = OwnerQuorum(core, groups)
         self._clock_skew_us = core.config.max_clock_skew_ms * 1000
-        self._scanned_rows = 0  # For the query that is being served.
+        # The number of rows that were scanned for the query that is being served.
+        self._scanned_rows = 0
 
     def _partition_of(self, key: bytes) -> int:
         if is_in_record_space(key):

@@ -59,7 +59,8 @@ class RunWriter(Task, Feature):
         self._core = core
         self.requests = OpenRequests(core, "a restore", in_flight=True)
         self._queued: deque[tuple[OpenRequest, RestoreQuery]] = deque()
-        self._open: deque[_RunReplication] = deque()  # In the order of their deadlines.
+        # The runs that are being replicated, in the order of their deadlines.
+        self._open: deque[_RunReplication] = deque()
 
     @override
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:

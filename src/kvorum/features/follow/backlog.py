@@ -53,13 +53,19 @@ class _Partition:
     def __init__(self, notes_max: int) -> None:
         # The limit on noted keys, and separately on the results of a scan.
         self.notes_max = notes_max
-        self.written: dict[bytes, None] = {}  # Noted keys that have not been compared yet.
-        self.changed: dict[bytes, None] = {}  # Noted keys that differed from their receipts.
-        self.found: dict[bytes, None] = {}  # Keys that differed when a scan reached them.
-        self.needs_scan = True  # Keys may differ that are in none of the three dictionaries.
-        self.scanners: list[TableScanner] = []  # The rest of the current scan. The last one runs.
+        # The written keys that have not been compared with their receipts yet.
+        self.written: dict[bytes, None] = {}
+        # The written keys that differed from their receipts.
+        self.changed: dict[bytes, None] = {}
+        # The keys that differed from their receipts when a scan reached them.
+        self.found: dict[bytes, None] = {}
+        # Whether keys that are in none of these three dictionaries may differ too.
+        self.needs_scan = True
+        # The remaining parts of the current scan. The last part in the list is running.
+        self.scanners: list[TableScanner] = []
         self.scan_cost = 0
-        self.in_first_scan = True  # ``found`` holds the results of the first scan.
+        # Whether ``found`` holds the results of the partition's first scan.
+        self.in_first_scan = True
 
     @property
     def is_full(self) -> bool:
@@ -91,9 +97,11 @@ class Backlog(Task):
         self.table_id = table.id
         self.receipts_id = receipts_id
         self._resolution = table.resolution
-        self._partitions: dict[int, _Partition] = {}  # A partition without an entry needs a scan.
+        # The state of each partition. A partition without an entry needs a scan.
+        self._partitions: dict[int, _Partition] = {}
         self._wanted: dict[int, None] = {}  # The requested partitions that have background work.
-        self._rotation = 0  # Makes the partitions take turns in being offered first.
+        # This counter rotates the order of the partitions, so that each is offered first in turn.
+        self._rotation = 0
         self.asked_at = -1  # When a worker last asked this node, or -1 if none has.
         self._failed_until = 0
         self.internal_error: InternalError | None = None  # An error that no client has seen yet.

@@ -55,7 +55,8 @@ class Consumers(Feature):
         self._core = core
         self.catalog = Catalog(core, core.tables)
         self._surveys = Surveys(core, self._serve)
-        self._backlogs: dict[str, Backlog] = {}  # By the name of the table of receipts.
+        # The backlog of each consumer, by the name of its table of receipts.
+        self._backlogs: dict[str, Backlog] = {}
         self.requests = OpenRequests(core, COMPONENT)  # The requests that are waiting for surveys.
         self._has_update_failed = False
         self._update_all()

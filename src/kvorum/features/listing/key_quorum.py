@@ -52,7 +52,8 @@ class Segment:
         self.quorum = quorum
         self.partitions = partitions
         self.start = start
-        self.end = end  # Lowered if an owner's scan ends early.
+        # The end of the listed range. It is lowered if an owner's scan ends early.
+        self.end = end
         self.owners = owners
         self.remote = remote
         self.r = len(owners) // 2 + 1 if quorum.is_atomic else min(quorum.r, len(owners))

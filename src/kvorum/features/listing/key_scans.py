@@ -51,12 +51,14 @@ class _Scan:
         self.query = query
         self.respond = respond
         self.request = request  # The client's request, if this node coordinates the listing.
-        self.pending: PendingWrites | None = None  # None until it has been looked up.
+        # The pending writes in the scanned range, or None until they have been looked up.
+        self.pending: PendingWrites | None = None
         self.ranges: list[ScannedRange] = []
         self.count = 0
         self.size = 0
         self.cost = 0
-        self.rows_max = ROWS_MAX  # The limit for the next chunk.
+        # The maximum number of rows in the next chunk.
+        self.rows_max = ROWS_MAX
 
     @property
     def is_between_ranges(self) -> bool:

@@ -18,8 +18,10 @@ HOT_DIVISOR: Final = 5  # A key is hot if it has a fifth of a node's requests.
 
 class _Sample(NamedTuple):
     ended_at: int
-    rate: int  # In requests per second.
-    key_rates: dict[tuple[str, bytes], int]  # Only the most frequent keys.
+    # The total rate, in requests per second.
+    rate: int
+    # The rates of the most frequent keys, by table name and key.
+    key_rates: dict[tuple[str, bytes], int]
 
 
 class KeySampler:

@@ -46,7 +46,7 @@ class _DrainConfirmations:
 
     def __init__(self, epoch: int, awaited: tuple[int, ...], on_done: Callable[[], None]) -> None:
         self.on_done = on_done
-        # The topology version (epoch) in which the partition's assignment last changed.
+        # The epoch in which the partition's assignment last changed.
         self.epoch = epoch
         # Whether an owner was unreachable or refused, so that the confirmation must be repeated.
         self.failed = False

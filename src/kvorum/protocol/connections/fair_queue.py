@@ -66,12 +66,17 @@ class Backlog:
     def __init__(self, connection: SessionConnection) -> None:
         self.connection = connection
         self.payloads: deque[bytes] = deque()
-        self.arrivals: deque[int] = deque()  # The time at which each request was received.
-        self.size = 0  # In bytes.
-        self.granted = 0  # How many requests may start now.
-        self.wait_max_us = 0  # After this long, a request is shed. 0 stands for no limit.
+        # The time at which each request was received.
+        self.arrivals: deque[int] = deque()
+        # The total size of the requests, in bytes.
+        self.size = 0
+        # The number of requests that may start now.
+        self.granted = 0
+        # A request is refused after it has waited this long. The value 0 means no limit.
+        self.wait_max_us = 0
         self.batching_until = 0
-        self.notify_after = 0  # The earliest time for another ``Contention`` message.
+        # The earliest time for another ``Contention`` message.
+        self.notify_after = 0
 
     @property
     def is_full(self) -> bool:
@@ -105,14 +110,17 @@ class FairQueue:
     def __init__(self, shared: SharedState) -> None:
         self._shared = shared
         self._env = shared.env
-        self._waiting: dict[Backlog, None] = {}  # In the order of their turns.
+        # The backlogs that have requests, in the order of their turns.
+        self._waiting: dict[Backlog, None] = {}
         self._turn_timer = Timer(shared.timers, self._grant_turns)
         self._iteration_at = -1
-        self._left = 0  # How many more new requests may start at once in this iteration.
+        # The number of new requests that may still start without waiting in this iteration.
+        self._left = 0
         self._last_sender: Backlog | None = None
         self._last_sent_at = 0
         self._contended_until = 0
-        self._single_sender: Backlog | None = None  # The last sender of a single get or put.
+        # The connection that last sent a single get or put, as opposed to a batch.
+        self._single_sender: Backlog | None = None
         self._single_sent_at = -CONTENTION_US
         self._overloaded_until = 0
 

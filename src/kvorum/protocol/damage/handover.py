@@ -14,9 +14,13 @@ class Handover:
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self._owners: list[int] = []  # The other owners, while their comparisons count.
-        self._was_finished = False  # As of the previous round.
-        self.obstacle = ""  # The data that keeps the handover from finishing, if there is any.
+        # The other owners that are being compared with this node. The list is cleared when the
+        # handover is interrupted, so that the comparisons begin again.
+        self._owners: list[int] = []
+        # The result of ``is_finished`` in the previous round.
+        self._was_finished = False
+        # A description of the data that keeps the handover from finishing, or an empty string.
+        self.obstacle = ""
 
     def survey(self) -> RefillSurvey:
         """Return the survey that decides when this node refills itself."""

@@ -139,8 +139,10 @@ class Hints:
         # because subscripting this defaultdict creates an empty entry.
         self.backlogs: defaultdict[int, Backlog] = defaultdict(Backlog)
         self.bytes = 0  # Total size of all hints.
-        self.refusal = ""  # The reason for the last refusal by ``keep_hint``.
-        self.refused_at = -FOREVER  # When a hint was last refused for lack of space.
+        # The reason for the last refusal by ``keep_hint``.
+        self.refusal = ""
+        # The time at which a hint was last refused for lack of space.
+        self.refused_at = -FOREVER
         # The partitions whose hints might still be addressed to former owners. Each partition maps
         # to the keys that remain to be checked, or to None if all its keys must be checked.
         self.outdated: dict[int, list[bytes] | None] = {}

@@ -32,12 +32,15 @@ class DiskMarks:
         self._shared = shared
         rows = shared.store.scan(SPACE_MARKS, SPACE_MARKS + b"\xff" * 3, 65_536)
         self._marks = {int.from_bytes(key[-2:], "big"): _decode_mark(mark) for key, mark in rows}
-        self._unsaved: dict[int, None] = {}  # The members whose marks are only in memory.
-        self._announced: dict[int, int] = {}  # The position last sent to each connected witness.
+        # The members whose marks are only in memory.
+        self._unsaved: dict[int, None] = {}
+        # The log position that was last sent to each connected witness.
+        self._announced: dict[int, int] = {}
         # The position of the latest write other than a peer's mark. If storing a mark counted as
         # news, idle nodes would keep each other writing forever.
         self._news_position = 0
-        self._seen_position = 0  # The writes up to here are accounted for in ``_news_position``.
+        # The log position up to which ``_news_position`` takes writes into account.
+        self._seen_position = 0
 
     def of(self, member: int) -> DiskMark | None:
         """Return the last mark that a member has sent, or None if it has sent none."""

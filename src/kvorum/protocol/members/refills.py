@@ -97,7 +97,8 @@ class RefillSurvey:
         self, topology: Topology, me: int, reason: str, node: RunningNode | None = None
     ) -> None:
         """``node`` is None if the files cannot be used."""
-        self.topology = topology  # The newest one that this node or a responding member knows.
+        # The newest topology that this node or a responding member knows.
+        self.topology = topology
         self._me = me
         self._reason = reason
         self._node = node
@@ -184,15 +185,19 @@ class Refills:
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self.report = DamageReport()  # This node's own damage. The runtime maintains it.
+        # The report of this node's own damage, which the runtime maintains.
+        self.report = DamageReport()
         # The partitions that are incomplete only for lack of records, so that no vote is missing.
         self.lost_only_records: set[int] = set()
-        self._peers: dict[int, tuple[int, str]] = {}  # The time and reason of each last question.
+        # For each damaged member, the time of its last question and the damage that it named.
+        self._peers: dict[int, tuple[int, str]] = {}
         # The members that have closed their last connection themselves. A member that has become
         # silent instead may have accepted writes behind a network partition.
         self._stopped: set[int] = set()
-        self._asked_at: dict[int, int] = {}  # The log position at each member's last question.
-        self._quarantined_at: dict[int, int] = {}  # The count of corrupt rows at that time.
+        # For each member, the position of this node's write-ahead log and the number of its corrupt
+        # rows when that member last asked.
+        self._asked_at: dict[int, int] = {}
+        self._quarantined_at: dict[int, int] = {}
 
     @property
     def has_lost_state(self) -> bool:

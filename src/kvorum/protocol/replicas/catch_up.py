@@ -34,7 +34,7 @@ from kvorum.storage.store import Store
 # Minimum size in bytes of a partition's bit mask of owners. The mask is larger if there are more
 # than 15 owners.
 MASK_BYTES: Final = 2
-LATEST_EPOCH: Final = 1 << 62  # A value greater than any real topology version number (epoch).
+LATEST_EPOCH: Final = 1 << 62  # A value greater than any real epoch.
 
 
 class Checkpoint(msgspec.Struct, array_like=True):

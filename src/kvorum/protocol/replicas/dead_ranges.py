@@ -86,7 +86,8 @@ class DeadRanges:
 
     def __init__(self, records: RecordStore) -> None:
         self._records = records
-        self._tables: dict[bytes, _TableRanges] = {}  # By id, the least recently used first.
+        # The ranges of each table, by table id. The least recently used table comes first.
+        self._tables: dict[bytes, _TableRanges] = {}
 
     def skip(
         self, table_id: bytes, start: bytes, end: bytes, reverse: bool, wall: int

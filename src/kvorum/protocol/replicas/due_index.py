@@ -49,7 +49,9 @@ REAP: Final = 2  # The whole record can be removed.
 RETIRE: Final = 3  # The version vector may have obsolete entries.
 UNLOCK: Final = 4  # The transaction that has locked a DynamoDB item has timed out.
 CONFIRM: Final = 5  # The write that has claimed a DynamoDB index entry must have ended.
-RELEASE: Final = 6  # The index entries of the expired item in the row's data must be released.
+# An expired DynamoDB item must be removed from its secondary indexes. The row stores the item,
+# because its record is deleted.
+RELEASE: Final = 6
 QUEUES: Final = 7
 
 FORMAT: Final = b"\1"
@@ -67,7 +69,8 @@ class DueRow:
     __slots__ = ("at", "data", "key", "position")
 
     def __init__(self, position: bytes, value: bytes) -> None:
-        self.position = position  # The row's own key in the engine.
+        # The engine key of the row itself. ``key`` is that of the record to which the row refers.
+        self.position = position
         self.at = _time_of(position)
         end = 3 + (value[1] | value[2] << 8)
         self.key = position[_HEAD_BYTES : _HEAD_BYTES + INLINE_KEY_BYTES] + value[3:end]

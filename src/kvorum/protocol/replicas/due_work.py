@@ -56,9 +56,12 @@ class _Passes:
     def __init__(self, queue: int, handler: DueHandler) -> None:
         self.queue = queue
         self.handler = handler
-        self.ready: dict[int, bytes] = {}  # By partition, the position of the last handled row.
-        self.running: set[int] = set()  # The partitions on which the handler is working.
-        self.waiting = 0  # This many of the first partitions in ``ready`` are waiting for the disk.
+        # The partitions whose pass can continue, each with the position of its last handled row.
+        self.ready: dict[int, bytes] = {}
+        # The partitions on which the handler is working.
+        self.running: set[int] = set()
+        # The number of partitions at the start of ``ready`` that are waiting for the disk.
+        self.waiting = 0
 
 
 class DueWork(Task):
@@ -80,7 +83,9 @@ class DueWork(Task):
         self._background = background
         self._examining = _Passes(EXAMINE, self._examine)
         self._passes = [self._examining]
-        self._latest_wall = 0  # Values that expire by this time may have lost their rows.
+        # The latest wall time seen. Due-index entries up to this time may be deleted, so the index
+        # is rebuilt if the clock goes back.
+        self._latest_wall = 0
         self._recount_at = 0
         self._recounting: Iterator[int] = iter(())
 

@@ -110,15 +110,15 @@ class Partition:
 
     def __init__(self, number: int, owners: tuple[int, ...]) -> None:
         self.number = number
-        self.owners = owners  # The owners' member ids, in the order of the preference list.
-        self.role = ReplicaRole.NONE  # This node's role for the partition.
-        self.state = ReplicaState.ABSENT  # The state of this node's replica.
+        # The owners' member ids, in the order of the preference list.
+        self.owners = owners
+        self.role = ReplicaRole.NONE
+        self.state = ReplicaState.ABSENT
         # The partition's reap generation on this node. It increases before each removal of
         # tombstones, and records that were read under a lower generation are refused.
         self.generation = FIRST_GENERATION
-        # The latest reap generation (a number that increases before each tombstone removal) in
-        # which records are known to have been removed. A replica that never reached this generation
-        # has missed that removal.
+        # The latest reap generation in which records are known to have been removed. A replica that
+        # never reached this generation has missed that removal.
         self.dropped = FIRST_GENERATION
         # Whether this store has held all records of the partition at some time.
         self.complete = False
@@ -179,9 +179,8 @@ class Partitions:
         # For each partition, the reap generation (which increases before each tombstone removal) if
         # this node takes part in the partition's anti-entropy. Otherwise ``NOT_READY``.
         self.synced = [NOT_READY] * ring.partitions
-        # For each partition, the topology version (epoch) in which the partition's assignment last
-        # changed, or 0 if it has never changed. Requests from a coordinator with an older topology
-        # are refused.
+        # For each partition, the epoch in which the partition's assignment last changed, or 0 if it
+        # has never changed. Requests from a coordinator with an older topology are refused.
         self.epochs = [0] * ring.partitions
         # For each partition, 1 if the replica may lack acknowledged writes.
         self.behind = [0] * ring.partitions

@@ -99,11 +99,14 @@ class RecordStore:
         # Whether the simulator has replaced ``Store.put`` to observe writes. If it has not,
         # ``write`` bypasses ``Store.put`` and calls the write buffer directly, which is faster.
         self._is_watched = store.put != store.buffer.put
-        self._observers: dict[bytes, list[Callable[[bytes], None]]] = {}  # By table id.
+        # The callbacks that are told of each written key, by table id.
+        self._observers: dict[bytes, list[Callable[[bytes], None]]] = {}
         self._all_tables_observer: Callable[[bytes], None] | None = None
-        self._has_observers = False  # Compiled code tests this faster than the dictionary.
+        # This flag mirrors ``_observers``, because compiled code tests a flag faster.
+        self._has_observers = False
         self.due = DueIndex(store, ring)
-        self._unamended: list[bytes] = []  # The keys written since the summary's last amendment.
+        # The keys that were written since the stored summary was last amended.
+        self._unamended: list[bytes] = []
 
     def add_observer(self, table_id: bytes, observer: Callable[[bytes], None]) -> None:
         """Have a function receive the key of each record of a table that is written or removed.

@@ -87,15 +87,18 @@ class TablePositions:
     def __init__(self, noted: bytes = b"", leaves: bytes = b"") -> None:
         """Start empty, or restore the state that the ``encoded`` method has returned."""
         self._slices = [_Slice()]
-        self._shift = 8 * PREFIX_BYTES  # Turns a prefix into the index of its slice.
-        self.count = 0  # The number of prefixes in all slices, including unsorted duplicates.
+        # Shifting a prefix right by this many bits gives the index of its slice.
+        self._shift = 8 * PREFIX_BYTES
+        # The number of prefixes in all slices, including unsorted duplicates.
+        self.count = 0
         # The prefixes in the order in which they were added, including some that were cleared.
         # Each flush stores this array, and needs to write only its new end.
         self._added = _swapped(array("I", noted))
         # For a large table, one bit for each Merkle leaf that might contain records of the table.
         # The bitmap is empty while positions are tracked individually.
         self._leaves = bytearray(leaves)
-        self._last = -1  # The prefix (upper 32 bits) of the ring position that was added last.
+        # The prefix that was added last.
+        self._last = -1
         self._fill_slices(self._added)
 
     def _fill_slices(self, prefixes: "array[int]") -> None:

@@ -63,9 +63,11 @@ class TableStatsIndex:
     __slots__ = ("_entries", "_tables", "_unchecked", "counted_to", "found_to", "is_estimate")
 
     def __init__(self) -> None:
-        self._tables: dict[bytes, _TableStats] = {}  # The statistics by table id.
-        self._entries = 0  # Number of stored records in all tables, including tombstones.
-        self._unchecked = 0  # Number of positions added since their limit was last enforced.
+        self._tables: dict[bytes, _TableStats] = {}
+        # The number of stored records in all tables, including tombstones.
+        self._entries = 0
+        # The number of positions that were added since their limit was last enforced.
+        self._unchecked = 0
         self.counted_to = SPACE_HINTS
         self.found_to = SPACE_HINTS
         # Whether the counts are only estimates. That happens when records disappear without being

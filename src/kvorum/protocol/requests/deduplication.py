@@ -105,7 +105,8 @@ class PutIds:
         self._clients: dict[bytes, _ClientPuts] = {}
         # The clients that the current pass of the sweep has not visited yet.
         self._unswept_clients: list[bytes] = []
-        self.codec: PutCodec | None = None  # Without a codec, nothing is archived.
+        # The codec with which puts are archived. While it is None, no put is archived.
+        self.codec: PutCodec | None = None
         self._archived_puts = Archive()
         self._archived_count = 0
         self._archived_clients = Archive()

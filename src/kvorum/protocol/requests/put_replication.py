@@ -192,8 +192,8 @@ class PutReplication(ReplyHandler):
     disk_needed: int  # How many of the ``w`` replicas must have the record on disk.
     sloppy: bool
     version: CreatedVersion
-    # The partition's reap generation (a number that increases before each tombstone removal) when
-    # the record in ``version`` was read. A replica with a higher generation refuses the record.
+    # The partition's reap generation when the record in ``version`` was read. A replica with a
+    # higher generation refuses the record.
     generation: int
     acked: int
     on_disk_mask: int

@@ -127,16 +127,13 @@ class ReplicaHandler(BatchHandler):
         self._env = shared.env
         self._records = records
         self._generations = generations
-        # For each partition, the reap generation (a number that increases before each tombstone
-        # removal) that a put must carry. The item is negative if this node accepts no puts for the
-        # partition.
+        # For each partition, the reap generation that a put must carry. The item is negative if
+        # this node accepts no puts for the partition.
         self._writable = partitions.writable
-        # For each partition, the reap generation (a number that increases before each tombstone
-        # removal). The item is negative unless this node serves the partition in some role, for
-        # example as a fallback node.
+        # For each partition, the reap generation. The item is negative unless this node serves the
+        # partition in some role, for example as a fallback node.
         self._current = partitions.current
-        # For each partition, the topology version (epoch) in which the partition's assignment last
-        # changed.
+        # For each partition, the epoch in which the partition's assignment last changed.
         self._epochs = partitions.epochs
         # Whether an operation has arrived from a coordinator with a newer topology.
         self.saw_newer_topology = False

@@ -69,16 +69,16 @@ class TopologySync:
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        # The newest topology version (epoch) that each member has reported.
+        # The newest epoch that each member has reported.
         self.epochs: dict[int, int] = {}
         # The newest known topology. ``Reconfiguration`` applies it, unless applying it requires a
         # restart.
         self.newest = core.ring.topology
         self.is_new = False  # Whether ``Reconfiguration`` has yet to process ``newest``.
-        # The member list of each recent topology, by topology version (epoch).
+        # The member list of each recent topology, by epoch.
         self._members: dict[int, tuple[Member, ...]] = {}
-        # Cache of the diffs that lead to ``newest``, keyed by the topology version (epoch) from
-        # which each diff starts.
+        # Cache of the diffs that lead to ``newest``, keyed by the epoch from which each diff
+        # starts.
         self._changes: dict[int, TopologyDelta] = {}
         self._random = core.env.random_of("topology")
 
@@ -113,9 +113,8 @@ class TopologySync:
             self._adopt(apply_change(self.newest, change))
         except TopologyInvalid:
             # The diff does not apply to this node's topology. If the diff starts from a later
-            # version (epoch) than this node has, ask for the changes since this node's version.
-            # Otherwise the two nodes have different topologies with the same version, so ask for
-            # the complete topology.
+            # epoch, ask for the changes since this node's epoch. Otherwise the two nodes have
+            # different topologies with the same epoch, so ask for the complete topology.
             return TopologyPull(self.newest.epoch if change.since > self.newest.epoch else 0)
         self._push_to_neighbors()
         return None

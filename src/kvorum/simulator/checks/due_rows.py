@@ -30,7 +30,8 @@ def missing_rows(node: Core) -> Iterator[str]:
     soon = node.env.wall + EXAMINE_AGAIN_US
     for key, stored in _scan(node, SPACE_RECORDS, SPACE_HINTS):
         queue, at = node.records.due_at(key, stored)
-        # A row that is about to be read in another queue will be moved to the right one.
+        # Also accept a row in ``REAP``, or one that is due soon in ``EXAMINE``, because processing
+        # that row reschedules the record.
         accepted = ((queue, at), (EXAMINE, soon), (REAP, 0))
         if queue != NOT_DUE and all(earliest.get((one, key), NEVER) > by for one, by in accepted):
             yield f"{node.name} has no row for {partition_key_of(stored)!r} in queue {queue}"

@@ -247,7 +247,7 @@ class RaftGroups:
         return min(max(self._core.clocks.best_guess, 1), START_INDEX_MAX)
 
     def epoch_of(self, partition: int) -> int:
-        """Return the topology version (epoch) in which a Raft group's members last changed."""
+        """Return the epoch in which a Raft group's members last changed."""
         return self.primary_region.epoch_of(partition)
 
     def repair(self, key: bytes) -> None:

@@ -234,7 +234,7 @@ class RaftLog:
         self.trimmed_tables: dict[bytes, None] = {}
         # The keys of the corrupt entries that no other replica has (``entry_repair.py``).
         self.lost_entries: dict[bytes, None] = {}
-        # The latest topology version (epoch) in which this replica had the leader's entire log.
+        # The latest epoch in which this replica had the leader's entire log.
         self.in_sync_epoch = NEVER
         # Whether this object is only a placeholder, because the node has stored no Raft log for the
         # partition and knows of none on other nodes.

@@ -57,8 +57,7 @@ class PrimaryRegion:
         self._assignments: Entries = ()
         # The partition assignments of the region that is being promoted to primary, if any.
         self._next_assignments: Entries = ()
-        # The topology version (epoch) in which the promotion of a new primary region took its
-        # latest step.
+        # The epoch in which the promotion of a new primary region took its latest step.
         self._change_epoch = 0
         self.region = ""
         self.is_here = True
@@ -122,7 +121,7 @@ class PrimaryRegion:
         return self._next_assignments[partition].owners if self._next_assignments else ()
 
     def epoch_of(self, partition: int) -> int:
-        """Return the topology version (epoch) in which a Raft group's members last changed."""
+        """Return the epoch in which a Raft group's members last changed."""
         if self.is_here and not self._change_epoch:
             return self._ring.partition_epoch(partition)
         entries = self._ring.entries if self.is_here else self._assignments
@@ -160,7 +159,7 @@ class PrimaryRegion:
         return self._peer_features.volatile.get(member, False)
 
     def oldest_epoch(self, partition: int) -> int:
-        """Return the oldest topology version (epoch) that an AppendEntries request may carry."""
+        """Return the oldest epoch that an AppendEntries request may carry."""
         if self.is_here and not self._change_epoch:
             return self._partitions.epochs[partition]
         return self.epoch_of(partition)

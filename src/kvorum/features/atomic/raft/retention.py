@@ -66,7 +66,9 @@ class Retention:
     def __init__(self, store: Store, unread: UnreadChanges) -> None:
         self._store = store
         self.unread = unread
-        self.count_budget: int = COUNTED_PER_SECOND  # The entries that may still be counted.
+        # How many more log entries may be read in this interval to measure each table's stored
+        # changes.
+        self.count_budget: int = COUNTED_PER_SECOND
         # The sizes of the logs that have not been checked since the start, by partition.
         self._unopened: dict[int, int] = {}
         self.bytes_max: int = RETAINED_CHANGES_BYTES.value
