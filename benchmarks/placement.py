@@ -3,6 +3,8 @@
 Members join one at a time, and each rebalancing starts from the previous placement. Only the CPU
 time of the largest plan depends on the machine. The benchmark also compares the balance with that
 of the Dynamo paper's partitioning strategies.
+
+Efficiency is the mean load of the nodes divided by the highest load.
 """
 
 import time

@@ -8,6 +8,8 @@ would otherwise compete for the machine's cores.
 
 The CPU time of a put is measured on the one node that coordinates all puts, without added network
 delay. Traffic between regions is counted in simulation and excludes packet headers.
+
+The regions have three nodes each and a round-trip time of 80 ms. A run takes about 15 minutes.
 """
 
 import os

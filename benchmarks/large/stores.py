@@ -9,6 +9,10 @@ The store grows to each size in two phases:
    put, through the write-ahead log and the memtable. Only this phase is measured.
 
 Each phase runs in a new process, so that memory and CPU time belong to that phase alone.
+
+The figures are for one store in one process, without the rest of a node. Records cannot be
+compressed. The write figures include the write-ahead log and compactions, and disk space is
+measured after compactions have finished. The default sizes need 6 GB of free disk space.
 """
 
 import os

@@ -6,6 +6,8 @@ overwritten, and ``synthetic_history.py`` stretches the log. There are two histo
 - A tenth of the documents, and an idle log with a daily base that has not been merged. This has
   the most files.
 - All documents, 1% of which change each day, with a merged log. This has the longest replay.
+
+The bucket is a server on loopback that delays each request by 30 ms.
 """
 
 import json

@@ -3,6 +3,9 @@
 Each round puts new keys into an unfollowed table and into a followed one, in alternating batches of
 requests, while the consumer is away. The consumer then receives those keys. Ratios are computed
 within each round.
+
+The delay runs from the start of a put to the call of a trigger's handler. A delivered change costs
+more than a put, because it reads the record and then writes a receipt.
 """
 
 import os

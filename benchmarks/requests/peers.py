@@ -3,6 +3,16 @@
 All stores run at the same time on the first core. In each round, a load generator on the last core
 loads one store after the other. The main result is CPU time per operation, relative to
 ``REFERENCE`` in the same round, because the speed of a shared machine changes between rounds.
+
+Redis is required as the reference, and other stores are skipped if they are not installed. For
+Cassandra, run ``mvn dependency:copy-dependencies`` in a Maven project that depends on
+``org.apache.cassandra:cassandra-all``, and set ``CASSANDRA_JARS`` to the resulting directory. With
+all stores, a run takes about 20 minutes.
+
+This setup does not suit Cassandra, which is designed for many cores per node, so its result says
+nothing about large machines. Cassandra has a heap of 2 GB, uses prepared statements and ``QUORUM``,
+and syncs its commit log every ten seconds, which is closest to kvorum's durability ``none``. It is
+warmed up for five minutes, and its cost may still fall afterwards.
 """
 
 import json

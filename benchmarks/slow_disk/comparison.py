@@ -1,4 +1,9 @@
-"""Runs the phases with this build and optionally with another, and prints the ratios."""
+"""Runs the phases with this build and optionally with another, and prints the ratios.
+
+Three nodes have a million records each on imitated cloud volumes, and start with a cold cache. The
+nodes and the volumes share the machine's cores. This needs root, libfuse3-dev and 12 GB of memory.
+Run it with ``unshare --mount``.
+"""
 
 from pathlib import Path
 from tempfile import TemporaryDirectory

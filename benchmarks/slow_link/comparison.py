@@ -1,4 +1,8 @@
-"""Runs the slow-link scenarios for this source and a baseline, and reports their medians."""
+"""Runs the slow-link scenarios for this source and a baseline, and reports their medians.
+
+Each scenario sends data over a link with a queue of 100 ms and no other delay, and counts the bytes
+carried for each byte of data. Packet headers alone make that 1.05. This needs root.
+"""
 
 import json
 import os
