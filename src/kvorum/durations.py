@@ -232,12 +232,8 @@ ORDER: Final[tuple[tuple[Callable[[], bool], str], ...]] = (
         "a membership change would time out before a lost ballot is repeated",
     ),
     (
-        lambda: _SETTINGS.reconnect_last_ms * 1000 < LONE_VOTER_STARTUP.us,
+        lambda: _SETTINGS.reconnect_last_ms * 1000 < min(VOTER_STARTUP.us, LONE_VOTER_STARTUP.us),
         "a voter with an outdated topology would vote before the other members have reconnected",
-    ),
-    (
-        lambda: LONE_VOTER_STARTUP.us <= VOTER_STARTUP.us,
-        "a voter would wait less for the members that it knows than for unknown ones",
     ),
     (
         lambda: SHORT_CLAIM.us < DIFF_CLAIM.us,

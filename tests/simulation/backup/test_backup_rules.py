@@ -13,7 +13,7 @@ from kvorum.backup.survey import Surveyor
 from kvorum.model.quorum import Durability
 from kvorum.simulator.plans.generate_backup import draw_backup
 from kvorum.simulator.plans.plan import SECOND, Plan, TablePlan
-from kvorum.simulator.run import Run, run_backup
+from kvorum.simulator.run import Run, run_seed
 from kvorum.simulator.simulation import checker_of
 from kvorum.simulator.workloads.key_value import WorkloadOperation
 from tests.simulation.mistakes import backup as mistakes
@@ -200,7 +200,7 @@ def test_checker_compares_the_restored_cluster_with_the_backup(scene, has_mistak
 
 
 def test_seed_with_backups_is_deterministic():
-    assert run_backup(3).digest == run_backup(3).digest
+    assert run_seed(3, draw_backup).digest == run_seed(3, draw_backup).digest
 
 
 @pytest.mark.long

@@ -18,7 +18,7 @@ from kvorum.simulator.faults.membership_changes import add_member
 from kvorum.simulator.plans.generate_continuous import draw_continuous
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedWork, TablePlan
 from kvorum.simulator.plans.plan_file import read_plan, write_plan
-from kvorum.simulator.run import Run, run_continuous, run_plan
+from kvorum.simulator.run import Run, run_plan, run_seed
 from kvorum.simulator.runtime.blocking_client import BlockingClient
 from kvorum.simulator.simulation import checker_of
 from kvorum.simulator.workloads.numbered_writes import items_of
@@ -330,7 +330,7 @@ def test_stored_plan_replays_its_seed():
 
 @pytest.mark.long
 def test_restore_points_keep_the_promise_for_a_few_seeds():
-    results = [run_continuous(first_seed() + offset) for offset in range(8)]
+    results = [run_seed(first_seed() + offset, draw_continuous) for offset in range(8)]
     assert {result.seed: result.failures for result in results if result.failures} == {}
     assert sum(result.counts["restore points checked"] for result in results) > 40
 

@@ -17,7 +17,7 @@ from kvorum.model.consumers import DELIVERED_DOT, NO_VALUE
 from kvorum.model.quorum import Durability
 from kvorum.simulator.plans.generate_follow import draw_follow
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedWork, TablePlan
-from kvorum.simulator.run import run_follow, run_plan
+from kvorum.simulator.run import run_plan, run_seed
 from kvorum.simulator.simulation import World
 from kvorum.simulator.trace import Trace
 from kvorum.testing import Cluster
@@ -288,7 +288,7 @@ def is_delivery_forgotten(world: World) -> bool:
 
 
 def test_seed_with_consumers_is_deterministic() -> None:
-    assert run_follow(8).digest == run_follow(8).digest
+    assert run_seed(8, draw_follow).digest == run_seed(8, draw_follow).digest
 
 
 @pytest.mark.long

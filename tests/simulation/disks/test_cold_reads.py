@@ -8,7 +8,12 @@ from typing import Any
 import pytest
 
 from kvorum.protocol.node import Node
-from kvorum.simulator.run import Result, run_feeds, run_follow, run_regions, run_seed
+from kvorum.simulator.plans.generate import draw_plan
+from kvorum.simulator.plans.generate_feeds import draw_feeds
+from kvorum.simulator.plans.generate_follow import draw_follow
+from kvorum.simulator.plans.generate_multi_region import draw_regions
+from kvorum.simulator.plans.plan import Plan
+from kvorum.simulator.run import run_seed
 from kvorum.simulator.runtime import process
 from kvorum.storage.engine import EngineFailed
 from kvorum.storage.prefetch import FAILED, OnRead, Prefetcher
@@ -16,10 +21,10 @@ from kvorum.storage.prefetch import FAILED, OnRead, Prefetcher
 DELAYS_US = (1, 50, 200, 1500)
 
 
-@pytest.mark.parametrize("run", [run_seed, run_feeds, run_follow, run_regions])
+@pytest.mark.parametrize("draw", [draw_plan, draw_feeds, draw_follow, draw_regions])
 @pytest.mark.parametrize("seed", [1])
 def test_simulation_passes_with_cold_stores(
-    run: Callable[[int], Result], seed: int, monkeypatch: pytest.MonkeyPatch
+    draw: Callable[[int], Plan], seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     random, reads = Random(seed), []
 
@@ -45,5 +50,5 @@ def test_simulation_passes_with_cold_stores(
         return node
 
     monkeypatch.setattr(process, "Node", cold_node)
-    assert not run(seed).failures
+    assert not run_seed(seed, draw).failures
     assert any(reads)

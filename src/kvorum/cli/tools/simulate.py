@@ -2,6 +2,7 @@
 
 import time
 from contextlib import closing
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -30,18 +31,8 @@ from kvorum.simulator.run import (
     Result,
     RunStats,
     Totals,
-    run_backup,
-    run_continuous,
-    run_dynamodb,
-    run_feeds,
-    run_follow,
-    run_forgetting,
-    run_listings,
     run_plan,
-    run_regions,
-    run_seed,
     run_seeds,
-    run_space,
 )
 from kvorum.thresholds import THRESHOLDS
 
@@ -115,19 +106,44 @@ Listings = Annotated[
     "Also list and export tables during the faults. The simulated clusters have one or two "
     "regions.",
 ]
-# The functions that generate and run the plan of a seed, by the option that selects them.
+ScaleDurations = Annotated[
+    bool,
+    "--scale-durations",
+    "In every seed, multiply the internal timeouts and intervals by factors between a quarter and "
+    "four. By default, a third of the seeds do this.",
+]
+# The functions that generate the plan of a seed, by the option that selects them.
 VARIANTS = {
-    "": (draw_plan, run_seed),
-    " --regions": (draw_regions, run_regions),
-    " --follow": (draw_follow, run_follow),
-    " --backups": (draw_backup, run_backup),
-    " --continuous": (draw_continuous, run_continuous),
-    " --dynamodb": (draw_dynamodb, run_dynamodb),
-    " --feeds": (draw_feeds, run_feeds),
-    " --forgetting": (draw_forgetting, run_forgetting),
-    " --space": (draw_space, run_space),
-    " --listings": (draw_listings, run_listings),
+    "": draw_plan,
+    " --regions": draw_regions,
+    " --follow": draw_follow,
+    " --backups": draw_backup,
+    " --continuous": draw_continuous,
+    " --dynamodb": draw_dynamodb,
+    " --feeds": draw_feeds,
+    " --forgetting": draw_forgetting,
+    " --space": draw_space,
+    " --listings": draw_listings,
 }
+
+
+@dataclass(frozen=True, slots=True)
+class Workload:
+    """The options that determine, together with a seed, which plan is run."""
+
+    # The key in ``VARIANTS``.
+    variant: str
+    scale_durations: bool
+
+    @property
+    def options(self) -> str:
+        return self.variant + (" --scale-durations" if self.scale_durations else "")
+
+    def plan(self, seed: int) -> Plan:
+        return with_variations(VARIANTS[self.variant](seed), self.scale_durations)
+
+    def run(self, seed: int) -> Result:
+        return run_plan(self.plan(seed))
 
 
 def simulate(
@@ -178,6 +194,7 @@ def simulate(
     dynamodb: DynamoDb = False,
     forgetting: Forgetting = False,
     space: Space = False,
+    scale_durations: ScaleDurations = False,
 ) -> None:
     """Run simulated clusters with injected faults, and check that all guarantees hold.
 
@@ -199,21 +216,26 @@ def simulate(
         },
         plan_file,
     )
+    if scale_durations and plan_file is not None:
+        raise SettingsInvalid(
+            "--scale-durations cannot be combined with --plan, because a plan defines its own "
+            "durations"
+        )
+    workload = Workload(option, scale_durations)
     if seed is not None or plan_file is not None:
         _check_single_run_options(
             seed, plan_file, {"--seeds": seeds, "--from": first, "--minutes": minutes}
         )
         if output is not None:
             _check_output(output)
-        draw, _ = VARIANTS[option]
-        plan = with_variations(draw(seed or 0)) if plan_file is None else _read(plan_file)
+        plan = workload.plan(seed or 0) if plan_file is None else _read(plan_file)
         _run_one(plan, trace, shrink, output)
         return
     if shrink or output is not None or trace:
         raise SettingsInvalid("--trace, --shrink and --output require --seed or --plan")
     first = 1 if first is None else first
     count = seeds or (SEEDS if minutes is None else 1 << 30)
-    totals = _run_many(range(first, first + count), processes, minutes, option)
+    totals = _run_many(range(first, first + count), processes, minutes, workload)
     _check_totals(totals, require_points)
 
 
@@ -296,12 +318,12 @@ def _run_one(plan: Plan, trace: bool, shrink: bool, output: Path | None) -> None
     _show_one(result, trace)
 
 
-def _run_many(seeds: range, processes: int, minutes: float | None, option: str) -> Totals:
+def _run_many(seeds: range, processes: int, minutes: float | None, workload: Workload) -> Totals:
     """Run the seeds and print the results, even if the run is interrupted."""
     totals = Totals()
     started_at = time.monotonic()
     try:
-        _accumulate_results(totals, seeds, processes, minutes, option)
+        _accumulate_results(totals, seeds, processes, minutes, workload)
     except KeyboardInterrupt:
         out.note("interrupted; the results so far:")
         raise
@@ -311,16 +333,15 @@ def _run_many(seeds: range, processes: int, minutes: float | None, option: str) 
 
 
 def _accumulate_results(
-    totals: Totals, seeds: range, processes: int, minutes: float | None, option: str
+    totals: Totals, seeds: range, processes: int, minutes: float | None, workload: Workload
 ) -> None:
     end = time.monotonic() + minutes * 60 if minutes is not None else None
-    _, run = VARIANTS[option]
-    results = run_seeds(seeds, processes or usable_cores(), run)
+    results = run_seeds(seeds, processes or usable_cores(), workload.run)
     with closing(results):
         for result in results:
             totals.add(result)
             if result.failures and len(totals.failed) <= FAILURES_SHOWN:
-                _show_failure(result, option)
+                _show_failure(result, workload.options)
             of_total = f" of {len(seeds):,}" if end is None else ""
             out.progress(f"{totals.seeds:,}{of_total} seeds, {len(totals.failed)} failed")
             if end is not None and time.monotonic() > end:
@@ -376,6 +397,7 @@ def _figures(stats: RunStats) -> dict[str, Any]:
         "fully_checked_keys": stats.fully_checked_keys,
         "fully_checked_share": stats.fully_checked_share,
         "threshold_crossings": {name: stats.crossings[name] for name in THRESHOLDS},
+        "seeds_with_scaled_durations": int(stats.scaled),
         "inside_the_promise": stats.inside,
         "lost_outside_the_promise": stats.outside_promise,
     }
@@ -418,6 +440,7 @@ def _show_many(totals: Totals, seconds: float) -> None:
         f"guarantees cover), {totals.operations} operations, {totals.fault_count} faults, "
         f"{totals.virtual_hours:.2f} virtual hours in {seconds:.0f} s"
     )
+    out.line(f"{totals.scaled} of {totals.seeds} seeds had scaled durations")
     out.line(
         f"{len(totals.failed)} seeds failed; {totals.outside_promise} writes were lost to faults "
         "that the guarantees do not cover"

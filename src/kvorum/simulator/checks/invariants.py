@@ -666,7 +666,7 @@ class InvariantChecker:
     def _is_reapable(self, record: bytes) -> bool:
         """Return whether a record has been deleted or expired for long enough to be removed."""
         skew = self._world.plan.config.max_clock_skew_ms * 1_000
-        waits_until = reapable_at(record, skew) + skew + REAP_ROUND_US
+        waits_until = reapable_at(record, skew) + skew + self._world.plan.stretched(REAP_ROUND_US)
         wall = EPOCH + self._world.schedule.now
         return waits_until <= wall
 

@@ -87,7 +87,10 @@ class Plan:
     limit_bytes: int = 4 << 20
     # Other values for the constants in ``kvorum.thresholds``, by name.
     thresholds: dict[str, int] = field(default_factory=dict)
-    delay: int = 1_000  # The minimum network delay.
+    # Other values for those in ``kvorum.durations``, by name, as percentages of their defaults.
+    durations: dict[str, int] = field(default_factory=dict)
+    # The minimum network delay.
+    delay: int = 1_000
     jitter: int = 0
     # Members and clients are assigned to these zones round-robin. Empty if there are no zones.
     zones: tuple[str, ...] = ()
@@ -173,6 +176,10 @@ class Plan:
             if {distance.zone, distance.other} in (zones, regions)
         )
 
+    def stretched(self, allowed_us: int) -> int:
+        """Scale a time that suffices with the default durations by the plan's largest factor."""
+        return allowed_us * max([100, *self.durations.values()]) // 100
+
     @property
     def work_takes_time(self) -> bool:
         return bool(self.message_cost or self.unit_cost)
@@ -208,4 +215,5 @@ class Plan:
             + ("; a continuous backup" if self.backup_service_starts else "")
             + (f"; zones {' '.join(self.zones)}" if self.zones else "")
             + (f"; regions {' '.join(self.regions)}" if self.regions else "")
+            + (f"; {len(self.durations)} scaled durations" if self.durations else "")
         )

@@ -10,6 +10,7 @@ from typing import Any, Final
 import msgspec
 
 from kvorum.config import NodeConfig, check_config
+from kvorum.durations import PERCENT_MAX, PERCENT_MIN, SCALABLE
 from kvorum.errors import SettingsInvalid
 from kvorum.fault_points import POINTS
 from kvorum.model.cluster.topology import MEMBER_NAME, ZONE_NAME
@@ -18,6 +19,7 @@ from kvorum.simulator.checks.restore_points import TABLES
 from kvorum.simulator.faults.node_faults import FAULTS
 from kvorum.simulator.plans import generate_continuous, generate_dynamodb
 from kvorum.simulator.plans.generate import KINDS
+from kvorum.simulator.plans.generate_durations import rules_broken_by
 from kvorum.simulator.plans.plan import (
     LISTING_KINDS,
     Distance,
@@ -128,6 +130,7 @@ def read_plan(text: str) -> Plan:
     except (tomllib.TOMLDecodeError, msgspec.ValidationError, SettingsInvalid) as error:
         raise PlanInvalid(str(error)) from error
     _check(plan)
+    _check_durations(plan.durations)
     return plan
 
 
@@ -195,3 +198,15 @@ def _check(plan: Plan) -> None:
     for point in plan.points:
         if point not in POINTS:
             raise PlanInvalid(f"unknown fault point {point}")
+
+
+def _check_durations(percents: dict[str, int]) -> None:
+    for name, percent in percents.items():
+        if name not in SCALABLE:
+            raise PlanInvalid(f"unknown duration {name}; the valid ones are {', '.join(SCALABLE)}")
+        if not PERCENT_MIN <= percent <= PERCENT_MAX:
+            raise PlanInvalid(
+                f"the duration {name} must be between {PERCENT_MIN} and {PERCENT_MAX} percent"
+            )
+    if reasons := rules_broken_by(percents):
+        raise PlanInvalid(f"with the durations {', '.join(percents)}, {reasons[0]}")

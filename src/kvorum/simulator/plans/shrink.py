@@ -2,9 +2,9 @@
 
 The shrinker first removes everything that comes after the failure. It then reduces the nodes,
 tables, clients, keys, values, settings and duration, which makes later trials cheaper. Finally it
-removes faults, operations, fault points and thresholds: half of them at a time, then a quarter, and
-so on down to single entries (delta debugging, Zeller and Hildebrandt 2002). These steps are
-repeated until nothing more can be removed.
+removes faults, operations, fault points, thresholds and scaled durations: half of them at a time,
+then a quarter, and so on down to single entries (delta debugging, Zeller and Hildebrandt 2002).
+These steps are repeated until nothing more can be removed.
 
 Two failures count as the same if the same checker reports them. Other failures that a smaller plan
 may cause are ignored.
@@ -15,11 +15,12 @@ from dataclasses import replace
 from typing import Any, Final
 
 from kvorum.config import NodeConfig
+from kvorum.simulator.plans.generate_durations import rules_broken_by
 from kvorum.simulator.plans.plan import SECOND, Plan
 from kvorum.simulator.run import STARTUP_US, Result, run_plan
 from kvorum.simulator.simulation import checker_of
 
-ENTRIES: Final = ("faults", "work", "points", "thresholds")
+ENTRIES: Final = ("faults", "work", "points", "thresholds", "durations")
 ROUNDS_MAX: Final = 8  # Shrinking usually finishes after two or three rounds.
 SHORTEST_TAIL_US: Final = SECOND // 10
 EXCEPTION: Final = "exception"
@@ -70,6 +71,9 @@ class Shrinker:
 
         Returns whether the plan was kept.
         """
+        # A duration cannot return to its default alone if the factor of another relies on it.
+        if candidate.durations != self.plan.durations and rules_broken_by(candidate.durations):
+            return False
         self.trials += 1
         result = run_plan(candidate, until=self.kind)
         if not any(kind_of(failure) == self.kind for failure in result.failures):

@@ -2,12 +2,17 @@
 
 from kvorum.simulator.plans.generate_clocks import with_wrong_clock
 from kvorum.simulator.plans.generate_damage import with_bad_disk
+from kvorum.simulator.plans.generate_durations import with_scaled_durations
 from kvorum.simulator.plans.generate_thresholds import with_small_thresholds
 from kvorum.simulator.plans.plan import Plan
 
 
-def with_variations(plan: Plan) -> Plan:
-    """Return the plan as it runs for its seed."""
+def with_variations(plan: Plan, scale_durations: bool = False) -> Plan:
+    """Return the plan as it runs for its seed.
+
+    With ``scale_durations``, the plan has scaled durations whatever its seed is.
+    """
+    plan = with_scaled_durations(plan, scale_durations)
     if plan.disk_bytes:
         return plan  # Such a plan sets its limits in proportion to its disks.
     return with_bad_disk(with_wrong_clock(with_small_thresholds(plan)))

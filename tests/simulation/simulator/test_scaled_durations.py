@@ -1,0 +1,91 @@
+"""Seeds scale the durations of ``kvorum.durations``, within their order and for one run."""
+
+import json
+from dataclasses import replace
+
+import pytest
+
+from kvorum.cli.framework.error_handling import OK, USAGE
+from kvorum.cli.main import run
+from kvorum.durations import PERCENT_MAX, PERCENT_MIN, SCALABLE
+from kvorum.simulator.plans import shrink
+from kvorum.simulator.plans.generate import draw_plan
+from kvorum.simulator.plans.generate_durations import rules_broken_by, with_scaled_durations
+from kvorum.simulator.plans.plan import Plan
+from kvorum.simulator.plans.plan_file import PlanInvalid, read_plan, write_plan
+from kvorum.simulator.run import Result, run_plan
+
+SHORT_PLAN = replace(draw_plan(1), faults=(), points=(), work=draw_plan(1).work[:20])
+
+
+def plans(count: int, always: bool) -> list[Plan]:
+    return [with_scaled_durations(replace(SHORT_PLAN, seed=seed), always) for seed in range(count)]
+
+
+def test_a_third_of_the_seeds_scale_durations_and_change_nothing_else() -> None:
+    drawn = plans(150, always=False)
+    assert 35 <= sum(bool(plan.durations) for plan in drawn) <= 65
+    assert all(replace(plan, seed=1, durations={}) == SHORT_PLAN for plan in drawn)
+
+
+def test_seeds_keep_the_order_and_reach_the_extremes() -> None:
+    drawn = [plan.durations for plan in plans(200, always=True)]
+    assert all(percents and not rules_broken_by(percents) for percents in drawn)
+    for name in SCALABLE:
+        used = {percents.get(name, 100) for percents in drawn}
+        assert max(used) == PERCENT_MAX, name
+        # These two must exceed a setting, which is not scaled.
+        assert min(used) == PERCENT_MIN or name in ("lone_voter_startup", "clock_skew_bound")
+
+
+def test_durations_are_scaled_only_during_their_run() -> None:
+    def events(percents: dict[str, int]) -> int:
+        return run_plan(replace(SHORT_PLAN, durations=percents)).events
+
+    before = events({})
+    assert events({"unresponsive_after": 25}) != before
+    assert events({}) == before
+
+
+def test_plan_files_keep_the_durations() -> None:
+    drawn = plans(5, always=True)
+    assert [read_plan(write_plan(plan, [])) for plan in drawn] == drawn
+
+
+@pytest.mark.parametrize(
+    ("name", "percent"),
+    [("misspelled", 50), ("peer_wait", 50), ("long_poll", 24), ("diff_timeout", 25)],
+    ids=["unknown", "derived", "out of range", "out of order"],
+)
+def test_plan_file_with_an_invalid_duration_is_refused(name: str, percent: int) -> None:
+    with pytest.raises(PlanInvalid, match=name):
+        read_plan(write_plan(replace(SHORT_PLAN, durations={name: percent}), []))
+
+
+def test_shrinking_keeps_the_cause_and_the_factors_that_its_order_needs(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def fails_with_long_pauses(plan: Plan, until: str = "") -> Result:
+        return Result(plan.seed, ["lost: k0"] * ("transfer_pause" in plan.durations), "", "")
+
+    monkeypatch.setattr(shrink, "run_plan", fails_with_long_pauses)
+    needed = {"transfer_pause": 400, "diff_timeout": 250}
+    plan = replace(SHORT_PLAN, durations={"long_poll": 25, **needed, "move_step": 400})
+    shrinker = shrink.Shrinker(plan, fails_with_long_pauses(plan), lambda progress: None)
+    shrinker.shrink()
+    assert shrinker.plan.durations == needed
+
+
+@pytest.mark.long
+def test_option_scales_the_durations_of_every_seed(capsys: pytest.CaptureFixture[str]) -> None:
+    seed = next(plan.seed for plan in plans(20, always=False) if not plan.durations)
+    command = ["simulate", "--seeds", "1", "--from", str(seed), "--processes", "1"]
+    assert run([*command, "--json"]) == OK
+    assert json.loads(capsys.readouterr().out)["seeds_with_scaled_durations"] == 0
+    assert run([*command, "--scale-durations"]) == OK
+    assert "1 of 1 seeds had scaled durations" in capsys.readouterr().out
+
+
+def test_option_cannot_be_combined_with_a_plan(capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["simulate", "--plan", "found.toml", "--scale-durations"]) == USAGE
+    assert "--scale-durations" in capsys.readouterr().err
