@@ -2,13 +2,14 @@
 
 import pytest
 
+from kvorum.durations import REAP_REPORT_WAIT
 from kvorum.errors import BAD_REQUEST
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.records.hint import Hint
 from kvorum.model.records.record import Value, first_record, record_digest, split_values
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.protocol.replicas.partition_state import FIRST_GENERATION, NOT_READY
-from kvorum.protocol.replicas.reap_generations import CONFIRM_TIMEOUT_US, make_generation
+from kvorum.protocol.replicas.reap_generations import make_generation
 from kvorum.protocol.replicas.scanner import ROWS_MAX
 from kvorum.protocol.stale_copies import StaleCopies
 from kvorum.protocol.timers import RETRY_PAUSE_US
@@ -221,5 +222,5 @@ def test_data_from_an_older_release_is_treated_as_never_having_purged_tombstones
     harness._adopts = False
     harness.restart()
     assert harness.node.partitions.initializing == {}
-    harness.advance(CONFIRM_TIMEOUT_US)
+    harness.advance(REAP_REPORT_WAIT.us)
     assert generation_of(harness.node, harness.key()) == FIRST_GENERATION

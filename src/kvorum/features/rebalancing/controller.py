@@ -14,6 +14,7 @@ from collections.abc import Collection
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from kvorum.durations import MEMBER_CHANGE_TIMEOUT, MOVE_STEP
 from kvorum.errors import BadRequest, QuorumNotMet, Refused
 from kvorum.features.rebalancing.member_changes import (
     JoinChange,
@@ -48,9 +49,6 @@ from kvorum.wire.messages.membership_changes import (
     RecoverQuery,
 )
 
-# The longest time between two progress reports of a member, and between two rounds of the planner
-# (the member that plans partition moves).
-STEP_INTERVAL_US: Final = 500_000
 # Interval between checks for dead members that must be replaced.
 DEAD_CHECK_INTERVAL_US: Final = 5_000_000
 VOTE_NEEDED: Final = (
@@ -59,8 +57,6 @@ VOTE_NEEDED: Final = (
     "a node's address, stop all nodes, edit the address in every copy of the topology file, and "
     "start them again"
 )
-# How long a membership change may take. This is below the client's timeout of 10 s.
-CHANGE_TIMEOUT_US: Final = 8_000_000
 JOIN_REQUEST_AGE_MAX_US: Final = 60_000_000  # How long a client may keep retrying one join request.
 # When an operator declares members lost, this node first checks which voters (the members that vote
 # on topology changes) are alive. It waits this long for their responses.
@@ -118,13 +114,13 @@ class RebalanceController:
 
     # Scheduling.
 
-    def wake(self, pause: int = STEP_INTERVAL_US) -> None:
-        """Schedule ``on_timer`` to run after about ``pause`` microseconds."""
-        at = self._core.env.now + pause
-        if not self._timer.is_running or at < self._timer.deadline - STEP_INTERVAL_US:
+    def wake(self, pause_us: int = 0) -> None:
+        """Schedule ``on_timer`` to run after about ``pause_us``, or by default after one step."""
+        at = self._core.env.now + (pause_us or MOVE_STEP.us)
+        if not self._timer.is_running or at < self._timer.deadline - MOVE_STEP.us:
             # Add jitter, because two members that propose at the same time would otherwise keep
             # colliding.
-            self._timer.start_at(at - self._random.randrange(STEP_INTERVAL_US // 4))
+            self._timer.start_at(at - self._random.randrange(MOVE_STEP.us // 4))
 
     def schedule_dead_check(self) -> None:
         """If any member is down, schedule a check for dead members that must be replaced.
@@ -437,7 +433,7 @@ class RebalanceController:
     def _check_edit(self, edit: RequestedChange[Any]) -> None:
         """Raise ``Refused`` if a change has timed out or cannot be proposed."""
         topology = self._core.ring.topology
-        if self._core.env.now - edit.began_at > CHANGE_TIMEOUT_US:
+        if self._core.env.now - edit.began_at > MEMBER_CHANGE_TIMEOUT.us:
             names = ", ".join(
                 member.name for member in topology.members if member.id in self.voters
             )

@@ -16,6 +16,7 @@ from typing import Final
 
 import msgspec
 
+from kvorum.durations import BALLOT_TIMEOUT, LONE_VOTER_STARTUP, VOTER_STARTUP
 from kvorum.features.rebalancing.transitions import choose_voters, transition_error
 from kvorum.model.cluster.topology import (
     VOLATILE,
@@ -33,15 +34,6 @@ from kvorum.protocol.timers import Timer
 from kvorum.protocol.topology.diff import apply_change, make_change
 from kvorum.wire.messages.gossip import TopologyDelta
 from kvorum.wire.messages.paxos import Accept, Accepted, Ballot, PaxosMessage, Prepare, Promise
-
-BALLOT_TIMEOUT_US: Final = 1_000_000  # How long a proposer waits for one ballot to succeed.
-# A voter that starts after a crash or on a new disk may have forgotten its votes. Before it votes,
-# it waits up to this long for all other members to confirm that they know no newer topology.
-STARTUP_WAIT_US: Final = 10_000_000
-# If a starting node's topology lists no other members, the node waits this long before voting. This
-# gives members that are missing from its topology time to connect.
-STARTUP_WAIT_ALONE_US: Final = 3_000_000
-
 
 NO_BALLOT: Final = Ballot()
 
@@ -89,7 +81,7 @@ class TopologyPaxos:
         # Do not vote immediately, because this node may have forgotten earlier votes if its disk is
         # new or was rolled back. Wait for the other members to report their topologies. Even if no
         # other members are known, wait briefly in case one exists and connects.
-        wait_us = STARTUP_WAIT_US if len(core.ring.member_ids) > 1 else STARTUP_WAIT_ALONE_US
+        wait_us = VOTER_STARTUP.us if len(core.ring.member_ids) > 1 else LONE_VOTER_STARTUP.us
         self._votes_from = 0 if store.clean_start else core.env.now + wait_us
         self._hash = b""
         self._is_forked = False
@@ -132,7 +124,7 @@ class TopologyPaxos:
         ballot = Ballot(self._highest, core.me, core.store.nonce)
         attempt = _Attempt(ballot, with_note(core.ring.topology, topology, core.env.wall))
         self._attempt = attempt
-        self._ballot_timer.start(BALLOT_TIMEOUT_US)
+        self._ballot_timer.start(BALLOT_TIMEOUT.us)
         for voter in self.voters:
             self.send(voter, Prepare(core.ring.epoch, self._hash, ballot))
 

@@ -33,6 +33,7 @@ from itertools import takewhile
 from typing import Final, NamedTuple
 
 from kvorum.backoff import doubled_pause_us
+from kvorum.durations import REAP_RANK_DELAY, REAP_ROUND_TIMEOUT
 from kvorum.model.keyspace import KEY_NOTE_REAPED, SPACE_RAISED
 from kvorum.model.records.reapable import reap_note, retired_actors, without_actors
 from kvorum.model.records.record import record_digest
@@ -69,12 +70,6 @@ from kvorum.wire.messages.reaping import (
 ROWS_PER_KEY: Final = 4
 # No more keys are added to a round of tombstone removal once this many bytes have been read for it.
 BYTES_MAX: Final = 1 << 20
-# A round of tombstone removal is aborted if it takes longer than this.
-ROUND_TIMEOUT_US: Final = 5_000_000
-# Owners take turns, so that their rounds of tombstone removal do not collide. Before starting a
-# round, an owner waits this long for each reachable owner that is ahead of it in the preference
-# list.
-OWNER_RANK_DELAY_US: Final = 4_000_000
 # The cost, in background work units, of examining a partition without reading any record.
 EXAMINE_COST: Final = 2
 # If tombstone removal in a partition keeps removing nothing, the pause between attempts grows to at
@@ -209,7 +204,7 @@ class ReapRounds(Task):
         """Abort overdue tombstone removals, and queue the partitions that need one."""
         core = self._core
         for round_ in list(self._rounds.values()):
-            if core.env.now - round_.started_at > ROUND_TIMEOUT_US:
+            if core.env.now - round_.started_at > REAP_ROUND_TIMEOUT.us:
                 self._blocked[round_.partition] = list(round_.awaited)
                 self._end(round_, proven=False)
         if not core.store.writable:
@@ -254,7 +249,7 @@ class ReapRounds(Task):
             return False
         before_us = takewhile(lambda owner: owner != self.me, core.ring.all_owners(partition))
         earlier_owners = sum(core.env.links[owner].connected for owner in before_us)
-        return now - since >= earlier_owners * OWNER_RANK_DELAY_US
+        return now - since >= earlier_owners * REAP_RANK_DELAY.us
 
     def _begin(self, partition: int) -> int:
         """Start a tombstone removal if all participants are reachable.

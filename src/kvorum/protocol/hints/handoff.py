@@ -21,6 +21,7 @@ If this node is the only owner, it stores them as ordinary records.
 
 from typing import Final, NamedTuple
 
+from kvorum.durations import HINT_CREDIT, HINT_OFFER_INTERVAL
 from kvorum.model.key_hashing import SPACE_HINTS, table_id_of
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, with_local_dot
 from kvorum.overrides import override
@@ -48,8 +49,6 @@ from kvorum.wire.batch_client import (
 )
 from kvorum.wire.messages.handoff import HandoffCredit, HandoffOffer
 
-OFFER_INTERVAL_US: Final = 1_000_000
-CREDIT_LIFETIME_US: Final = 3 * OFFER_INTERVAL_US
 # Maximum number of hints in flight to this node, from all senders together.
 CREDIT_ENTRIES: Final = 256
 CREDIT_BYTES: Final = 4 << 20
@@ -75,7 +74,7 @@ class Recipient:
         self.credit_entries = 0
         self.credit_bytes = 0
         self.credit_until = -1
-        self.offered_at = -OFFER_INTERVAL_US
+        self.offered_at = -HINT_OFFER_INTERVAL.us
         # After the owner has refused a hint, no hints are sent to it before this time.
         self.not_before = 0
         self.backoff = default_backoff()
@@ -89,7 +88,7 @@ class Recipient:
         Only a few hints are sent until the owner responds.
         """
         self.credit_until = -1
-        self.offered_at = -OFFER_INTERVAL_US
+        self.offered_at = -HINT_OFFER_INTERVAL.us
 
 
 class Offerer(NamedTuple):
@@ -249,7 +248,7 @@ class Handoff(Task):
             or not self._shared.store.writable
         ):
             return 0
-        if now - recipient.offered_at >= OFFER_INTERVAL_US:
+        if now - recipient.offered_at >= HINT_OFFER_INTERVAL.us:
             recipient.offered_at = now
             env.send(owner, HandoffOffer(len(keys), keys.bytes))
         entries, size = INITIAL_CREDIT_ENTRIES, INITIAL_CREDIT_BYTES
@@ -383,7 +382,7 @@ class Handoff(Task):
         if recipient is not None:
             recipient.credit_entries = credit.entries
             recipient.credit_bytes = credit.bytes
-            recipient.credit_until = self.env.now + CREDIT_LIFETIME_US
+            recipient.credit_until = self.env.now + HINT_CREDIT.us
             self.wake()
 
     # Receiving.
@@ -394,10 +393,10 @@ class Handoff(Task):
         offerers = self._offerers
         before = offerers.pop(member, None)
         for offerer, last_offer in list(offerers.items()):
-            if now - last_offer.offered_at > CREDIT_LIFETIME_US:
+            if now - last_offer.offered_at > HINT_CREDIT.us:
                 del offerers[offerer]
         if before is not None and before.entries > offer.entries:
-            elapsed = min(now - before.offered_at, CREDIT_LIFETIME_US)
+            elapsed = min(now - before.offered_at, HINT_CREDIT.us)
             received = before.entries - offer.entries
             self._background.charge_received(received, elapsed // (len(offerers) + 1))
         if offer.entries <= 0:

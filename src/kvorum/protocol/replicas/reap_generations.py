@@ -43,9 +43,6 @@ from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages.reaping import GenerationQuery, GenerationState, GenerationStates
 
-# After a restart, a replica waits at most this long for another node to confirm that the replica
-# has missed no tombstone removal.
-CONFIRM_TIMEOUT_US: Final = 1_000_000
 # Minimum interval between two queries for the reap generation of the same partition.
 QUERY_INTERVAL_US: Final = 20_000
 
@@ -142,7 +139,7 @@ class ReapGenerations:
         # key. If a peer sends such a version again, it is not stored.
         self._reaped: dict[int, dict[bytes, bytes]] = {}
         if partitions.verifying:
-            shared.timers.at(shared.env.now + CONFIRM_TIMEOUT_US, self._end_verification)
+            shared.timers.at(shared.env.now + REAP_REPORT_WAIT.us, self._end_verification)
         if partitions.initializing and not self._members_to_query():
             # A new replica is normally initialized when another node reports the partition's state.
             # This node has no other node to ask, so a timer triggers the initialization.
@@ -234,7 +231,7 @@ class ReapGenerations:
         partitions = self._partitions
         if partitions.verifying:
             self._shared.timers.at(
-                self._shared.env.now + CONFIRM_TIMEOUT_US, self._end_verification
+                self._shared.env.now + REAP_REPORT_WAIT.us, self._end_verification
             )
         if partitions.initializing:
             # Discard the generations that members reported earlier, because a tombstone removal may
@@ -367,7 +364,7 @@ class ReapGenerations:
                 self.learn(number, *partition.stale_proof)
         if self._partitions.verifying:
             self._shared.timers.at(
-                self._shared.env.now + CONFIRM_TIMEOUT_US, self._end_verification
+                self._shared.env.now + REAP_REPORT_WAIT.us, self._end_verification
             )
 
     def _ask_again(self) -> None:

@@ -19,7 +19,7 @@ If only one direction of a path was cut, TCP backoff can delay the blocked data 
 the cut lasted, and the other side cannot distinguish this from a busy node. Such a path counts as
 restored only after that time.
 
-A starting node that cannot reach all others may wait up to ``CONFIRM_TIMEOUT_US`` for its replicas
+A starting node that cannot reach all others may wait up to ``REAP_REPORT_WAIT`` for its replicas
 to be confirmed. Until then it entitles no client, and a put that it has received may wait there.
 
 Only plans with ``prompt`` set are checked, because their disks, network and processes are fast.
@@ -29,8 +29,8 @@ from typing import TYPE_CHECKING, Final
 
 from kvorum.client.core.node_connection import IDLE_AFTER_US
 from kvorum.client.ops.requests import Get, Put
+from kvorum.durations import REAP_REPORT_WAIT
 from kvorum.errors import QuorumNotMet
-from kvorum.protocol.replicas.reap_generations import CONFIRM_TIMEOUT_US
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.wire.client_frames import READ_FIRST
@@ -108,7 +108,7 @@ class LivenessChecker:
                 self._down_at[member] = now
             elif (
                 machine.process.node.partitions.verifying
-                and now - self._down_at.get(member, 0) <= CONFIRM_TIMEOUT_US
+                and now - self._down_at.get(member, 0) <= REAP_REPORT_WAIT.us
                 and any(self._reachable_since[member, other] == NEVER for other in members)
             ):
                 self._waited_at[member] = now

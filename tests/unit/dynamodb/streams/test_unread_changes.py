@@ -2,11 +2,11 @@
 
 import pytest
 
+from kvorum.durations import STREAM_START_MARGIN
 from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.raft import history, retention
 from kvorum.features.atomic.raft.entry import log_key
 from kvorum.features.atomic.raft.log import raft_state_key, stored_change_bytes
-from kvorum.features.atomic.raft.unread_changes import STREAM_START_MARGIN_US
 from tests.support.fakes.dynamodb import index
 from tests.support.fakes.dynamodb import table as definition
 from tests.support.fakes.streams import StreamedTable
@@ -22,7 +22,7 @@ def fill(table, name):
 
 def poll_later(table):
     table.node.api.maintenance.start()
-    table.node.pass_time(STREAM_START_MARGIN_US)
+    table.node.pass_time(STREAM_START_MARGIN.us)
     table.node.run_in_background(6)
 
 

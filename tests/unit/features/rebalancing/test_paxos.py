@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from kvorum.durations import BALLOT_TIMEOUT
 from kvorum.features.rebalancing import paxos
 from kvorum.features.rebalancing.controller import RebalanceController
 from kvorum.features.rebalancing.paxos import TopologyPaxos
@@ -222,7 +223,7 @@ def run_random_events(world: PaxosCluster, steps: int, mistake: Mistake) -> None
         elif event < 0.40:
             world.members[member].store.sync()
         elif event < 0.42:
-            world.pass_time(random.randrange(paxos.BALLOT_TIMEOUT_US))
+            world.pass_time(random.randrange(BALLOT_TIMEOUT.us))
         elif world.messages:
             index = random.randrange(len(world.messages))
             if event > 0.94:
@@ -308,7 +309,7 @@ def test_member_becomes_sole_voter_only_after_its_new_disk_is_registered(propose
     propose_that_third_member_leaves(world.members[proposer])
     world.settle()
     assert 3 not in world.chosen
-    world.pass_time(paxos.BALLOT_TIMEOUT_US)
+    world.pass_time(BALLOT_TIMEOUT.us)
     for propose in (FakeNode.propose, propose_that_third_member_leaves, FakeNode.propose):
         propose(world.members[proposer])
         world.settle()

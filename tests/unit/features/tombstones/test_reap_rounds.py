@@ -2,14 +2,9 @@
 
 import pytest
 
+from kvorum.durations import REAP_RANK_DELAY, REAP_ROUND_TIMEOUT
 from kvorum.features.tombstones.feature import TombstoneReaper
-from kvorum.features.tombstones.reap_rounds import (
-    BYTES_MAX,
-    COMMITTING,
-    OWNER_RANK_DELAY_US,
-    ROUND_TIMEOUT_US,
-    ReapRound,
-)
+from kvorum.features.tombstones.reap_rounds import BYTES_MAX, COMMITTING, ReapRound
 from kvorum.model.records.causal_context import context_of_record
 from kvorum.model.records.record import Value, head_of, highest_clock, record_digest, split_values
 from kvorum.model.records.stored_record import (
@@ -278,7 +273,7 @@ def test_tombstone_removal_is_aborted_if_a_participant_refuses_or_times_out(
     if refuses:
         harness.node.on_control(3, GenerationState(partition, 0, 0, adopted=False))
     else:
-        harness.advance(ROUND_TIMEOUT_US + 2 * SECOND)
+        harness.advance(REAP_ROUND_TIMEOUT.us + 2 * SECOND)
     assert harness.env.counters.reap_rounds_void == 1
     assert harness.node.feature(TombstoneReaper).reaping.blockers == {3: 1}
 
@@ -306,7 +301,7 @@ def test_replicas_do_not_run_competing_tombstone_removal_rounds() -> None:
     harness.put(w=1, durability=0, flags=TOMBSTONE, value=b"")
     harness.sync()
     partition = harness.partition_of()
-    waits = 2 * OWNER_RANK_DELAY_US  # One delay for each of the two owners that precede this one.
+    waits = 2 * REAP_RANK_DELAY.us  # One delay for each of the two owners that precede this one.
     for number in range(1, 4):
         harness.advance(waits * 3 // 4)
         harness.node.on_control(

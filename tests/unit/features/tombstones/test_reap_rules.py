@@ -6,15 +6,9 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
+from kvorum.durations import REAP_RANK_DELAY, REAP_ROUND_TIMEOUT
 from kvorum.features.tombstones import reap_rounds
-from kvorum.features.tombstones.reap_rounds import (
-    EXAMINE_COST,
-    OWNER_RANK_DELAY_US,
-    ROUND_TIMEOUT_US,
-    ROWS_PER_KEY,
-    ReapRound,
-    ReapRounds,
-)
+from kvorum.features.tombstones.reap_rounds import EXAMINE_COST, ROWS_PER_KEY, ReapRound, ReapRounds
 from kvorum.model.keyspace import KEY_NOTE_REAPED
 from kvorum.model.records.hint import Hint
 from kvorum.model.records.reapable import reap_note, reapable_at, without_actors
@@ -227,14 +221,14 @@ def test_owner_waits_for_each_earlier_owner_whenever_new_tombstones_appear():
     one.node.records.forget(KEY, one.store.get(KEY))
     assert not one.begins(60 * SECOND)
     one.hold(record=DELETED)
-    assert [one.begins(us) for us in (0, 2 * OWNER_RANK_DELAY_US - 1, 1)] == [False, False, True]
+    assert [one.begins(us) for us in (0, 2 * REAP_RANK_DELAY.us - 1, 1)] == [False, False, True]
 
 
 @pytest.mark.parametrize(("other", "begins"), [(FIRST, False), (LAST, True)])
 def test_owner_yields_only_to_the_rounds_of_earlier_owners(other, begins):
     one = Owner(MIDDLE)
     one.begins()
-    one.env.now += OWNER_RANK_DELAY_US
+    one.env.now += REAP_RANK_DELAY.us
     one.rounds.on_prepare(other, PREPARE)
     assert one.begins() == begins
 
@@ -260,7 +254,7 @@ def test_unreachable_node_is_named_as_long_as_tombstones_wait_for_it():
 
 def test_next_partition_waits_for_a_free_round(monkeypatch):
     monkeypatch.setattr(REAP_ROUNDS_MAX, "value", 1)
-    monkeypatch.setattr(reap_rounds, "OWNER_RANK_DELAY_US", 0)
+    monkeypatch.setattr(REAP_RANK_DELAY, "us", 0)
     one = coordinator()
     one.hold(next(key for key in one.owned_keys(9) if one.partition_of(key) != PARTITION), DELETED)
     assert not one.begins()
@@ -302,7 +296,7 @@ def test_keys_that_their_table_keeps_are_skipped_after_one_interval_for_each(mon
     one = Owner(MIDDLE)
     *kept, free = KEY, *one.add_records(2 * ROWS_PER_KEY)
     one.refuse_reaping(kept)
-    delays = 0, OWNER_RANK_DELAY_US, len(kept) * SECOND - 1, 1
+    delays = 0, REAP_RANK_DELAY.us, len(kept) * SECOND - 1, 1
     assert [one.begins(us) for us in delays] == [False, False, False, True]
     assert one.prepare().keys == [free]
 
@@ -416,7 +410,7 @@ def test_silent_node_is_named_from_the_timeout_until_it_reports(report):
     one = coordinator()
     one.prepare()
     one.rounds.on_statement(MIDDLE, ReapPrepareResponse(PARTITION, OWN, 1, [AGREES]))
-    assert (one.begins(ROUND_TIMEOUT_US), one.rounds.blockers) == (False, {})
+    assert (one.begins(REAP_ROUND_TIMEOUT.us), one.rounds.blockers) == (False, {})
     assert (one.begins(1), one.rounds.blockers) == (False, {LAST: 1})
     assert one.begins(2 * SECOND)
     one.prepare()

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from kvorum.durations import HINT_CREDIT
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record, record_of
 from kvorum.protocol.background_scheduler import RECORD_RECEIVED
 from kvorum.protocol.hints import handoff
@@ -177,7 +178,7 @@ def test_receiver_divides_its_handoff_capacity_among_the_senders() -> None:
     assert first == HandoffCredit(handoff.CREDIT_ENTRIES, handoff.CREDIT_BYTES)
     second = harness.node.on_control(3, HandoffOffer(10, 1_000))
     assert second == HandoffCredit(handoff.CREDIT_ENTRIES // 2, handoff.CREDIT_BYTES // 2)
-    harness.advance(handoff.CREDIT_LIFETIME_US + 1)
+    harness.advance(HINT_CREDIT.us + 1)
     assert harness.node.on_control(3, HandoffOffer(10, 1_000)) == first
 
 

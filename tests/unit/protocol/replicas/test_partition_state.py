@@ -4,10 +4,11 @@ from typing import Any
 
 import msgspec
 
+from kvorum.durations import REAP_REPORT_WAIT
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.keyspace import SPACE_GENERATIONS
 from kvorum.protocol.replicas.partition_state import ReplicaState
-from kvorum.protocol.replicas.reap_generations import CONFIRM_TIMEOUT_US, make_generation
+from kvorum.protocol.replicas.reap_generations import make_generation
 from kvorum.wire.messages.reaping import GenerationState, GenerationStates
 from tests.support.fakes.recording import OneNode
 from tests.support.members import some_topology, with_entry
@@ -83,7 +84,7 @@ def test_returning_owner_reuses_its_old_replica_unless_a_peer_reports_it_stale()
     harness.store.put(harness.ring.partition_range(PARTITION)[0] + b"key", b"copy")
     reassign(harness, owners=(2, 3), next_owners=(1, 3), fallbacks=(4, 5))
     assert partition.state == ReplicaState.VERIFYING
-    harness.advance(CONFIRM_TIMEOUT_US + 100_000)
+    harness.advance(REAP_REPORT_WAIT.us + 100_000)
     assert partition.state == ReplicaState.CATCHING_UP
 
 

@@ -5,8 +5,8 @@ operator acts.
 import msgspec
 import pytest
 
+from kvorum.durations import VOTER_STARTUP
 from kvorum.errors import QUORUM_NOT_MET, SettingsInvalid
-from kvorum.features.rebalancing.paxos import STARTUP_WAIT_US
 from kvorum.features.rebalancing.transitions import recovered, successor_of
 from kvorum.model.cluster.topology import PartitionEntry, decode_topology
 from kvorum.model.keyspace import KEY_FENCED_BY
@@ -49,7 +49,7 @@ def try_handshake(harness: OneNode, other: OneNode) -> bool:
 
 def declare_lost(harness: OneNode, region: str) -> None:
     # A node does not vote right after its start, because its disk may be outdated.
-    harness.advance(STARTUP_WAIT_US)
+    harness.advance(VOTER_STARTUP.us)
     harness.question(RecoverQuery(1, [], [region]))
     while (
         not harness.client.payloads

@@ -9,6 +9,7 @@ changes (``dynamodb/streams/shard_order.py``), but nobody reads the others, such
 
 from typing import Final
 
+from kvorum.durations import STREAM_START_MARGIN
 from kvorum.features.atomic.raft.entry import changed_table_of, records_of
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.dynamodb_names import CATALOG_TABLE, STREAM_ORDER_PREFIX, parse_storage_name
@@ -16,9 +17,6 @@ from kvorum.model.records.liveness import NEVER
 from kvorum.model.records.stored_record import partition_key_of
 from kvorum.model.tables import TableRegistry
 
-# A stream begins shortly before its description is stored, and the leaders' clocks may differ. A
-# description without a stream therefore says nothing about changes that are younger than this.
-STREAM_START_MARGIN_US: Final = 120_000_000
 # Takes the place of a table id for the changes of the catalog table that no stream needs.
 UNREAD_CATALOG_ID: Final = b"catalog\0"
 
@@ -37,7 +35,7 @@ class UnreadChanges:
     def set_streamless(self, names: frozenset[str], read_at: int) -> None:
         """Record the storage tables that had no readable stream at the wall time ``read_at``."""
         self._streamless = names
-        self._streamless_before = read_at - STREAM_START_MARGIN_US
+        self._streamless_before = read_at - STREAM_START_MARGIN.us
 
     def newly_deleted(self) -> list[bytes]:
         """Return the ids of the deleted DynamoDB tables that ``set_deleted`` has not described."""

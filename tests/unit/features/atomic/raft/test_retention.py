@@ -5,6 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from kvorum.durations import STREAM_START_MARGIN
 from kvorum.features.atomic.raft import history, retention
 from kvorum.features.atomic.raft.entry import (
     FIRST_ENTRY_ID,
@@ -16,11 +17,7 @@ from kvorum.features.atomic.raft.entry import (
 from kvorum.features.atomic.raft.history import Horizon, end_of_spared, read_spared, spared_key
 from kvorum.features.atomic.raft.log import RaftLog, raft_state_key, stored_history
 from kvorum.features.atomic.raft.retention import EXPIRY_STEPS, Retention
-from kvorum.features.atomic.raft.unread_changes import (
-    STREAM_START_MARGIN_US,
-    UNREAD_CATALOG_ID,
-    UnreadChanges,
-)
+from kvorum.features.atomic.raft.unread_changes import UNREAD_CATALOG_ID, UnreadChanges
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.records.liveness import NEVER
 from kvorum.model.records.record import lww_record
@@ -121,7 +118,7 @@ class Logs:
         self.engine.records[key] = b"garbage that is long enough"
 
     def set_streamless_before(self, index):
-        read_at = index * STEP + STREAM_START_MARGIN_US
+        read_at = index * STEP + STREAM_START_MARGIN.us
         self.retention.unread.set_streamless(frozenset([NAMES["s"]]), read_at)
 
 
