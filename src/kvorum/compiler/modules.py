@@ -19,7 +19,7 @@ MYPY_VERSION: Final = "2.4.1"
 # - Long loops in worker threads must stay out, because compiled loops hold the GIL and so stall the
 #   event loop.
 COMPILED: Final = {
-    "": "counters fault_points thresholds",
+    "": "counters durations fault_points thresholds",
     "client/core": "connection_pool key_order node_connection own_writes pending_requests"
     " repeat_budget retry_policy routing send_window session slow_nodes transfers upload_meter",
     "client/net": "sockets",
