@@ -145,7 +145,7 @@ class _Subscription:
         elif core.peer_features.handles(member, StampQuery) or member in core.env.on_demand:
             query = StampQuery(0, self._table_id, known, WAIT_MAX_MS)
             timeout = WAIT_MAX_MS * 1000 + MEMBER_TIMEOUT_US
-            if core.queries.ask(member, query, Stamp, timeout, partial(self._on_result, member)):
+            if core.queries.ask(member, query, Stamp, partial(self._on_result, member), timeout):
                 self.asking.add(member)
 
     def _on_result(self, member: int, result: Stamp | NoResponse) -> None:
@@ -235,7 +235,7 @@ class TableActivity(Feature):
                 on_result = partial(wait.on_result, peer)
                 if not (
                     core.peer_features.handles(peer, StampQuery)
-                    and core.queries.ask(peer, forwarded, Stamp, timeout, on_result)
+                    and core.queries.ask(peer, forwarded, Stamp, on_result, timeout)
                 ):
                     on_result(NoResponse.DISCONNECTED)
             on_stamp = partial(wait.on_stamp, core.me)

@@ -15,6 +15,7 @@ values and one for large values. The driver flushes the links at the end of each
 """
 
 from abc import ABC, abstractmethod
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
@@ -30,6 +31,7 @@ from kvorum.model.users import Caller
 from kvorum.wire.batch_client import Link
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import ControlRefused, Message
+from kvorum.wire.progress import PeerProgress
 
 if TYPE_CHECKING:
     from random import Random
@@ -53,6 +55,7 @@ class ClientChannel(ABC):
         "is_rate_limited",
         "resolutions",
         "tenant",
+        "wants_progress",
     )
 
     def __init__(self) -> None:
@@ -60,7 +63,8 @@ class ClientChannel(ABC):
         # Whether the other end is a node that forwards its clients' requests. That node has already
         # counted the requests for rate limits and metrics.
         self.forwards = False
-        self.is_rate_limited = True  # Whether the rate limits of tables apply to the requests.
+        # Whether the rate limits of tables apply to the requests.
+        self.is_rate_limited = True
         # Number of admitted requests that have no response yet. Only ``begin_request`` and
         # ``end_request`` change this count.
         self.in_flight = 0
@@ -72,6 +76,8 @@ class ClientChannel(ABC):
         self.tenant = ""
         # The authenticated user whose rights apply, or None if no authentication is required.
         self.caller: Caller | None = None
+        # Whether the other end understands ``Progress`` messages.
+        self.wants_progress = False
 
     @abstractmethod
     def send(self, frame: bytes) -> None:
@@ -189,7 +195,8 @@ class Environment(ABC):
         self.bulk_puts = 0
         # The total duration of all event loop iterations, including waits for a core within them.
         self.busy_us = 0
-        self.latencies: list[int] = []  # Latencies of recently completed requests, in microseconds.
+        # The latencies of recently completed requests, in microseconds.
+        self.latencies: list[int] = []
         # Records longer than this many bytes are sent over a separate connection, so that they do
         # not delay small ones.
         self.large_bytes = config.large_bytes
@@ -197,6 +204,8 @@ class Environment(ABC):
         # this node connects to a member only on demand, the link is created when it is first used.
         self.links: dict[int, Link] = {}
         self.large_links: dict[int, Link] = {}
+        # The slow transfers to and from each member, which extend the timeouts of requests to it.
+        self.progress: defaultdict[int, PeerProgress] = defaultdict(PeerProgress)
         # The members that this node connects to only when needed (see
         # ``model/cluster/peer_selection.py``).
         self.on_demand: dict[int, None] = {}
@@ -251,9 +260,10 @@ class Environment(ABC):
         for links in (self.links, self.large_links):
             for member in [linked for linked in links if linked not in wanted]:
                 del links[member]
+                self.progress.pop(member, None)
             for member in wanted:
                 if member not in links and member not in self.on_demand:
-                    links[member] = self.new_link(member)
+                    links[member] = self.new_link(member, links is self.large_links)
             for member, link in links.items():
                 link.on_demand = member in self.on_demand
         self.permanent_links = [link for link in self.links.values() if not link.on_demand]
@@ -267,14 +277,14 @@ class Environment(ABC):
         """
         if member not in self.links and member in self.on_demand:
             for links in (self.links, self.large_links):
-                links[member] = self.new_link(member)
+                links[member] = self.new_link(member, links is self.large_links)
                 links[member].on_demand = True
         return self.links.get(member)
 
-    def new_link(self, member: int) -> Link:
+    def new_link(self, member: int, is_large: bool = False) -> Link:
         config = self._config
         limits = config.batch_bytes_max, config.peer_queue_bytes_max
-        return Link(member, self.dirty, self.in_use, *limits)
+        return Link(member, self.dirty, self.in_use, *limits, self.progress[member], is_large)
 
     def links_in_use(self, links: dict[int, Link]) -> list[Link]:
         """Return the request queues (links) that might have unanswered requests, in id order."""

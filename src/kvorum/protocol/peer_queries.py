@@ -3,7 +3,10 @@
 The first field of a query is its id, and the response repeats it in its own first field. The caller
 passes a placeholder there, and names ``on_response`` as the message handler of the response's type:
 
-    queries.ask(member, LocalRead(0, key), LocalRecord, TIMEOUT_US, on_result)
+    queries.ask(member, LocalRead(0, key), LocalRecord, on_result)
+
+A query times out after a period in which no transfer to or from the member has advanced
+(``wire/progress.py``), so a response of any size can cross a slow link.
 
 A response counts only if its id, its sender and its type are those of an open query. Ids start at a
 random number, because a member may still respond to a query of this node's previous process.
@@ -17,11 +20,13 @@ from typing import Any, Final, NamedTuple, TypeVar
 from msgspec.structs import replace
 
 from kvorum.protocol.environment import Environment
-from kvorum.protocol.timers import Timers
+from kvorum.protocol.timers import Timer, Timers
 from kvorum.wire.messages import Message
 
 R = TypeVar("R", bound=Message)
 
+# The default timeout, which suits every query to which the member responds right away.
+QUERY_TIMEOUT_US: Final = 1_000_000
 RANDOM_ID_BYTES: Final = 7  # Leaves room to count upward within a signed 64-bit integer.
 BINARY_ID_BYTES: Final = 8  # The length of an id in a message that declares it as bytes.
 
@@ -37,6 +42,7 @@ class _OpenQuery(NamedTuple):
     member: int
     expected: type[Message] | tuple[type[Message], ...]
     on_result: Callable[[Any], None]
+    timer: Timer
 
 
 class PeerQueries:
@@ -57,14 +63,15 @@ class PeerQueries:
         member: int,
         query: Message,
         expected: type[R] | tuple[type[R], ...],
-        timeout_us: int,
         on_result: Callable[[R | NoResponse], None],
-        extensions: int = 0,
+        timeout_us: int = QUERY_TIMEOUT_US,
+        has_fallback: bool = False,
     ) -> bool:
         """Send a query, or return False if there is no connection to the member.
 
         If the query was sent, ``on_result`` is called exactly once, after this method has returned.
-        The timeout starts again up to ``extensions`` times while a slow transfer is advancing.
+        With ``has_fallback``, progress does not extend the timeout. Use that only if the response
+        is small, and if the caller can do without it at little cost.
         """
         self._last_id += 1
         query_id: int | bytes = self._last_id
@@ -72,26 +79,29 @@ class PeerQueries:
             query_id = self._last_id.to_bytes(BINARY_ID_BYTES, "big")
         if not self._env.send(member, replace(query, **{query.__struct_fields__[0]: query_id})):
             return False
-        self._open[query_id] = _OpenQuery(member, expected, on_result)
-        deadline = self._env.now + timeout_us
-        self._timers.at(deadline, partial(self._on_timeout, query_id, timeout_us, extensions))
+        on_timer = partial(self._on_timer, query_id, self._env.now, timeout_us, has_fallback)
+        timer = Timer(self._timers, on_timer)
+        timer.start(timeout_us)
+        self._open[query_id] = _OpenQuery(member, expected, on_result, timer)
         return True
 
-    def _on_timeout(self, query_id: int | bytes, timeout_us: int, extensions: int) -> None:
-        query, now = self._open.get(query_id), self._env.now
-        link = self._env.links.get(query.member) if query is not None and extensions else None
-        if link is not None and now < link.congested_until:
-            check = partial(self._on_timeout, query_id, timeout_us, extensions - 1)
-            self._timers.at(now + timeout_us, check)
-        else:
+    def _on_timer(
+        self, query_id: int | bytes, sent_at: int, timeout_us: int, has_fallback: bool
+    ) -> None:
+        query = self._open[query_id]
+        deadline = self._env.progress[query.member].deadline(sent_at, timeout_us)
+        if has_fallback or self._env.now >= deadline:
             self._end(query_id, NoResponse.TIMED_OUT)
+        else:
+            query.timer.start_at(deadline)
 
     def ask_all(
         self,
         queries: Mapping[int, Message],
         expected: type[R],
-        timeout_us: int,
         on_done: Callable[[dict[int, R | NoResponse]], None],
+        timeout_us: int = QUERY_TIMEOUT_US,
+        has_fallback: bool = False,
     ) -> None:
         """Send each member its query, and call ``on_done`` once, with the results of all members.
 
@@ -105,7 +115,8 @@ class PeerQueries:
                 on_done(results)
 
         for member, query in queries.items():
-            if not self.ask(member, query, expected, timeout_us, partial(on_result, member)):
+            on_own_result = partial(on_result, member)
+            if not self.ask(member, query, expected, on_own_result, timeout_us, has_fallback):
                 results[member] = NoResponse.DISCONNECTED
         if len(results) == len(queries):
             on_done(results)
@@ -129,6 +140,7 @@ class PeerQueries:
     def _end(self, query_id: int | bytes, result: Message | NoResponse) -> None:
         query = self._open.pop(query_id, None)
         if query is not None:
+            query.timer.stop()
             query.on_result(result)
 
 

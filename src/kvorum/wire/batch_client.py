@@ -42,7 +42,7 @@ from kvorum.model.latency_estimator import TIMEOUT_MAX_US, IntervalMean, Latency
 from kvorum.model.records.stored_record import HEAD_BYTES as COPY_HEAD_BYTES
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, with_local_dot
 from kvorum.wire.framing import BATCH, FrameInvalid, pack_length
-from kvorum.wire.progress import pause_allowed_us
+from kvorum.wire.progress import PeerProgress
 
 # The types of operation in a batch.
 OP_PUT: Final = 1  # Merge the stored record in the body into the receiver's record.
@@ -275,9 +275,7 @@ class Link:
     """
 
     __slots__ = (
-        "_advancing_until",
         "_bytes",
-        "_bytes_per_second",
         "_capacity",
         "_dirty",
         "_frames",
@@ -286,13 +284,12 @@ class Link:
         "_late_until",
         "_number",
         "_parts",
-        "_pause_us",
+        "_transfer",
         "_unsent",
         "_wants_sync_ack",
         "alive",
         "awaiting_sync_ack",
         "batch_bytes_max",
-        "congested_until",
         "connected",
         "fastest_us",
         "finds_us_slow_until",
@@ -306,6 +303,7 @@ class Link:
         "on_demand",
         "opened_at",
         "peer",
+        "progress",
         "queue_bytes_max",
         "response_times",
         "silent",
@@ -321,6 +319,8 @@ class Link:
         in_use: dict[int, None],
         batch_bytes_max: int,
         queue_bytes_max: int,
+        progress: PeerProgress | None = None,
+        is_large: bool = False,
     ) -> None:
         self.peer = peer
         self.batch_bytes_max = batch_bytes_max
@@ -343,13 +343,9 @@ class Link:
         # not mean that the peer is down.
         self.on_demand = False
         self.last_response_at = 0  # When a response, or evidence of progress, last arrived.
-        # Until this time, a slow transfer on any connection with the peer counts as advancing, and
-        # may hold up this connection for ``_pause_us`` (see ``progress.py``).
-        self.congested_until = 0
-        self._pause_us = 0
-        # The same time for a transfer on this connection, and the rate of that transfer.
-        self._advancing_until = 0
-        self._bytes_per_second = 0
+        # The slow transfers on all connections with the peer, and those on this connection.
+        self.progress = progress or PeerProgress()
+        self._transfer = self.progress.large_batches if is_large else self.progress.batches
         # For each owner: the time until which this peer is sent no hints for that owner, because
         # the peer has refused such hints for lack of space.
         self.hints_refused_until: dict[int, int] = {}
@@ -437,32 +433,27 @@ class Link:
 
     def _is_quiet_for(self, limit_us: int, now: int) -> bool:
         """Return whether the peer has been quiet for this long, and no slow link explains that."""
-        if now < self.congested_until:
-            limit_us = max(limit_us, self._pause_us)
+        any_connection = self.progress.any_connection
+        if any_connection.is_advancing(now):
+            limit_us = max(limit_us, any_connection.pause_us)
         quiet_us = now - max(self.last_response_at, self.in_flight[0].sent_at)
-        return quiet_us >= limit_us and now >= self._advancing_until
-
-    def on_congestion(self, bytes_per_second: int, now: int) -> None:
-        """Record that a slow transfer has advanced on any connection with the peer."""
-        self._pause_us = pause_allowed_us(bytes_per_second)
-        self.congested_until = now + self._pause_us
+        return quiet_us >= limit_us and not self._transfer.is_advancing(now)
 
     def on_progress(self, bytes_per_second: int, now: int) -> None:
         """Record that a part of a batch or of a response has crossed this connection."""
         self.alive = True
         self.last_response_at = now
-        self._advancing_until = now + pause_allowed_us(bytes_per_second)
-        self._bytes_per_second = bytes_per_second
+        self._transfer.record(bytes_per_second, now)
 
     def is_advancing(self, now: int) -> bool:
         """Return whether a slow transfer on this connection is making progress."""
-        return now < self._advancing_until and len(self.in_flight) > 0
+        return self._transfer.is_advancing(now) and len(self.in_flight) > 0
 
     def is_backed_up(self, now: int) -> bool:
         """Return whether background work should wait before it sends more."""
         limit = BACKGROUND_BYTES_MAX
-        if now < self._advancing_until:
-            limit = min(limit, max(self._bytes_per_second, LARGE_BATCH_BYTES))
+        if self._transfer.is_advancing(now):
+            limit = min(limit, max(self._transfer.bytes_per_second, LARGE_BATCH_BYTES))
         return self.unanswered_bytes >= limit
 
     def check_recovered(self) -> bool:
@@ -745,7 +736,7 @@ class Link:
                 and self._is_quiet_for(UNRESPONSIVE_AFTER_US, now)
             ):
                 self._mark_unresponsive()
-            is_under_way = batch.size >= LARGE_BATCH_BYTES and now < self._advancing_until
+            is_under_way = batch.size >= LARGE_BATCH_BYTES and self._transfer.is_advancing(now)
             if elapsed >= timeout and not batch.abandoned and not is_under_way:
                 batch.abandoned = True
                 self.silent = True
@@ -786,7 +777,7 @@ class Link:
         self.connected = False
         self.alive = False
         self.is_slow = False
-        self._advancing_until = 0
+        self._transfer.end()
         self.fastest_us = TIMEOUT_MAX_US
         batches = [*self.awaiting_sync_ack, *self.in_flight, *self._unsent]
         handlers = self.to_retry + self._handlers

@@ -168,7 +168,8 @@ class RecordingEnvironment(Environment):
         self.clock_wait_us = 0  # The peers of these tests do not report their clocks.
         self.random = Random(me)
         for links in (self.links, self.large_links):
-            links.update({member: self.new_link(member) for member in members if member != me})
+            is_large = links is self.large_links
+            links.update({one: self.new_link(one, is_large) for one in members if one != me})
         self.permanent_links = list(self.links.values())
         self.sent: list[tuple[int, Message]] = []
         self.unreachable: dict[int, None] = {}  # The members without a control connection.

@@ -1,15 +1,17 @@
 """Tests that each query between nodes ends exactly once, and only with its own response."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum.protocol.peer_queries import NoResponse
+from kvorum.protocol.peer_queries import QUERY_TIMEOUT_US, NoResponse
 from kvorum.wire.messages import (
     LocalRead,
     LocalRecord,
     TablesUpdated,
 )
 from kvorum.wire.messages.occupancy import OccupancyQuery, OccupancyResponse
+from kvorum.wire.progress import PAUSE_MIN_US, TRANSFER_US_MAX, PeerProgress
 from tests.support.fakes.recording import OneNode
 
 TIMEOUT_US = 50_000
@@ -19,7 +21,7 @@ READ = LocalRead(0, b"key")
 def ask(harness, member):
     """Return the matching response, and the list that receives the query's results."""
     results = []
-    assert harness.node.queries.ask(member, READ, LocalRecord, TIMEOUT_US, results.append)
+    assert harness.node.queries.ask(member, READ, LocalRecord, results.append, TIMEOUT_US)
     return LocalRecord(harness.env.sent[-1][1].request, member, None), results
 
 
@@ -64,7 +66,7 @@ def test_response_to_the_previous_process_is_discarded():
 def test_query_that_cannot_be_sent_has_no_result():
     harness, results = OneNode(), []
     harness.env.unreachable[2] = None
-    assert not harness.node.queries.ask(2, READ, LocalRecord, TIMEOUT_US, results.append)
+    assert not harness.node.queries.ask(2, READ, LocalRecord, results.append, TIMEOUT_US)
     harness.advance(TIMEOUT_US)
     assert results == []
 
@@ -73,10 +75,42 @@ def test_query_to_several_members_reports_the_result_of_each():
     harness, results = OneNode(count=4).connect(), []
     harness.env.unreachable[2] = None
     queries = dict.fromkeys((2, 3, 4), OccupancyQuery(b"", b"table id", 1, 0))
-    harness.node.queries.ask_all(queries, OccupancyResponse, TIMEOUT_US, results.append)
+    harness.node.queries.ask_all(queries, OccupancyResponse, results.append, TIMEOUT_US)
     response = OccupancyResponse(harness.env.sent[-1][1].query_id, [], 0)
     assert isinstance(response.query_id, bytes)
     harness.node.on_control(4, response)
     assert results == []
     harness.advance(TIMEOUT_US)
     assert results == [{2: NoResponse.DISCONNECTED, 3: NoResponse.TIMED_OUT, 4: response}]
+
+
+def transfer_for(harness, member, duration_us):
+    """Let a transfer with a member advance, so fast that it allows only the shortest pause."""
+    for _ in range(duration_us // PAUSE_MIN_US):
+        harness.advance(PAUSE_MIN_US)
+        harness.node.on_transfer(member, 1 << 30)
+
+
+def test_timeout_counts_from_the_last_progress_of_the_same_member():
+    harness, results = OneNode().connect(), {2: [], 3: []}
+    for member, received in results.items():
+        harness.node.queries.ask(member, READ, LocalRecord, received.append)
+    transfer_for(harness, 2, 2 * QUERY_TIMEOUT_US)
+    harness.advance(QUERY_TIMEOUT_US - 1)
+    assert results == {2: [], 3: [NoResponse.TIMED_OUT]}
+    harness.advance(1)
+    assert results[2] == [NoResponse.TIMED_OUT]
+
+
+@pytest.mark.parametrize("has_fallback", [False, True])
+def test_progress_extends_a_query_to_several_members_unless_it_has_a_fallback(has_fallback):
+    harness, results = OneNode().connect(), []
+    harness.node.queries.ask_all({2: READ}, LocalRecord, results.append, has_fallback=has_fallback)
+    transfer_for(harness, 2, 2 * QUERY_TIMEOUT_US)
+    assert results == ([{2: NoResponse.TIMED_OUT}] if has_fallback else [])
+
+
+def test_progress_extends_a_timeout_only_up_to_the_overall_limit():
+    progress = PeerProgress()
+    progress.any_connection.record(1, 2 * TRANSFER_US_MAX)
+    assert progress.deadline(5, TIMEOUT_US) == 5 + TRANSFER_US_MAX

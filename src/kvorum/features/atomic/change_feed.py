@@ -66,7 +66,6 @@ from kvorum.wire.messages.changes import (
     ChangesQuery,
 )
 
-OWNER_TIMEOUT_US: Final = 1_000_000  # How long to wait for the responses of other owners.
 WAITING_REQUESTS_MAX: Final = 10_000
 # How long a request may take beyond its wait, to try other owners or to find its start position.
 OVERTIME_US: Final = 3_000_000
@@ -214,7 +213,7 @@ class ChangeFeeds:
                     on_done(responses)
 
         reachable = {member: query for member, query in queries.items() if core.env.reaches(member)}
-        core.queries.ask_all(reachable, ChangesAnswer, OWNER_TIMEOUT_US, on_results)
+        core.queries.ask_all(reachable, ChangesAnswer, on_results)
 
     def _on_start_searched(self, waiter: _FeedRequest) -> None:
         waiter.is_querying = False

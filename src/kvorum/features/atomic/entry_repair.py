@@ -12,7 +12,7 @@ unless the first attempt succeeds, the entry is compacted, so that a leader need
 from functools import partial
 from typing import Final
 
-from kvorum.features.atomic.history_transfer import QUERY_TIMEOUT_US, TIMEOUT_EXTENSIONS
+from kvorum.features.atomic.history_transfer import PAGE_TIMEOUT_US
 from kvorum.features.atomic.raft.entry import (
     FIRST_ENTRY_ID,
     encode_entry,
@@ -79,9 +79,8 @@ class EntryRepair:
                 source,
                 HistoryQuery(0, log.partition, extent),
                 HistoryResponse,
-                QUERY_TIMEOUT_US,
                 partial(self._on_response, key, source),
-                TIMEOUT_EXTENSIONS,
+                PAGE_TIMEOUT_US,
             )
         return self._is_asking
 

@@ -6,7 +6,7 @@ not if the former owner was down during the move, or if they have lost their dis
 
 from functools import partial
 
-from kvorum.features.atomic.history_transfer import QUERY_TIMEOUT_US, HistoryTransfers
+from kvorum.features.atomic.history_transfer import PAGE_TIMEOUT_US, HistoryTransfers
 from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.log import NEVER
 from kvorum.protocol.core import Core
@@ -57,7 +57,7 @@ class HistoryHandovers:
             connected = [owner for owner in awaited if features.handles(owner, HistoryOffer)]
             offers = dict.fromkeys(connected, HistoryOffer(0, partition))
             core.queries.ask_all(
-                offers, HistoryOfferResponse, QUERY_TIMEOUT_US, handover.on_responses
+                offers, HistoryOfferResponse, handover.on_responses, PAGE_TIMEOUT_US
             )
         return not awaited
 

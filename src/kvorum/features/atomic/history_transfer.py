@@ -40,8 +40,8 @@ from kvorum.wire.messages.log_history import HistoryExtent, HistoryQuery, Histor
 
 # Pages share the control connection with the failure detector, so few of them may be in flight.
 QUERIES_MAX: Final = 4
-QUERY_TIMEOUT_US: Final = 10_000_000
-TIMEOUT_EXTENSIONS: Final = 30  # Lets the largest entry cross a link of one megabit per second.
+# No client waits for a page, and the source may have to read many entries from its disk.
+PAGE_TIMEOUT_US: Final = 10_000_000
 
 
 class _Transfer:
@@ -153,9 +153,7 @@ class HistoryTransfers(Task):
             if core.env.reaches(member) and core.peer_features.handles(member, HistoryQuery):
                 query = HistoryQuery(0, transfer.log.partition, extent_of(transfer.log))
                 on_result = partial(self._on_response, transfer, member, query.extent)
-                if core.queries.ask(
-                    member, query, HistoryResponse, QUERY_TIMEOUT_US, on_result, TIMEOUT_EXTENSIONS
-                ):
+                if core.queries.ask(member, query, HistoryResponse, on_result, PAGE_TIMEOUT_US):
                     self._query_count += 1
                     return True
         return False

@@ -61,7 +61,7 @@ class LastDescriptions:
             for member in core.peer_ids
             if core.peer_features.handles(member, DescriptionQuery) and core.env.reaches(member)
         }
-        core.queries.ask_all(queries, DescriptionResponse, REMOTE_TIMEOUT_US, on_results)
+        core.queries.ask_all(queries, DescriptionResponse, on_results, REMOTE_TIMEOUT_US)
 
     def on_query(self, member: int, query: DescriptionQuery) -> DescriptionResponse:
         return DescriptionResponse(query.query_id, *self._local(query.key))

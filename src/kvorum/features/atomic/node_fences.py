@@ -71,7 +71,7 @@ class NodeFences:
             if is_stored and rounds_left:
                 queries = dict.fromkeys(core.peer_ids, query)
                 on_round = partial(on_results, rounds_left - 1)
-                core.queries.ask_all(queries, FenceResponse, REMOTE_TIMEOUT_US, on_round)
+                core.queries.ask_all(queries, FenceResponse, on_round, REMOTE_TIMEOUT_US)
             else:
                 on_done(is_stored)
 

@@ -75,8 +75,9 @@ class OccupancyQueries:
         core.queries.ask_all(
             {member: query for member in members if member != core.me and self._can_ask(member)},
             OccupancyResponse,
-            LOCAL_TIMEOUT_US if primary_region.is_here else REMOTE_TIMEOUT_US,
             lambda results: on_done(self._combine(query, known | results)),
+            LOCAL_TIMEOUT_US if primary_region.is_here else REMOTE_TIMEOUT_US,
+            has_fallback=True,
         )
 
     def _can_ask(self, member: int) -> bool:

@@ -87,8 +87,8 @@ class OwnerQuorum:
         core.queries.ask_all(
             {member: query for member, query in queries.items() if member != core.me},
             expected,
-            LOCAL_TIMEOUT_US if self._groups.primary_region.is_here else REMOTE_TIMEOUT_US,
             on_results,
+            LOCAL_TIMEOUT_US if self._groups.primary_region.is_here else REMOTE_TIMEOUT_US,
         )
 
     def may_respond(self, member: int, table_id: bytes, epoch: int) -> bool:

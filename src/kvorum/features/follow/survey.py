@@ -14,7 +14,6 @@ from kvorum.protocol.peer_queries import NoResponse
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages.consumers import LocalCandidates, LocalCandidatesQuery
 
-OWNER_TIMEOUT_US: Final = 1_000_000
 # An owner that has not responded in time is asked last for this long.
 SLOW_OWNER_PENALTY_US: Final = 5_000_000
 
@@ -85,7 +84,7 @@ class Surveys:
             on_result = partial(self._on_result, survey, owner, numbers)
             if owner == shared.me:
                 on_result(self._serve(owner, query))
-            elif not shared.queries.ask(owner, query, LocalCandidates, OWNER_TIMEOUT_US, on_result):
+            elif not shared.queries.ask(owner, query, LocalCandidates, on_result):
                 on_result(NoResponse.DISCONNECTED)
 
     def _choice(self, survey: _Survey, partition: int, attempt: int) -> tuple[int, bool] | None:

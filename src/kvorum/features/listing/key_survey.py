@@ -18,7 +18,8 @@ from kvorum.protocol.internal_errors import OpenRequest
 from kvorum.protocol.peer_queries import NoResponse
 from kvorum.wire.messages.listing import KeyScanQuery, KeyScanResponse, KeysQuery, Standing
 
-OWNER_TIMEOUT_US: Final = 3_000_000  # How long to wait for an owner's response.
+# An owner scans as background work, so its response can take longer than that of other queries.
+OWNER_TIMEOUT_US: Final = 3_000_000
 
 
 class KeySurvey:
@@ -102,7 +103,7 @@ class KeySurvey:
         on_result = partial(self._on_result, member, segments)
         if member == core.me:
             self._scans.start(scan, on_result, self._request)
-        elif not core.queries.ask(member, scan, KeyScanResponse, OWNER_TIMEOUT_US, on_result):
+        elif not core.queries.ask(member, scan, KeyScanResponse, on_result, OWNER_TIMEOUT_US):
             on_result(NoResponse.DISCONNECTED)
 
     def _on_result(

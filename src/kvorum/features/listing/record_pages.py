@@ -357,7 +357,7 @@ class RecordPages(Task, Feature):
             self._on_checked, page, pending_keys(pending, query.prefix, query.start, end)
         )
         checks = dict.fromkeys(page.peers, check)
-        self._core.queries.ask_all(checks, PageCheckResponse, CHECK_TIMEOUT_US, on_done)
+        self._core.queries.ask_all(checks, PageCheckResponse, on_done, CHECK_TIMEOUT_US)
 
     def _on_checked(
         self,

@@ -98,7 +98,7 @@ class LoadMonitor(Feature):
         for peer in peers:
             if core.peer_features.handles(peer, LoadQuery):
                 on_result = partial(self._on_result, peer)
-                core.queries.ask(peer, LoadQuery(0), LoadResponse, QUERY_INTERVAL_US, on_result)
+                core.queries.ask(peer, LoadQuery(0), LoadResponse, on_result, QUERY_INTERVAL_US)
 
     def _on_result(self, peer: int, result: LoadResponse | NoResponse) -> None:
         if isinstance(result, LoadResponse):

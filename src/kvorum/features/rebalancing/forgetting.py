@@ -38,7 +38,6 @@ from kvorum.wire.messages.membership_changes import ForgetQuery, ForgetResponse
 
 # A check reads all assignments, so it is repeated at most this often, unless the period is shorter.
 CHECK_INTERVAL_US: Final = 10_000_000
-QUERY_TIMEOUT_US: Final = 2_000_000
 
 
 def topology_obstacle(topology: Topology, member: Member, down: Collection[int]) -> str:
@@ -123,9 +122,7 @@ class Forgetting:
             return
         query = ForgetQuery(0, member.id, topology.epoch)
         conclude = partial(self._conclude, member, query)
-        core.queries.ask_all(
-            dict.fromkeys(asked, query), ForgetResponse, QUERY_TIMEOUT_US, conclude
-        )
+        core.queries.ask_all(dict.fromkeys(asked, query), ForgetResponse, conclude)
 
     def _connect(self, members: Iterable[int]) -> None:
         """Open the connections that a large cluster opens only on demand."""

@@ -24,15 +24,12 @@ from typing import Final
 from kvorum.protocol.anti_entropy.region_inflow import InflowNotices
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages import Bottleneck
-from kvorum.wire.progress import PAUSE_MAX_US, pause_allowed_us
+from kvorum.wire.progress import PAUSE_MAX_US, TRANSFER_US_MAX
 
 # The claim of a bulk transfer lasts longer than a peer may work on one query.
 CLAIM_US: Final = 2_000_000
 # Any other claim lasts just long enough for the first records to begin arriving.
 SHORT_CLAIM_US: Final = 250_000
-# The records of one query are awaited for at most this long. Progress is measured for a whole
-# connection, so other traffic could otherwise keep a lost query alive forever.
-TRANSFER_US_MAX: Final = 300_000_000
 WAIT_US: Final = 5_000  # How long a waiting diff pauses before it checks again.
 # Diffs wait for other transfers for up to a minute at once, and for a tenth of the time overall.
 YIELD_US_MAX: Final = 60_000_000
@@ -54,7 +51,8 @@ class _Claim:
     end: bytes
     began_at: int
     expires_at: int
-    is_arriving: bool  # Whether the peer's data is known to arrive slowly.
+    # Whether the peer's data is known to arrive slowly.
+    is_arriving: bool
 
 
 class BulkTransfers:
@@ -69,8 +67,8 @@ class BulkTransfers:
         # Until these times, data that no diff has asked for is arriving from this region (False)
         # and from others (True).
         self._unclaimed_until = {False: 0, True: 0}
-        self._arriving_until: dict[int, int] = {}  # The same time for all data of each member.
-        self._yield_until = 0  # The end of the wait that has been charged to the budget.
+        # The end of the wait that has been charged to the budget.
+        self._yield_until = 0
         self._budget_full_at = 0
 
     def claim(
@@ -79,7 +77,7 @@ class BulkTransfers:
         """Record that ``member`` has been asked for keys from ``start`` to ``end``."""
         now = self._env.now
         expires_at = now + (CLAIM_US if is_bulk else SHORT_CLAIM_US)
-        is_slow = now < self._arriving_until.get(member, 0)
+        is_slow = self._env.progress[member].incoming_batches.is_advancing(now)
         if is_slow:
             expires_at += SHORT_CLAIM_US  # The query itself has to pass the link's queue.
         self._claims[member, initiator] = _Claim(start, end, now, expires_at, is_slow)
@@ -96,9 +94,9 @@ class BulkTransfers:
 
     def on_arriving(self, member: int, bytes_per_second: int) -> None:
         """Record that a slow transfer of a member's batches has advanced."""
-        now = self._env.now
-        until, is_claimed = now + pause_allowed_us(bytes_per_second), False
-        self._arriving_until[member] = until
+        now, transfer = self._env.now, self._env.progress[member].incoming_batches
+        transfer.record(bytes_per_second, now)
+        until, is_claimed = now + transfer.pause_us, False
         for initiator in Initiator:
             claim = self._claims.get((member, initiator))
             if claim is not None and now < min(
@@ -142,7 +140,8 @@ class BulkTransfers:
         """The resource of this node for which transfers are waiting, if there is one."""
         if self.is_flush_behind:
             return Bottleneck.DISK
-        is_slow = self._env.now < max(self._arriving_until.values(), default=0)
+        peers = self._env.progress.values()
+        is_slow = any(peer.incoming_batches.is_advancing(self._env.now) for peer in peers)
         return Bottleneck.NETWORK if is_slow else None
 
     @property

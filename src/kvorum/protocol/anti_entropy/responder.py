@@ -89,8 +89,9 @@ class AntiEntropyResponder:
         if asked_at is None:
             return False
         env = self.reader.env
-        is_transferring = member in self._open and env.now < env.links[member].congested_until
-        return is_transferring or env.now - asked_at < PEER_DIFF_ACTIVE_US
+        if member in self._open:
+            return env.now < env.progress[member].deadline(asked_at, PEER_DIFF_ACTIVE_US)
+        return env.now - asked_at < PEER_DIFF_ACTIVE_US
 
     def forget(self, member: int) -> None:
         """Discard a peer's query, for example because its connection has closed."""

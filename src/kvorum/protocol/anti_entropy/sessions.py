@@ -38,7 +38,7 @@ from typing import Final
 
 from kvorum.model.merkle import spans_of
 from kvorum.overrides import override
-from kvorum.protocol.anti_entropy.bulk_transfers import TRANSFER_US_MAX, WAIT_US
+from kvorum.protocol.anti_entropy.bulk_transfers import WAIT_US
 from kvorum.protocol.anti_entropy.comparison import Comparison
 from kvorum.protocol.anti_entropy.merkle_diff import MerkleDiff, ReplicaReader
 from kvorum.protocol.anti_entropy.region_inflow import NOTICE_INTERVAL_US
@@ -455,10 +455,7 @@ class AntiEntropy(Task):
         diff = session.diff
         if diff is not None:
             timeout = DIFF_TIMEOUT_US << min(session.failures, TIMEOUT_DOUBLINGS_MAX)
-            # The query's records may still be crossing a slow link.
-            congested_until = env.links[session.member].congested_until
-            transfer_us = min(congested_until - diff.progress_at, TRANSFER_US_MAX)
-            expires_at = diff.progress_at + max(timeout, transfer_us)
+            expires_at = env.progress[session.member].deadline(diff.progress_at, timeout)
             if env.now < expires_at:
                 session.schedule(expires_at)
                 return

@@ -255,7 +255,7 @@ class InboundSession(ConnectionSession):
         hello, connection = self._hello, self.connection
         if hello is None:
             return
-        if hello.wants_progress and not connection.paused:
+        if connection.wants_progress and not connection.paused:
             connection.send(encode(Progress(0, bytes_per_second)))
         if self.is_member:
             self.node.on_transfer(hello.member, bytes_per_second)
@@ -464,6 +464,7 @@ class InboundSession(ConnectionSession):
             connection.end()
             return
         self._hello = hello
+        connection.wants_progress = hello.wants_progress
         sessions.member_count += self.is_member
         if self.is_member:
             connection.tenant = ""

@@ -215,7 +215,8 @@ class ForwardSession(OutboundSession):
     @override
     def on_progress(self, bytes_per_second: int) -> None:
         super().on_progress(bytes_per_second)
-        self.node.forwarder.on_progress(self.target, bytes_per_second)
+        env = self.node.env
+        env.progress[self.target].forwarded.record(bytes_per_second, env.now)
 
     @override
     def on_frames(self, payloads: list[bytes]) -> None:

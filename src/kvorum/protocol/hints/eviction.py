@@ -15,7 +15,7 @@ from typing import Final
 from kvorum.model.records.record import LWW, order_of, record_flags, supersedes, values_offset
 from kvorum.model.records.stored_record import HEAD_BYTES, record_of
 from kvorum.protocol.hints.hint_store import Hints
-from kvorum.protocol.peer_queries import NoResponse
+from kvorum.protocol.peer_queries import QUERY_TIMEOUT_US, NoResponse
 from kvorum.protocol.replicas.partition_state import Partitions
 from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.shared_state import SharedState
@@ -24,7 +24,6 @@ from kvorum.wire.messages.handoff import CoverageQuery, CoverageResponse
 
 # No more hints are added to a query once their total size has reached this many bytes.
 BYTES_PER_QUERY_MAX: Final = 1 << 20
-RESPONSE_TIMEOUT_US: Final = 1_000_000  # How long to wait for the owners' responses.
 # If none of the hints for an owner could be evicted, that owner's hints are not examined again for
 # this long.
 SKIP_OWNER_US: Final = 5_000_000
@@ -118,7 +117,7 @@ class Eviction:
             return owner
         if sizes[owner] * 8 >= self._per_peer_max * THRESHOLD_EIGHTHS:
             return owner
-        return owner if hints.refused_at + RESPONSE_TIMEOUT_US >= shared.env.now else 0
+        return owner if hints.refused_at + QUERY_TIMEOUT_US >= shared.env.now else 0
 
     def _send_queries(self, owner: int) -> None:
         """Take the next hints for ``owner``, and ask which replicas already have those writes."""
@@ -155,7 +154,7 @@ class Eviction:
         self._queried_owner = owner
         self.queried_at = shared.env.now
         on_done = partial(self._on_results, queries)
-        shared.queries.ask_all(queries, CoverageResponse, RESPONSE_TIMEOUT_US, on_done)
+        shared.queries.ask_all(queries, CoverageResponse, on_done)
 
     def _on_results(
         self, queries: dict[int, CoverageQuery], results: dict[int, CoverageResponse | NoResponse]

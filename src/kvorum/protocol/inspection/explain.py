@@ -31,7 +31,6 @@ from kvorum.wire.messages import (
     LocalRecord,
 )
 
-EXPLAIN_TIMEOUT_US: Final = 1_000_000
 NO_RESPONSE_TEXTS: Final = {
     NoResponse.DISCONNECTED: "not connected",
     NoResponse.TIMED_OUT: "no answer within 1 s",
@@ -128,4 +127,4 @@ class Inspection:
                 client.send(encode(response))
 
         reads = {member: LocalRead(0, key) for member in members if member != shared.me}
-        shared.queries.ask_all(reads, LocalRecord, EXPLAIN_TIMEOUT_US, respond)
+        shared.queries.ask_all(reads, LocalRecord, respond)

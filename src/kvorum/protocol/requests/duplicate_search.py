@@ -31,7 +31,7 @@ from kvorum.wire.messages.retries import PutIdQuery, PutIdResponse
 
 # Native clients of earlier releases move a put to another node after 120 ms.
 DELAYED_AFTER_US: Final = 100_000
-QUERY_TIMEOUT_US: Final = 250_000
+SEARCH_TIMEOUT_US: Final = 250_000
 # The timeout for a put that such a client has already moved, and will soon move again.
 MOVED_TIMEOUT_US: Final = 50_000
 # How far a client's clock may be ahead when it decides whether a node was down before an add.
@@ -148,9 +148,10 @@ class DuplicateSearch:
             on_done(found)
 
         has_moved = put.retry_flags and put.flags & REPEATABLE
-        timeout_us = MOVED_TIMEOUT_US if has_moved else QUERY_TIMEOUT_US
+        timeout_us = MOVED_TIMEOUT_US if has_moved else SEARCH_TIMEOUT_US
         query = PutIdQuery(0, put.client_id, put.counter)
-        shared.queries.ask_all(dict.fromkeys(asked, query), PutIdResponse, timeout_us, conclude)
+        queries = dict.fromkeys(asked, query)
+        shared.queries.ask_all(queries, PutIdResponse, conclude, timeout_us, has_fallback=True)
 
     def on_query(self, member: int, query: PutIdQuery) -> PutIdResponse:
         known = (

@@ -19,8 +19,6 @@ from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages import TablesUpdate, TablesUpdated
 
-# How long to wait for the other members to report their record counts.
-RESPONSE_TIMEOUT_US: Final = 1_000_000
 # How long a completed count is reused for callers that cannot wait for a new one.
 CACHE_LIFETIME_US: Final = 10_000_000
 
@@ -66,7 +64,6 @@ class RecordCounter:
         shared.queries.ask_all(
             dict.fromkeys(local_members, query),
             TablesUpdated,
-            RESPONSE_TIMEOUT_US,
             lambda results: self._finish({shared.me: own, **results}),
         )
 

@@ -274,9 +274,7 @@ class Tables:
     def _send_change(self, member: int, change: _PendingChange) -> None:
         """Ask a member to merge a change. If it is not connected, ``on_open`` asks again."""
         on_result = partial(self._on_confirmation, member, change)
-        self._shared.queries.ask(
-            member, change.update, TablesUpdated, CONFIRM_TIMEOUT_US, on_result
-        )
+        self._shared.queries.ask(member, change.update, TablesUpdated, on_result)
 
     def _on_confirmation(
         self, member: int, change: _PendingChange, result: TablesUpdated | NoResponse

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from kvorum.features.atomic.history_handover import HistoryHandovers
-from kvorum.features.atomic.history_transfer import QUERY_TIMEOUT_US
+from kvorum.features.atomic.history_transfer import PAGE_TIMEOUT_US
 from kvorum.features.atomic.raft.log import NEVER
 from kvorum.wire.messages.log_history import HistoryOffer, HistoryOfferResponse
 from tests.support.fakes.recording import OneNode
@@ -41,7 +41,7 @@ def test_log_is_kept_until_every_owner_has_declined_it():
     one = FormerOwner()
     assert [one.handovers.is_done(0) for _ in range(2)] == [False, False]
     assert one.respond(needed_by=[3], silent=[4]) == [2, 3, 4]
-    one.advance(QUERY_TIMEOUT_US)
+    one.advance(PAGE_TIMEOUT_US)
     assert not one.handovers.is_done(0)
     assert one.respond() == [3, 4]
     one.handovers.on_topology([1])

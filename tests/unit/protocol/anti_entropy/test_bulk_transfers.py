@@ -9,7 +9,6 @@ from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_recor
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.anti_entropy.bulk_transfers import (
     CLAIM_US,
-    TRANSFER_US_MAX,
     WAIT_US,
     YIELD_US_MAX,
     BulkTransfers,
@@ -20,6 +19,7 @@ from kvorum.protocol.anti_entropy.responder import AntiEntropyResponder, DiffQue
 from kvorum.storage.flush import drain
 from kvorum.thresholds import REPAIR_BYTES_MAX
 from kvorum.wire.messages.anti_entropy import AntiEntropyDigest, RecordsQuery
+from kvorum.wire.progress import TRANSFER_US_MAX
 from tests.support.fakes.recording import OneNode
 from tests.support.fakes.wired_nodes import Cluster
 from tests.support.records import BOOK, PEN, dot, value

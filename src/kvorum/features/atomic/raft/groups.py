@@ -360,7 +360,8 @@ class RaftGroups:
         if link is None or not link.alive:
             return NO_LEADER_ID
         # A full link delays responses, and an election would void the entries on their way.
-        return NO_LEADER_ID if link.silent and self.env.now >= link.congested_until else leader_id
+        is_link_slow = link.progress.any_connection.is_advancing(self.env.now)
+        return NO_LEADER_ID if link.silent and not is_link_slow else leader_id
 
     def resend(self) -> bool:
         """Let the active leaders send outstanding entries. Return whether any work remains."""
