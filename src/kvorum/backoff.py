@@ -4,8 +4,13 @@ This module neither sleeps nor reads a clock, so it serves blocking, asyncio and
 """
 
 from collections.abc import Callable
+from typing import Final
 
 from kvorum.errors import Throttled
+
+# The default pauses of the client and the tools. The longest is short, because a user is waiting.
+FIRST_PAUSE_US: Final = 100_000
+LONGEST_PAUSE_US: Final = 1_000_000
 
 
 def doubled_pause_us(first_us: int, longest_us: int, doublings: int) -> int:
@@ -17,7 +22,10 @@ class Backoff:
     """Pauses that double after each failure, and that honor the wait of a ``Throttled`` error."""
 
     def __init__(
-        self, first_us: int, longest_us: int, random_below: Callable[[int], int] | None = None
+        self,
+        first_us: int = FIRST_PAUSE_US,
+        longest_us: int = LONGEST_PAUSE_US,
+        random_below: Callable[[int], int] | None = None,
     ) -> None:
         """With ``random_below``, each pause is shortened by up to half at random, so that clients
         that have failed together do not retry together.

@@ -5,14 +5,14 @@ A limit on the total time would fail on a busy machine, where work is slow but s
 
 import time
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final, Protocol, TypeVar
 
 from kvorum.backoff import Backoff
 from kvorum.errors import TRANSIENT_ERRORS, KvorumError
 from kvorum.operating_system import busy_seconds
 
-RETRY_DELAY_US: Final = 200_000
-RETRY_DELAY_SECONDS: Final = RETRY_DELAY_US / 1_000_000
+# By default, a tool fails after this long without progress.
+PROGRESS_TIMEOUT_SECONDS: Final = 60.0
 T = TypeVar("T")
 # A process counts as making progress each time it has used this much CPU time, including time spent
 # waiting for a core. An idle node takes a long time to use this much.
@@ -41,27 +41,63 @@ class ProgressTimeout:
         return now - self._since > self.seconds
 
 
+class Clock(Protocol):
+    """Tells the time and sleeps, in microseconds. ``client.runtime`` is a clock."""
+
+    def now(self) -> int: ...
+
+    def sleep(self, duration: int) -> None: ...
+
+
+class Retry:
+    """Pauses between the attempts of one job, for as long as the job makes progress."""
+
+    def __init__(self, clock: Clock | None, seconds: float = PROGRESS_TIMEOUT_SECONDS) -> None:
+        """Pass ``client.runtime``, so that the job can be simulated, or None for real time."""
+        self._clock = clock
+        self._backoff = Backoff()
+        self._remaining = 0
+        self._stalled_at = 0.0
+        self.seconds = seconds
+        # The time between the first and the latest failure since the last progress.
+        self.stalled_seconds = 0.0
+
+    def pause(self, *errors: BaseException, remaining: int = 0) -> bool:
+        """Sleep after a failed attempt and return True, or return False if it is time to give up.
+
+        ``errors`` are the errors of the attempt, which may ask for a longer pause. ``remaining``
+        counts the work that is left. When it changes, the timeout and the backoff start again.
+        """
+        now = time.monotonic() if self._clock is None else self._clock.now() / 1_000_000
+        if remaining != self._remaining or not self._backoff.is_retrying:
+            self._remaining, self._stalled_at = remaining, now
+            self._backoff.reset()
+        self.stalled_seconds = now - self._stalled_at
+        if self.stalled_seconds >= self.seconds:
+            return False
+        if self._clock is None:
+            time.sleep(self._backoff.next_pause_seconds(*errors))
+        else:
+            self._clock.sleep(self._backoff.next_pause_us(*errors))
+        return True
+
+
 def retry_transient(
     call: Callable[[], T],
-    seconds: float,
     on_first_error: Callable[[KvorumError], object] | None = None,
+    retried: tuple[type[KvorumError], ...] = TRANSIENT_ERRORS,
 ) -> T:
-    """Return the result of ``call``, and retry the call while it raises a transient error.
-
-    ``on_first_error`` is called with the first transient error. After ``seconds``, the latest
-    error is raised.
-    """
-    timeout = ProgressTimeout(seconds)
-    backoff = Backoff(RETRY_DELAY_US, RETRY_DELAY_US)
+    """Repeat ``call`` until it returns. At the timeout of ``Retry``, its last error is raised."""
+    retry = Retry(None)
     while True:
         try:
             return call()
-        except TRANSIENT_ERRORS as error:
-            if timeout.is_over():
-                raise
-            if on_first_error is not None and not backoff.is_retrying:
+        except retried as error:
+            if on_first_error is not None:
                 on_first_error(error)
-            time.sleep(backoff.next_pause_seconds(error))
+                on_first_error = None
+            if not retry.pause(error):
+                raise
 
 
 def work_done(pid: int) -> int:

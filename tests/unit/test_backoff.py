@@ -34,7 +34,7 @@ def test_pause_ends_at_the_deadline(left: int, pause: int) -> None:
 def test_tools_wait_for_a_rate_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     pauses: list[float] = []
     monkeypatch.setattr("time.sleep", pauses.append)
-    assert retry.retry_transient(Mock(side_effect=[Throttled("", 9000), "done"]), 60) == "done"
+    assert retry.retry_transient(Mock(side_effect=[Throttled("", 9000), "done"])) == "done"
     assert pauses == [9.0]
 
 

@@ -1,14 +1,16 @@
-"""Timeouts that restart whenever there is progress."""
+"""Retries and timeouts that restart whenever there is progress."""
 
 import os
 import time
 from itertools import count
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from kvorum import operating_system
-from kvorum.retry import ProgressTimeout, work_done
+from kvorum.errors import BadRequest, Overloaded, Throttled
+from kvorum.retry import ProgressTimeout, Retry, retry_transient, work_done
 from tests.support.requirements import requires
 
 
@@ -20,6 +22,49 @@ def test_progress_timeout_counts_only_time_without_progress(
     two_seconds = ProgressTimeout(2)
     expired = [two_seconds.is_over(state) for state in "aabbbccccc"]
     assert expired == [False] * 8 + [True] * 2
+
+
+@pytest.fixture
+def pauses(monkeypatch: pytest.MonkeyPatch) -> list[float]:
+    """The pauses so far, in seconds. The system's clock advances only by them."""
+    slept: list[float] = []
+    monkeypatch.setattr(time, "sleep", slept.append)
+    monkeypatch.setattr(time, "monotonic", lambda: sum(slept))
+    return slept
+
+
+def test_retry_backs_off_and_gives_up_without_progress(pauses: list[float]) -> None:
+    retry = Retry(None, seconds=3)
+    assert [retry.pause() for _ in range(7)] == [True] * 6 + [False]
+    assert pauses == [0.1, 0.2, 0.4, 0.8, 1.0, 1.0]
+
+
+def test_progress_restarts_the_timeout_and_the_backoff(pauses: list[float]) -> None:
+    retry = Retry(None, seconds=1)
+    assert all(retry.pause(remaining=left) for left in range(50, 0, -1) for _ in range(2))
+    assert pauses == [0.1, 0.2] * 50
+
+
+def test_work_before_the_first_failure_does_not_count_as_a_stall(pauses: list[float]) -> None:
+    retry = Retry(None, seconds=1)
+    pauses.append(100)
+    assert retry.pause()
+
+
+def test_call_is_repeated_until_the_timeout_and_reported_once(pauses: list[float]) -> None:
+    reported: list[Exception] = []
+    error = Overloaded("full")
+    with pytest.raises(Overloaded):
+        retry_transient(Mock(side_effect=error), reported.append)
+    assert (int(sum(pauses)), reported) == (60, [error])
+
+
+def test_call_is_not_repeated_after_other_errors(pauses: list[float]) -> None:
+    with pytest.raises(BadRequest):
+        retry_transient(Mock(side_effect=BadRequest("no")))
+    with pytest.raises(Overloaded):
+        retry_transient(Mock(side_effect=Overloaded("full")), retried=(Throttled,))
+    assert not pauses
 
 
 def test_cpu_time_of_a_process_counts_as_progress() -> None:

@@ -12,7 +12,6 @@ report errors.
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
-from kvorum.backoff import Backoff
 from kvorum.backup.data_file import BackupRow
 from kvorum.backup.restore_buffer import RestoreBuffer
 from kvorum.backup.restore_order import POSITION_BITS, Positioned, sorted_bands
@@ -24,7 +23,7 @@ from kvorum.client.sync_client import Client
 from kvorum.errors import TRANSIENT_ERRORS, CommandFailed, KvorumError
 from kvorum.model.key_hashing import SORT_KEY_OFFSET, begin_hash, blake2b
 from kvorum.model.records.merge import dot_set_of, encode, values_by_dot
-from kvorum.retry import ProgressTimeout
+from kvorum.retry import Retry
 from kvorum.thresholds import RESTORE_RUN_RECORDS
 from kvorum.wire.client_frames import TOMBSTONE, WHOLE_RECORD
 from kvorum.wire.messages.backup import RUN_BYTES_MAX, RUN_ROWS_MAX, RestoreAnswer, RestoreQuery
@@ -39,8 +38,6 @@ PUTS_PER_STEP: Final = 2_000
 # A record of more than this many bytes is split, and each of its siblings is restored by a separate
 # write.
 PART_BYTES: Final = 1 << 20
-PROGRESS_TIMEOUT_SECONDS: Final = 60.0  # The restore fails after this long without progress.
-PAUSE_US: Final = 200_000
 
 
 class RecordWriter:
@@ -119,8 +116,7 @@ class RecordWriter:
 
     def _put_all(self, table: str, rows: list[BackupRow]) -> None:
         """Put records. Transient failures are retried for as long as the restore makes progress."""
-        timeout = ProgressTimeout(PROGRESS_TIMEOUT_SECONDS, self._client.runtime.now)
-        backoff = Backoff(PAUSE_US, PAUSE_US)
+        retry = Retry(self._client.runtime)
         remaining = [(row, part) for row in rows for part in split_record(row.record)]
         while remaining:
             results = self._client.runtime.run_many(
@@ -135,14 +131,12 @@ class RecordWriter:
                 elif isinstance(result, KvorumError):
                     key = write[0].partition_key
                     raise CommandFailed(f"the record of {key!r} cannot be written: {result}")
-            if failed and timeout.is_over(len(failed)):
+            if failed and not retry.pause(*errors, remaining=len(failed)):
                 raise CommandFailed(
                     f"{errors[-1]}. {self.written:,} records had been written; run the same "
                     "command again when the cluster is healthy"
                 )
             remaining = failed
-            if remaining:
-                self._client.runtime.sleep(backoff.next_pause_us(*errors))
 
 
 def _runs(rows: list[BackupRow]) -> Iterator[list[BackupRow]]:

@@ -20,7 +20,7 @@ from kvorum.backup.data_file import BackupRow
 from kvorum.backup.expired_values import expires
 from kvorum.backup.manifest import BackupTable
 from kvorum.backup.quorums import Quorums
-from kvorum.backup.record_writer import PAUSE_US, PROGRESS_TIMEOUT_SECONDS, RecordWriter
+from kvorum.backup.record_writer import RecordWriter
 from kvorum.backup.repository import Backup
 from kvorum.backup.state import BackupState
 from kvorum.backup.trigger_state import with_new_table_ids
@@ -37,7 +37,7 @@ from kvorum.model.records.liveness import is_live
 from kvorum.model.table_options import BASIC_OPTIONS, FIXED_FOR_ATOMIC, TableOptions
 from kvorum.model.table_owners import RESTORED_NAME_MAX
 from kvorum.model.tables import DEFAULT_TABLE, TABLE_NAME
-from kvorum.retry import ProgressTimeout
+from kvorum.retry import Retry
 from kvorum.wire.messages import OptionsRestore, TableAnswer, TableSet
 from kvorum.wire.messages.backup import HashesAnswer, HashesQuery
 from kvorum.wire.messages.dynamodb import DynamoQuery
@@ -216,7 +216,7 @@ class Restore:
 
     def _is_empty(self) -> bool:
         """Return whether no node stores any record, not even a tombstone."""
-        timeout = ProgressTimeout(PROGRESS_TIMEOUT_SECONDS, self._client.runtime.now)
+        retry = Retry(self._client.runtime)
         remaining = [
             (candidate, owned)
             for view in views_of(self._client.topology)
@@ -232,14 +232,12 @@ class Restore:
                 return False
             if response.partitions == owned:
                 remaining.pop(0)
-            elif timeout.is_over():
+            elif not retry.pause(remaining=len(remaining)):
                 raise CommandFailed(
                     f"cannot verify that the cluster is empty, because node {member.name} "
                     "does not know yet whether it has records. Run the same command again "
                     "later"
                 )
-            else:
-                self._client.runtime.sleep(PAUSE_US)
         return True
 
     def _create(self, table: BackupTable, name: str) -> str:
@@ -309,7 +307,7 @@ class Restore:
 
         The list can come from a node that was unreachable while these tables were created.
         """
-        timeout = ProgressTimeout(PROGRESS_TIMEOUT_SECONDS, self._client.runtime.now)
+        retry = Retry(self._client.runtime)
         while True:
             existing = self._client.tables()
             # Ignore the suffix of a DynamoDB storage table's name, which a restore can change.
@@ -317,12 +315,11 @@ class Restore:
             missing = [name for name in names if (parse_storage_name(name) or name) not in listed]
             if not missing:
                 return existing
-            if timeout.is_over():
+            if not retry.pause():
                 raise CommandFailed(
                     f"the new table {min(missing)!r} was dropped, or has not reached all nodes; "
                     "run the same command again when the cluster is healthy"
                 )
-            self._client.runtime.sleep(PAUSE_US)
 
     def _rows(self, targets: dict[str, str]) -> Iterator[tuple[str, BackupRow]]:
         by_id = {bytes.fromhex(table_id): name for table_id, name in targets.items()}

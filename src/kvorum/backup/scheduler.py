@@ -17,8 +17,8 @@ from kvorum.errors import BadRequest, InUse, KvorumError, NotAllowed, SettingsIn
 # How often to check the clock while waiting, because it may jump or the machine may be suspended.
 CLOCK_CHECK_INTERVAL: Final = timedelta(seconds=30)
 # Delay before the first retry. It doubles after each further failure.
-FIRST_PAUSE_US: Final = 10_000_000
-LONGEST_PAUSE_US: Final = 600_000_000
+FAILED_BACKUP_PAUSE_US: Final = 10_000_000
+FAILED_BACKUP_PAUSE_MAX_US: Final = 600_000_000
 
 
 class BackupScheduler:
@@ -55,7 +55,7 @@ class BackupScheduler:
         attempt. Other errors are raised.
         """
         due = self._first_due()
-        backoff = Backoff(FIRST_PAUSE_US, LONGEST_PAUSE_US)
+        backoff = Backoff(FAILED_BACKUP_PAUSE_US, FAILED_BACKUP_PAUSE_MAX_US)
         while True:
             self._wait_until(due)
             began = self._now()

@@ -21,15 +21,13 @@ from kvorum.model.cluster.regions import entries_of, holders
 from kvorum.model.cluster.topology import FOUNDING_FORMAT, PartitionEntry, Topology
 from kvorum.model.merkle import LEAF_BYTES, LEAVES
 from kvorum.model.placement.legacy_fallbacks import entries_with_fallbacks
-from kvorum.retry import ProgressTimeout
+from kvorum.retry import ProgressTimeout, Retry
 from kvorum.wire.messages.backup import HashesAnswer, HashesQuery
 
 # Timeout for a hash request, which a node can serve without reading records.
 HASHES_TIMEOUT_US: Final = 3_000_000
-MAJORITY_TIMEOUT_SECONDS: Final = 60.0  # How long to wait for a majority of the owners.
 # How long to wait for nodes to apply their Raft logs, which may need a leader election.
 DRAIN_TIMEOUT_SECONDS: Final = 30.0
-PAUSE_US: Final = 200_000
 # After this many attempts, the backup continues although too few nodes of a region respond.
 REGION_ATTEMPTS: Final = 3
 # After a node fails to respond, the backup sends it no requests for this long.
@@ -122,7 +120,7 @@ class Surveyor:
         Raises ``CommandFailed`` if no majority of the owners responds in the client's region.
         """
         client = self._client
-        majority_timeout = ProgressTimeout(MAJORITY_TIMEOUT_SECONDS, client.runtime.now)
+        retry = Retry(client.runtime)
         drain_timeout = ProgressTimeout(DRAIN_TIMEOUT_SECONDS, client.runtime.now)
         awaited: set[str] = set()
         attempts = 0
@@ -136,8 +134,6 @@ class Surveyor:
             awaited -= self._skipped_regions
             is_draining = any(each.draining for each in surveys.values())
             if problem:
-                if attempts > 1 and majority_timeout.is_over():
-                    raise CommandFailed(problem)
                 awaited.add(self.region)
             elif not awaited or (
                 attempts >= REGION_ATTEMPTS and (not is_draining or drain_timeout.is_over())
@@ -146,7 +142,8 @@ class Surveyor:
                 return surveys
             if attempts > 1:
                 on_wait()
-                client.runtime.sleep(PAUSE_US)
+                if not retry.pause() and problem:
+                    raise CommandFailed(problem)
                 self._ask({0: make_topology_request()})
 
     def _missing_majority(self, surveys: dict[int, Survey]) -> str:

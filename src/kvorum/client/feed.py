@@ -38,7 +38,6 @@ SAVE_INTERVAL_US: Final = 1_000_000
 SAVE_TIMEOUT_US: Final = 3_000_000
 SAVE_RETRY_INTERVAL_US: Final = 5_000_000
 FIRST_RETRY_PAUSE_US: Final = 50_000
-LONGEST_RETRY_PAUSE_US: Final = 1_000_000
 
 T = TypeVar("T")
 logger: Final = logging.getLogger("kvorum.changes")
@@ -70,7 +69,7 @@ class Reader(Generic[V]):
         self._save_postponed_until = 0
         # The position that could not be saved when the feed was closed, if any.
         self._abandoned_position: list[int] | None = None
-        self._backoff = Backoff(FIRST_RETRY_PAUSE_US, LONGEST_RETRY_PAUSE_US, runtime.random_below)
+        self._backoff = Backoff(FIRST_RETRY_PAUSE_US, random_below=runtime.random_below)
 
     def start(self, retry: bool) -> None:
         """Determine the position from which a consumer without a name receives changes.

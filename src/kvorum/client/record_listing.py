@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
-from kvorum.backoff import Backoff
+from kvorum.backoff import FIRST_PAUSE_US, Backoff
 from kvorum.client.arguments import BYTES, Codec, Key, quorum
 from kvorum.client.listing import ATTEMPTS, Listing, Record, key_of
 from kvorum.client.ops.control_requests import ControlRequest
@@ -53,7 +53,6 @@ SPARSE_FRACTION: Final = 64
 READ_FIRST_COUNT: Final = 32  # Records to get in the first batch, when their size is unknown.
 READ_COUNT_MAX: Final = 1000
 READ_BYTES: Final = 8 << 20  # Target size of the values of one batch of gets.
-THROTTLED_PAUSE_MIN_US: Final = 100_000
 
 # A partition key, a sort key, and either a get response from a page or the result of a get.
 ReadRow = tuple[bytes, bytes, bytes | Found[Any]]
@@ -211,7 +210,7 @@ class RecordWalk:
         self._pages: list[PageRequest] = []
         self._gets: list[Get[Any]] = []
         self._throttled_rounds = 0  # Consecutive rounds that a rate limit has left without result.
-        self._backoff = Backoff(THROTTLED_PAUSE_MIN_US, THROTTLED_PAUSE_MIN_US)
+        self._backoff = Backoff(longest_us=FIRST_PAUSE_US)
         self.pause_us = 0
 
     def next_requests(self, routes: Routes) -> list[Request[Any]]:

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from kvorum.backoff import Backoff
+from kvorum.backoff import FIRST_PAUSE_US, Backoff
 from kvorum.errors import Later, TriggerFailed
 from kvorum.triggers.dead_letters import DeadLetter
 from kvorum.triggers.event import Event
@@ -21,12 +21,12 @@ from kvorum.triggers.targets.target import PartialFailure, Rejected, Target, tex
 
 QUICK_ATTEMPTS: Final = 5
 STREAK_MAX: Final = 20
-FIRST_PAUSE_US: Final = 100_000
-LONGEST_PAUSE_US: Final = 30_000_000
+# A target belongs to someone else and may be down for hours, so its retries become rare.
+TARGET_PAUSE_MAX_US: Final = 30_000_000
 
 
 def new_backoff() -> Backoff:
-    return Backoff(FIRST_PAUSE_US, LONGEST_PAUSE_US)
+    return Backoff(FIRST_PAUSE_US, TARGET_PAUSE_MAX_US)
 
 
 @dataclass
@@ -95,7 +95,7 @@ class Delivery:
                 if backoff.reset():
                     logger.info("the target is available again")
                 return None
-            if pause in (FIRST_PAUSE_US, LONGEST_PAUSE_US):
+            if pause in (FIRST_PAUSE_US, TARGET_PAUSE_MAX_US):
                 logger.warning("the target is unavailable, so the trigger retries: %s", reason)
             self._pacing.pause(pause)
 

@@ -2,16 +2,13 @@
 
 from collections.abc import Callable
 from threading import Event
-from typing import Final, TypeVar
+from typing import TypeVar
 
 from kvorum.backoff import Backoff
 from kvorum.client.sync_client import Client
 from kvorum.client.telemetry.untraced import untraced
 from kvorum.errors import TRANSIENT_ERRORS
 from kvorum.triggers.log import logger
-
-FIRST_PAUSE_US: Final = 100_000
-LONGEST_PAUSE_US: Final = 500_000
 
 T = TypeVar("T")
 
@@ -26,7 +23,7 @@ class Pacing:
     def __init__(self, client: Client, stop: Event) -> None:
         self._client = client
         self._stop = stop
-        self._backoff = Backoff(FIRST_PAUSE_US, LONGEST_PAUSE_US)
+        self._backoff = Backoff()
 
     def now(self) -> int:
         return self._client.runtime.now()

@@ -1,10 +1,12 @@
 """A bucket on loopback, each kind of backup location, and commands on a simulated cluster."""
 
 from datetime import UTC, datetime
+from functools import partial
 
 import pytest
 
-from kvorum.backup.stores import bucket_client, leases
+from kvorum.backoff import Backoff
+from kvorum.backup.stores import leases
 from kvorum.backup.stores.key import create_key
 from kvorum.cli.data.backup_location import open_location
 from kvorum.testing import Cluster
@@ -25,7 +27,7 @@ def s3():
 @pytest.fixture
 def bucket(s3, monkeypatch):
     """The URL of a prefix in a new bucket."""
-    monkeypatch.setattr(bucket_client, "FIRST_PAUSE_US", 1_000)
+    monkeypatch.setattr("kvorum.retry.Backoff", partial(Backoff, first_us=1_000))
     monkeypatch.setattr(leases, "RENEW_SECONDS", 0.5)
     return s3.new_bucket(monkeypatch)
 

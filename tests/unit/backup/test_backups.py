@@ -26,6 +26,7 @@ from kvorum.model.records.merge import merge
 from kvorum.model.records.record import first_record
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record, record_of
 from kvorum.model.tables import DEFAULT_TABLE_ID
+from kvorum.retry import Retry
 from kvorum.testing import Cluster, clients
 from tests.support.records import dot, value
 
@@ -131,7 +132,7 @@ def test_backup_needs_a_majority_of_owners_by_default(
     assert records_in(tmp_path) == stored_records(cluster)
     assert asked.count((2, "HashesQuery")) == 1, "it is waited for again and again"
     cluster.kill("c")
-    monkeypatch.setattr(survey, "MAJORITY_TIMEOUT_SECONDS", 0)
+    monkeypatch.setattr(survey, "Retry", lambda clock: Retry(clock, seconds=0))
     with pytest.raises(CommandFailed, match=r"2 of the 3 .*--incomplete"):
         back_up(client, tmp_path)
     assert back_up(client, tmp_path, allow_incomplete=True).partitions_short == 16

@@ -10,7 +10,7 @@ from kvorum.backup.continuous.log_file import Base, BaseId
 from kvorum.backup.continuous.log_reader import StoredLog
 from kvorum.backup.manifest import BackupTable
 
-LONGEST_PAUSE_US: Final = 3_600_000_000
+FAILED_BASE_PAUSE_MAX_US: Final = 3_600_000_000
 LONGEST_PAUSE_IN_GAP_US: Final = 60_000_000
 DAY_US: Final = 86_400_000_000
 LONGEST_KEEP: Final = timedelta(days=35)  # A longer --keep does not make bases rarer.
@@ -42,7 +42,7 @@ class BaseSchedule:
         kept_days = min(keep or LONGEST_KEEP, LONGEST_KEEP).days
         self.longest_us = interval_us or (kept_days + 1) * DAY_US
         self.outgrown: BaseId | None = None  # The base whose log was found to have outgrown it.
-        self._backoff = Backoff(first_pause_us, min(self._shortest_us, LONGEST_PAUSE_US))
+        self._backoff = Backoff(first_pause_us, min(self._shortest_us, FAILED_BASE_PAUSE_MAX_US))
         self._ended_at = 0
         self._pause_us = 0
 

@@ -6,7 +6,7 @@ from datetime import datetime
 from functools import partial
 from typing import Final
 
-from kvorum.backoff import Backoff
+from kvorum.backoff import LONGEST_PAUSE_US, Backoff
 from kvorum.backup.continuous.events import ServiceEvents
 from kvorum.backup.continuous.jobs import start_job
 from kvorum.backup.continuous.log_builder import PackedFile
@@ -22,8 +22,12 @@ from kvorum.backup.service_claim import RestartRequired, ServiceClaim
 from kvorum.client.sync_client import Client
 from kvorum.errors import CommandFailed, InUse
 
-FIRST_PAUSE_US: Final = 1_000_000
-LONGEST_PAUSE_US: Final = 8_000_000
+# The service reports every failed attempt, so its pauses are longer than the default.
+SERVICE_PAUSE_MAX_US: Final = 8_000_000
+
+
+def service_backoff() -> Backoff:
+    return Backoff(LONGEST_PAUSE_US, SERVICE_PAUSE_MAX_US)
 
 
 class LogSaver:
@@ -84,7 +88,7 @@ class LogSaver:
                 self._events.on_coverage(verdict)
 
     def _write(self, file: PackedFile) -> None:
-        backoff = Backoff(FIRST_PAUSE_US, LONGEST_PAUSE_US)
+        backoff = service_backoff()
         while True:
             try:
                 self._claim.check()

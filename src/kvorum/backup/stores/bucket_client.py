@@ -6,23 +6,20 @@ from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime, timedelta
 from itertools import chain
-from time import monotonic, sleep
 from typing import Final, NamedTuple, TypeVar
 
 import obstore.store
 from obstore.exceptions import BaseError
 
-from kvorum.backoff import Backoff
 from kvorum.backup.stores.bucket_errors import BucketRefused, ChecksumRequired, convert, summary
 from kvorum.backup.stores.providers import BucketUrl, Provider, find_provider
 from kvorum.backup.stores.store import BucketDenied, BucketUnavailable
 from kvorum.errors import CommandFailed, SettingsInvalid
+from kvorum.retry import Retry
 
 REQUEST_TIMEOUT_SECONDS: Final = 60.0  # This includes the upload of one piece of a data file.
 # A request is repeated for this long after its first failure.
 RETRY_SECONDS: Final = 20.0
-FIRST_PAUSE_US: Final = 100_000
-LONGEST_PAUSE_US: Final = 4_000_000
 RECONNECTS_MAX: Final = 2  # One request may need both new credentials and a checksum.
 # obstore raises NotImplementedError for an operation that a store does not support.
 OBSTORE_ERRORS: Final = (BaseError, OSError, NotImplementedError, ValueError)
@@ -90,8 +87,7 @@ class BucketClient:
             return self._provider != used
 
     def _send(self, name: str, request: Callable[[], T]) -> T:
-        backoff = Backoff(FIRST_PAUSE_US, LONGEST_PAUSE_US)
-        deadline = None
+        retry = Retry(None, RETRY_SECONDS)
         reconnects_left = RECONNECTS_MAX
         while True:
             provider = self._provider
@@ -104,10 +100,8 @@ class BucketClient:
             if is_refusal and reconnects_left and self._reconnect(provider, failure):
                 reconnects_left -= 1
                 continue
-            deadline = deadline or monotonic() + RETRY_SECONDS
-            if not isinstance(failure, BucketUnavailable) or monotonic() >= deadline:
+            if not isinstance(failure, BucketUnavailable) or not retry.pause():
                 raise failure
-            sleep(backoff.next_pause_seconds())
 
     def create(self, name: str, data: bytes) -> None:
         try:

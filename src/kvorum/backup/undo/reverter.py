@@ -6,7 +6,6 @@ from enum import Enum
 from time import time_ns
 from typing import Any, Final, NamedTuple
 
-from kvorum.backoff import Backoff
 from kvorum.backup.undo.contents import Contents
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.ops.requests import Request
@@ -20,15 +19,12 @@ from kvorum.errors import (
     TooLarge,
 )
 from kvorum.model.quorum import Resolution
-from kvorum.retry import ProgressTimeout
+from kvorum.retry import Retry
 from kvorum.wire.messages.backup import HashesAnswer, HashesQuery
 
 BATCH_KEYS: Final = 256
 BATCH_BYTES: Final = 4 << 20
 REQUESTS_IN_FLIGHT: Final = 64
-PROGRESS_TIMEOUT_SECONDS: Final = 60.0
-FIRST_PAUSE_US: Final = 20_000
-LONGEST_PAUSE_US: Final = 1_000_000
 
 
 class KeyChange(NamedTuple):
@@ -159,8 +155,7 @@ class Reverter:
 
     def _run_batch(self, remaining: list[KeyChange], dry_run: bool) -> Iterator[KeyResult]:
         """Process keys until each has a result. Every retry starts with a new read."""
-        timeout = ProgressTimeout(PROGRESS_TIMEOUT_SECONDS, self._client.runtime.now)
-        backoff = Backoff(FIRST_PAUSE_US, LONGEST_PAUSE_US)
+        retry = Retry(self._client.runtime)
         while remaining:
             attempts = self._attempt(remaining, dry_run)
             yield from (result for result in attempts.values() if isinstance(result, KeyResult))
@@ -173,13 +168,11 @@ class Reverter:
                 if not isinstance(error, (*TRANSIENT_ERRORS, Conflict)):
                     raise error
             remaining = list(errors)
-            if remaining and timeout.is_over(len(remaining)):
+            if remaining and not retry.pause(*errors.values(), remaining=len(remaining)):
                 raise CommandFailed(
-                    f"the undo has made no progress for {timeout.seconds:g} s: "
+                    f"the undo has made no progress for {retry.seconds:g} s: "
                     f"{errors[remaining[0]]}. `kvorum status` shows the nodes that need attention"
                 )
-            if remaining:
-                self._client.runtime.sleep(backoff.next_pause_us(*errors.values()))
 
     def _attempt(
         self, changes: list[KeyChange], dry_run: bool

@@ -62,8 +62,6 @@ from kvorum.retry import retry_transient
 POLL_INTERVAL_SECONDS: Final = 1.0
 # The interval between progress lines when standard error is not a terminal.
 PROGRESS_LINE_INTERVAL_SECONDS: Final = 10.0
-# The command stops showing progress and fails if no node responds for this long.
-NO_RESPONSE_TIMEOUT_SECONDS: Final = 60.0
 
 MemberName = Annotated[str, "NAME", "The name of the node."]
 FewerCopies = Annotated[
@@ -237,7 +235,6 @@ def watch_moves(
     while True:
         topology = retry_transient(
             client.learn_topology,
-            NO_RESPONSE_TIMEOUT_SECONDS,
             lambda error: out.progress(f"no response, retrying: {error}"),
         )
         if is_over(topology):

@@ -59,7 +59,6 @@ from kvorum.wire.messages import UNEQUAL, StatusAnswer
 TABLES_SHOWN: Final = 5
 # The pause between two restart checks starts short, because a node is often ready almost at once.
 CHECK_PAUSE_FIRST_US: Final = 50_000
-CHECK_PAUSE_MAX_US: Final = 1_000_000
 STYLES: Final[dict[NodeState, str]] = {
     "no answer": RED,
     "takes no writes": RED,
@@ -109,7 +108,7 @@ def status(
 def _check(nodes: str, wait_seconds: float) -> int:
     """Repeat the restart check until it passes or the time is up, and return the exit code."""
     deadline = monotonic() + wait_seconds
-    backoff = Backoff(CHECK_PAUSE_FIRST_US, CHECK_PAUSE_MAX_US)
+    backoff = Backoff(CHECK_PAUSE_FIRST_US)
     result = _check_once(nodes)
     while not result.safe and (remaining := deadline - monotonic()) > 0:
         out.progress(f"waiting: {result.reasons[0]}")

@@ -9,9 +9,9 @@ from typing import Final
 
 import kvorum
 from kvorum.admin.json_views import duration_text
-from kvorum.backoff import Backoff
 from kvorum.backup.continuous.events import ServiceEvents
 from kvorum.backup.continuous.log_file import Verdict
+from kvorum.backup.continuous.log_saver import service_backoff
 from kvorum.backup.continuous.losses import DataLoss
 from kvorum.backup.continuous.periods import MICROSECOND, GapCause, local_text
 from kvorum.backup.continuous.service import ContinuousBackup, Intervals
@@ -33,8 +33,6 @@ from kvorum.client.sync_client import Client
 from kvorum.errors import TRANSIENT_ERRORS, KvorumError
 from kvorum.overrides import override
 
-FIRST_PAUSE_US: Final = 1_000_000
-LONGEST_PAUSE_US: Final = 30_000_000
 STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
 
 
@@ -122,7 +120,7 @@ def run_service(
 
 def _connect(nodes: str) -> Client:
     """Wait for the cluster, which may start later than the service."""
-    backoff = Backoff(FIRST_PAUSE_US, LONGEST_PAUSE_US)
+    backoff = service_backoff()
     while True:
         try:
             return connect_to(nodes)

@@ -2,13 +2,12 @@
 
 import os
 from collections.abc import Iterator
+from functools import partial
 from itertools import groupby
-from time import sleep
-from typing import Any, Final
+from typing import Any
 
 import msgspec
 
-from kvorum.backoff import Backoff
 from kvorum.client.dynamodb import DynamoRequest, Item, ItemTable, Page, body_of
 from kvorum.client.inspection_results import TableDescription, describe_tables
 from kvorum.client.ops.control_requests import make_table_request
@@ -18,12 +17,8 @@ from kvorum.errors import BadRequest, Throttled, UnknownTable
 from kvorum.model.dynamodb_names import PREFIX, parse_storage_name
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import TABLE_NAME
-from kvorum.retry import ProgressTimeout
+from kvorum.retry import retry_transient
 from kvorum.wire.messages import TableAnswer
-
-FIRST_PAUSE_US: Final = 100_000
-LONGEST_PAUSE_US: Final = 1_000_000
-THROTTLED_TIMEOUT_SECONDS: Final = 60.0
 
 
 def new_call_id() -> str:
@@ -80,17 +75,9 @@ def get_item(client: Client, table: ItemTable, key: bytes, sort_key: bytes) -> I
 
 def _items(client: Client, operation: str, request: dict[str, Any]) -> Iterator[Item]:
     """Yield the items of all pages of a Scan or Query, retrying throttled requests."""
-    timeout = ProgressTimeout(THROTTLED_TIMEOUT_SECONDS)
-    backoff = Backoff(FIRST_PAUSE_US, LONGEST_PAUSE_US)
     while True:
-        try:
-            page = msgspec.json.decode(run_operation(client, operation, request), type=Page)
-        except Throttled as error:
-            if timeout.is_over(request.get("ExclusiveStartKey")):
-                raise
-            sleep(backoff.next_pause_seconds(error))
-            continue
-        backoff.reset()
+        read = partial(run_operation, client, operation, request)
+        page = msgspec.json.decode(retry_transient(read, retried=(Throttled,)), type=Page)
         yield from page.items
         if page.last_evaluated_key is None:
             return

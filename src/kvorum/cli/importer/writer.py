@@ -7,13 +7,12 @@ a group is written. Puts that fail with a transient error are retried.
 
 from collections.abc import Callable, Iterator
 from itertools import chain, islice
-from time import monotonic, sleep, time_ns
+from time import monotonic, time_ns
 from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
 
-from kvorum.backoff import Backoff
 from kvorum.cli.importer.readers import BadRow
 from kvorum.cli.importer.row_mapping import Row, RowValue
 from kvorum.client.api.crdt_types import counter_change
@@ -29,17 +28,15 @@ from kvorum.errors import (
     TooManySiblings,
     UnknownTable,
 )
+from kvorum.retry import PROGRESS_TIMEOUT_SECONDS, Retry
 from kvorum.wire.client_frames import ABSOLUTE_EXPIRY, READ_FIRST
 
+# After its first write, an import waits long enough for an operator to react. Before that, the
+# cluster may never accept a write, for example if it has too few nodes for the table's quorum.
 STALL_TIMEOUT_SECONDS: Final = 600.0
-# How long to keep retrying if the cluster has not accepted any record yet. After the first accepted
-# record, a longer timeout applies.
-FIRST_WRITE_TIMEOUT_SECONDS: Final = 60.0
 # Tell the user when the cluster has accepted no writes for this long. Shorter pauses are not
 # reported, because a restarting node needs a few seconds.
 REPORT_STALL_AFTER_SECONDS: Final = 10.0
-FIRST_PAUSE_US: Final = 100_000
-LONGEST_PAUSE_US: Final = 5_000_000
 GROUP_ROWS: Final = 250  # Rows are deduplicated by key within groups of this size.
 # Rows are written in steps, after each of which the progress can be saved. A step starts new puts
 # for at most this long, and then waits for them to complete.
@@ -81,48 +78,6 @@ class ClusterFailed(CommandFailed):
         self.reason = reason
 
 
-class StallBackoff:
-    """Exponential backoff for periods in which the cluster accepts no writes.
-
-    Nodes may be restarting or overloaded, so the import waits long enough for an operator to react,
-    and fails only after ``STALL_TIMEOUT_SECONDS`` without progress. The timeout is shorter before
-    the first successful write, because the cluster may never accept one, for example if the table
-    requires more replicas than there are nodes.
-    """
-
-    def __init__(self, notify: Callable[[str], object]) -> None:
-        self._notify = notify
-        # When the cluster stopped accepting writes, or 0 if it is accepting them.
-        self._since = 0.0
-        self._is_reported = False
-        self._backoff = Backoff(FIRST_PAUSE_US, LONGEST_PAUSE_US)
-
-    def reset(self) -> None:
-        """Reset the backoff, because the cluster has accepted rows."""
-        if self._is_reported:
-            self._notify("the cluster is accepting writes again")
-        self._since, self._is_reported = 0.0, False
-        self._backoff.reset()
-
-    def pause(self, line: int, error: KvorumError, has_written: bool) -> None:
-        """Sleep before the row on ``line`` is retried.
-
-        Raises ``ClusterFailed`` if there has been no progress for too long. ``has_written`` tells
-        whether this import has written any record yet.
-        """
-        now = monotonic()
-        self._since = self._since or now
-        timeout_seconds = STALL_TIMEOUT_SECONDS if has_written else FIRST_WRITE_TIMEOUT_SECONDS
-        if now - self._since > timeout_seconds:
-            raise ClusterFailed(
-                line, f"the cluster accepted no writes for {timeout_seconds:g} s: {error}"
-            )
-        if now - self._since >= REPORT_STALL_AFTER_SECONDS and not self._is_reported:
-            self._is_reported = True
-            self._notify(f"waiting for the cluster: {error}")
-        sleep(self._backoff.next_pause_seconds(error))
-
-
 class RowWriter:
     """Writes rows to a native table, and counts the outcomes."""
 
@@ -139,7 +94,7 @@ class RowWriter:
         self._table = table
         self._has_counters = has_counters
         self._show = show  # Called with the approximate number of rows written.
-        self._backoff = StallBackoff(notify)
+        self._notify = notify
         self._written: set[int] = set()  # Hashes of the keys written so far, up to a limit.
         self._line = done.line  # The line of the last row that was read.
         # The error that stopped the reading of the file, if any.
@@ -159,19 +114,36 @@ class RowWriter:
         while refused:
             # The cluster has just rejected writes, so retry a single row first, and send more rows
             # after each success.
-            first, error = refused[0]
             if count == 1:
-                self._backoff.pause(first.line, error, self.done.written > 0)
-            refused_again = self._write_once(row for row, _ in refused[:count])
-            if len(refused_again) < min(count, len(refused)):
-                self._backoff.reset()
-            refused = refused[count:] + refused_again
-            count = 1 if refused_again else 4 * count
-        self._backoff.reset()
+                refused, count = self._write_any(refused), 4
+            else:
+                refused_again = self._write_once(row for row, _ in refused[:count])
+                refused = refused[count:] + refused_again
+                count = 1 if refused_again else 4 * count
         if self._read_error is not None:
             raise self._read_error
         self.done.line = self._line
         return self.done.rows > rows_before
+
+    def _write_any(self, refused: list[RefusedRow]) -> list[RefusedRow]:
+        """Retry one row after the other until the cluster accepts one, and return the others."""
+        seconds = STALL_TIMEOUT_SECONDS if self.done.written else PROGRESS_TIMEOUT_SECONDS
+        retry = Retry(self._client.runtime, seconds)
+        is_reported = False
+        while True:
+            row, error = refused[0]
+            if not retry.pause(error):
+                reason = f"the cluster accepted no writes for {seconds:g} s: {error}"
+                raise ClusterFailed(row.line, reason)
+            if retry.stalled_seconds >= REPORT_STALL_AFTER_SECONDS and not is_reported:
+                is_reported = True
+                self._notify(f"waiting for the cluster: {error}")
+            refused_again = self._write_once(iter([row]))
+            refused = refused[1:] + refused_again
+            if not refused_again:
+                if is_reported:
+                    self._notify("the cluster is accepting writes again")
+                return refused
 
     def _next_rows(self, rows: Iterator[Row | BadRow]) -> Iterator[Row]:
         """Yield the rows for the next few seconds of writing, without nearby duplicates of a key.

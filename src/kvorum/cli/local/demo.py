@@ -194,9 +194,7 @@ class DemoScript:
         results = table.put_many(feed(), retry=True, return_exceptions=True)
         for (key, value), result in zip(self.cities.items(), results, strict=True):
             if isinstance(result, KvorumError):
-                result = retry_transient(
-                    partial(table.put, key, value, retry=True), REQUEST_TIMEOUT_SECONDS
-                )
+                result = retry_transient(partial(table.put, key, value, retry=True))
             figures.acknowledged += 1
             figures.on_disk += result.on_disk > 0
         figures.while_down = len(self.cities) - half
@@ -212,12 +210,9 @@ class DemoScript:
         gets, puts = Histogram(), Histogram()
         for key, value in list(self.cities.items())[:SAMPLES]:
             start = time.perf_counter()
-            found = retry_transient(partial(table.get, key), REQUEST_TIMEOUT_SECONDS)
+            found = retry_transient(partial(table.get, key))
             middle = time.perf_counter()
-            retry_transient(
-                partial(table.put, key, value, context=found.context, retry=True),
-                REQUEST_TIMEOUT_SECONDS,
-            )
+            retry_transient(partial(table.put, key, value, context=found.context, retry=True))
             gets[int((middle - start) * 1_000_000)] += 1
             puts[int((time.perf_counter() - middle) * 1_000_000)] += 1
         for name, measured in (("get", gets), ("put", puts)):
@@ -321,10 +316,7 @@ class DemoScript:
             batch = {
                 f"visit/{len(written) + item}": b"%d" % item for item in range(WRITES_PER_POLL)
             }
-            retry_transient(
-                partial(client.table(VISITS).put_many, batch.items(), retry=True),
-                REQUEST_TIMEOUT_SECONDS,
-            )
+            retry_transient(partial(client.table(VISITS).put_many, batch.items(), retry=True))
             written |= batch
             time.sleep(POLL_INTERVAL_SECONDS)
             topology = client.learn_topology()
@@ -389,7 +381,7 @@ class DemoScript:
             results = table.get_many(keys, return_exceptions=True)
             for key, found in zip(keys, results, strict=True):
                 if isinstance(found, KvorumError):
-                    found = retry_transient(partial(table.get, key), REQUEST_TIMEOUT_SECONDS)
+                    found = retry_transient(partial(table.get, key))
                 if not found.values:
                     self.figures.lost += 1
                 elif not has_only_value(found.values, expected[key]):

@@ -4,7 +4,6 @@ The nodes poll a file in the cluster's folder (see ``server/net/network_split.py
 only writes that file and waits until the nodes have noticed.
 """
 
-import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
@@ -18,7 +17,7 @@ from kvorum.cli.node.settings import read_topology, write_atomically
 from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest
 from kvorum.model.cluster.regions import region_name
-from kvorum.retry import RETRY_DELAY_SECONDS, ProgressTimeout
+from kvorum.retry import Retry
 
 CUT_FILE: Final = "cut"
 DETECTION_TIMEOUT_SECONDS: Final = 20.0  # How long to wait for the nodes to report the change.
@@ -57,14 +56,13 @@ def cut_regions(data: Path, wanted: Sequence[str]) -> None:
     else:
         (data / CUT_FILE).unlink(missing_ok=True)
     addresses = [member.address for member in topology.members]
-    timeout = ProgressTimeout(DETECTION_TIMEOUT_SECONDS)
     with Client(addresses, secure=local_file(data, False)) as client:
+        retry = Retry(client.runtime, DETECTION_TIMEOUT_SECONDS)
         while True:
             text = connectivity_text(regions_of(client.learn_topology(), client.statuses()))
-            if bool(text) == bool(wanted) or timeout.is_over():
+            if bool(text) == bool(wanted) or not retry.pause():
                 break
             out.progress("waiting for the nodes to detect the change")
-            time.sleep(RETRY_DELAY_SECONDS)
     out.json({"cut": names, "text": text})
     out.line(
         f"{text}. To reconnect the regions: kvorum up --heal"

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Annotated, Final, NamedTuple
 
 from kvorum.admin.rebalance_progress import planned_transfers, rough_duration_text, seconds_to_move
+from kvorum.backoff import Backoff
 from kvorum.cli.framework.common_options import CHANGE_TIMEOUT_SECONDS, connect_to
 from kvorum.cli.framework.output import out
 from kvorum.cli.node.settings import read_address, read_topology, write_atomically
@@ -30,7 +31,7 @@ from kvorum.model.cluster.topology import (
     encode_topology,
 )
 from kvorum.model.placement.report import uneven_zones_warning
-from kvorum.retry import RETRY_DELAY_SECONDS, retry_transient
+from kvorum.retry import retry_transient
 from kvorum.server.disk.datadir import STORE_FOLDER, TOPOLOGY_FILE, cannot_use, has_data
 from kvorum.server.disk.filesystem import DiskFolder
 from kvorum.server.net.listen import check_reachable
@@ -39,8 +40,6 @@ from kvorum.storage.identity import Identity, read_identity
 
 # The similarity, from 0 to 1, above which a new region name is reported as a possible typo.
 TYPO_CUTOFF: Final = 0.7
-# How long to wait for any member to respond. The cluster may still be starting.
-JOIN_TIMEOUT_SECONDS: Final = 60
 
 
 class JoinOptions(NamedTuple):
@@ -110,7 +109,7 @@ def joined_topology(
         out.note(f"waiting to join {name} to the cluster at {join}: {reason}")
 
     try:
-        document, message = retry_transient(enter, JOIN_TIMEOUT_SECONDS, report_wait)
+        document, message = retry_transient(enter, report_wait)
     except BadRequest as error:
         raise SettingsInvalid(f"cannot join: {error}") from None
     if data is not None:
@@ -273,6 +272,7 @@ def _announce_address(name: str, listen: str, owner: Identity, client: Client) -
         )
     _check_reachable(name, listen, topology)
     epoch = client.change_member(name, "set", address=listen)
+    backoff = Backoff()
     while (topology := client.learn_topology()).epoch < epoch:
-        time.sleep(RETRY_DELAY_SECONDS)
+        time.sleep(backoff.next_pause_seconds())
     return encode_topology(topology), f"the address of {name} is now {listen}"

@@ -44,8 +44,8 @@ OPEN_BYTES_MAX: Final = 256 << 10
 # A confirmed batch is removed from the lease after this time, unless the next batch replaces it.
 CLOSE_DELAY_US: Final = 500_000
 PACED_GETS: Final = 16  # Under a rate limit, this many gets are sent together: two for each key.
-FIRST_PAUSE_US: Final = 20_000
-LONGEST_PAUSE_US: Final = 1_000_000
+# This is shorter than the default, because a consumer also pauses while a change is on its way.
+SHORTEST_PAUSE_US: Final = 20_000
 RETRYABLE: Final = (*TRANSIENT_ERRORS, UnknownTable)  # A node may not have heard of a table yet.
 
 logger: Final = logging.getLogger("kvorum.follow")
@@ -102,7 +102,7 @@ class Worker(Generic[V]):
         # receipts say. The confirmed ones have a digest and an index, but no receipt yet.
         self._unconfirmed: dict[RecordKey, None] = {}
         self._confirmed: dict[RecordKey, tuple[bytes, int]] = {}
-        self._backoff = Backoff(FIRST_PAUSE_US, LONGEST_PAUSE_US, runtime.random_below)
+        self._backoff = Backoff(SHORTEST_PAUSE_US, random_below=runtime.random_below)
         self._in_outage = False
         self._is_throttled = False  # Whether a rate limit has cut the last batch short.
 
@@ -179,7 +179,7 @@ class Worker(Generic[V]):
             if is_settled:
                 self._backoff.reset()
             elif answer.is_searching and not answer.candidates:
-                runtime.sleep(FIRST_PAUSE_US)
+                runtime.sleep(SHORTEST_PAUSE_US)
             else:
                 self._back_off(None)
         return []

@@ -49,8 +49,8 @@ CLOCK_MARGIN_DIVISOR: Final = 10  # The holder does not rely on the last tenth o
 # Twice the default of ``max_clock_skew_ms``, because the leader that sets the expiry time may be
 # behind by that much, and the next leader ahead.
 CLOCK_SKEW_ALLOWANCE_US: Final = 20_000_000
-FIRST_PAUSE_US: Final = 100_000
-LONGEST_PAUSE_US: Final = 200_000  # Short, so that a renewal has many attempts before it is late.
+# The pauses stay short, so that a renewal has many attempts before it is late.
+LEASE_PAUSE_MAX_US: Final = 200_000
 # Expiry does not wake a long poll at once, so a waiting process also reads the key this often.
 LONGEST_WAIT_US: Final = 1_000_000
 RELEASE_TIMEOUT_US: Final = 3_000_000  # Kept short, so that an outage does not delay a shutdown.
@@ -137,7 +137,7 @@ class AsyncLease:
     async def _acquire_with_retries(self, timeout_us: int | None) -> bool:
         runtime = self._runtime
         deadline = None if timeout_us is None else runtime.now() + timeout_us
-        backoff = Backoff(FIRST_PAUSE_US, LONGEST_PAUSE_US, runtime.random_below)
+        backoff = Backoff(longest_us=LEASE_PAUSE_MAX_US, random_below=runtime.random_below)
         while True:
             try:
                 return await self._acquire(deadline)
@@ -225,7 +225,7 @@ class AsyncLease:
 
     async def _write(self, payload: bytes) -> int:
         last_error: KvorumError | None = None
-        backoff = Backoff(FIRST_PAUSE_US, LONGEST_PAUSE_US, self._runtime.random_below)
+        backoff = Backoff(longest_us=LEASE_PAUSE_MAX_US, random_below=self._runtime.random_below)
         while remaining := self.remaining_us:
             try:
                 stored = await self._put(payload, min(remaining, self._runtime.timeout_us))

@@ -12,8 +12,6 @@ from kvorum.backoff import Backoff
 from kvorum.client.ops.requests import Put, Request
 from kvorum.errors import Throttled
 
-FIRST_PAUSE_US: Final = 100_000
-LONGEST_PAUSE_US: Final = 1_000_000
 FRUITLESS_ROUNDS_MAX: Final = 4
 ROUND_MIN: Final = 8
 
@@ -26,7 +24,7 @@ class ThrottledRequests:
         self._remaining = requests
         self._round = requests
         self._fruitless_rounds = 0
-        self._backoff = Backoff(FIRST_PAUSE_US, LONGEST_PAUSE_US)
+        self._backoff = Backoff()
         self.pause_us = 0  # How long to wait before the next round.
 
     def next_round(self) -> list[Request[Any]]:

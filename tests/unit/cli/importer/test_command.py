@@ -39,6 +39,13 @@ class FailingClient:
         self.progress_counts: list[int] = []
         self.messages: list[str] = []
         self.answers_at_once = False
+        self.pauses_us: list[int] = []
+
+    def now(self) -> int:
+        return sum(self.pauses_us)
+
+    def sleep(self, duration: int) -> None:
+        self.pauses_us.append(duration)
 
     def run_many(self, requests: Iterable[Any], return_exceptions: bool, window: int) -> list[Any]:
         answers: list[Any] = []
@@ -91,27 +98,33 @@ def test_missing_permission_or_unknown_table_aborts_the_import() -> None:
     "error",
     [Overloaded("full"), QuorumNotMet("too few"), NoNodeReachable("gone"), OutcomeUnknown("late")],
 )
-def test_transient_errors_are_retried_with_backoff_until_a_timeout(
-    monkeypatch: pytest.MonkeyPatch, error: KvorumError
-) -> None:
-    pauses: list[float] = []
-    monkeypatch.setattr(writer, "sleep", pauses.append)
+def test_transient_errors_are_retried_with_backoff_until_a_timeout(error: KvorumError) -> None:
     client = FailingClient(*[error] * 4)
     row_writer = make_writer(client)
     assert row_writer.write(iter(rows(b"a", b"b")))
     assert sorted(client.accepted) == [(b"a", b"v"), (b"b", b"v")]
-    assert pauses == [0.1, 0.2, 0.4], "one row after the other is tried until one is taken"
-    monkeypatch.setattr(writer, "FIRST_WRITE_TIMEOUT_SECONDS", -60)
+    assert client.pauses_us == [100_000, 200_000, 400_000], "rows are tried one after the other"
+    client = FailingClient(*[error] * 1000)
     with pytest.raises(CommandFailed, match=f"line 7: .*: {error}"):
-        make_writer(FailingClient(error)).write(iter(rows(b"a")))
+        make_writer(client).write(iter(rows(b"a")))
+    assert client.now() // 1_000_000 == 60
 
 
-def test_long_stall_and_recovery_are_reported(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(writer, "REPORT_STALL_AFTER_SECONDS", 0)
-    monkeypatch.setattr(writer, "sleep", lambda _: None)
-    client = FailingClient(*[QuorumNotMet("too few")] * 3)
+def test_import_waits_longer_after_its_first_write() -> None:
+    client = FailingClient()
+    row_writer = make_writer(client)
+    assert row_writer.write(iter(rows(b"a")))
+    client.errors = [QuorumNotMet("too few")] * 1000
+    with pytest.raises(CommandFailed, match="too few"):
+        row_writer.write(iter(rows(b"b")))
+    assert client.now() // 1_000_000 == 600
+
+
+def test_long_stall_and_recovery_are_reported() -> None:
+    client = FailingClient(*[QuorumNotMet("too few")] * 5)
+    assert make_writer(client).write(iter(rows(b"a")))
+    assert client.messages == []
+    client = FailingClient(*[QuorumNotMet("too few")] * 30)
     assert make_writer(client).write(iter(rows(b"a")))
     assert client.messages == [
         "waiting for the cluster: too few",
@@ -120,8 +133,6 @@ def test_long_stall_and_recovery_are_reported(
 
 
 def test_import_pauses_when_overloaded_or_throttled(monkeypatch: pytest.MonkeyPatch) -> None:
-    pauses: list[float] = []
-    monkeypatch.setattr(writer, "sleep", pauses.append)
     monkeypatch.setattr(writer, "GROUP_ROWS", 2)
     client = FailingClient(Overloaded("full"), Throttled("over the limit", 700))
     client.answers_at_once = True
@@ -132,13 +143,12 @@ def test_import_pauses_when_overloaded_or_throttled(monkeypatch: pytest.MonkeyPa
     assert len(client.accepted) == 4
     client.errors = [Throttled("over the limit", 700)]
     assert row_writer.write(iter(rows(b"e")))
-    assert pauses == [0.1, 0.7]
+    assert client.pauses_us == [100_000, 700_000]
 
 
 def test_retried_row_does_not_overwrite_a_later_row_with_the_same_key(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(writer, "sleep", lambda _: None)
     monkeypatch.setattr(writer, "GROUP_ROWS", 1)
     client = FailingClient(Overloaded("full"), Overloaded("full"))
     row_writer = make_writer(client)
