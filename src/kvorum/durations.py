@@ -19,6 +19,8 @@ from kvorum.config import NodeConfig
 DURATIONS: Final[dict[str, "Duration"]] = {}
 PERCENT_MIN: Final = 25
 PERCENT_MAX: Final = 400
+DAY_SECONDS: Final = 86_400
+DAY_US: Final = DAY_SECONDS * 1_000_000
 
 
 class Duration:
@@ -194,6 +196,9 @@ PEER_DAMAGE_SHOWN: Final = Derived("peer_damage_shown", lambda: 30 * REFILL_SURV
 
 # Continuous backups.
 
+# A restore to some time has every write, and every table, that was acknowledged more than this long
+# before. The manual promises it, so seeds do not scale it.
+RESTORE_PRECISION: Final = Duration("restore_precision", 2_000_000)
 # The backup service waits this long for a node's response to a poll.
 BACKUP_POLL_TIMEOUT: Final = Scalable("backup_poll_timeout", 1_000_000)
 # A polled node waits this long for its Raft logs. If it outwaited the service, one log without a

@@ -11,6 +11,7 @@ from kvorum.admin.rebalance_progress import (
 )
 from kvorum.admin.replication_lag import lag_into, last_lag_into
 from kvorum.client.inspection_results import Statuses, answers_in
+from kvorum.durations import DAY_US
 from kvorum.model.cluster.lost_regions import is_fencing_refusal
 from kvorum.model.cluster.regions import entries_of, primary_region_of, region_name
 from kvorum.model.cluster.topology import Topology
@@ -21,7 +22,6 @@ STARTUP_GRACE_US: Final = 5_000_000
 # A replication lag below this limit is displayed in tenths of a second.
 PRECISE_LAG_MAX_US: Final = 2_000_000
 HOUR_US: Final = 3_600_000_000
-DAY_US: Final = 24 * HOUR_US
 
 
 class Region(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

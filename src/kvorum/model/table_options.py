@@ -19,6 +19,7 @@ MAX_SIBLINGS: Final = 100
 MAX_ELEMENTS: Final = 1000  # The default ``max_siblings`` of a new set or map table.
 MAX_RECORD_BYTES: Final = RECORD_BYTES
 LONGEST_TTL_SECONDS: Final = 100 * 366 * 86_400
+LONGEST_TTL_US: Final = LONGEST_TTL_SECONDS * 1_000_000
 SIBLINGS_MAX: Final = 10_000
 QUORUM_MAX: Final = 254
 

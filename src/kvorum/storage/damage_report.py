@@ -9,6 +9,7 @@ from typing import Final
 
 import msgspec
 
+from kvorum.durations import DAY_SECONDS
 from kvorum.storage.engine import EngineDamaged
 from kvorum.storage.filesystem import FileSystem
 from kvorum.storage.identity import DirectoryDamaged
@@ -16,7 +17,6 @@ from kvorum.storage.wal_replay import WalCorrupt, WalTooNew
 
 DAMAGE_FILE: Final = "damage.json"
 FORMAT: Final = 1
-DAY_SECONDS: Final = 86_400
 REASON_LENGTH_MAX: Final = 500
 
 

@@ -17,9 +17,8 @@ from kvorum.backup.continuous.log_file import (
     Verdict,
     pack_log_file,
 )
+from kvorum.durations import RESTORE_PRECISION
 
-# A restore to some time has every write that was acknowledged more than this long before.
-PRECISION_US: Final = 2_000_000
 SPANS_PER_HEADER: Final = 32
 
 
@@ -58,7 +57,7 @@ class LogBuilder:
 
     def add_point(self, point: Poll, following: Poll, verdict: Verdict) -> bool:
         """Add a point. Return False if its poll took so long that it cannot serve any time."""
-        until_us = point.began_us + PRECISION_US
+        until_us = point.began_us + RESTORE_PRECISION.us
         if following.ended_us >= point.ended_us:  # Otherwise the clock was set back.
             until_us = min(until_us, following.ended_us - 1)
         if until_us < point.ended_us:

@@ -34,11 +34,9 @@ from kvorum.model.records.liveness import is_live
 from kvorum.model.records.merge import dot_set_of, encode, values_by_dot
 from kvorum.model.records.record import NO_PUT_ID, Value, highest_clock, lww_record, pack_value
 from kvorum.model.records.version_vector import ACTOR_BYTES, make_dot, next_dot
-from kvorum.model.table_options import LONGEST_TTL_SECONDS
+from kvorum.model.table_options import LONGEST_TTL_US
 from kvorum.overrides import override
 from kvorum.wire.client_frames import ABSOLUTE_EXPIRY, TOMBSTONE, WHOLE_RECORD
-
-LONGEST_TTL_US: Final = LONGEST_TTL_SECONDS * 1_000_000
 
 
 class NativeUndo(TableUndo):

@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from kvorum.durations import DAY_US
 from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.leader_functions import CHANGE_TABLE, SET_EXPIRY, TABLE_CHANGED, encode
@@ -31,7 +32,6 @@ from kvorum.model.records.causal_context import context_clock
 from kvorum.thresholds import CHECKPOINT_EVERY
 
 SHARD_PARTITIONS: Final = 1024  # Maximum number of partitions whose logs form one shard.
-DAY_US: Final = 86_400_000_000
 # A page (stored batch of changes) is always a checkpoint if more than this time has passed since
 # the previous page.
 CHECKPOINT_GAP_US: Final = 600_000_000

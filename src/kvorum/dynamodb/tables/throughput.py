@@ -4,6 +4,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
+from kvorum.durations import DAY_SECONDS
 from kvorum.dynamodb.errors import invalid, invalid_parameter
 from kvorum.dynamodb.schema.request_types import (
     OnDemandThroughput,
@@ -17,7 +18,6 @@ ON_DEMAND: Final = "PAY_PER_REQUEST"
 DEFAULT_WARM_THROUGHPUT: Final = {"ReadUnitsPerSecond": 12_000, "WriteUnitsPerSecond": 4000}
 UNLIMITED: Final = -1  # Requesting this value removes an on-demand limit.
 UNITS_MAX: Final = 1_000_000_000_000
-DAY_SECONDS: Final = 86_400
 Record = TypeVar("Record", TableRecord, IndexRecord)
 
 

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import msgspec
 
+from kvorum.durations import RESTORE_PRECISION
 from kvorum.dynamodb.api_call import ApiCall, Operation
 from kvorum.dynamodb.errors import RESOURCE_NOT_FOUND, Failure, invalid
 from kvorum.dynamodb.leader_functions import encode
@@ -27,8 +28,6 @@ from kvorum.features.backup.reader import BackupReader
 from kvorum.model.users import MONITOR, AccessLevel
 
 RECOVERY_DAYS: Final = 35  # The default point-in-time recovery period.
-# A restore is only promised to have the writes, and so the tables, that are this much older.
-RESTORE_DELAY_SECONDS: Final = 2
 
 
 def existing_table(
@@ -87,7 +86,7 @@ def _described(call: ApiCall, record: TableRecord) -> bytes:
     if record.recovery_days:
         recovery["RecoveryPeriodInDays"] = record.recovery_days
     if is_enabled and period is not None:
-        earliest = max(period.earliest, ceil(record.created) + RESTORE_DELAY_SECONDS)
+        earliest = max(period.earliest, ceil(record.created) + RESTORE_PRECISION.us // 1_000_000)
         if earliest <= period.latest:
             recovery["EarliestRestorableDateTime"] = earliest
             recovery["LatestRestorableDateTime"] = period.latest

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 from kvorum.model.cluster.regions import region_name, working_region
 from kvorum.model.records.record import order_of
 from kvorum.model.records.stored_record import record_of
+from kvorum.simulator.allowances import COMPLETION_TIMEOUT_US
 from kvorum.simulator.checks.key_history import OK, Write
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND
@@ -30,7 +31,6 @@ CHECK_INTERVAL_US: Final = SECOND // 10
 NORMAL_LAG_US: Final = 2 * SECOND
 # The replication lag counts as recovered when it has stayed normal for this long.
 NORMAL_FOR_US: Final = 3 * SECOND
-RECOVERY_TIMEOUT_US: Final = 60 * SECOND
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,7 +184,7 @@ class LagChecker:
         ``load`` is called at regular intervals to generate traffic.
         """
         schedule = self._world.schedule
-        deadline, normal_since = schedule.now + RECOVERY_TIMEOUT_US, schedule.now
+        deadline, normal_since = schedule.now + COMPLETION_TIMEOUT_US, schedule.now
         while (abnormal := self._abnormal()) or (
             load and schedule.now < normal_since + NORMAL_FOR_US
         ):

@@ -7,20 +7,17 @@ serve no clients. The exception is a region that has itself declared the survivo
 continues as a separate cluster, and no write may cross between the two clusters.
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from kvorum.model.cluster.topology import Topology
+from kvorum.simulator.allowances import CONVERGENCE_TIMEOUT_US
 from kvorum.simulator.checks.key_history import AcknowledgedCopy, WrittenVersion
 from kvorum.simulator.exemptions import Exemption
-from kvorum.simulator.plans.plan import SECOND
 
 if TYPE_CHECKING:
     from kvorum.simulator.runtime.machine import Machine
     from kvorum.simulator.runtime.process import Process
     from kvorum.simulator.simulation import World
-
-# Once the faults are healed, all nodes must learn within this time that a region was declared lost.
-FENCING_TIMEOUT_US: Final = 30 * SECOND
 
 
 class LostRegionChecker:
@@ -101,7 +98,7 @@ class LostRegionChecker:
         if not self.machines:
             return
         world = self._world
-        world.schedule.run_until(world.schedule.now + FENCING_TIMEOUT_US, self._is_settled)
+        world.schedule.run_until(world.schedule.now + CONVERGENCE_TIMEOUT_US, self._is_settled)
         for machine in self.machines.values():
             process = machine.process
             if process is None:

@@ -8,13 +8,12 @@ new suspicion at any time, so the check also allows time to refute such a suspic
 from typing import TYPE_CHECKING, Final
 
 from kvorum.model.cluster.member_status import MemberState
+from kvorum.simulator.allowances import CONVERGENCE_TIMEOUT_US
 from kvorum.simulator.plans.plan import SECOND
 
 if TYPE_CHECKING:
     from kvorum.simulator.simulation import World
 
-# All members must consider each other alive within this time after all faults are healed.
-RECOVERY_TIMEOUT_US: Final = 30 * SECOND
 REFUTE_TIMEOUT_US: Final = 5 * SECOND
 POLL_INTERVAL_US: Final = SECOND // 2
 
@@ -34,7 +33,7 @@ def false_suspicions(world: "World") -> list[str]:
 def check_members_alive(world: "World", healed_at: int) -> None:
     """Report a failure unless all running members soon consider each other alive."""
     schedule = world.schedule
-    until = max(healed_at + RECOVERY_TIMEOUT_US, schedule.now + REFUTE_TIMEOUT_US)
+    until = max(healed_at + CONVERGENCE_TIMEOUT_US, schedule.now + REFUTE_TIMEOUT_US)
     while false_suspicions(world) and schedule.now < until:
         schedule.run_until(schedule.now + POLL_INTERVAL_US)
     for problem in false_suspicions(world):

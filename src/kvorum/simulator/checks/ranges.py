@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from kvorum.client.arguments import BYTES
 from kvorum.client.listing import PAGE_ROWS, RangeWalk, range_query
 from kvorum.client.ops.requests import Request, make_get
+from kvorum.simulator.allowances import FAILURE_DETECTION_US
 from kvorum.simulator.checks.key_history import Write
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND
@@ -23,7 +24,6 @@ if TYPE_CHECKING:
 # A single read may time out or be served by fallback nodes because of a slow network. Only a
 # difference that persists through all attempts is a failure.
 ATTEMPTS: Final = 4
-FAILURE_DETECTION_US: Final = 5 * SECOND
 
 # The values of each sort key. Records without a value are omitted.
 Values = dict[bytes, list[bytes]]

@@ -26,6 +26,7 @@ from kvorum.errors import (
 )
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.quorum import disk_acks_needed
+from kvorum.simulator.allowances import COMPLETION_TIMEOUT_US, FAILURE_DETECTION_US
 from kvorum.simulator.checks.key_history import Write
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import FIRST_CLIENT, SECOND, TablePlan
@@ -37,12 +38,7 @@ if TYPE_CHECKING:
 
 # The share of simulations in which some members stay unavailable while the others are healed.
 PARTIAL_HEAL_SHARE: Final = 0.6
-# The time that nodes are given to learn which members are up, and to catch up on tombstone removal
-# rounds. A node without a direct connection to a paused member keeps forwarding requests to that
-# member until gossip reports the member dead, which takes up to four seconds.
-FAILURE_DETECTION_US: Final = 5 * SECOND
 CONNECT_US: Final = SECOND // 2
-TIMEOUT_US: Final = 60 * SECOND
 TRIES: Final = 8
 KEYS: Final = 2  # Number of keys that are written in each table.
 # The default limit on the size of hints. It applies unless the simulation plan sets a lower one.
@@ -87,7 +83,7 @@ class WritabilityChecker:
         world.count("quorums healed")
         self._make_unavailable(away)
         world.heal("all else")
-        limit = world.schedule.now + TIMEOUT_US
+        limit = world.schedule.now + COMPLETION_TIMEOUT_US
         world.schedule.run_until(limit, lambda: world.writable)
         # Wait until all data in flight has arrived, because new responses would queue behind data
         # that was sent while the network was slow.
@@ -238,7 +234,9 @@ class WritabilityChecker:
         world = self._world
         for _ in range(TRIES):
             puts = [self._put(client, write) for write in chosen]
-            world.schedule.run_until(world.schedule.now + TIMEOUT_US, lambda: not client.pending)
+            world.schedule.run_until(
+                world.schedule.now + COMPLETION_TIMEOUT_US, lambda: not client.pending
+            )
             refused = [
                 (write, error)
                 for write, put in zip(chosen, puts, strict=True)

@@ -21,6 +21,7 @@ from kvorum.model.records.causal_context import ABSENT
 from kvorum.model.records.record import Value, order_of, split_values
 from kvorum.model.records.stored_record import record_of
 from kvorum.model.tables import TableSettings
+from kvorum.simulator.allowances import COMPLETION_TIMEOUT_US
 from kvorum.simulator.checks.linearizable import (
     ADD,
     NEVER,
@@ -49,7 +50,6 @@ OPTIONS: Final = PutOptions(retry=True), PutOptions()  # Puts alternate between 
 # The number of attempts for a final read. It allows two attempts per node, because the first
 # attempt can time out while a connection to a remote region is being opened.
 READ_TRIES: Final = 16
-TIMEOUT_US: Final = 60 * SECOND
 # Maps each kind of operation in the simulation plan to the corresponding operation on an atomic
 # table.
 KINDS: Final = {
@@ -383,7 +383,7 @@ class AtomicWorkload:
         for name in sorted(self._histories):
             for attempt in range(READ_TRIES):
                 asked = self.read(reader, name, members[attempt // 2 % len(members)])
-                limit = world.schedule.now + TIMEOUT_US
+                limit = world.schedule.now + COMPLETION_TIMEOUT_US
                 world.schedule.run_until(limit, lambda: not self._open)
                 if asked.request.error is None:
                     break
@@ -397,7 +397,7 @@ class AtomicWorkload:
                     f"{TABLE}/{name}",
                     f"unavailable: {name} of the atomic table cannot be read",
                 )
-        world.schedule.run_until(world.schedule.now + TIMEOUT_US, lambda: not self._busy)
+        world.schedule.run_until(world.schedule.now + COMPLETION_TIMEOUT_US, lambda: not self._busy)
         if self._busy:
             world.fail(f"stuck: {', '.join(self._busy)} have open requests for the atomic table")
         if self._feed is not None:

@@ -9,6 +9,7 @@ from kvorum.client.changes import make_changes_request
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.errors import BadRequest, KvorumError
 from kvorum.model.records.stored_record import record_of
+from kvorum.simulator.allowances import COMPLETION_TIMEOUT_US
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.wire.messages.changes import ChangesAnswer
 
@@ -17,7 +18,6 @@ if TYPE_CHECKING:
     from kvorum.simulator.workloads.key_value import SimulatedClient
 
 RETRY_US: Final = SECOND // 10  # Pause before a failed request is retried.
-TIMEOUT_US: Final = 60 * SECOND
 
 
 class FeedConsumer:
@@ -66,7 +66,7 @@ class FeedConsumer:
         world = self._world
         self._client = client
         self._empty_responses = 0
-        limit = world.schedule.now + TIMEOUT_US
+        limit = world.schedule.now + COMPLETION_TIMEOUT_US
         world.schedule.run_until(
             limit, lambda: self._empty_responses > 1 or self._fatal_error is not None
         )

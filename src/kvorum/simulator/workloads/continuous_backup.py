@@ -26,6 +26,7 @@ from kvorum.errors import TRANSIENT_ERRORS
 from kvorum.features.backup.reader import BackupReader
 from kvorum.model.dynamodb_names import public_names
 from kvorum.model.key_hashing import engine_key, table_id_of
+from kvorum.simulator.allowances import SETTLE_US
 from kvorum.simulator.checks.backups import FinishedBackup
 from kvorum.simulator.checks.convergence import record_at
 from kvorum.simulator.checks.default_restore import is_skipped_silently, omitted_writes
@@ -47,7 +48,6 @@ IMPATIENT_SHARE: Final = 0.7  # Share of the services whose bases do not wait fo
 RESTORED_SHARE: Final = 0.25  # Share of the runs that also write one point into a second cluster.
 DISASTER_SHARE: Final = 0.3
 FIRST_DISASTER_KEY: Final = 1_000  # The writes before a disaster use keys of their own.
-SETTLE_US: Final = 2 * SECOND
 RECOVERY_TIMEOUT_US: Final = 90 * SECOND
 # The service fetches one page of a log per round trip. With the lowered page size, that is only
 # about 10 KB a second from another region, so the backlog of the faults takes longer to fetch.

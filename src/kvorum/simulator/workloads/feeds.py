@@ -19,6 +19,7 @@ from kvorum.errors import TRANSIENT_ERRORS, BadRequest, UnknownTable
 from kvorum.model.key_hashing import table_id_of
 from kvorum.model.quorum import Durability, Resolution
 from kvorum.model.tables import TableSettings
+from kvorum.simulator.allowances import COMPLETION_TIMEOUT_US
 from kvorum.simulator.checks.feeds import FeedChecker, FeedWrite, Subscription
 from kvorum.simulator.plans.plan import SECOND
 from kvorum.simulator.runtime.coroutine_client import CoroutineClient
@@ -44,7 +45,6 @@ TTL_MAX_US: Final = 3 * SECOND
 # An expiry event may take this long while a node is down, which includes detecting the failure.
 EXPIRY_DELAY_MAX_US: Final = 10 * SECOND
 RETRY_US: Final = SECOND // 4
-TIMEOUT_US: Final = 60 * SECOND
 
 
 class FeedReader:
@@ -125,7 +125,7 @@ class FeedReader:
         """Read to the end of the feed, and return whether that has succeeded."""
         schedule = self._world.schedule
         self.start(client, until_idle=True)
-        schedule.run_until(schedule.now + TIMEOUT_US, lambda: not self.is_running)
+        schedule.run_until(schedule.now + COMPLETION_TIMEOUT_US, lambda: not self.is_running)
         is_idle = not self.is_running
         self.stop()
         if not is_idle:
@@ -270,6 +270,8 @@ class FeedsWorkload:
         gets = [make_get(table, b"k%d" % number, b"", None, None) for number in range(KEYS)]
         for get in gets:
             client.ask(get, lambda: None)
-        schedule.run_until(schedule.now + TIMEOUT_US, lambda: all(get.done for get in gets))
+        schedule.run_until(
+            schedule.now + COMPLETION_TIMEOUT_US, lambda: all(get.done for get in gets)
+        )
         schedule.run_until(schedule.now + 2_000 * self._world.plan.config.probe_interval_ms)
         return {value for get in gets if get.error is None for value in get.outcome().data}

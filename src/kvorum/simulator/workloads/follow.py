@@ -21,6 +21,7 @@ from kvorum.client.ops.requests import Get, make_get
 from kvorum.errors import KvorumError
 from kvorum.model.consumers import ConsumerId, internal_table_id
 from kvorum.model.key_hashing import SPACE_RECORDS, engine_key, table_id_of
+from kvorum.simulator.allowances import COMPLETION_TIMEOUT_US
 from kvorum.simulator.checks.lost_deliveries import Delivery, LostDeliveryChecker
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.plans.plan import SECOND
@@ -34,7 +35,6 @@ if TYPE_CHECKING:
 NAME: Final = "copy"
 LEASE_US: Final = SECOND
 RETRY_US: Final = SECOND // 4
-DRAIN_TIMEOUT_US: Final = 60 * SECOND
 EXPIRY_RETRIES: Final = 3
 # The probabilities that a worker crashes or hangs, before and after each delivery.
 CRASH_SHARE: Final = 0.04
@@ -137,7 +137,7 @@ class SimulatedConsumer:
 
     # The final check.
 
-    def drain(self, client: SimulatedClient, timeout: int = DRAIN_TIMEOUT_US) -> bool:
+    def drain(self, client: SimulatedClient, timeout: int = COMPLETION_TIMEOUT_US) -> bool:
         """Run a worker without faults until it is idle. Return False if it does not get there."""
         schedule = self._world.schedule
         process = CoroutineClient(client, self._world.plan.client_timeout)
@@ -212,7 +212,7 @@ class SimulatedConsumer:
         get = make_get(self.table, *key, None, None if self._is_atomic else False)
         client.call_session(lambda session: session.submit(get))
         schedule = self._world.schedule
-        schedule.run_until(schedule.now + DRAIN_TIMEOUT_US, lambda: get.done)
+        schedule.run_until(schedule.now + COMPLETION_TIMEOUT_US, lambda: get.done)
         return get
 
     def _keys(self) -> list[RecordKey]:

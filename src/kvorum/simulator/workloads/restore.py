@@ -17,6 +17,7 @@ from kvorum.model.key_hashing import SORT_KEY_OFFSET, engine_key, table_id_of
 from kvorum.model.records.crdt_counter import is_cleared
 from kvorum.model.records.merge import merge
 from kvorum.model.records.record import Value, split_values
+from kvorum.simulator.allowances import SETTLE_US
 from kvorum.simulator.checks.backups import FinishedBackup, earlier_additions, is_missing_wrongly
 from kvorum.simulator.checks.convergence import record_at
 from kvorum.simulator.faults.node_faults import inject_fault
@@ -30,7 +31,6 @@ from kvorum.simulator.workloads.collections import read_additions
 FAULTS: Final = (*generate.INSIDE, *generate_multi_region.INSIDE)
 SPEEDUP: Final = 4  # Faults begin this many times earlier, because a restore is short.
 ATTEMPTS: Final = 20
-SETTLE_US: Final = 2 * SECOND
 TIMEOUT_US: Final = 600 * SECOND
 
 
