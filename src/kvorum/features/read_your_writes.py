@@ -36,7 +36,13 @@ from kvorum.protocol.requests.get import GetCoordinator
 from kvorum.protocol.requests.quorum_read import LocalState
 from kvorum.protocol.requests.replica_set import ReplicaSet
 from kvorum.protocol.requests.validation import bad_get
-from kvorum.wire.batch_client import STALE_GENERATION, USE_LARGE_CONNECTION, Link, ReplyHandler
+from kvorum.wire.batch_client import (
+    OVERDUE,
+    STALE_GENERATION,
+    USE_LARGE_CONNECTION,
+    Link,
+    ReplyHandler,
+)
 from kvorum.wire.client_frames import get_frame
 from kvorum.wire.framing import LENGTH_BYTES
 from kvorum.wire.messages import Message
@@ -76,7 +82,7 @@ class RemoteReplicaRead(ReplyHandler):
 
         If the member is not connected, start connecting, so that the next attempt can reach it.
         """
-        if link.alive:
+        if link.state >= OVERDUE:
             return self.get.send_remote_read(link, self.get.core.ring.epoch, self)
         if link.is_reachable:
             link.request_connection()
@@ -233,7 +239,7 @@ class ReadYourWritesGet(GetCoordinator):
             for replica in replicas:
                 if not self.queried & replica.bit:
                     self.queried |= replica.bit
-                    if not replica.link.alive or not self.send_read(replica.link):
+                    if replica.link.state < OVERDUE or not self.send_read(replica.link):
                         self.failed |= replica.bit
             if self._expects_local_response:
                 return

@@ -303,6 +303,11 @@ class Environment(ABC):
         link = self.links.get(member)
         return member in self.on_demand if link is None else link.is_reachable
 
+    def prefers(self, member: int) -> bool:
+        """Return whether a member is expected to respond promptly."""
+        link = self.links.get(member)
+        return member in self.on_demand if link is None else link.is_preferred
+
     def drop_peer(self, target: int) -> None:
         """Close all connections to ``target`` after the current iteration, and reconnect."""
         if self.peers is not None:

@@ -93,6 +93,15 @@ NO_RECORD_CATCHING_UP: Final = 13
 RANGE_CHUNK: Final = 14
 # Status 15 is retired, and its number must not be reused.
 
+# The states of a link, from worst to best. They are plain integers because every put and get
+# compares them, and mypyc inlines such constants.
+DISCONNECTED: Final = 0
+# The peer has sent nothing for ``UNRESPONSIVE_AFTER_US``, so this node treats it as down.
+UNRESPONSIVE: Final = 1
+# A response has exceeded the peer's adaptive timeout, so other replicas should be tried first.
+OVERDUE: Final = 2
+RESPONSIVE: Final = 3
+
 COUNT_MAX: Final = 65_535
 # No more records are added to a response frame once it has reached this size.
 RESPONSE_BYTES_MAX: Final = 8 << 20
@@ -265,10 +274,10 @@ class Batch:
 class Link:
     """Sends this node's puts and gets to one peer, over one connection at a time.
 
-    A link outlives its connections. While there is no connection, ``connected`` is False and no
-    operation can be sent. The first operation of an event loop iteration adds the link to the
-    driver's list of dirty links. At the end of the iteration, the driver calls ``take_frames`` and
-    writes all the frames together.
+    A link outlives its connections. While its ``state`` is ``DISCONNECTED``, no operation can be
+    sent. The first operation of an event loop iteration adds the link to the driver's list of dirty
+    links. At the end of the iteration, the driver calls ``take_frames`` and writes all the frames
+    together.
 
     The first operation also adds the peer to ``in_use``. The node checks only those links for
     timeouts, so idle links cost nothing, however many there are.
@@ -287,10 +296,9 @@ class Link:
         "_transfer",
         "_unsent",
         "_wants_sync_ack",
-        "alive",
+        "_was_overdue",
         "awaiting_sync_ack",
         "batch_bytes_max",
-        "connected",
         "fastest_us",
         "finds_us_slow_until",
         "has_newer_topology",
@@ -306,7 +314,7 @@ class Link:
         "progress",
         "queue_bytes_max",
         "response_times",
-        "silent",
+        "state",
         "sync_times",
         "to_retry",
         "waiters",
@@ -329,20 +337,21 @@ class Link:
         # The measurements and results of ``features/slow_peers.py``.
         self.response_times = IntervalMean()
         self.sync_times = IntervalMean()
-        self.fastest_us = TIMEOUT_MAX_US  # The fastest response on the current connection.
-        self.is_slow = False  # The peer is persistently much slower than the other peers.
-        self.finds_us_slow_until = 0  # Until this time, the peer says the same of this node.
-        self.connected = False
+        # The fastest response on the current connection.
+        self.fastest_us = TIMEOUT_MAX_US
+        # Whether the peer is persistently much slower than the other peers.
+        self.is_slow = False
+        # Until this time, the peer considers this node slow.
+        self.finds_us_slow_until = 0
+        self.state = DISCONNECTED
+        # Whether responses were overdue when the last connection closed.
+        self._was_overdue = False
         self.opened_at = 0
-        # The peer has exceeded its adaptive timeout, so other replicas should be tried first.
-        self.silent = False
-        # Whether the peer counts as alive: it is connected, and no response has been outstanding
-        # for as long as ``UNRESPONSIVE_AFTER_US``.
-        self.alive = False
         # Whether the connection is opened only when it is needed. If so, a missing connection does
         # not mean that the peer is down.
         self.on_demand = False
-        self.last_response_at = 0  # When a response, or evidence of progress, last arrived.
+        # When a response, or evidence of progress, last arrived.
+        self.last_response_at = 0
         # The slow transfers on all connections with the peer, and those on this connection.
         self.progress = progress or PeerProgress()
         self._transfer = self.progress.large_batches if is_large else self.progress.batches
@@ -386,10 +395,8 @@ class Link:
         """Reset the state that belongs to a connection, because a new one has been opened."""
         assert not self.connected
         self._capacity = self.queue_bytes_max
-        self.connected = True
+        self.state = RESPONSIVE
         self.opened_at = now
-        self.alive = True
-        self.silent = False
         self.last_response_at = now
         self.hints_refused_until = {}
         self._number = 0
@@ -402,8 +409,22 @@ class Link:
 
     @property
     def is_reachable(self) -> bool:
-        """Whether the peer can be expected to respond, as far as this node knows."""
-        return self.alive or (self.on_demand and not self.connected)
+        """Whether the peer may be asked, because it can be expected to respond."""
+        return self.state >= OVERDUE or (self.on_demand and self.state == DISCONNECTED)
+
+    @property
+    def is_preferred(self) -> bool:
+        """Whether the peer is reachable and can be expected to respond promptly."""
+        return self.state == RESPONSIVE or (self.on_demand and self.state == DISCONNECTED)
+
+    @property
+    def connected(self) -> bool:
+        return self.state != DISCONNECTED
+
+    @property
+    def is_overdue(self) -> bool:
+        """Whether the peer's responses are overdue, or were when its connection closed."""
+        return self._was_overdue if self.state == DISCONNECTED else self.state != RESPONSIVE
 
     @property
     def is_only_probed(self) -> bool:
@@ -427,7 +448,7 @@ class Link:
 
     def is_stalled(self, now: int) -> bool:
         """Return whether the peer has been overdue for so long that reconnecting may help."""
-        if not self.silent or not self.in_flight:
+        if self.state == RESPONSIVE or not self.in_flight:
             return False
         return self._is_quiet_for(STALLED_AFTER_US, now)
 
@@ -441,7 +462,8 @@ class Link:
 
     def on_progress(self, bytes_per_second: int, now: int) -> None:
         """Record that a part of a batch or of a response has crossed this connection."""
-        self.alive = True
+        if self.state == UNRESPONSIVE:
+            self.state = OVERDUE
         self.last_response_at = now
         self._transfer.record(bytes_per_second, now)
 
@@ -464,7 +486,7 @@ class Link:
         """
         if (
             not self.missed_puts
-            or not self.alive
+            or self.state < OVERDUE
             or 2 * self.unanswered_bytes > self.queue_bytes_max
         ):
             return False
@@ -619,8 +641,7 @@ class Link:
                 "an incompatible kvorum version"
             )
         self._capacity += batch.size
-        self.alive = True
-        self.silent = False
+        self.state = RESPONSIVE
         self.last_response_at = now
         elapsed = now - batch.sent_at
         self.response_times.add(elapsed)
@@ -731,7 +752,7 @@ class Link:
                 for handler in batch.handlers:
                     handler.on_slow(self.peer)
             if (
-                self.alive
+                self.state >= OVERDUE
                 and elapsed >= UNRESPONSIVE_AFTER_US
                 and self._is_quiet_for(UNRESPONSIVE_AFTER_US, now)
             ):
@@ -739,13 +760,13 @@ class Link:
             is_under_way = batch.size >= LARGE_BATCH_BYTES and self._transfer.is_advancing(now)
             if elapsed >= timeout and not batch.abandoned and not is_under_way:
                 batch.abandoned = True
-                self.silent = True
+                self.state = min(self.state, OVERDUE)
                 for handler in batch.handlers:
                     handler.on_overdue(self.peer)
 
     def _check_waiters(self, now: int) -> None:
         """Notify the waiting handlers if the peer is back or their wait has timed out."""
-        if self.alive:
+        if self.state >= OVERDUE:
             awaiting, self.waiters = self.waiters, deque()
             for _, handler in awaiting:
                 handler.on_later(self.peer)
@@ -761,7 +782,7 @@ class Link:
             awaiting.popleft()[1].on_lost(self.peer)
 
     def _mark_unresponsive(self) -> None:
-        self.alive = False
+        self.state = UNRESPONSIVE
         self.missed_puts = True
         for batch in list(self.in_flight):
             for handler in batch.handlers:
@@ -774,8 +795,8 @@ class Link:
         """
         if not self.connected:
             return
-        self.connected = False
-        self.alive = False
+        self._was_overdue = self.is_overdue
+        self.state = DISCONNECTED
         self.is_slow = False
         self._transfer.end()
         self.fastest_us = TIMEOUT_MAX_US

@@ -11,6 +11,7 @@ from kvorum.simulator.faults.membership_changes import add_member, decommission
 from kvorum.simulator.faults.region_faults import move_home
 from kvorum.simulator.plans.plan import SECOND, PlannedFault
 from kvorum.simulator.simulation import World
+from kvorum.wire.batch_client import OVERDUE
 from tests.simulation.mistakes.core import Patch
 from tests.simulation.mistakes.regions import streams_to_outdated_remote_owners
 from tests.support.scripts import Stage
@@ -115,7 +116,7 @@ def test_checker_catches_a_leader_that_streams_to_outdated_remote_owners(
 def test_write_is_streamed_to_a_slow_owner_if_no_other_owner_answers() -> None:
     stage = Stage()
     stage.play("cluster a b n=1 r=1 w=1 regions=eu,us exchange=off")
-    stage.world.process(1).env.links[2].silent = True
+    stage.world.process(1).env.links[2].state = OVERDUE
     stage.play("put a k=1", "deliver")
     assert stage.world.machines[2].stored(stage._engine_key("k"))
 

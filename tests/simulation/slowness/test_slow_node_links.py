@@ -5,7 +5,7 @@ import pytest
 from kvorum.protocol.anti_entropy.bulk_transfers import BulkTransfers
 from kvorum.protocol.anti_entropy.region_inflow import InflowNotices
 from kvorum.testing import Cluster
-from kvorum.wire.batch_client import Link
+from kvorum.wire.batch_client import OVERDUE, Link
 from tests.support.slow_links import SlowLink, WastedBandwidth, random_values
 
 pytestmark = pytest.mark.long
@@ -84,7 +84,7 @@ def test_peer_that_freezes_during_a_transfer_is_still_disconnected():
         cluster.start("c", at_once=True)
         cluster.sleep(2)
         links = [cluster._world.process(member).node.env.links[3] for member in (1, 2)]
-        assert all(link.alive for link in links)
+        assert all(link.state >= OVERDUE for link in links)
         cluster.pause("c", at_once=True)
         cluster.sleep(7)
         assert not any(link.connected for link in links)

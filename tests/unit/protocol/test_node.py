@@ -9,7 +9,7 @@ from kvorum.model.keyspace import KEY_LEASE
 from kvorum.protocol.clock_monitor import LEASE_WAIT_US
 from kvorum.protocol.node import SWEEP_INTERVAL_US
 from kvorum.protocol.tables.table_service import CONFIRM_TIMEOUT_US
-from kvorum.wire.batch_client import OK, UNRESPONSIVE_AFTER_US
+from kvorum.wire.batch_client import OK, OVERDUE, UNRESPONSIVE_AFTER_US
 from kvorum.wire.framing import FrameInvalid
 from kvorum.wire.messages import (
     NOT_COMPARED,
@@ -64,7 +64,7 @@ def test_peer_is_disconnected_after_the_dead_peer_timeout() -> None:
     harness.put(durability=0)
     harness.answers(3, OK)
     harness.advance(UNRESPONSIVE_AFTER_US + SWEEP_INTERVAL_US)
-    assert not harness.env.links[2].alive
+    assert harness.env.links[2].state < OVERDUE
     assert harness.env.dropped == []
     harness.advance(PEER_DEAD_TIMEOUT_US - UNRESPONSIVE_AFTER_US + PROBE_INTERVAL_US)
     assert 2 in harness.env.dropped

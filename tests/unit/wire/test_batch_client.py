@@ -12,11 +12,14 @@ from kvorum.wire.batch_client import (
     OP_GET,
     OP_HEADER_BYTES,
     OP_PUT,
+    OVERDUE,
     PEER_WAIT_US,
     RECORD,
     RECORD_DAMAGED,
     RESPONSE_BYTES_MAX,
+    RESPONSIVE,
     STALLED_AFTER_US,
+    UNRESPONSIVE,
     UNRESPONSIVE_AFTER_US,
     UNWRITABLE,
     Link,
@@ -124,18 +127,16 @@ def test_each_stage_of_a_request_timeout_fires_once_and_in_order() -> None:
     for now in (hedge, hedge + 1, timeout - 1):
         link.sweep(1_000 + now)
     assert handler.calls == [("slow", PEER)]
-    assert not link.silent
+    assert link.state == RESPONSIVE
     for now in (timeout, timeout + 1):
         link.sweep(1_000 + now)
     assert handler.calls == [("slow", PEER), ("silence", PEER)]
-    assert link.silent
-    assert link.alive
+    assert link.state == OVERDUE
     link.sweep(1_000 + UNRESPONSIVE_AFTER_US)
-    assert not link.alive
+    assert link.state == UNRESPONSIVE
     assert other.calls == [("slow", PEER), ("silence", PEER)]
     link.on_responses(answers_payload(1, [OK]), UNRESPONSIVE_AFTER_US)
-    assert not link.silent
-    assert link.alive
+    assert link.state == RESPONSIVE
     assert handler.calls[-1] == ("ok", PEER), "a late response is still delivered"
     link.on_responses(answers_payload(2, [OK]), UNRESPONSIVE_AFTER_US)
     link.sweep(10 * UNRESPONSIVE_AFTER_US)

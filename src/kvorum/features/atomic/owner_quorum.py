@@ -41,11 +41,7 @@ class OwnerQuorum:
             link = core.env.links.get(member)
             if member == core.me:
                 by_latency.append((-1, member))
-            elif (
-                core.peer_features.handles(member, kind)
-                and core.env.reaches(member)
-                and (link is None or not link.silent)
-            ):
+            elif core.peer_features.handles(member, kind) and core.env.prefers(member):
                 by_latency.append((0 if link is None else link.expected_us, member))
         members = [member for _, member in sorted(by_latency)]
         owns_all = len(region) == len(primary_region.owners(0))

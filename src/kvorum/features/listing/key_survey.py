@@ -74,9 +74,7 @@ class KeySurvey:
     def _rank(self, member: int) -> tuple[bool, bool, bool, int]:
         """Prefer this node, then responsive nodes, then the next higher id."""
         core = self._core
-        link = core.env.links.get(member)
-        is_slow = not core.env.reaches(member) or (link is not None and link.silent)
-        return member != core.me, is_slow, member < core.me, member
+        return member != core.me, not core.env.prefers(member), member < core.me, member
 
     def _next_round(self) -> None:
         if not self._request.is_awaited:

@@ -200,7 +200,7 @@ class KeyPage:
         if segment.r > 1 or core.me not in segment.results:
             return False
         replicas = core.requests.replica_sets.of(segment.start.ljust(3, b"\0"))
-        return replicas.can_be_replaced and not any(one.link.alive for one in replicas.other_owners)
+        return replicas.can_be_replaced and replicas.is_isolated()
 
     def _describe(self, error: QuorumNotMet, segment: Segment, failures: dict[int, str]) -> str:
         reasons = [

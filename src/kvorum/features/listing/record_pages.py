@@ -265,12 +265,12 @@ class RecordPages(Task, Feature):
         if is_atomic and primary_region_of(topology.members, topology.voters) != core.ring.region:
             return None
         others = replicas.other_owners
-        if replicas.can_be_replaced and not any(owner.link.alive for owner in others):
+        if replicas.can_be_replaced and replicas.is_isolated():
             return None  # The other nodes may have replaced this node without its knowledge.
         able = [
             owner
             for owner in others
-            if owner.is_responsive
+            if owner.link.is_preferred
             and owner.member not in refused_by
             and core.peer_features.handles(owner.member, PageCheckQuery)
         ]

@@ -66,7 +66,14 @@ from kvorum.protocol.timers import Timer
 from kvorum.storage.engine import EngineFailed
 from kvorum.storage.prefetch import Wait
 from kvorum.thresholds import RANGE_PAGE_BYTES
-from kvorum.wire.batch_client import MALFORMED, PEER_WAIT_US, Link, ReplyHandler, pack_range
+from kvorum.wire.batch_client import (
+    MALFORMED,
+    PEER_WAIT_US,
+    RESPONSIVE,
+    Link,
+    ReplyHandler,
+    pack_range,
+)
 from kvorum.wire.client_frames import DEFAULT, LEADER_SCAN, WHOLE_RECORD, get_frame
 from kvorum.wire.codec import encode
 from kvorum.wire.framing import LENGTH_BYTES
@@ -351,7 +358,7 @@ class RangeChunkCoordinator(RestartableRead):
         # large for the ordinary connection. Being redirected would take a second round trip between
         # the regions, and the read could time out where a get succeeds.
         large_link = self.env.large_links[link.peer]
-        if large_link.alive and not large_link.silent:
+        if large_link.state == RESPONSIVE:
             link = large_link
         if link.on_demand and not link.connected:
             # Connect first, because ``send_op`` fails without a connection.

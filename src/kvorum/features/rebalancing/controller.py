@@ -41,6 +41,7 @@ from kvorum.protocol.replicas.partition_state import ReplicaRole, is_agreed
 from kvorum.protocol.tables.table_service import CONFIRM_TIMEOUT_US
 from kvorum.protocol.timers import Timer
 from kvorum.thresholds import REPLACE_AFTER_S
+from kvorum.wire.batch_client import RESPONSIVE
 from kvorum.wire.messages.membership_changes import (
     JoinQuery,
     MemberChange,
@@ -249,7 +250,7 @@ class RebalanceController:
         core = self._core
         env, gone = core.env, core.members.gone
         heard = {
-            member: None for member, link in env.links.items() if link.connected and not link.silent
+            member: None for member, link in env.links.items() if link.state == RESPONSIVE
         } | env.on_demand
         silent = [member for member in core.peer_ids if member in gone or member not in heard]
         regions = self._regions_in_reach(silent)

@@ -53,6 +53,7 @@ from kvorum.protocol.replicas.partition_state import Partitions, ReplicaRole, is
 from kvorum.protocol.replicas.reap_generations import ReapGenerations
 from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.shared_state import SharedState
+from kvorum.wire.batch_client import RESPONSIVE
 from kvorum.wire.messages import NOT_COMPARED, UNEQUAL, StatusAnswer
 from kvorum.wire.messages.anti_entropy import (
     AntiEntropyDigest,
@@ -323,7 +324,7 @@ class AntiEntropy(Task):
             {
                 member
                 for member in self.sessions
-                if member in links and (links[member].silent or not links[member].connected)
+                if member in links and links[member].state != RESPONSIVE
             }
         )
 

@@ -33,7 +33,7 @@ from kvorum.overrides import override
 from kvorum.protocol.connections.session import SessionConnection
 from kvorum.protocol.environment import ClientChannel, PeerNetwork
 from kvorum.thresholds import IDLE_PEER_US, QUEUED_MESSAGES_MAX
-from kvorum.wire.batch_client import Link
+from kvorum.wire.batch_client import RESPONSIVE, Link
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import (
     NODE_ROLES,
@@ -413,7 +413,7 @@ class PeerConnections(PeerNetwork):
         if connector is None:
             return
         connection = connector.connection
-        if connection is None or link.silent:
+        if connection is None or link.state != RESPONSIVE:
             connector.want()
         if connection is not None and frames:
             connection.send_all(frames)

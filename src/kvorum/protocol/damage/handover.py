@@ -52,7 +52,7 @@ class Handover:
 
     def _are_responsive(self) -> bool:
         links = [self._core.env.links.get(owner) for owner in self._owners]
-        return not any(link is not None and link.silent for link in links)
+        return not any(link is not None and link.is_overdue for link in links)
 
     def is_finished(self) -> bool:
         """Return whether the other owners have all records and hints of this node."""

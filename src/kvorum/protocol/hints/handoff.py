@@ -45,6 +45,7 @@ from kvorum.wire.batch_client import (
     NOT_ASSIGNED,
     OK,
     OTHER_EPOCH,
+    RESPONSIVE,
     STALE_GENERATION,
 )
 from kvorum.wire.messages.handoff import HandoffCredit, HandoffOffer
@@ -242,8 +243,7 @@ class Handoff(Task):
             link.request_connection()
         if (
             link is None
-            or not link.connected
-            or link.silent
+            or link.state != RESPONSIVE
             or now < recipient.not_before
             or not self._shared.store.writable
         ):

@@ -280,7 +280,7 @@ class Refills:
     def on_data_closed(self, member: int) -> None:
         status, link = self._core.members.of(member), self._core.env.links.get(member)
         is_suspected = status is None or status.state in (MemberState.SUSPECT, MemberState.DEAD)
-        if not (is_suspected or link is None or link.silent):
+        if not (is_suspected or link is None or link.is_overdue):
             self._stopped.add(member)
 
     def describe(self, status: StatusAnswer) -> None:

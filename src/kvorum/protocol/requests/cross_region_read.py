@@ -35,7 +35,7 @@ class RemoteRegionRead(ReplyHandler):
         """Send the read to the next responsive owner, or report failure if none is left."""
         while self._untried_owners:
             owner = self._owner = self._untried_owners.pop(0)
-            if owner.is_responsive and self.get.send_remote_read(owner.link, self._epoch, self):
+            if owner.link.is_preferred and self.get.send_remote_read(owner.link, self._epoch, self):
                 return
         self._owner = None
         self.get.on_remote_read_failed()

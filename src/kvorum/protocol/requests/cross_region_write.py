@@ -20,6 +20,7 @@ from kvorum.wire.batch_client import (
     LARGE_BATCH_BYTES,
     OK,
     OP_CROSS_REGION_PUT,
+    OVERDUE,
     STALE_GENERATION,
     Link,
     pack_put,
@@ -72,7 +73,7 @@ class CrossRegionWrite(RecordSender):
             owner = self._owners[self._tried]
             self._tried += 1
             self.peer = owner.member
-            if owner.is_responsive and self.send(copy, generation):
+            if owner.link.is_preferred and self.send(copy, generation):
                 return
         if not self._was_sent:
             # No owner in the other region is responding in time, so try a slow one. If the write
@@ -80,7 +81,7 @@ class CrossRegionWrite(RecordSender):
             # compared the regions.
             for owner in self._owners:
                 self.peer = owner.member
-                if owner.link.alive and self.send(copy, generation):
+                if owner.link.state >= OVERDUE and self.send(copy, generation):
                     return
         self._finish(False)
 
@@ -147,7 +148,7 @@ class CrossRegionWrite(RecordSender):
             self.end(LOST)
 
     def _leave_if_unresponsive(self, link: Link) -> None:
-        if link.peer == self.peer and not link.alive:
+        if link.peer == self.peer and link.state < OVERDUE:
             self.end(LOST)
 
     def _link(self) -> Link | None:

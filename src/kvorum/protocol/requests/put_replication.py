@@ -33,7 +33,9 @@ from kvorum.protocol.requests.replica_set import RemoteReplica, ReplicaSet
 from kvorum.wire.batch_client import (
     NOT_READY,
     OTHER_EPOCH,
+    OVERDUE,
     OVERLOADED,
+    RESPONSIVE,
     STALE_GENERATION,
     UNWRITABLE,
     ReplyHandler,
@@ -117,7 +119,7 @@ class PutFallbacks:
                 continue
             if not self._replicas.accepts_hints(fallback, owner):
                 self.skipped |= fallback.bit
-            elif not fallback.link.silent:
+            elif fallback.link.state == RESPONSIVE:
                 chosen = fallback
                 break
             elif chosen is None:
@@ -219,7 +221,7 @@ class PutReplication(ReplyHandler):
         """
         has_fallback = self._send_to_fallback(owner.member)
         link = owner.large_link if large else owner.link
-        if (has_fallback and not owner.link.alive) or not link.send_put_op(entry, self):
+        if (has_fallback and owner.link.state < OVERDUE) or not link.send_put_op(entry, self):
             self.lost |= owner.bit
 
     def _send_to(self, owner: RemoteReplica) -> bool:
@@ -375,7 +377,7 @@ class PutReplication(ReplyHandler):
             )
         missed = self.failed | self.lost
         for replica in replicas.remote_replicas:
-            if replica.link.silent or not replica.link.connected:
+            if replica.link.state != RESPONSIVE:
                 missed |= replica.bit
         return moving_verdict(
             replicas.sets,

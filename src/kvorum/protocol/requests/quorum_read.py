@@ -42,7 +42,9 @@ from kvorum.protocol.requests.cross_region_read import RemoteRegionRead
 from kvorum.protocol.requests.replica_set import RemoteReplica, ReplicaSet
 from kvorum.wire.batch_client import (
     OTHER_EPOCH,
+    OVERDUE,
     RECORD_DAMAGED,
+    RESPONSIVE,
     STALE_GENERATION,
     USE_LARGE_CONNECTION,
     Link,
@@ -278,9 +280,9 @@ class QuorumRead(ReplyHandler):
         while order:
             owner = order.pop()
             self.queried |= owner.bit
-            if not owner.link.alive or not self.send_read(owner.link):
+            if owner.link.state < OVERDUE or not self.send_read(owner.link):
                 self.failed |= owner.bit
-            elif not owner.link.silent:
+            elif owner.link.state == RESPONSIVE:
                 return True
         return False
 
@@ -303,11 +305,11 @@ class QuorumRead(ReplyHandler):
             if self.queried & fallback.bit:
                 continue
             self.queried |= fallback.bit
-            if not fallback.link.alive or not self.send_read(fallback.link):
+            if fallback.link.state < OVERDUE or not self.send_read(fallback.link):
                 self.failed |= fallback.bit
                 continue
             self.env.counters.fallback_reads += 1
-            if not fallback.link.silent:
+            if fallback.link.state == RESPONSIVE:
                 return True
         return False
 
@@ -517,7 +519,7 @@ class QuorumRead(ReplyHandler):
     @property
     def _overdue_mask(self) -> int:
         """The mask of members whose responses are currently overdue."""
-        return sum(other.bit for other in self.replicas.by_member.values() if other.link.silent)
+        return sum(other.bit for other in self.replicas.by_member.values() if other.link.is_overdue)
 
     @property
     def _is_isolated(self) -> bool:
@@ -525,7 +527,7 @@ class QuorumRead(ReplyHandler):
 
         The rest of the cluster may then have replaced this node, so its data may be outdated.
         """
-        return self.r == 1 and not any(other.link.alive for other in self.replicas.other_owners)
+        return self.r == 1 and self.replicas.is_isolated()
 
     # Describing the outcome.
 

@@ -6,7 +6,7 @@ from kvorum.durations import STALLED_AFTER
 from kvorum.protocol.connections.peer_connector import LOG_FAILURE_AFTER_US, Connector
 from kvorum.protocol.connections.session import SessionConnection
 from kvorum.thresholds import IDLE_PEER_US
-from kvorum.wire.batch_client import OK, STALLED_AFTER_US
+from kvorum.wire.batch_client import OK, OVERDUE, STALLED_AFTER_US
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import ROLE_CONTROL, ROLE_DATA
 from kvorum.wire.messages.membership_changes import MoveProgressQuery
@@ -130,7 +130,7 @@ def test_new_connection_replaces_one_stalled_by_a_network_partition() -> None:
         link.open(node.harness.env.now)
         link.put(node.harness.key(), STORED_RECORD, 1, 0, RecordingHandler())
         link.take_frames(node.harness.env.now)
-        link.silent = True
+        link.state = OVERDUE
         node.peers.wait(STALLED_AFTER_US)
         node.connector.want()
         node.peers.wait(SECOND)
@@ -157,7 +157,7 @@ def test_old_connection_is_closed_even_if_it_recovers_during_replacement() -> No
     link.open(node.harness.env.now)
     link.put(node.harness.key(), STORED_RECORD, 1, 0, RecordingHandler())
     link.take_frames(node.harness.env.now)
-    link.silent = first.held_up = True
+    link.state, first.held_up = OVERDUE, True
     node.peers.wait(STALLED_AFTER_US)
     node.connector.want()
     node.peers.wait(0)

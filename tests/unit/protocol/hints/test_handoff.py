@@ -10,7 +10,7 @@ from kvorum.durations import HINT_CREDIT
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record, record_of
 from kvorum.protocol.background_scheduler import RECORD_RECEIVED
 from kvorum.protocol.hints import handoff
-from kvorum.wire.batch_client import NOT_ASSIGNED, OK, UNRESPONSIVE_AFTER_US, UNWRITABLE
+from kvorum.wire.batch_client import NOT_ASSIGNED, OK, OVERDUE, UNRESPONSIVE_AFTER_US, UNWRITABLE
 from kvorum.wire.messages.handoff import HandoffCredit, HandoffOffer
 from tests.support.fakes.hints import HintHolder
 from tests.support.fakes.recording import OneNode, answers_payload, entries_of, number_of
@@ -93,7 +93,7 @@ def test_handoff_resumes_when_unresponsive_owner_responds_on_the_same_connection
     link = scenario.env.links[2]
     link.probe()
     scenario.advance(2 * UNRESPONSIVE_AFTER_US + STEP_US)
-    assert not link.alive
+    assert link.state < OVERDUE
     assert scenario.keep(scenario.hinted[0]) == OK
     scenario.credit(100)
     assert scenario.sent() == []

@@ -31,6 +31,7 @@ from kvorum.wire.batch_client import (
     OK,
     OP_HINT,
     OP_PUT,
+    OVERDUE,
     OVERLOADED,
     RECORD_CATCHING_UP,
     RECORD_DAMAGED,
@@ -132,7 +133,7 @@ class Scene:
 
     def _owes(self, name: str) -> None:
         """Mark the member as overdue with earlier responses, although it may still be alive."""
-        self.harness.env.links[self.members[name]].silent = True
+        self.harness.env.links[self.members[name]].state = OVERDUE
 
     def _takes(self, name: str) -> None:
         """Let the member respond ``ok`` to all pending requests."""

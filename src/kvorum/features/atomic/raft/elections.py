@@ -19,6 +19,7 @@ from kvorum.features.atomic.raft.leader import RaftLeader
 from kvorum.features.atomic.raft.log import NEVER, NO_LEADER_ID, RaftLog, Role, leader_of_term
 from kvorum.features.atomic.raft.obstacles import CAMPAIGN, VOTE, Obstacle, Obstacles
 from kvorum.protocol.core import Core
+from kvorum.wire.batch_client import RESPONSIVE
 from kvorum.wire.messages.raft import RaftWakeUp, RequestVote, RequestVoteResponse
 
 # A leader that was heard from within this time is assumed to be alive.
@@ -204,11 +205,7 @@ class Elections:
             return
         for owner in self._core.ring.owners(partition):
             link = self._env.links.get(owner)
-            if (
-                link is not None
-                and link.alive
-                and not (link.silent or self.hung_disks.hangs(owner))
-            ):
+            if link is not None and link.state == RESPONSIVE and not self.hung_disks.hangs(owner):
                 election.next_appointment_at = now + HEARTBEAT_RESPONSE_TIMEOUT_US
                 self._env.send(owner, RaftWakeUp(partition))
                 return

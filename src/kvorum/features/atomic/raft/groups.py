@@ -46,6 +46,7 @@ from kvorum.model.keyspace import SPACE_RAFT_STATE
 from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.partition_state import ReplicaRole
 from kvorum.storage.prefetch import Wait
+from kvorum.wire.batch_client import OVERDUE
 from kvorum.wire.messages.raft import RaftTerms
 
 # The highest index at which a Raft log may start. A new log starts at the current time in
@@ -357,11 +358,11 @@ class RaftGroups:
         if leader_id in (NO_LEADER_ID, self.me):
             return leader_id
         link = self.env.links.get(leader_id)
-        if link is None or not link.alive:
+        if link is None or link.state < OVERDUE:
             return NO_LEADER_ID
         # A full link delays responses, and an election would void the entries on their way.
         is_link_slow = link.progress.any_connection.is_advancing(self.env.now)
-        return NO_LEADER_ID if link.silent and not is_link_slow else leader_id
+        return NO_LEADER_ID if link.state == OVERDUE and not is_link_slow else leader_id
 
     def resend(self) -> bool:
         """Let the active leaders send outstanding entries. Return whether any work remains."""

@@ -646,7 +646,7 @@ class RaftLeader:
                 follower
                 for follower in self.followers
                 if follower.bit & self.replicas.owner_mask
-                if follower.is_voting and not follower.paused and not follower.link.silent
+                if follower.is_voting and not follower.paused and follower.link.is_preferred
             ]
             if check is not None:
                 responsive = [follower for follower in responsive if self._can_compare(follower)]

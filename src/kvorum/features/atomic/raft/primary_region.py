@@ -16,6 +16,7 @@ from collections.abc import Sequence
 from kvorum.model.cluster.regions import Entries, entries_of, primary_region_of, region_name
 from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.partition_state import NOT_READY
+from kvorum.wire.batch_client import OVERDUE, RESPONSIVE
 
 
 class PrimaryRegion:
@@ -174,7 +175,7 @@ class PrimaryRegion:
             if link is None:
                 if owner != self._me or not self.is_too_slow_to_lead(partition):
                     return owner
-            elif link.alive and not link.silent and not link.is_slow:
+            elif link.state == RESPONSIVE and not link.is_slow:
                 return owner
         return self._me
 
@@ -187,14 +188,16 @@ class PrimaryRegion:
         notices = 0
         for owner in owners:
             link = env.links.get(owner)
-            if link is not None and link.alive and env.now < link.finds_us_slow_until:
+            if link is not None and link.state >= OVERDUE and env.now < link.finds_us_slow_until:
                 notices += 1
         return 2 * notices > len(owners)
 
     def missing_majority(self, partition: int) -> list[str] | None:
         """Return the names of the unreachable owners, or None if a majority is reachable."""
         owners, links = self._ring.owners(partition), self._env.links
-        missing = [member for member in owners if member != self._me and not links[member].alive]
+        missing = [
+            member for member in owners if member != self._me and links[member].state < OVERDUE
+        ]
         if 2 * len(missing) < len(owners):
             return None
         missing_members = [self._ring.member(member) for member in missing]
@@ -218,9 +221,7 @@ class PrimaryRegion:
     def _by_responsiveness(self, members: Sequence[int]) -> list[int]:
         env = self._env
         reachable = [member for member in members if env.reaches(member)]
-        return sorted(
-            reachable, key=lambda member: member in env.links and env.links[member].silent
-        )
+        return sorted(reachable, key=lambda member: not env.prefers(member))
 
     @property
     def name(self) -> str:
