@@ -161,7 +161,7 @@ def anti_entropy_predates_the_write(stage: Stage) -> None:
     for _ in range(STEPS):
         # Postpone the rounds of node b, so that node a starts the comparison.
         peer = mover.process(2)
-        peer.node.anti_entropy.sessions[1].schedule(peer.env.now + 1_000_000)
+        peer.node.anti_entropy.sessions[1].timer.start(1_000_000)
         diff = mover.process(1).node.anti_entropy.sessions[2].diff
         if diff and diff.waiting and diff.reached == diff.position(mover.partition):
             break

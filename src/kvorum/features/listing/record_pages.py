@@ -264,12 +264,11 @@ class RecordPages(Task, Feature):
             return None  # The client's gets will report the invalid quorum.
         if is_atomic and primary_region_of(topology.members, topology.voters) != core.ring.region:
             return None
-        others = replicas.other_owners
         if replicas.can_be_replaced and replicas.is_isolated():
             return None  # The other nodes may have replaced this node without its knowledge.
         able = [
             owner
-            for owner in others
+            for owner in replicas.other_owners
             if owner.link.is_preferred
             and owner.member not in refused_by
             and core.peer_features.handles(owner.member, PageCheckQuery)

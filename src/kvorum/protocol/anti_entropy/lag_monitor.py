@@ -14,6 +14,7 @@ from kvorum.model.cluster.topology import Topology
 from kvorum.protocol.anti_entropy.watermark import Watermark
 from kvorum.protocol.environment import first_request_number
 from kvorum.protocol.shared_state import SharedState
+from kvorum.protocol.timers import Timer
 from kvorum.wire.messages.lag import LagProbe, LagReport, TargetState
 
 # The interval between lag probes is at least this value times the number of members, which limits
@@ -46,12 +47,12 @@ class LagMonitor:
         self._region_of: dict[int, str] = {}  # The region of each member.
         # The last report of each member, with its arrival time.
         self._reports: dict[int, tuple[LagReport, int]] = {}
-        self._is_stopped = False
+        self._timer = Timer(shared.timers, self._probe_all)
         self.on_topology()
         self._schedule()
 
     def stop(self) -> None:
-        self._is_stopped = True
+        self._timer.close()
 
     def on_topology(self) -> None:
         """Update the regions and members from the current topology."""
@@ -84,11 +85,9 @@ class LagMonitor:
 
     def _schedule(self) -> None:
         interval = max(LAG_PROBE_INTERVAL.us, PROBE_INTERVAL_PER_MEMBER_US * len(self._region_of))
-        self._shared.timers.at(self._shared.env.now + interval, self._probe_all)
+        self._timer.start(interval)
 
     def _probe_all(self) -> None:
-        if self._is_stopped:
-            return
         shared, env = self._shared, self._shared.env
         for watermark in self._watermarks.values():
             watermark.advance(env.now)

@@ -53,6 +53,7 @@ from kvorum.protocol.replicas.partition_state import Partitions, ReplicaRole, is
 from kvorum.protocol.replicas.reap_generations import ReapGenerations
 from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.shared_state import SharedState
+from kvorum.protocol.timers import Timer
 from kvorum.wire.batch_client import RESPONSIVE
 from kvorum.wire.messages import NOT_COMPARED, UNEQUAL, StatusAnswer
 from kvorum.wire.messages.anti_entropy import (
@@ -96,7 +97,8 @@ class AntiEntropySession:
     def __init__(self, anti_entropy: "AntiEntropy", member: int, is_remote: bool = False) -> None:
         self._anti_entropy = anti_entropy
         self.member = member
-        self.is_remote = is_remote  # Whether the peer is in another region.
+        # Whether the peer is in another region.
+        self.is_remote = is_remote
         # Whether the next Merkle diff covers only the partitions in which both nodes are the first
         # owner in their region. This keeps several pairs of owners from sending the same records
         # between regions.
@@ -137,11 +139,12 @@ class AntiEntropySession:
         # The time since which every comparison has found the two nodes' records equal. The value is
         # ``UNEQUAL`` if the records differ, and ``NOT_COMPARED`` before the first comparison.
         self.equal_since = NOT_COMPARED
-        self.failures = 0  # Number of consecutive diffs that failed.
+        # The number of consecutive diffs that failed.
+        self.failures = 0
         # The delay before the next repetition of a round that a replica waits for.
         self.retry_delay_us = VERIFY_DELAY_US
-        # When the next anti-entropy round with this peer starts, or -1 if none is scheduled.
-        self._due_at = -1
+        # Starts the next anti-entropy round with this peer.
+        self.timer = Timer(anti_entropy.timers, partial(anti_entropy.on_due, self))
 
     def share(self, partition: int, is_shared: bool) -> None:
         """Add a partition to the shared partitions, or remove it."""
@@ -194,25 +197,6 @@ class AntiEntropySession:
         self.retry_delay_us = min(2 * delay_us, VERIFY_DELAY_US)
         return delay_us
 
-    def schedule(self, time: int) -> None:
-        """Schedule the next anti-entropy round with this peer for ``time``."""
-        self._due_at = time
-        self._anti_entropy.timers.at(time, self.on_timer)
-
-    def schedule_by(self, time: int) -> None:
-        """Schedule the next anti-entropy round for ``time``, unless one is scheduled earlier."""
-        if self._due_at < 0 or time < self._due_at:
-            self.schedule(time)
-
-    def schedule_now(self) -> None:
-        self.schedule_by(self._anti_entropy.env.now)
-
-    def on_timer(self) -> None:
-        """Start the next anti-entropy round, unless that round has been rescheduled."""
-        if 0 <= self._due_at <= self._anti_entropy.env.now:
-            self._due_at = -1
-            self._anti_entropy.on_due(self)
-
 
 class AntiEntropy(Task):
     """Runs this node's anti-entropy sessions with the other replicas of its partitions."""
@@ -242,7 +226,8 @@ class AntiEntropy(Task):
         self._rate = TransferRate()
         self._known_losses = catch_up.losses  # Their number in the last probe interval.
         self._transfers = self._reader.transfers
-        self._recheck_at = 0  # When the queries that wait for a transfer are examined again.
+        # Examines the queries that wait for a transfer again.
+        self._recheck_timer = Timer(shared.timers, self._wake)
         self._interval_us = shared.config.exchange_interval_ms * 1000
         self._number = first_request_number(shared.env)
         self._ready: deque[MerkleDiff] = deque()  # The diffs that are ready to run their next step.
@@ -274,7 +259,7 @@ class AntiEntropy(Task):
         for member in [peer for peer in sessions if not (sessions[peer].shared or peer in added)]:
             self._abandon_diff(sessions[member])
             self._responder.forget(member)
-            del sessions[member]
+            sessions.pop(member).timer.close()
         for member in self._shared.ring.member_ids:
             partitions = added.get(member, ())
             session = sessions.get(member)
@@ -287,7 +272,7 @@ class AntiEntropy(Task):
             for partition in partitions:
                 session.share(partition, True)
             if self.env.links[member].connected and not self._hurry(session):
-                session.schedule_by(self.env.now + self._jitter(EARLY_ROUND_DELAY_US))
+                session.timer.start_within(self._jitter(EARLY_ROUND_DELAY_US))
         self.update_unavailable()
 
     def _hurry(self, session: AntiEntropySession) -> bool:
@@ -297,7 +282,7 @@ class AntiEntropy(Task):
         if not session.is_diff_required:
             session.diff = None
         session.retry_delay_us = FIRST_RETRY_DELAY_US
-        session.schedule_now()
+        session.timer.start_within(0)
         return True
 
     def on_probe_interval(self) -> None:
@@ -380,7 +365,7 @@ class AntiEntropy(Task):
         """Schedule an early anti-entropy round with each peer that ``comparison`` involves."""
         for session in self.sessions.values():
             if comparison.partitions_for(session.member):
-                session.schedule_by(self.env.now + self._jitter(EARLY_ROUND_DELAY_US))
+                session.timer.start_within(self._jitter(EARLY_ROUND_DELAY_US))
 
     def _requested(self, session: AntiEntropySession) -> list[int]:
         """Return the partitions that still need a requested comparison with a peer, sorted."""
@@ -414,7 +399,7 @@ class AntiEntropy(Task):
                 session.uncompared = session.shared.copy()
                 session.diff_predates_connection = True
             session.failures = 0
-            session.schedule_by(self.env.now + self._jitter(EARLY_ROUND_DELAY_US))
+            session.timer.start_within(self._jitter(EARLY_ROUND_DELAY_US))
 
     def on_control_reconnected(self, member: int) -> None:
         """Abandon the running diff and retry soon, because a control connection was replaced.
@@ -425,7 +410,7 @@ class AntiEntropy(Task):
         session = self.sessions.get(member)
         if session is not None and session.diff is not None:
             session.diff = None
-            session.schedule(self.env.now + self._jitter(EARLY_ROUND_DELAY_US))
+            session.timer.start(self._jitter(EARLY_ROUND_DELAY_US))
 
     def on_lost(self, member: int) -> None:
         """Abandon all anti-entropy work with a member whose connection has closed."""
@@ -451,14 +436,12 @@ class AntiEntropy(Task):
         A diff that has timed out is abandoned first.
         """
         env = self.env
-        if self.sessions.get(session.member) is not session:
-            return  # This node no longer shares any partition with the member.
         diff = session.diff
         if diff is not None:
             timeout = DIFF_TIMEOUT_US << min(session.failures, TIMEOUT_DOUBLINGS_MAX)
             expires_at = env.progress[session.member].deadline(diff.progress_at, timeout)
             if env.now < expires_at:
-                session.schedule(expires_at)
+                session.timer.start_at(expires_at)
                 return
             self._abandon_diff(session)
         member = session.member
@@ -477,7 +460,7 @@ class AntiEntropy(Task):
             is_catching_up and (digest is None or bool(self._partitions.with_unsynced_owners))
         )
         delay_us = session.next_retry_delay() if retry_soon else 2 * self._interval_us
-        session.schedule(env.now + self._jitter(delay_us))
+        session.timer.start(self._jitter(delay_us))
 
     def _jitter(self, time: int) -> int:
         """Add up to 12.5% of jitter to ``time``, to spread out the anti-entropy rounds."""
@@ -506,7 +489,8 @@ class AntiEntropy(Task):
             case RegionInflow():
                 self._transfers.inflow.on_notice(member)
                 # Fetch the records soon. If no further notice comes, all have arrived by then.
-                self.timers.at(self.env.now + NOTICE_INTERVAL_US, session.schedule_now)
+                start_round = partial(session.timer.start_within, 0)
+                self.timers.at(self.env.now + NOTICE_INTERVAL_US, start_round)
             case CompleteReplicas():
                 session.peer_completeness = message
             case (
@@ -549,7 +533,7 @@ class AntiEntropy(Task):
             return
         if session.diff is not None and not session.is_diff_required:
             session.diff = None
-            session.schedule_by(self.env.now + self._interval_us)
+            session.timer.start_within(self._interval_us)
 
     def _on_digest(self, session: AntiEntropySession, theirs: AntiEntropyDigest) -> None:
         env, epoch = self.env, self._shared.ring.epoch
@@ -579,7 +563,7 @@ class AntiEntropy(Task):
                 waiting = self._catch_up.waiting_for(session.member)
                 shared = [partition for partition in waiting if partition in session.shared]
                 self._caught_up(session, shared, self._catch_up.losses, epoch)
-            session.schedule(env.now + self._jitter(self._interval_us))
+            session.timer.start(self._jitter(self._interval_us))
             return
         if session.diff is not None:
             return
@@ -614,7 +598,7 @@ class AntiEntropy(Task):
         requested = [] if session.first_owned_only else self._requested(session)
         thorough = is_catching_up or bool(requested)
         if not thorough and (self._responder.is_serving(session.member) or self._defers(session)):
-            session.schedule_by(env.now + self._interval_us)
+            session.timer.start_within(self._interval_us)
             return
         for partition in list(filter(self._shared.space.pauses, session.uncompared)):
             del session.uncompared[partition]  # Its transfer compares it when there is room.
@@ -652,7 +636,7 @@ class AntiEntropy(Task):
         session.losses = self._catch_up.losses
         session.epoch = self._shared.ring.epoch
         env.counters.exchange_narrowed += 1
-        session.schedule(env.now + DIFF_TIMEOUT_US)
+        session.timer.start(DIFF_TIMEOUT_US)
         self.resume(diff)
 
     def _defers(self, session: AntiEntropySession) -> bool:
@@ -700,9 +684,8 @@ class AntiEntropy(Task):
         cost = self._responder.work_for(allowance)
         if cost:
             return cost
-        if self._responder.has_waiting_queries and self._recheck_at <= self.env.now:
-            self._recheck_at = self.env.now + WAIT_US
-            self.timers.at(self._recheck_at, self._wake)
+        if self._responder.has_waiting_queries:
+            self._recheck_timer.start_within(WAIT_US)
         while self._ready:
             diff = self._ready.popleft()
             session = self.sessions.get(diff.member)
@@ -728,7 +711,7 @@ class AntiEntropy(Task):
         session.diff = None
         if diff.failed or diff.undelivered:
             session.failures += 1
-            session.schedule(
+            session.timer.start_at(
                 env.now
                 + self._jitter(min(EARLY_ROUND_DELAY_US << session.failures, self._interval_us))
             )
@@ -744,11 +727,11 @@ class AntiEntropy(Task):
             comparison.mark_compared(session.member, diff.synced_partitions(session.compared))
         is_unfinished = (diff.uncertain and self._catch_up.busy) or self._requested(session)
         if self._catch_up.waits_for(session.member) and not session.is_remote:
-            session.schedule(env.now + self._jitter(session.next_retry_delay()))
+            session.timer.start(self._jitter(session.next_retry_delay()))
         elif diff.repaired or was_partial or is_unfinished or self._is_resyncing(session):
-            session.schedule(env.now + self._jitter(VERIFY_DELAY_US))
+            session.timer.start(self._jitter(VERIFY_DELAY_US))
         else:
-            session.schedule(env.now + self._jitter(self._interval_us))
+            session.timer.start(self._jitter(self._interval_us))
 
     def _caught_up(
         self, session: AntiEntropySession, partitions: list[int], losses: int, epoch: int

@@ -22,7 +22,7 @@ The server and the simulator each implement ``PeerConnections.dial`` to open the
 """
 
 from abc import abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import mypyc_attr
@@ -32,6 +32,7 @@ from kvorum.model.cluster.topology import Member
 from kvorum.overrides import override
 from kvorum.protocol.connections.session import SessionConnection
 from kvorum.protocol.environment import ClientChannel, PeerNetwork
+from kvorum.protocol.timers import Timer
 from kvorum.thresholds import IDLE_PEER_US, QUEUED_MESSAGES_MAX
 from kvorum.wire.batch_client import RESPONSIVE, Link
 from kvorum.wire.codec import encode
@@ -61,15 +62,17 @@ class Connector:
 
     __slots__ = (
         "_attempted_at",
-        "_attempts",
+        "_backoff_timer",
         "_backoff_us",
-        "_has_idle_check",
+        "_handshake_deadline",
+        "_handshake_timer",
+        "_idle_timer",
         "_is_closed",
         "_is_urgent",
-        "_is_wanted",
         "_logged_error",
         "_missing_since",
         "_queued",
+        "_wanted_timer",
         "attempt",
         "connection",
         "member",
@@ -88,25 +91,28 @@ class Connector:
         # A new connection whose handshake has not finished yet.
         self.attempt: SessionConnection | None = None
         self._backoff_us = peers.node.config.reconnect_first_ms * 1000
-        self._attempts = 0  # Number of connection attempts so far.
-        self._attempted_at = 0  # When the last attempt began.
+        self._handshake_deadline = 0
+        # When the last attempt began.
+        self._attempted_at = 0
         # Whether to connect without backoff, because the member is known to be up or because
         # requests are waiting for the member.
         self._is_urgent = False
-        # Whether a connection attempt is scheduled ahead of the backoff, because requests are
-        # waiting.
-        self._is_wanted = False
         self._is_closed = False
-        self._logged_error = ""  # The last error that was logged since the connection was lost.
+        # The last error that was logged since the connection was lost.
+        self._logged_error = ""
         # Time of the first failure since the last successful connection, or -1.
         self._missing_since = -1
         # Messages that wait for the handshake of an on-demand connection.
         self._queued: list[bytes] = []
-        self._has_idle_check = False  # Whether an idle check is scheduled.
         # Whether TCP was seen retransmitting on this connection, and nothing has been received
         # since.
         self.was_held_up = False
         self.used_at = peers.env.now
+        self._backoff_timer = Timer(peers.timers, self._dial)
+        # Starts an attempt ahead of the backoff, because requests are waiting.
+        self._wanted_timer = Timer(peers.timers, self.call)
+        self._idle_timer = Timer(peers.timers, self._check_idle)
+        self._handshake_timer = Timer(peers.timers, self._check_handshake)
         self.close_when_idle()
         self._dial()
 
@@ -115,7 +121,7 @@ class Connector:
             # The member was removed from the cluster during this event loop iteration, so do not
             # connect. ``PeerConnections.keep`` will close this connector.
             return
-        self._attempts += 1
+        self._backoff_timer.stop()
         self._attempted_at = self.peers.env.now
         self._is_urgent = False
         self.attempt = self.peers.dial(self)
@@ -127,20 +133,13 @@ class Connector:
         if self._is_urgent:
             self._dial()
         elif self.connection is None:
-            count = self._attempts
             pause = self._backoff_us
             config = self.peers.node.config
             longest = config.reconnect_last_ms * 1000
             if self.role == ROLE_DATA:
                 longest = min(longest, self.peers.backoff_limit_us)
             self._backoff_us = min(2 * pause, longest)
-            self.peers.later(
-                since + pause - self.peers.env.now, lambda: self._on_backoff_over(count)
-            )
-
-    def _on_backoff_over(self, count: int) -> None:
-        if count == self._attempts and not self._is_closed:
-            self._dial()
+            self._backoff_timer.start_by(since + pause)
 
     def call(self) -> None:
         """Connect immediately, unless there is a working connection already."""
@@ -150,15 +149,8 @@ class Connector:
 
     def want(self) -> None:
         """Connect early because requests are waiting, but at most once per ``WAITING_RETRY``."""
-        if not self._is_wanted and (self.connection is None or self._is_stalled):
-            self._is_wanted = True
-            self.peers.later(
-                self._attempted_at + WAITING_RETRY.us - self.peers.env.now, self._on_wanted
-            )
-
-    def _on_wanted(self) -> None:
-        self._is_wanted = False
-        self.call()
+        if not self._wanted_timer.is_running and (self.connection is None or self._is_stalled):
+            self._wanted_timer.start_at(self._attempted_at + WAITING_RETRY.us)
 
     def drop(self, held_up: bool = False) -> None:
         """Abort the connection. If ``held_up`` is set, abort it only if TCP is retransmitting."""
@@ -168,6 +160,13 @@ class Connector:
     def end(self) -> None:
         """Close the connection, cancel any connection attempt, and stop reconnecting."""
         self._is_closed = True
+        for timer in (
+            self._backoff_timer,
+            self._wanted_timer,
+            self._idle_timer,
+            self._handshake_timer,
+        ):
+            timer.close()
         for connection in (self.attempt, self.connection):
             if connection is not None:
                 connection.end()
@@ -176,16 +175,10 @@ class Connector:
 
     def close_when_idle(self) -> None:
         """Schedule a check that closes an on-demand connection once it is idle."""
-        if not self._has_idle_check and self.member.id in self.peers.env.on_demand:
-            self._has_idle_check = True
-            self.peers.later(
-                self.used_at + IDLE_PEER_US.value - self.peers.env.now, self._check_idle
-            )
+        if self.member.id in self.peers.env.on_demand:
+            self._idle_timer.start_by(self.used_at + IDLE_PEER_US.value)
 
     def _check_idle(self) -> None:
-        self._has_idle_check = False
-        if self._is_closed:
-            return
         is_idle = IDLE_PEER_US.is_reached_by(self.peers.env.now - self.used_at)
         if is_idle and self.member.id in self.peers.env.on_demand:
             self.peers.forget(self)
@@ -252,19 +245,20 @@ class Connector:
 
     def on_connected(self, attempt: SessionConnection) -> None:
         """Start watching the handshake, so that it is aborted if it stalls or times out."""
-        until = self.peers.env.now + HANDSHAKE_TIMEOUT.us
-        self.peers.later(STALLED_AFTER.us, lambda: self._check_handshake(attempt, until))
+        if attempt is self.attempt:
+            self._handshake_deadline = self.peers.env.now + HANDSHAKE_TIMEOUT.us
+            self._handshake_timer.start(STALLED_AFTER.us)
 
-    def _check_handshake(self, attempt: SessionConnection, until: int) -> None:
-        if attempt is not self.attempt:
-            return
-        if attempt.is_retransmitting or self.peers.env.now >= until:
+    def _check_handshake(self) -> None:
+        attempt = self.attempt
+        assert attempt is not None
+        if attempt.is_retransmitting or self.peers.env.now >= self._handshake_deadline:
             self.log_failure(
                 "the other node accepts connections but does not respond to the handshake"
             )
             attempt.abort()
         else:
-            self.peers.later(STALLED_AFTER.us, lambda: self._check_handshake(attempt, until))
+            self._handshake_timer.start(STALLED_AFTER.us)
 
     def on_welcomed(self, connection: SessionConnection) -> None:
         """Handle a successful handshake."""
@@ -280,6 +274,7 @@ class Connector:
             self.drop()
             self.peers.drop_held_up(self.member.id)
         self.connection, self.attempt = connection, None
+        self._handshake_timer.stop()
         self.was_held_up = False
         if self._queued:
             connection.send_all(self._queued)
@@ -294,6 +289,7 @@ class Connector:
             self.connection = None
         elif connection is self.attempt:
             self.attempt = None
+            self._handshake_timer.stop()
             since = self._attempted_at
         self._reconnect(since)
 
@@ -336,29 +332,24 @@ class PeerConnections(PeerNetwork):
     def __init__(self, node: "Node") -> None:
         self.node = node
         self.env = node.env
+        self.timers = node.timers
         self._members: dict[int, Member] = {}
         # The connectors, by member id and connection role.
         self._connectors: dict[tuple[int, str], Connector] = {}
-        self._absent = 0  # Cached number of members without a data connection.
-        self._counted_at = -1  # When ``_absent`` was computed.
+        # The number of members without a data connection, and when it was computed.
+        self._absent = 0
+        self._counted_at = -1
 
     @abstractmethod
     def dial(self, connector: Connector) -> SessionConnection:
         """Start connecting. The outcome must not be reported to ``connector`` during this call."""
-
-    def later(self, delay: int, job: Callable[[], None]) -> None:
-        """Run a job after ``delay`` microseconds.
-
-        The job runs from a timer, so it is never called while the node is handling another event.
-        """
-        self.node.timers.at(self.env.now + delay, job)
 
     @override
     def on_topology(self, others: Sequence[Member]) -> None:
         """Maintain connections to exactly these members, at their current addresses."""
         # Defer opening and closing connections to a timer. Closing a connection calls back into the
         # node, and the node has not finished applying the new topology.
-        self.later(0, lambda: self.keep(others))
+        self.timers.at(self.env.now, lambda: self.keep(others))
 
     def keep(self, others: Sequence[Member]) -> None:
         """Immediately open and close connections, so that exactly these members are connected."""
@@ -477,7 +468,7 @@ class PeerConnections(PeerNetwork):
     def drop(self, target: int) -> None:
         """Close all connections to a member after this event loop iteration, and reconnect."""
         for connector in self._connectors_of(target):
-            self.later(0, connector.drop)
+            self.timers.at(self.env.now, connector.drop)
 
     @property
     def connections(self) -> list[SessionConnection]:

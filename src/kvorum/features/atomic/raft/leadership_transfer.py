@@ -100,6 +100,6 @@ class LeadershipTransfer:
         for owner in core.ring.owners(partition):
             session = core.anti_entropy.sessions.get(owner)
             if session is not None:
-                session.schedule_now()
+                session.timer.start_within(0)
         self._groups.step_down(log)
         return True
