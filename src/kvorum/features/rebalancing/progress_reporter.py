@@ -83,6 +83,8 @@ class ProgressReporter(Task):
         self._controller = planning
         # The report in progress, which spans many event loop iterations.
         self._report: Iterator[int] | None = None
+        # The earliest time for the report that ``report_soon`` has requested.
+        self._quiet_at = 0
         self._quiet_timer = Timer(core.timers, self._on_quiet)
         # For each partition that this node is handing over, the owners that have not yet confirmed
         # that the partition's data is on their disks.
@@ -96,11 +98,13 @@ class ProgressReporter(Task):
 
     def report_soon(self) -> None:
         """Report before the next periodic report is due, because this node may be ready."""
-        self._quiet_timer.start(QUIET_US)
+        self._quiet_at = self._core.env.now + QUIET_US
+        self._quiet_timer.start_by(self._quiet_at)
 
     def _on_quiet(self) -> None:
-        if self._report is not None:
-            self._quiet_timer.start(QUIET_US // 4)
+        now = self._core.env.now
+        if now < self._quiet_at or self._report is not None:
+            self._quiet_timer.start_at(max(self._quiet_at, now + QUIET_US // 4))
         elif not self._core.catch_up.busy and not self._controller.is_idle:
             self.start_report()
 
