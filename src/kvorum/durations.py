@@ -86,7 +86,7 @@ FREEZE_BACKLOG: Final = Scalable("freeze_backlog", 2_000_000)
 
 # A node waits this long for another node's response before it continues without the response.
 QUERY_TIMEOUT: Final = Scalable("query_timeout", 1_000_000)
-# The timeout of a query for which the other node must examine a page of records or its whole ring.
+# The timeout of a query for which the other node must examine a page of records.
 CHECK_TIMEOUT: Final = Derived("check_timeout", lambda: 2 * QUERY_TIMEOUT.us)
 # The timeout of a query for which the other node must scan, as background work.
 SCAN_TIMEOUT: Final = Derived("scan_timeout", lambda: 3 * QUERY_TIMEOUT.us)
@@ -136,6 +136,22 @@ LONE_VOTER_STARTUP: Final = Scalable("lone_voter_startup", 3_000_000)
 # The longest time between two progress reports of a member, and between two rounds of the planner
 # (the member that plans partition moves).
 MOVE_STEP: Final = Scalable("move_step", 500_000)
+
+# Raft.
+
+# A leader that was heard from within this time is assumed to be alive.
+LEADER_CONTACT: Final = Scalable("leader_contact", 300_000)
+# A leader may take this long to respond when it is asked for a heartbeat.
+HEARTBEAT_RESPONSE: Final = Scalable("heartbeat_response", 50_000)
+# The minimum time between two elections. The actual timeout is random, up to twice as long.
+ELECTION_TIMEOUT: Final = Scalable("election_timeout", 100_000)
+# The election timeout grows with the time that votes take on slow disks, up to this limit.
+SLOW_ELECTION_TIMEOUT: Final = Derived("slow_election_timeout", lambda: 16 * ELECTION_TIMEOUT.us)
+# The timeout doubles after each failed election, until it covers the slowest election.
+ELECTION_BACKOFF_MAX: Final = Derived("election_backoff_max", lambda: 2 * SLOW_ELECTION_TIMEOUT.us)
+# All owners notice an expiry together. They leave the election to the preferred leader this long,
+# which is time for several attempts.
+PREFERRED_LEADER_WAIT: Final = Derived("preferred_leader_wait", lambda: 7 * ELECTION_TIMEOUT.us)
 
 # Anti-entropy and hints.
 
@@ -239,6 +255,10 @@ ORDER: Final[tuple[tuple[Callable[[], bool], str], ...]] = (
     (
         lambda: _SETTINGS.reconnect_last_ms * 1000 < min(VOTER_STARTUP.us, LONE_VOTER_STARTUP.us),
         "a voter with an outdated topology would vote before the other members have reconnected",
+    ),
+    (
+        lambda: HEARTBEAT_RESPONSE.us < 2 * LEADER_CONTACT.us,
+        "a request for a heartbeat would be forgotten before a dead leader has failed to respond",
     ),
     (
         lambda: SHORT_CLAIM.us < DIFF_CLAIM.us,

@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
+from kvorum.durations import LONG_POLL
 from kvorum.model.tables import TableSettings
 from kvorum.overrides import override
 from kvorum.protocol.core import Core
@@ -27,7 +28,6 @@ from kvorum.wire.codec import encode
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.activity import ActivityAnswer, ActivityQuery, Stamp, StampQuery
 
-WAIT_MAX_MS: Final = 5000
 MEMBER_TIMEOUT_US: Final = 500_000  # How long a member may take beyond the wait.
 # After one replica has reported a write, the others get this long to report the same write.
 GATHER_US: Final = 20_000
@@ -139,12 +139,13 @@ class _Subscription:
         self.asking.discard(member)
         if not self.subscribers:
             return
+        wait_ms = LONG_POLL.us // 1000
         if member == core.me:
             self.asking.add(member)
-            self._local(self._table_id).wait(known, WAIT_MAX_MS, partial(self._on_stamp, member))
+            self._local(self._table_id).wait(known, wait_ms, partial(self._on_stamp, member))
         elif core.peer_features.handles(member, StampQuery) or member in core.env.on_demand:
-            query = StampQuery(0, self._table_id, known, WAIT_MAX_MS)
-            timeout = WAIT_MAX_MS * 1000 + MEMBER_TIMEOUT_US
+            query = StampQuery(0, self._table_id, known, wait_ms)
+            timeout = LONG_POLL.us + MEMBER_TIMEOUT_US
             if core.queries.ask(member, query, Stamp, partial(self._on_result, member), timeout):
                 self.asking.add(member)
 
@@ -249,4 +250,4 @@ class TableActivity(Feature):
 
 
 def _limited(wait_ms: int) -> int:
-    return max(0, min(wait_ms, WAIT_MAX_MS))
+    return max(0, min(wait_ms, LONG_POLL.us // 1000))

@@ -19,14 +19,13 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
+from kvorum.durations import QUERY_TIMEOUT
 from kvorum.protocol.environment import Environment
 from kvorum.protocol.timers import Timer, Timers
 from kvorum.wire.messages import Message
 
 R = TypeVar("R", bound=Message)
 
-# The default timeout, which suits every query to which the member responds right away.
-QUERY_TIMEOUT_US: Final = 1_000_000
 RANDOM_ID_BYTES: Final = 7  # Leaves room to count upward within a signed 64-bit integer.
 BINARY_ID_BYTES: Final = 8  # The length of an id in a message that declares it as bytes.
 
@@ -64,15 +63,18 @@ class PeerQueries:
         query: Message,
         expected: type[R] | tuple[type[R], ...],
         on_result: Callable[[R | NoResponse], None],
-        timeout_us: int = QUERY_TIMEOUT_US,
+        timeout_us: int | None = None,
         has_fallback: bool = False,
     ) -> bool:
         """Send a query, or return False if there is no connection to the member.
 
         If the query was sent, ``on_result`` is called exactly once, after this method has returned.
+        The default timeout is ``QUERY_TIMEOUT``, which suits a member that responds right away.
         With ``has_fallback``, progress does not extend the timeout. Use that only if the response
         is small, and if the caller can do without it at little cost.
         """
+        if timeout_us is None:
+            timeout_us = QUERY_TIMEOUT.us
         self._last_id += 1
         query_id: int | bytes = self._last_id
         if isinstance(_id_of(query), bytes):
@@ -100,7 +102,7 @@ class PeerQueries:
         queries: Mapping[int, Message],
         expected: type[R],
         on_done: Callable[[dict[int, R | NoResponse]], None],
-        timeout_us: int = QUERY_TIMEOUT_US,
+        timeout_us: int | None = None,
         has_fallback: bool = False,
     ) -> None:
         """Send each member its query, and call ``on_done`` once, with the results of all members.

@@ -4,7 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum.protocol.peer_queries import QUERY_TIMEOUT_US, NoResponse
+from kvorum.durations import QUERY_TIMEOUT
+from kvorum.protocol.peer_queries import NoResponse
 from kvorum.wire.messages import (
     LocalRead,
     LocalRecord,
@@ -95,8 +96,8 @@ def test_timeout_counts_from_the_last_progress_of_the_same_member():
     harness, results = OneNode().connect(), {2: [], 3: []}
     for member, received in results.items():
         harness.node.queries.ask(member, READ, LocalRecord, received.append)
-    transfer_for(harness, 2, 2 * QUERY_TIMEOUT_US)
-    harness.advance(QUERY_TIMEOUT_US - 1)
+    transfer_for(harness, 2, 2 * QUERY_TIMEOUT.us)
+    harness.advance(QUERY_TIMEOUT.us - 1)
     assert results == {2: [], 3: [NoResponse.TIMED_OUT]}
     harness.advance(1)
     assert results[2] == [NoResponse.TIMED_OUT]
@@ -106,7 +107,7 @@ def test_timeout_counts_from_the_last_progress_of_the_same_member():
 def test_progress_extends_a_query_to_several_members_unless_it_has_a_fallback(has_fallback):
     harness, results = OneNode().connect(), []
     harness.node.queries.ask_all({2: READ}, LocalRecord, results.append, has_fallback=has_fallback)
-    transfer_for(harness, 2, 2 * QUERY_TIMEOUT_US)
+    transfer_for(harness, 2, 2 * QUERY_TIMEOUT.us)
     assert results == ([{2: NoResponse.TIMED_OUT}] if has_fallback else [])
 
 

@@ -22,6 +22,7 @@ from enum import Enum, auto
 from functools import partial
 from typing import Final
 
+from kvorum.durations import OVERTIME
 from kvorum.errors import (
     OVERLOADED,
     QUORUM_NOT_MET,
@@ -67,8 +68,6 @@ from kvorum.wire.messages.changes import (
 )
 
 WAITING_REQUESTS_MAX: Final = 10_000
-# How long a request may take beyond its wait, to try other owners or to find its start position.
-OVERTIME_US: Final = 3_000_000
 DISCARDED: Final = (
     "the changes after this position are no longer available. Changes are kept for a day, or for "
     "less if their table fills the nodes' space for changes. They do not survive a failover, a "
@@ -153,7 +152,7 @@ class ChangeFeeds:
         core = self._core
         if len(query.position) == 1:
             query.position = query.position * core.ring.partitions
-        deadline = core.env.now + OVERTIME_US
+        deadline = core.env.now + OVERTIME.us
         with self.requests.admit(client, query.request, query.table_id) as request:
             waiter = _FeedRequest(request, query, deadline)
             if len(query.position) != core.ring.partitions or any(

@@ -13,14 +13,14 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from kvorum.durations import LONG_POLL, OVERTIME, QUERY_TIMEOUT
 from kvorum.errors import QuorumNotMet
-from kvorum.features.atomic.change_feed import OVERTIME_US
 from kvorum.features.atomic.raft.primary_region import PrimaryRegion
 from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel, Environment
 from kvorum.protocol.internal_errors import OpenRequest
-from kvorum.protocol.peer_queries import QUERY_TIMEOUT_US, NoResponse
+from kvorum.protocol.peer_queries import NoResponse
 from kvorum.protocol.timers import RETRY_PAUSE_US, Timer
 from kvorum.thresholds import CHANGES_PAGE_BYTES
 from kvorum.wire.codec import decode_answer, encode
@@ -29,7 +29,6 @@ from kvorum.wire.messages import ControlRefused, Message
 from kvorum.wire.messages.changes import ChangesAnswer, ChangesQuery
 from kvorum.wire.messages.retries import Progress
 
-WAIT_MAX_US: Final = 5_000_000  # The wait is short, so that a silent region is noticed soon.
 # A relayed response has at most as many changes as this many owners return. It holds up the other
 # control messages to the relaying node, but each response also costs a round trip.
 OWNER_PAGES_MAX: Final = 2
@@ -90,7 +89,7 @@ class RelayedRequest:
         self._request = request
         self._query = query
         self._started_at = core.env.now
-        self._deadline = core.env.now + min(query.wait_ms * 1000, WAIT_MAX_US)
+        self._deadline = core.env.now + min(query.wait_ms * 1000, LONG_POLL.us)
         # The member whose response is awaited, if any.
         self._target: int | None = None
         self._timer = Timer(core.timers, self.advance)
@@ -106,7 +105,7 @@ class RelayedRequest:
                 self._send()
             else:
                 self._report_progress()
-            self._timer.start(RETRY_PAUSE_US if self._target is None else QUERY_TIMEOUT_US)
+            self._timer.start(RETRY_PAUSE_US if self._target is None else QUERY_TIMEOUT.us)
 
     def _report_progress(self) -> None:
         """Keep the consumer from repeating its request while a late response may be arriving."""
@@ -119,14 +118,14 @@ class RelayedRequest:
     def _send(self) -> None:
         now = self._core.env.now
         query = replace(self._query, wait_ms=max(1, (self._deadline - now) // 1000))
-        timeout_us = max(0, self._deadline + OVERTIME_US + QUERY_TIMEOUT_US - now)
+        timeout_us = max(0, self._deadline + OVERTIME.us + QUERY_TIMEOUT.us - now)
         for member in self._primary_region.reachable_members():
             on_result = partial(self._on_result, member)
             if self._core.queries.ask(member, query, RESPONSES, on_result, timeout_us):
                 self._target = member
                 return
         self._target = None
-        if now >= self._started_at + QUERY_TIMEOUT_US:
+        if now >= self._started_at + QUERY_TIMEOUT.us:
             self._request.refuse(QuorumNotMet(self._primary_region.unreachable_message))
 
     def _on_result(self, member: int, result: Message | NoResponse) -> None:

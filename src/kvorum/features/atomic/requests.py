@@ -18,6 +18,7 @@ from typing import Final
 
 from librt.strings import BytesWriter
 
+from kvorum.durations import PREFERRED_LEADER_WAIT
 from kvorum.errors import (
     BAD_REQUEST,
     CONFLICT,
@@ -152,8 +153,6 @@ LEADER_TIMED_OUT: Final = "the leader of the key's partition did not accept the 
 RETRY_PAUSE_US: Final = 20_000
 # A leader deletes no further expired values while this many of its writes await their commit.
 UNAPPLIED_EXPIRIES_MAX: Final = 1024
-# All owners notice an expiry together. They leave the election to the preferred leader this long.
-PREFERRED_LEADER_WAIT_US: Final = 700_000
 
 
 class AtomicRequest(PendingRequest):
@@ -616,7 +615,7 @@ class AtomicRequests(TableKind):
         groups = self.groups
         if groups.primary_region.owns(partition) and (
             groups.primary_region.preferred_leader(partition) == groups.me
-            or overdue_us > PREFERRED_LEADER_WAIT_US
+            or overdue_us > PREFERRED_LEADER_WAIT.us
         ):
             self.elections.campaign_if_leaderless(groups.open(partition))
 

@@ -21,15 +21,12 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Final
 
+from kvorum.durations import DIFF_CLAIM, SHORT_CLAIM
 from kvorum.protocol.anti_entropy.region_inflow import InflowNotices
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages import Bottleneck
 from kvorum.wire.progress import PAUSE_MAX_US, TRANSFER_US_MAX
 
-# The claim of a bulk transfer lasts longer than a peer may work on one query.
-CLAIM_US: Final = 2_000_000
-# Any other claim lasts just long enough for the first records to begin arriving.
-SHORT_CLAIM_US: Final = 250_000
 WAIT_US: Final = 5_000  # How long a waiting diff pauses before it checks again.
 # Diffs wait for other transfers for up to a minute at once, and for a tenth of the time overall.
 YIELD_US_MAX: Final = 60_000_000
@@ -76,17 +73,17 @@ class BulkTransfers:
     ) -> None:
         """Record that ``member`` has been asked for keys from ``start`` to ``end``."""
         now = self._env.now
-        expires_at = now + (CLAIM_US if is_bulk else SHORT_CLAIM_US)
+        expires_at = now + (DIFF_CLAIM.us if is_bulk else SHORT_CLAIM.us)
         is_slow = self._env.progress[member].incoming_batches.is_advancing(now)
         if is_slow:
-            expires_at += SHORT_CLAIM_US  # The query itself has to pass the link's queue.
+            expires_at += SHORT_CLAIM.us  # The query itself has to pass the link's queue.
         self._claims[member, initiator] = _Claim(start, end, now, expires_at, is_slow)
 
     def release(self, member: int, initiator: Initiator) -> None:
         claim, now = self._claims.pop((member, initiator), None), self._env.now
         if claim is not None and claim.is_arriving and now < claim.expires_at:
             # Pause briefly, to see whether other data of the member was hidden behind the claim.
-            self._note_unclaimed(member, now + min((now - claim.began_at) // 16, SHORT_CLAIM_US))
+            self._note_unclaimed(member, now + min((now - claim.began_at) // 16, SHORT_CLAIM.us))
 
     def _note_unclaimed(self, member: int, until: int) -> None:
         is_remote = self._ring.is_remote(member)

@@ -41,7 +41,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Generator, Iterator, Mapping
 from typing import Final, TypeAlias, TypeVar
 
-from kvorum.durations import RECHECK_DELAY
+from kvorum.durations import DIFF_QUERY_WORK, RECHECK_DELAY
 from kvorum.model.key_hashing import SORT_KEY_OFFSET, SPACE_RECORDS, table_id_of
 from kvorum.model.merkle import LEAVES, MerkleTrees, entry_hash, leaf_of, leaf_start, spans_of
 from kvorum.protocol.anti_entropy.bulk_transfers import WAIT_US, BulkTransfers, Initiator
@@ -111,8 +111,6 @@ SUBRANGES_MAX: Final = 256
 # building the query has cost this many units of background work (about one microsecond each).
 SUBRANGES_COST_MAX: Final = 50_000
 PREFETCHED_ROWS: Final = 256  # About as many records as one step reads at most.
-# A node works on the records of one query for at most this long, and then sends what it has.
-QUERY_US_MAX: Final = 1_000_000
 PREFETCHED_KEYS: Final = 32  # The records of missed writes are read in groups of this size.
 JOINED_SPANS_MAX: Final = 64  # Limits the search for ranges of leaves that one scan can read.
 QUERY_COST: Final = 30
@@ -271,7 +269,7 @@ class ReplicaReader:
         Stop at the limits of one query, and return the keys that were visited.
         """
         env, buffer = self.env, self.shared.store.buffer
-        deadline, cost, size = env.now + QUERY_US_MAX, 0, 0
+        deadline, cost, size = env.now + DIFF_QUERY_WORK.us, 0, 0
         for index, key in enumerate(keys):
             if REPAIR_BYTES_MAX.is_reached_by(size) or env.now > deadline:
                 return keys[:index]

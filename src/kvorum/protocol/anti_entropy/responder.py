@@ -10,6 +10,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from kvorum.durations import DIFF_CLAIM, DIFF_QUERY_WORK
 from kvorum.model.merkle import LEAVES, entry_hash, hash_of_empty, leaf_of, spans_of
 from kvorum.protocol.anti_entropy.bulk_transfers import Initiator
 from kvorum.protocol.anti_entropy.merkle_diff import (
@@ -19,7 +20,6 @@ from kvorum.protocol.anti_entropy.merkle_diff import (
     KEYS_MAX,
     LEAVES_MAX,
     QUERY_COST,
-    QUERY_US_MAX,
     SIZE_FACTOR_MAX,
     SUBRANGES_MAX,
     ReplicaReader,
@@ -51,9 +51,6 @@ DiffQuery = BlocksQuery | MissedKeysQuery | LeavesQuery | RecordsQuery | Subrang
 # Each step spends 1 / ``READ_SHARE`` of its budget on reading records, and the rest on sending
 # them.
 READ_SHARE: Final = 3
-# A peer's Merkle tree comparison is assumed to be still running for this long after the peer's last
-# query.
-PEER_DIFF_ACTIVE_US: Final = 2_000_000
 
 
 class AntiEntropyResponder:
@@ -90,8 +87,8 @@ class AntiEntropyResponder:
             return False
         env = self.reader.env
         if member in self._open:
-            return env.now < env.progress[member].deadline(asked_at, PEER_DIFF_ACTIVE_US)
-        return env.now - asked_at < PEER_DIFF_ACTIVE_US
+            return env.now < env.progress[member].deadline(asked_at, DIFF_CLAIM.us)
+        return env.now - asked_at < DIFF_CLAIM.us
 
     def forget(self, member: int) -> None:
         """Discard a peer's query, for example because its connection has closed."""
@@ -314,7 +311,7 @@ class AntiEntropyResponder:
             cost += reader.add_sorted(batch, _differing(rows, theirs, wanted, hashes))
             remaining -= len(rows)
             is_full = remaining <= 0 or REPAIR_BYTES_MAX.is_reached_by(batch.size)
-            if end >= query.end or is_full or reader.env.now - began > QUERY_US_MAX:
+            if end >= query.end or is_full or reader.env.now - began > DIFF_QUERY_WORK.us:
                 break
             yield cost or 1
         wanted += [key for key in theirs if key < end and self._lacks(key, leaves)]

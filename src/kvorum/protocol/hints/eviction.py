@@ -12,10 +12,11 @@ An owner responds to a query only once the records that it reports are on its di
 from functools import partial
 from typing import Final
 
+from kvorum.durations import QUERY_TIMEOUT
 from kvorum.model.records.record import LWW, order_of, record_flags, supersedes, values_offset
 from kvorum.model.records.stored_record import HEAD_BYTES, record_of
 from kvorum.protocol.hints.hint_store import Hints
-from kvorum.protocol.peer_queries import QUERY_TIMEOUT_US, NoResponse
+from kvorum.protocol.peer_queries import NoResponse
 from kvorum.protocol.replicas.partition_state import Partitions
 from kvorum.protocol.replicas.record_store import RecordStore
 from kvorum.protocol.shared_state import SharedState
@@ -117,7 +118,7 @@ class Eviction:
             return owner
         if sizes[owner] * 8 >= self._per_peer_max * THRESHOLD_EIGHTHS:
             return owner
-        return owner if hints.refused_at + QUERY_TIMEOUT_US >= shared.env.now else 0
+        return owner if hints.refused_at + QUERY_TIMEOUT.us >= shared.env.now else 0
 
     def _send_queries(self, owner: int) -> None:
         """Take the next hints for ``owner``, and ask which replicas already have those writes."""

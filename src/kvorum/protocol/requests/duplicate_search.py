@@ -21,6 +21,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable
 from typing import Final
 
+from kvorum.durations import FREEZE_BACKLOG
 from kvorum.model.cluster.member_status import MemberState
 from kvorum.model.dynamodb_names import FUNCTION_PREFIX
 from kvorum.protocol.peer_queries import NoResponse
@@ -36,8 +37,6 @@ SEARCH_TIMEOUT_US: Final = 250_000
 MOVED_TIMEOUT_US: Final = 50_000
 # How far a client's clock may be ahead when it decides whether a node was down before an add.
 CLIENT_LEAD_MAX_US: Final = 250_000
-# For this long after a freeze, the node may still be reading input that arrived during the freeze.
-DRAIN_TIME_US: Final = 2_000_000
 ADD_UNDECIDED: Final = (
     "a node that may have applied an earlier attempt of this add cannot confirm that it has not; "
     "retry with the same put id"
@@ -79,7 +78,7 @@ class DuplicateSearch:
         self.note_running()
         return (
             self._resumed_at is not None
-            and self._shared.env.now < self._resumed_at + DRAIN_TIME_US
+            and self._shared.env.now < self._resumed_at + FREEZE_BACKLOG.us
             and not put.lifetime
             and (is_forwarded or put.content_type.startswith(FUNCTION_PREFIX))
         )

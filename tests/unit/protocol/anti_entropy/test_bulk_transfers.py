@@ -3,12 +3,12 @@
 import pytest
 
 from kvorum.config import NodeConfig
+from kvorum.durations import DIFF_CLAIM
 from kvorum.model.merkle import leaf_start
 from kvorum.model.records.record import first_record
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.protocol.anti_entropy.bulk_transfers import (
-    CLAIM_US,
     WAIT_US,
     YIELD_US_MAX,
     BulkTransfers,
@@ -174,7 +174,7 @@ def test_claim_covers_overlapping_ranges_until_it_is_released_or_expires() -> No
     transfers.release(2, Initiator.THIS_NODE)
     assert not transfers.must_wait(3, b"a", b"z", ())
     transfers.claim(2, Initiator.THIS_NODE, b"c", b"e", is_bulk=True)
-    harness.advance(CLAIM_US)
+    harness.advance(DIFF_CLAIM.us)
     assert not transfers.must_wait(3, b"a", b"z", ())
 
 
@@ -182,11 +182,11 @@ def test_claim_lasts_while_its_records_arrive_but_not_forever() -> None:
     node = OneNode().node
     transfers, began = BulkTransfers(node), node.env.now
     transfers.claim(2, Initiator.PEER, b"c", b"e")
-    for node.env.now in range(began, began + TRANSFER_US_MAX, CLAIM_US):
+    for node.env.now in range(began, began + TRANSFER_US_MAX, DIFF_CLAIM.us):
         assert transfers.must_wait(3, b"a", b"z", ())
         assert not transfers.must_wait(3, b"e", b"z", ())
         transfers.on_arriving(2, 100_000)
-    node.env.now += CLAIM_US
+    node.env.now += DIFF_CLAIM.us
     transfers.on_arriving(2, 100_000)
     assert transfers.must_wait(3, b"e", b"z", ()), "the data now counts as another transfer"
 

@@ -2,8 +2,8 @@
 
 from unittest.mock import ANY
 
+from kvorum.durations import QUERY_TIMEOUT
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.protocol.peer_queries import QUERY_TIMEOUT_US
 from kvorum.wire.messages import TableAnswer, TableList, TablesUpdate
 from tests.support.fakes.recording import OneNode
 from tests.support.fakes.wired_nodes import Cluster
@@ -29,7 +29,7 @@ def reported_count(cluster: Cluster, member: int) -> tuple[int, bool]:
     harness.question(TableList(1))
     cluster.settle()
     if not harness.client.payloads:
-        cluster.advance(QUERY_TIMEOUT_US)
+        cluster.advance(QUERY_TIMEOUT.us)
     response = harness.client.message(TableAnswer)
     ((table_id, records, size),) = response.sizes
     assert table_id == DEFAULT_TABLE_ID

@@ -2,12 +2,12 @@
 
 from random import Random
 
+from kvorum.durations import QUERY_TIMEOUT
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS, TABLE_ID_OFFSET
 from kvorum.model.keyspace import KEY_SUMMARY
 from kvorum.model.records.record import first_record
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
 from kvorum.model.tables import DEFAULT_TABLE_ID
-from kvorum.protocol.peer_queries import QUERY_TIMEOUT_US
 from kvorum.wire.messages import TableAnswer, TableList
 from tests.support.fakes.recording import OneNode
 from tests.support.records import dot, value
@@ -100,7 +100,7 @@ def test_table_list_extrapolates_local_sizes_to_the_whole_cluster() -> None:
         harness = OneNode(count=count)
         write(harness, Random(4))
         harness.question(TableList(1))
-        harness.advance(QUERY_TIMEOUT_US)
+        harness.advance(QUERY_TIMEOUT.us)
         response = harness.client.message(TableAnswer)
         assert response.about
         (records, size), _ = tracked_sizes(harness)
