@@ -10,6 +10,11 @@ because every member applies it within a single iteration, during which clients 
 A round starts as soon as there is a new topology, target or progress report. Its result is proposed
 at once only if the epoch is full, or if no partition has to wait. Otherwise the steps are left to
 the controller's periodic round, so that a long transfer does not cause a stream of tiny epochs.
+
+**Disk checks.** Each step makes the partition's Raft leader step down. With a dead owner, the next
+election can need the disks of all other owners, whereas the old leader could serve reads without
+any. An idle disk can hang unnoticed, so such a step is postponed by one epoch, and is taken only
+when the other owners have reported that epoch as synced.
 """
 
 from collections import OrderedDict
@@ -124,13 +129,17 @@ class Planner(Task):
         # The partitions that might not have their final owners yet. Each examined partition goes to
         # the end of the queue.
         self._queue: OrderedDict[int, None] = OrderedDict()
-        self._assignments = len(core.ring.topology.partitions)  # The number in all regions.
+        # The number of partition assignments in all regions.
+        self._assignments = len(core.ring.topology.partitions)
         # The generator that is computing the next topology, or None. The computation is spread over
         # many event loop iterations.
         self._round: Iterator[int] | None = None
-        self._has_news = False  # Whether a round's inputs have changed since the last one began.
+        # Whether a round's inputs have changed since the last one began.
+        self._has_news = False
         # Whether the next complete round proposes its steps however few they are.
         self._is_periodic = False
+        # For each partition whose next step awaits a disk check, the epoch that must be synced.
+        self._disk_checks: dict[int, int] = {}
 
     @property
     def is_done(self) -> bool:
@@ -159,6 +168,8 @@ class Planner(Task):
         for number in range(total, self._assignments):
             queue.pop(number, None)  # The assignment belonged to a region that has been removed.
         self._assignments = total
+        for number in changed:
+            self._disk_checks.pop(number, None)
         queue.update(dict.fromkeys(changed))
         self.on_news()
 
@@ -232,6 +243,7 @@ class Planner(Task):
         if targets.refused:
             self._core.env.report("plan_refused", reason=str(targets.refused))
         self._targets = targets
+        self._disk_checks.clear()
         self._queue.update({number: None for number in targets.open if number < self._assignments})
         self.on_news()
 
@@ -242,7 +254,7 @@ class Planner(Task):
         lost = [member.id for member in topology.members if member.state == "lost"]
         steps = MoveTransitions(self._controller.reports, lost, core.members.gone, dead)
         entries = list(entries_with_fallbacks(topology))
-        changes = 0
+        changes, needs_epoch = 0, False
         for visited in range(len(queue)):
             if visited and visited % VISITS_MAX == 0:
                 yield VISITS_MAX * VISIT_COST
@@ -257,8 +269,16 @@ class Planner(Task):
                 continue
             queue[number] = None
             partition = number % core.ring.partitions
-            entries[number] = steps.next_entry(partition, entry, target, topology.epoch + 1)
-            changes += entries[number] is not entry
+            step = steps.next_entry(partition, entry, target, topology.epoch + 1)
+            if step is entry or not steps.needs_disk_check(entry):
+                self._disk_checks.pop(number, None)
+            else:
+                epoch = self._disk_checks.setdefault(number, topology.epoch + 1)
+                needs_epoch |= epoch > topology.epoch
+                if not steps.have_synced(entry, epoch):
+                    continue
+            entries[number] = step
+            changes += step is not entry
         self._round = None
         if changes < min(self._changes_max, len(queue)) and not self._is_periodic:
             return
@@ -266,7 +286,11 @@ class Planner(Task):
         successor = successor_of(
             topology, core.me, self._with_disks(topology), tuple(entries), absent=dead
         )
-        if changes or (successor.members, successor.voters) != (topology.members, topology.voters):
+        has_same_members = (successor.members, successor.voters) == (
+            topology.members,
+            topology.voters,
+        )
+        if changes or needs_epoch or not has_same_members:
             self._controller.paxos.propose(successor)
 
     def _with_disks(self, topology: Topology) -> tuple[Member, ...]:

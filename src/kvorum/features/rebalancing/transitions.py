@@ -102,6 +102,24 @@ class MoveTransitions:
         result = with_remaining_skips(entry, result)
         return entry if result == entry else msgspec.structs.replace(result, epoch=epoch)
 
+    def needs_disk_check(self, entry: PartitionEntry) -> bool:
+        """Return whether a step must wait for ``have_synced``, because an owner is dead.
+
+        The end of a cutover and the removal of a lost owner never wait, because commits need the
+        former owners until then.
+        """
+        return (
+            not entry.last_owners
+            and any(owner in self._dead for owner in entry.owners)
+            and not any(owner in self._lost for owner in entry.owners)
+        )
+
+    def have_synced(self, entry: PartitionEntry, epoch: int) -> bool:
+        """Return whether all responding owners of a partition have a topology on disk."""
+        return all(
+            owner in self._absent or self._epochs.get(owner, 0) >= epoch for owner in entry.owners
+        )
+
     def _must_drain(self, number: int, entry: PartitionEntry, member: int) -> bool:
         """Return whether a member must hand over its data before it leaves a partition."""
         if member in self._lost:
