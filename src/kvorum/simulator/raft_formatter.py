@@ -88,6 +88,8 @@ class RaftFormatter:
     def _vote(self, vote: RequestVoteResponse) -> str:
         if vote.granted:
             return "yes" if vote.is_voting else "yes, but non-voting"
+        if vote.is_unsynced:
+            return "yes, but not synced"
         if vote.leader:
             return f"no, {self._host(vote.leader)} is the leader"
         if vote.current_term > vote.term:

@@ -36,6 +36,9 @@ class RequestVoteResponse(Message, tag=141):
     is_voting: bool = True
     # True if the voter is non-voting only because it has missed entries, and has lost none.
     is_only_behind: bool = False
+    # True if the voter would grant its vote, but cannot sync the term because its disk hangs.
+    # ``granted`` is then false, so that older candidates ignore the response.
+    is_unsynced: bool = False
 
 
 class RaftWakeUp(Message, tag=142):

@@ -63,7 +63,8 @@ is b's term with the counter 2, and ``#3`` is the third entry of the log. For th
    partition would stay unavailable forever after most of its disks were lost. If fewer than half of
    the owners have intact disks, committed entries may be gone. The leader then reports the event
    ``changes_forgotten`` and skips 2**32 indexes, so that new records supersede any surviving ones.
-   Trace: ``most_disks_are_lost``.
+   A minority of these votes need not be synced, so that a hung disk does not block the election.
+   Traces: ``most_disks_are_lost``, ``disk_hangs_beside_new_disk``.
 
 5. **A log starts at the current wall time instead of index 1.** Positions in the change feed and
    fencing tokens from an earlier cluster are then lower than the new ones. Two first leaders can

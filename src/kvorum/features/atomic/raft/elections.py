@@ -12,6 +12,8 @@ votes in the next election unless the leader responds.
 from collections.abc import Callable
 from typing import Final
 
+from msgspec.structs import replace
+
 from kvorum.backoff import Backoff
 from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.hung_disks import HungDisks
@@ -301,6 +303,8 @@ class Elections:
         vote.is_only_behind = log.is_only_behind
         self._core.when_durable.then(lambda: self._env.send(member, vote))
         if granted:
+            if self.hung_disks.is_own_hung:
+                self._env.send(member, replace(vote, granted=False, is_unsynced=True))
             self._postpone_election(partition)
             self._adapt_election_timeout(log)
         elif is_candidate_behind and request.term == log.term and log.leader_id != member:

@@ -304,15 +304,16 @@ class RaftLeader:
     __slots__ = (
         "_campaigned_at",
         "_heartbeat_at",
+        "_intact_voters",
         "_me",
         "_on_elected",
-        "_only_behind",
         "_owners",
         "_quorum_masks",
         "_routing_key",
         "_synced_index",
         "_term_start_index",
         "_transferred_by",
+        "_unsynced_voters",
         "_votes",
         "checks",
         "commit_index",
@@ -361,15 +362,18 @@ class RaftLeader:
         self.term = next_term(log.term, groups.me)
         # The members that have granted their vote, and whether each of them is a voting replica.
         self._votes: dict[int, bool] = {}
-        # The non-voting ones among them whose disks have lost nothing.
-        self._only_behind: dict[int, None] = {}
-        self._term_start_index = 0  # The index of the no-op entry with which this term began.
+        # The voters whose disks have lost nothing, and the voters that have not synced the term.
+        self._intact_voters: set[int] = set()
+        self._unsynced_voters: set[int] = set()
+        # The index of the no-op entry with which this term began.
+        self._term_start_index = 0
         # The highest index that has been synced to this node's own disk in this term.
         self._synced_index = 0
         # The newest record of each key that was changed by a log entry that is not applied yet.
         self.unapplied_records: dict[bytes, bytes] = {}
         self.commit_index: int = log.applied_index
-        self.read_seq: int = 0  # The sequence number of the latest round of heartbeats.
+        # The sequence number of the latest round of heartbeats.
+        self.read_seq: int = 0
         # The latest round of heartbeats that a majority has acknowledged.
         self.confirmed_read_seq = 0
         self._heartbeat_at = NEVER
@@ -433,31 +437,36 @@ class RaftLeader:
         for owner in self._owners:
             if owner != self._me:
                 self.groups.env.send(owner, request)
-        if log.is_only_behind:  # The log can become voting before the last vote arrives.
-            self._only_behind[self._me] = None
-        self.record_vote(self._me, log.is_voting)
+        self.record_vote(self._me, log.is_voting, log.is_only_behind)
 
     def on_vote(self, member: int, vote: RequestVoteResponse) -> None:
         """Handle an owner's response to RequestVote."""
-        if vote.term == self.term and self.role is Role.CANDIDATE and vote.granted:
-            if vote.is_only_behind:
-                self._only_behind[member] = None
-            self.record_vote(member, vote.is_voting)
+        if vote.term != self.term or self.role is not Role.CANDIDATE:
+            return
+        if vote.granted:
+            self._unsynced_voters.discard(member)
+            self.record_vote(member, vote.is_voting, vote.is_only_behind)
+        elif vote.is_unsynced and member not in self._votes:
+            # A crash would undo this vote, so it counts only in a unanimous election.
+            self._unsynced_voters.add(member)
+            self.record_vote(member, False, vote.is_voting or vote.is_only_behind)
 
-    def record_vote(self, member: int, is_voting: bool) -> None:
+    def record_vote(self, member: int, is_voting: bool, has_lost_nothing: bool) -> None:
         """Record a granted vote, and become the leader if there are enough votes."""
         self._votes[member] = is_voting
+        if is_voting or has_lost_nothing:
+            self._intact_voters.add(member)
         voting = sum(1 for voter_is_voting in self._votes.values() if voter_is_voting)
         if 2 * voting > len(self._owners):
             self._become_leader()
-        elif len(self._votes) == len(self._owners):
-            # All owners have voted for this node, so no log is more up to date than this one. But
+        elif len(self._votes) == len(self._owners) > 2 * len(self._unsynced_voters):
+            # All owners have voted for this node, so no log is more up to date than this one, and
+            # a majority has the term on disk, so no leader of an earlier term can be elected. But
             # if most owners have lost data, some log entries may be gone while the records that
             # they wrote still exist. In that case, skip far ahead in the log, so that new records
             # get higher indexes than those old ones.
             log = self.log
-            intact = voting + len(self._only_behind)
-            if log.last_index and 2 * intact < len(self._owners):
+            if log.last_index and 2 * len(self._intact_voters) < len(self._owners):
                 self.groups.state_machine.apply(log, log.last_index)
                 if log.applied_index < log.last_index:
                     # The storage engine is unavailable, so this node cannot become the leader now.

@@ -43,7 +43,7 @@ class Obstacle(Enum):
     UNREADABLE_LOG = auto()
     # The replica is non-voting, and is still fetching records from its peers.
     CATCHING_UP = auto()
-    # The syncs do not return. A vote is not forbidden, but is sent only after its sync.
+    # The syncs do not return. A vote then counts only in a unanimous election.
     HUNG_DISK = auto()
     # Damage has cost this node records that it has not fetched again yet.
     LOST_RECORDS = auto()

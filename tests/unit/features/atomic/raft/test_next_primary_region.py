@@ -93,7 +93,7 @@ def test_commit_needs_a_majority_of_learners_only_during_joint_consensus() -> No
         harness.sync()
         leader = log.leadership
         assert leader is not None
-        leader.record_vote(3, True)
+        leader.record_vote(3, True, True)
         harness.sync()
         sent = [
             decode_append_entries(operation.body)

@@ -87,7 +87,7 @@ def test_raft_role_changes_between_follower_and_candidate_and_leader() -> None:
     roles.append(log.role)
     leadership = log.leadership
     assert leadership is not None
-    leadership.record_vote(2, True)
+    leadership.record_vote(2, True, True)
     roles.append(log.role)
     groups.on_higher_term(log, make_generation(9, 3))
     assert [*roles, log.role] == [Role.FOLLOWER, Role.CANDIDATE, Role.LEADER, Role.FOLLOWER]
@@ -187,6 +187,32 @@ def test_raft_log_jumps_past_possibly_used_indexes_only_when_a_majority_lost_dat
     win_with_non_voting_owners(harness, log)
     assert PARTITION in harness.node.feature(AtomicTables).groups.leaders
     assert log.has_full_history is not has_gap
+
+
+@pytest.mark.parametrize(
+    ("votes", "wins"),
+    [
+        (["unsynced"], False),
+        (["unsynced", "unsynced"], False),
+        (["unsynced", "non-voting"], True),
+        (["non-voting", "unsynced"], True),
+    ],
+)
+def test_unsynced_vote_counts_only_if_all_owners_vote_and_a_majority_has_synced(
+    votes: list[str], wins: bool
+) -> None:
+    harness, log = follower()
+    receive_new_log(harness, 2, WALL, rows=2, decided=WALL + 1)
+    harness.node.feature(AtomicTables).elections.campaign(log)
+    harness.sync()
+    epoch = harness.ring.partition_epoch(PARTITION)
+    for member, kind in enumerate(votes, 2):
+        is_unsynced = kind == "unsynced"
+        vote = RequestVoteResponse(PARTITION, epoch, log.term, not is_unsynced, log.term)
+        vote.is_voting = vote.is_unsynced = is_unsynced
+        harness.node.on_control(member, vote)
+    assert (PARTITION in harness.node.feature(AtomicTables).groups.leaders) is wins
+    assert log.has_full_history  # The hung disk has lost nothing, so no index is skipped.
 
 
 def test_raft_log_applies_pending_entries_before_jumping_to_a_higher_index(
@@ -630,7 +656,7 @@ def test_leader_needs_follower_acks_even_if_its_log_was_replaced_during_election
     # A rival with an earlier clock deposes this node, which campaigns again for its pending put.
     receive_new_log(harness, 3, WALL - HOUR_US)
     harness.sync()
-    log.leadership.record_vote(2, True)
+    log.leadership.record_vote(2, True, True)
     assert log.role is Role.LEADER
     harness.put(key, b"second", table=SEATS.id, sloppy=DEFAULT)
     harness.sync()
