@@ -37,6 +37,7 @@ from typing import Final
 from librt.strings import BytesWriter, read_i32_le, write_i32_le, write_i64_le
 from mypy_extensions import i64, mypyc_attr
 
+from kvorum.durations import PEER_WAIT, STALLED_AFTER, UNRESPONSIVE_AFTER
 from kvorum.model.binary import Unpack, u32, u64
 from kvorum.model.latency_estimator import TIMEOUT_MAX_US, IntervalMean, LatencyEstimator
 from kvorum.model.records.stored_record import HEAD_BYTES as COPY_HEAD_BYTES
@@ -96,7 +97,7 @@ RANGE_CHUNK: Final = 14
 # The states of a link, from worst to best. They are plain integers because every put and get
 # compares them, and mypyc inlines such constants.
 DISCONNECTED: Final = 0
-# The peer has sent nothing for ``UNRESPONSIVE_AFTER_US``, so this node treats it as down.
+# The peer has sent nothing for ``UNRESPONSIVE_AFTER``, so this node treats it as down.
 UNRESPONSIVE: Final = 1
 # A response has exceeded the peer's adaptive timeout, so other replicas should be tried first.
 OVERDUE: Final = 2
@@ -105,15 +106,6 @@ RESPONSIVE: Final = 3
 COUNT_MAX: Final = 65_535
 # No more records are added to a response frame once it has reached this size.
 RESPONSE_BYTES_MAX: Final = 8 << 20
-# A peer that has not responded for this long is treated as down by this node.
-UNRESPONSIVE_AFTER_US: Final = 500_000
-# If a peer has not responded for this long, its connection might be stuck in TCP's retransmission
-# backoff after a network partition.
-STALLED_AFTER_US: Final = 250_000
-# How long a request waits for an unreachable peer if the request cannot succeed without that peer.
-# If the network has recovered, this is enough time for the next connection attempt to start and
-# succeed (see ``BACKOFF_LIMIT_MIN_US``).
-PEER_WAIT_US: Final = 150_000
 # A batch of this size is not overdue while its connection advances, because sending it to another
 # node would be expensive. Smaller batches are, so that requests avoid a peer behind a full link.
 LARGE_BATCH_BYTES: Final = 64 << 10
@@ -245,7 +237,7 @@ class ReplyHandler(ABC):
         """Called when the peer's adaptive timeout has expired. The response may still arrive."""
 
     def on_unresponsive(self, peer: int) -> None:
-        """Called when the peer has not responded for ``UNRESPONSIVE_AFTER_US``.
+        """Called when the peer has not responded for ``UNRESPONSIVE_AFTER``.
 
         The response can still arrive later.
         """
@@ -450,7 +442,7 @@ class Link:
         """Return whether the peer has been overdue for so long that reconnecting may help."""
         if self.state == RESPONSIVE or not self.in_flight:
             return False
-        return self._is_quiet_for(STALLED_AFTER_US, now)
+        return self._is_quiet_for(STALLED_AFTER.us, now)
 
     def _is_quiet_for(self, limit_us: int, now: int) -> bool:
         """Return whether the peer has been quiet for this long, and no slow link explains that."""
@@ -753,8 +745,8 @@ class Link:
                     handler.on_slow(self.peer)
             if (
                 self.state >= OVERDUE
-                and elapsed >= UNRESPONSIVE_AFTER_US
-                and self._is_quiet_for(UNRESPONSIVE_AFTER_US, now)
+                and elapsed >= UNRESPONSIVE_AFTER.us
+                and self._is_quiet_for(UNRESPONSIVE_AFTER.us, now)
             ):
                 self._mark_unresponsive()
             is_under_way = batch.size >= LARGE_BATCH_BYTES and self._transfer.is_advancing(now)
@@ -771,7 +763,7 @@ class Link:
             for _, handler in awaiting:
                 handler.on_later(self.peer)
             return
-        self.end_waits(now - PEER_WAIT_US)
+        self.end_waits(now - PEER_WAIT.us)
         if self.waiters:
             self._dirty.append(self)
 

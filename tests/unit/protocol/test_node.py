@@ -4,12 +4,12 @@ import pytest
 
 from kvorum.client.results import Stored
 from kvorum.config import NodeConfig
+from kvorum.durations import QUERY_TIMEOUT, UNRESPONSIVE_AFTER
 from kvorum.model.cluster.topology import decode_topology
 from kvorum.model.keyspace import KEY_LEASE
 from kvorum.protocol.clock_monitor import LEASE_WAIT_US
 from kvorum.protocol.node import SWEEP_INTERVAL_US
-from kvorum.protocol.tables.table_service import CONFIRM_TIMEOUT_US
-from kvorum.wire.batch_client import OK, OVERDUE, UNRESPONSIVE_AFTER_US
+from kvorum.wire.batch_client import OK, OVERDUE
 from kvorum.wire.framing import FrameInvalid
 from kvorum.wire.messages import (
     NOT_COMPARED,
@@ -63,10 +63,10 @@ def test_peer_is_disconnected_after_the_dead_peer_timeout() -> None:
     harness = OneNode().connect()
     harness.put(durability=0)
     harness.answers(3, OK)
-    harness.advance(UNRESPONSIVE_AFTER_US + SWEEP_INTERVAL_US)
+    harness.advance(UNRESPONSIVE_AFTER.us + SWEEP_INTERVAL_US)
     assert harness.env.links[2].state < OVERDUE
     assert harness.env.dropped == []
-    harness.advance(PEER_DEAD_TIMEOUT_US - UNRESPONSIVE_AFTER_US + PROBE_INTERVAL_US)
+    harness.advance(PEER_DEAD_TIMEOUT_US - UNRESPONSIVE_AFTER.us + PROBE_INTERVAL_US)
     assert 2 in harness.env.dropped
     assert "peer_mute" in harness.env.events
 
@@ -81,7 +81,7 @@ def test_handler_for_a_slow_peer_can_open_a_new_on_demand_connection() -> None:
     harness.env.on_demand = {3: None}
     harness.env.links[2].get(harness.key(), 1, 0, Turning())
     harness.node.schedule_sweep()
-    harness.end_turn().advance(UNRESPONSIVE_AFTER_US)
+    harness.end_turn().advance(UNRESPONSIVE_AFTER.us)
     assert 3 in harness.env.links
 
 
@@ -224,6 +224,6 @@ def test_table_change_counts_as_a_pending_request_until_its_response() -> None:
     assert not harness.node.has_pending_requests
     harness.question(TableCreate(1, "carts", durability="none"))
     assert harness.node.has_pending_requests
-    harness.advance(CONFIRM_TIMEOUT_US)
+    harness.advance(QUERY_TIMEOUT.us)
     assert isinstance(harness.client.message(), TableAnswer)
     assert not harness.node.has_pending_requests

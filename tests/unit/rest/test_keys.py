@@ -7,10 +7,11 @@ from email import message_from_bytes
 import pytest
 
 from kvorum.config import NodeConfig
+from kvorum.durations import PEER_WAIT
 from kvorum.model.quorum import Durability, Resolution
 from kvorum.model.tables import TableSettings
 from kvorum.rest.headers import PutId
-from kvorum.wire.batch_client import OK, PEER_WAIT_US
+from kvorum.wire.batch_client import OK
 from tests.support.fakes.http_node import Client, HttpNode, problem, request
 from tests.support.fakes.recording import OneNode
 from tests.support.mentions import assert_mentions
@@ -412,7 +413,7 @@ def test_missing_quorum_returns_503_with_retry_after() -> None:
     one = OneNode(durable=False)
     client = HttpNode(one).client()
     client.send(request("PUT", KEY + NONE, b"v"))
-    one.advance(PEER_WAIT_US)
+    one.advance(PEER_WAIT.us)
     (reply,) = client.take_now()
     assert (reply.status, reply.headers["retry-after"]) == (503, "1")
     assert problem(reply)["code"] == "quorum_not_met"
@@ -428,7 +429,7 @@ def test_put_that_may_be_a_retry_reports_an_unknown_outcome_without_a_quorum() -
     client = HttpNode(one).client()
     put_id = f"{one.node.handshakes.steady // 1000}-{'ab' * 16}"
     client.send(request("PUT", KEY + NONE, b"v", X_Kvorum_Put_Id=put_id))
-    one.advance(PEER_WAIT_US)
+    one.advance(PEER_WAIT.us)
     (reply,) = client.take_now()
     assert (reply.status, problem(reply)["code"]) == (504, "outcome_unknown")
     assert b"nothing was written" not in reply.body.lower()

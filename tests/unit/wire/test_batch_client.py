@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
+from kvorum.durations import PEER_WAIT, STALLED_AFTER, UNRESPONSIVE_AFTER
 from kvorum.wire import batch_client as module
 from kvorum.wire.batch_client import (
     HEAD_BYTES,
@@ -13,14 +14,11 @@ from kvorum.wire.batch_client import (
     OP_HEADER_BYTES,
     OP_PUT,
     OVERDUE,
-    PEER_WAIT_US,
     RECORD,
     RECORD_DAMAGED,
     RESPONSE_BYTES_MAX,
     RESPONSIVE,
-    STALLED_AFTER_US,
     UNRESPONSIVE,
-    UNRESPONSIVE_AFTER_US,
     UNWRITABLE,
     Link,
     pack_head,
@@ -132,14 +130,14 @@ def test_each_stage_of_a_request_timeout_fires_once_and_in_order() -> None:
         link.sweep(1_000 + now)
     assert handler.calls == [("slow", PEER), ("silence", PEER)]
     assert link.state == OVERDUE
-    link.sweep(1_000 + UNRESPONSIVE_AFTER_US)
+    link.sweep(1_000 + UNRESPONSIVE_AFTER.us)
     assert link.state == UNRESPONSIVE
     assert other.calls == [("slow", PEER), ("silence", PEER)]
-    link.on_responses(answers_payload(1, [OK]), UNRESPONSIVE_AFTER_US)
+    link.on_responses(answers_payload(1, [OK]), UNRESPONSIVE_AFTER.us)
     assert link.state == RESPONSIVE
     assert handler.calls[-1] == ("ok", PEER), "a late response is still delivered"
-    link.on_responses(answers_payload(2, [OK]), UNRESPONSIVE_AFTER_US)
-    link.sweep(10 * UNRESPONSIVE_AFTER_US)
+    link.on_responses(answers_payload(2, [OK]), UNRESPONSIVE_AFTER.us)
+    link.sweep(10 * UNRESPONSIVE_AFTER.us)
 
 
 def test_slow_peer_connection_counts_as_stalled_until_a_response_arrives() -> None:
@@ -147,12 +145,12 @@ def test_slow_peer_connection_counts_as_stalled_until_a_response_arrives() -> No
     link = sender.link
     sender.get(RecordingHandler())
     sender.take(0)
-    assert not link.is_stalled(STALLED_AFTER_US), "no sweep has run yet"
-    link.sweep(STALLED_AFTER_US - 1)
-    assert not link.is_stalled(STALLED_AFTER_US - 1)
-    assert link.is_stalled(STALLED_AFTER_US)
-    link.on_responses(answers_payload(1, [OK]), STALLED_AFTER_US)
-    assert not link.is_stalled(2 * STALLED_AFTER_US)
+    assert not link.is_stalled(STALLED_AFTER.us), "no sweep has run yet"
+    link.sweep(STALLED_AFTER.us - 1)
+    assert not link.is_stalled(STALLED_AFTER.us - 1)
+    assert link.is_stalled(STALLED_AFTER.us)
+    link.on_responses(answers_payload(1, [OK]), STALLED_AFTER.us)
+    assert not link.is_stalled(2 * STALLED_AFTER.us)
 
 
 def test_request_waiting_for_a_connection_is_notified_once_on_reconnect_or_timeout() -> None:
@@ -164,14 +162,14 @@ def test_request_waiting_for_a_connection_is_notified_once_on_reconnect_or_timeo
     link.wait(late, 10)
     assert link in sender.dirty, "the driver tries to connect"
     assert sender.take() == []
-    link.sweep(PEER_WAIT_US - 1)
+    link.sweep(PEER_WAIT.us - 1)
     assert early.calls == []
     assert link in sender.dirty, "the driver keeps trying to connect"
-    link.sweep(PEER_WAIT_US)
+    link.sweep(PEER_WAIT.us)
     assert (early.calls, late.calls) == ([("lost", PEER)], [])
-    link.open(PEER_WAIT_US)
-    link.sweep(PEER_WAIT_US)
-    link.sweep(2 * PEER_WAIT_US)
+    link.open(PEER_WAIT.us)
+    link.sweep(PEER_WAIT.us)
+    link.sweep(2 * PEER_WAIT.us)
     assert (early.calls, late.calls) == ([("lost", PEER)], [("refusal", PEER, LATER, b"")])
 
 

@@ -18,7 +18,7 @@ from typing import Final
 
 from librt.strings import BytesWriter
 
-from kvorum.durations import PREFERRED_LEADER_WAIT
+from kvorum.durations import PEER_WAIT, PREFERRED_LEADER_WAIT
 from kvorum.errors import (
     BAD_REQUEST,
     CONFLICT,
@@ -113,7 +113,6 @@ from kvorum.protocol.requests.validation import (
 )
 from kvorum.storage.engine import EngineFailed
 from kvorum.storage.prefetch import Wait
-from kvorum.wire.batch_client import PEER_WAIT_US
 from kvorum.wire.client_frames import (
     CHANGE,
     DEFAULT,
@@ -848,7 +847,7 @@ class AtomicRequests(TableKind):
     def sweep(self) -> bool:
         """Fail overdue requests and retry the other waiting ones. Return whether work remains."""
         limit = self.env.now - self.config.request_timeout_ms * 1000
-        unreachable_limit = self.env.now - PEER_WAIT_US
+        unreachable_limit = self.env.now - PEER_WAIT.us
         for leader in list(self.groups.active_leaders.values()):
             pending = leader.pending
             while pending:
@@ -889,7 +888,7 @@ class AtomicRequests(TableKind):
                 self.route(request)
             return
         missing = self.groups.primary_region.missing_majority(partition)
-        cutoff = self.env.now - PEER_WAIT_US if missing else limit
+        cutoff = self.env.now - PEER_WAIT.us if missing else limit
         while waiting and waiting[0].started_at <= cutoff:
             request = waiting.pop(0)
             text = (
@@ -910,7 +909,7 @@ class AtomicRequests(TableKind):
         self, partition: int, waiting: list[AtomicRequest], primary_region: PrimaryRegion
     ) -> None:
         """Forward waiting requests if the primary region is reachable, or fail overdue ones."""
-        cutoff = self.env.now - PEER_WAIT_US
+        cutoff = self.env.now - PEER_WAIT.us
         while waiting and (primary_region.route(partition) or waiting[0].started_at <= cutoff):
             request = waiting.pop(0)
             if primary_region.route(partition):

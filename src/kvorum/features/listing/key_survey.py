@@ -7,8 +7,8 @@ round is enough on a healthy cluster, however many partitions a small table is s
 from collections.abc import Callable
 from functools import cache, partial
 from itertools import groupby
-from typing import Final
 
+from kvorum.durations import SCAN_TIMEOUT
 from kvorum.features.listing.key_quorum import Quorum, Segment
 from kvorum.features.listing.key_scans import KeyScans
 from kvorum.features.listing.local_replica import partition_at
@@ -17,9 +17,6 @@ from kvorum.protocol.core import Core
 from kvorum.protocol.internal_errors import OpenRequest
 from kvorum.protocol.peer_queries import NoResponse
 from kvorum.wire.messages.listing import KeyScanQuery, KeyScanResponse, KeysQuery, Standing
-
-# An owner scans as background work, so its response can take longer than that of other queries.
-OWNER_TIMEOUT_US: Final = 3_000_000
 
 
 class KeySurvey:
@@ -101,7 +98,7 @@ class KeySurvey:
         on_result = partial(self._on_result, member, segments)
         if member == core.me:
             self._scans.start(scan, on_result, self._request)
-        elif not core.queries.ask(member, scan, KeyScanResponse, on_result, OWNER_TIMEOUT_US):
+        elif not core.queries.ask(member, scan, KeyScanResponse, on_result, SCAN_TIMEOUT.us):
             on_result(NoResponse.DISCONNECTED)
 
     def _on_result(

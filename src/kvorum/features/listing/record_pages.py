@@ -23,6 +23,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
+from kvorum.durations import CHECK_TIMEOUT
 from kvorum.errors import BadRequest
 from kvorum.features.listing.local_replica import (
     damaged_keys,
@@ -75,7 +76,6 @@ CHECK_COST_MAX: Final = 2 * SCAN_COST_MAX
 # A check is also refused when the keys that the page lacks exceed this many bytes.
 OTHER_BYTES_MAX: Final = 128 << 10
 ROW_COST: Final = 3  # The cost of encoding one record for the client, in units of background work.
-CHECK_TIMEOUT_US: Final = 2_000_000  # How long to wait for the other owners to check a page.
 # Maximum number of pages that this node reads for its clients at the same time. Checks on behalf of
 # other owners have a separate limit of the same size.
 PAGES_MAX: Final = 64
@@ -356,7 +356,7 @@ class RecordPages(Task, Feature):
             self._on_checked, page, pending_keys(pending, query.prefix, query.start, end)
         )
         checks = dict.fromkeys(page.peers, check)
-        self._core.queries.ask_all(checks, PageCheckResponse, on_done, CHECK_TIMEOUT_US)
+        self._core.queries.ask_all(checks, PageCheckResponse, on_done, CHECK_TIMEOUT.us)
 
     def _on_checked(
         self,

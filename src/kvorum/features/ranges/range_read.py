@@ -28,6 +28,7 @@ from collections import deque
 from collections.abc import Mapping
 from typing import Final
 
+from kvorum.durations import PEER_WAIT
 from kvorum.errors import (
     TOO_MANY_IN_FLIGHT,
     BadRequest,
@@ -66,14 +67,7 @@ from kvorum.protocol.timers import Timer
 from kvorum.storage.engine import EngineFailed
 from kvorum.storage.prefetch import Wait
 from kvorum.thresholds import RANGE_PAGE_BYTES
-from kvorum.wire.batch_client import (
-    MALFORMED,
-    PEER_WAIT_US,
-    RESPONSIVE,
-    Link,
-    ReplyHandler,
-    pack_range,
-)
+from kvorum.wire.batch_client import MALFORMED, RESPONSIVE, Link, ReplyHandler, pack_range
 from kvorum.wire.client_frames import DEFAULT, LEADER_SCAN, WHOLE_RECORD, get_frame
 from kvorum.wire.codec import encode
 from kvorum.wire.framing import LENGTH_BYTES
@@ -472,7 +466,7 @@ class RangeChunkCoordinator(RestartableRead):
         self.answered = True
         if self.page.may_retry:
             self.page.may_retry = False
-            self.core.timers.at(self.env.now + PEER_WAIT_US, self.page.retry)
+            self.core.timers.at(self.env.now + PEER_WAIT.us, self.page.retry)
             return
         text = self.refusal_text(why)
         with self.page.request:

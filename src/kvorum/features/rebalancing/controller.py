@@ -14,7 +14,7 @@ from collections.abc import Collection
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from kvorum.durations import MEMBER_CHANGE_TIMEOUT, MOVE_STEP
+from kvorum.durations import MEMBER_CHANGE_TIMEOUT, MOVE_STEP, QUERY_TIMEOUT
 from kvorum.errors import BadRequest, QuorumNotMet, Refused
 from kvorum.features.rebalancing.member_changes import (
     JoinChange,
@@ -38,7 +38,6 @@ from kvorum.model.quorum import SUPPORTS_CONSUMERS
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel, begin_request
 from kvorum.protocol.replicas.partition_state import ReplicaRole, is_agreed
-from kvorum.protocol.tables.table_service import CONFIRM_TIMEOUT_US
 from kvorum.protocol.timers import Timer
 from kvorum.thresholds import REPLACE_AFTER_S
 from kvorum.wire.batch_client import RESPONSIVE
@@ -392,7 +391,7 @@ class RebalanceController:
                 # peers that this node stays connected to.
                 neighbors = [member for member in core.peer_ids if member not in core.env.on_demand]
                 probed = [member for member in neighbors if core.membership.probe_member(member)]
-                until = core.env.now + CONFIRM_TIMEOUT_US
+                until = core.env.now + QUERY_TIMEOUT.us
                 chosen = _ChosenChange(edit, edit.response(topology), topology.epoch, until, probed)
                 self._chosen.append(chosen)
         self.respond_to_chosen()
@@ -499,7 +498,7 @@ class RebalanceController:
         """
         core = self._core
         others = [member.id for member in topology.staying if member.id != core.me]
-        until = core.env.now + CONFIRM_TIMEOUT_US
+        until = core.env.now + QUERY_TIMEOUT.us
         answer = recovery.response(topology)
         self._chosen.append(_ChosenChange(recovery, answer, topology.epoch, until, others))
         self.respond_to_chosen()

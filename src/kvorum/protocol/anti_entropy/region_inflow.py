@@ -6,13 +6,10 @@ partitions of which this node is the first owner, and get the records from this 
 """
 
 from collections.abc import Iterable
-from typing import Final
 
-from kvorum.durations import TRANSFER_PAUSE
+from kvorum.durations import INFLOW_NOTICE_INTERVAL, TRANSFER_PAUSE
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages.anti_entropy import RegionInflow
-
-NOTICE_INTERVAL_US: Final = 500_000
 
 
 class InflowNotices:
@@ -28,7 +25,7 @@ class InflowNotices:
         shared = self._shared
         if shared.env.now < self._next_notice_at:
             return
-        self._next_notice_at = shared.env.now + NOTICE_INTERVAL_US
+        self._next_notice_at = shared.env.now + INFLOW_NOTICE_INTERVAL.us
         for peer in peers:
             # Compatibility with 2fed12b: its nodes do not know this message.
             if not shared.ring.is_remote(peer) and shared.peer_features.handles(peer, RegionInflow):

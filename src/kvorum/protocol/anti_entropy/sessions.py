@@ -36,12 +36,12 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
+from kvorum.durations import DIFF_TIMEOUT, EARLY_ROUND_DELAY, INFLOW_NOTICE_INTERVAL, VERIFY_DELAY
 from kvorum.model.merkle import spans_of
 from kvorum.overrides import override
 from kvorum.protocol.anti_entropy.bulk_transfers import WAIT_US
 from kvorum.protocol.anti_entropy.comparison import Comparison
 from kvorum.protocol.anti_entropy.merkle_diff import MerkleDiff, ReplicaReader
-from kvorum.protocol.anti_entropy.region_inflow import NOTICE_INTERVAL_US
 from kvorum.protocol.anti_entropy.region_lag import ReplicationLag
 from kvorum.protocol.anti_entropy.responder import AntiEntropyResponder
 from kvorum.protocol.anti_entropy.transfer_rate import TransferRate
@@ -68,16 +68,9 @@ from kvorum.wire.messages.anti_entropy import (
     SubrangesQuery,
 )
 
-# Delay before an anti-entropy round that is needed early, for example after a peer has connected.
-EARLY_ROUND_DELAY_US: Final = 100_000
-# After a Merkle tree comparison has ended, the two nodes wait this long and then compare their
-# digests (one hash over all shared records), to check that the replicas are now equal.
-VERIFY_DELAY_US: Final = 500_000
 # A round that a replica waits for is first repeated after this time. The delay then doubles, up to
-# ``VERIFY_DELAY_US``.
+# ``VERIFY_DELAY``.
 FIRST_RETRY_DELAY_US: Final = 10_000
-# A Merkle tree comparison is abandoned if it makes no progress for this long.
-DIFF_TIMEOUT_US: Final = 10_000_000
 # The timeout of a Merkle tree comparison doubles after each consecutive failure, because the peer
 # might just be slow. This is the maximum number of doublings.
 TIMEOUT_DOUBLINGS_MAX: Final = 3
@@ -142,7 +135,7 @@ class AntiEntropySession:
         # The number of consecutive diffs that failed.
         self.failures = 0
         # The delay before the next repetition of a round that a replica waits for.
-        self.retry_delay_us = VERIFY_DELAY_US
+        self.retry_delay_us = VERIFY_DELAY.us
         # Starts the next anti-entropy round with this peer.
         self.timer = Timer(anti_entropy.timers, partial(anti_entropy.on_due, self))
 
@@ -194,7 +187,7 @@ class AntiEntropySession:
     def next_retry_delay(self) -> int:
         """Return the delay before a round is repeated, and double it for the next time."""
         delay_us = self.retry_delay_us
-        self.retry_delay_us = min(2 * delay_us, VERIFY_DELAY_US)
+        self.retry_delay_us = min(2 * delay_us, VERIFY_DELAY.us)
         return delay_us
 
 
@@ -272,7 +265,7 @@ class AntiEntropy(Task):
             for partition in partitions:
                 session.share(partition, True)
             if self.env.links[member].connected and not self._hurry(session):
-                session.timer.start_within(self._jitter(EARLY_ROUND_DELAY_US))
+                session.timer.start_within(self._jitter(EARLY_ROUND_DELAY.us))
         self.update_unavailable()
 
     def _hurry(self, session: AntiEntropySession) -> bool:
@@ -365,7 +358,7 @@ class AntiEntropy(Task):
         """Schedule an early anti-entropy round with each peer that ``comparison`` involves."""
         for session in self.sessions.values():
             if comparison.partitions_for(session.member):
-                session.timer.start_within(self._jitter(EARLY_ROUND_DELAY_US))
+                session.timer.start_within(self._jitter(EARLY_ROUND_DELAY.us))
 
     def _requested(self, session: AntiEntropySession) -> list[int]:
         """Return the partitions that still need a requested comparison with a peer, sorted."""
@@ -399,7 +392,7 @@ class AntiEntropy(Task):
                 session.uncompared = session.shared.copy()
                 session.diff_predates_connection = True
             session.failures = 0
-            session.timer.start_within(self._jitter(EARLY_ROUND_DELAY_US))
+            session.timer.start_within(self._jitter(EARLY_ROUND_DELAY.us))
 
     def on_control_reconnected(self, member: int) -> None:
         """Abandon the running diff and retry soon, because a control connection was replaced.
@@ -410,7 +403,7 @@ class AntiEntropy(Task):
         session = self.sessions.get(member)
         if session is not None and session.diff is not None:
             session.diff = None
-            session.timer.start(self._jitter(EARLY_ROUND_DELAY_US))
+            session.timer.start(self._jitter(EARLY_ROUND_DELAY.us))
 
     def on_lost(self, member: int) -> None:
         """Abandon all anti-entropy work with a member whose connection has closed."""
@@ -438,7 +431,7 @@ class AntiEntropy(Task):
         env = self.env
         diff = session.diff
         if diff is not None:
-            timeout = DIFF_TIMEOUT_US << min(session.failures, TIMEOUT_DOUBLINGS_MAX)
+            timeout = DIFF_TIMEOUT.us << min(session.failures, TIMEOUT_DOUBLINGS_MAX)
             expires_at = env.progress[session.member].deadline(diff.progress_at, timeout)
             if env.now < expires_at:
                 session.timer.start_at(expires_at)
@@ -490,7 +483,7 @@ class AntiEntropy(Task):
                 self._transfers.inflow.on_notice(member)
                 # Fetch the records soon. If no further notice comes, all have arrived by then.
                 start_round = partial(session.timer.start_within, 0)
-                self.timers.at(self.env.now + NOTICE_INTERVAL_US, start_round)
+                self.timers.at(self.env.now + INFLOW_NOTICE_INTERVAL.us, start_round)
             case CompleteReplicas():
                 session.peer_completeness = message
             case (
@@ -613,7 +606,7 @@ class AntiEntropy(Task):
             spans = spans_of(session.compared, self.shift)
         elif requested and not is_catching_up:
             spans, session.compared = spans_of(requested, self.shift), requested
-        elif is_catching_up and session.retry_delay_us < VERIFY_DELAY_US:
+        elif is_catching_up and session.retry_delay_us < VERIFY_DELAY.us:
             # Later attempts cover all partitions, so that a partition which cannot catch up does
             # not keep the others from being compared.
             awaited = {*self._catch_up.waiting_for(session.member), *requested, *session.uncompared}
@@ -636,7 +629,7 @@ class AntiEntropy(Task):
         session.losses = self._catch_up.losses
         session.epoch = self._shared.ring.epoch
         env.counters.exchange_narrowed += 1
-        session.timer.start(DIFF_TIMEOUT_US)
+        session.timer.start(DIFF_TIMEOUT.us)
         self.resume(diff)
 
     def _defers(self, session: AntiEntropySession) -> bool:
@@ -713,7 +706,7 @@ class AntiEntropy(Task):
             session.failures += 1
             session.timer.start_at(
                 env.now
-                + self._jitter(min(EARLY_ROUND_DELAY_US << session.failures, self._interval_us))
+                + self._jitter(min(EARLY_ROUND_DELAY.us << session.failures, self._interval_us))
             )
             return
         session.failures = 0
@@ -729,7 +722,7 @@ class AntiEntropy(Task):
         if self._catch_up.waits_for(session.member) and not session.is_remote:
             session.timer.start(self._jitter(session.next_retry_delay()))
         elif diff.repaired or was_partial or is_unfinished or self._is_resyncing(session):
-            session.timer.start(self._jitter(VERIFY_DELAY_US))
+            session.timer.start(self._jitter(VERIFY_DELAY.us))
         else:
             session.timer.start(self._jitter(self._interval_us))
 

@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from kvorum.durations import UNRESPONSIVE_AFTER
 from kvorum.model.cluster.member_status import MemberState, MemberStatus
 from kvorum.protocol.core import Core
 from kvorum.protocol.members.failure_detector import FailureDetector
 from kvorum.protocol.members.gossip import Gossip
-from kvorum.wire.batch_client import UNRESPONSIVE_AFTER_US
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.gossip import (
     GossipMessage,
@@ -145,7 +145,7 @@ class Membership:
         is_responsive = (
             link is not None
             and link.connected
-            and env.now - link.last_response_at < UNRESPONSIVE_AFTER_US
+            and env.now - link.last_response_at < UNRESPONSIVE_AFTER.us
         )
         if is_responsive and not certain:
             # Tell the member that it was declared dead, so that it can announce that it is alive.

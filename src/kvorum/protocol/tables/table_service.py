@@ -15,6 +15,7 @@ from typing import Final
 import msgspec
 
 from kvorum.config import RECORD_BYTES
+from kvorum.durations import QUERY_TIMEOUT
 from kvorum.errors import BadRequest, Overloaded, QuorumNotMet, Refused, UnknownTable
 from kvorum.model.cluster.regions import primary_region_of, region_name
 from kvorum.model.key_hashing import blake2b
@@ -69,8 +70,6 @@ from kvorum.wire.messages import (
 )
 
 BEYOND_IDS: Final = b"\xff" * 9  # Sorts after every table id and every user name.
-# How long to wait for the other members to confirm a change to tables or users.
-CONFIRM_TIMEOUT_US: Final = 1_000_000
 # After starting, a node waits for at most this many members to send their tables and users. Waiting
 # for more would be pointless, because gossip fetches the full state from only this many members.
 INITIAL_SYNCS_MAX: Final = 3
@@ -135,7 +134,7 @@ class Tables:
         self._synced_members: dict[int, None] = {}
         self._awaiting: list[Callable[[], None]] = []
         if self._syncs_needed:
-            shared.timers.at(shared.env.now + CONFIRM_TIMEOUT_US, self.end_initial_sync)
+            shared.timers.at(shared.env.now + QUERY_TIMEOUT.us, self.end_initial_sync)
         self.users = UserRegistry()
         for _, encoded in _read_space(store, SPACE_USERS):
             self.users.merge(_decode_register(encoded))
@@ -655,7 +654,7 @@ class Tables:
             self._send_change(member, change)
         self._changes[change] = None
         begin_request(client)
-        shared.timers.at(shared.env.now + CONFIRM_TIMEOUT_US, partial(self.finish, change))
+        shared.timers.at(shared.env.now + QUERY_TIMEOUT.us, partial(self.finish, change))
         shared.when_durable.then(partial(self._on_durable, change))
 
     def _on_durable(self, change: _PendingChange) -> None:

@@ -4,9 +4,9 @@ import itertools
 
 import pytest
 
+from kvorum.durations import SCAN_TIMEOUT
 from kvorum.errors import BAD_REQUEST, OVERLOADED, UNKNOWN_TABLE
 from kvorum.features.listing.key_scans import EXAMINED_MAX
-from kvorum.features.listing.key_survey import OWNER_TIMEOUT_US
 from kvorum.features.listing.list_keys import LISTINGS_MAX, KeyListing
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.tables import DEFAULT_TABLE_ID
@@ -155,7 +155,7 @@ def test_page_reports_a_partition_without_available_owners() -> None:
     mine = harness.ring.partitions_of(1)
     first_other = next(p for p in range(harness.ring.partitions) if p not in mine)
     harness.question(query())
-    harness.advance(OWNER_TIMEOUT_US * 2)
+    harness.advance(SCAN_TIMEOUT.us * 2)
     response = harness.client.message(KeysAnswer)
     assert f"partition {first_other} " in response.text
     assert harness.ring.partition_of_engine_key(response.start.ljust(3, b"\0")) == first_other

@@ -3,9 +3,10 @@
 import pytest
 
 from kvorum.client.ops.requests import decode_found
+from kvorum.durations import CHECK_TIMEOUT
 from kvorum.errors import BAD_REQUEST, OVERLOADED, UNKNOWN_TABLE
 from kvorum.features.listing import record_pages
-from kvorum.features.listing.record_pages import CHECK_TIMEOUT_US, PAGES_MAX, RecordPages
+from kvorum.features.listing.record_pages import PAGES_MAX, RecordPages
 from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.storage.engine import EngineFailed
@@ -144,7 +145,7 @@ def test_page_is_declined_if_its_partition_moves_during_the_check() -> None:
 def test_page_is_declined_if_the_check_times_out() -> None:
     cluster = filled()
     cluster.cut(2)
-    assert is_declined(read(cluster, query(), CHECK_TIMEOUT_US + 100_000))
+    assert is_declined(read(cluster, query(), CHECK_TIMEOUT.us + 100_000))
 
 
 def test_page_is_declined_if_the_engine_fails(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -3,13 +3,10 @@
 import pytest
 
 from kvorum.config import NodeConfig
+from kvorum.durations import DIFF_TIMEOUT, EARLY_ROUND_DELAY
 from kvorum.model.merkle import leaf_of, spans_of
 from kvorum.protocol.anti_entropy.merkle_diff import BLOCK_SHIFT, pack_hashes
-from kvorum.protocol.anti_entropy.sessions import (
-    DIFF_TIMEOUT_US,
-    EARLY_ROUND_DELAY_US,
-    AntiEntropySession,
-)
+from kvorum.protocol.anti_entropy.sessions import AntiEntropySession
 from kvorum.protocol.background_scheduler import RUN_RECEIVED
 from kvorum.wire.messages import NOT_COMPARED, UNEQUAL
 from kvorum.wire.messages.anti_entropy import (
@@ -40,7 +37,7 @@ class SessionScenario:
     def begin(self) -> "SessionScenario":
         """Connect to member 2, and advance until the first round has started."""
         self.harness.connect(2)
-        self.harness.advance(2 * EARLY_ROUND_DELAY_US)
+        self.harness.advance(2 * EARLY_ROUND_DELAY.us)
         assert len(self.sent()) == 1
         return self
 
@@ -151,13 +148,13 @@ def test_node_that_is_catching_up_requests_digests_from_its_peers() -> None:
     scenario = SessionScenario()
     scenario.harness.node.catch_up.await_all()
     scenario.harness.connect(2)
-    scenario.harness.advance(2 * EARLY_ROUND_DELAY_US)
+    scenario.harness.advance(2 * EARLY_ROUND_DELAY.us)
     assert scenario.sent() == [AntiEntropyDigest(1, scenario.digest, True, True)]
     scenario.receive_equal_digest()
     assert scenario.harness.node.catch_up.count == 8, "member 3 is not synced yet"
     assert not scenario.harness.node.catch_up.waits_for(2)
     scenario.harness.connect(3)
-    scenario.harness.advance(2 * EARLY_ROUND_DELAY_US)
+    scenario.harness.advance(2 * EARLY_ROUND_DELAY.us)
     assert scenario.sent(3) == [AntiEntropyDigest(1, scenario.digest, True, True)]
     scenario.receive(AntiEntropyDigest(1, scenario.digest), member=3)
     assert scenario.harness.node.catch_up.count == 0
@@ -181,10 +178,10 @@ def test_diff_timeout_doubles_after_peer_times_out() -> None:
     """Otherwise a peer that is merely slow would time out in every round."""
     scenario = SessionScenario().begin()
     assert scenario.receive_different_digest()
-    scenario.harness.advance(DIFF_TIMEOUT_US + SECOND)
+    scenario.harness.advance(DIFF_TIMEOUT.us + SECOND)
     assert scenario.session.failures == 1
     assert scenario.receive_different_digest()
-    scenario.harness.advance(2 * DIFF_TIMEOUT_US - SECOND)
+    scenario.harness.advance(2 * DIFF_TIMEOUT.us - SECOND)
     assert scenario.open_diffs == 1
     scenario.harness.advance(2 * SECOND)
     assert scenario.open_diffs == 0
@@ -194,7 +191,7 @@ def test_reconnect_abandons_query_sent_on_the_old_connection() -> None:
     scenario = SessionScenario().begin()
     (first,) = scenario.receive_different_digest()
     scenario.harness.node.on_control_open(2)
-    assert scenario.time_until_next_message() <= 2 * EARLY_ROUND_DELAY_US
+    assert scenario.time_until_next_message() <= 2 * EARLY_ROUND_DELAY.us
     (second,) = scenario.receive_different_digest()
     assert isinstance(first, BlocksQuery)
     assert isinstance(second, BlocksQuery)
@@ -214,7 +211,7 @@ def test_anti_entropy_backs_off_while_a_peer_is_unreachable() -> None:
         assert scenario.open_diffs == 0
         del scenario.harness.env.unreachable[2]
         waits.append(scenario.time_until_next_message())
-    assert waits[0] < 4 * EARLY_ROUND_DELAY_US
+    assert waits[0] < 4 * EARLY_ROUND_DELAY.us
     assert waits[4] > waits[2] > waits[0]
     assert waits[-1] <= INTERVAL_US + INTERVAL_US // 8 + STEP_US
     finish_diff(scenario)

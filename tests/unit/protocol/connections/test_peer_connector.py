@@ -6,7 +6,7 @@ from kvorum.durations import STALLED_AFTER
 from kvorum.protocol.connections.peer_connector import LOG_FAILURE_AFTER_US, Connector
 from kvorum.protocol.connections.session import SessionConnection
 from kvorum.thresholds import IDLE_PEER_US
-from kvorum.wire.batch_client import OK, OVERDUE, STALLED_AFTER_US
+from kvorum.wire.batch_client import OK, OVERDUE
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import ROLE_CONTROL, ROLE_DATA
 from kvorum.wire.messages.membership_changes import MoveProgressQuery
@@ -131,7 +131,7 @@ def test_new_connection_replaces_one_stalled_by_a_network_partition() -> None:
         link.put(node.harness.key(), STORED_RECORD, 1, 0, RecordingHandler())
         link.take_frames(node.harness.env.now)
         link.state = OVERDUE
-        node.peers.wait(STALLED_AFTER_US)
+        node.peers.wait(STALLED_AFTER.us)
         node.connector.want()
         node.peers.wait(SECOND)
         assert node.count == 1, "a busy member keeps its connection"
@@ -158,7 +158,7 @@ def test_old_connection_is_closed_even_if_it_recovers_during_replacement() -> No
     link.put(node.harness.key(), STORED_RECORD, 1, 0, RecordingHandler())
     link.take_frames(node.harness.env.now)
     link.state, first.held_up = OVERDUE, True
-    node.peers.wait(STALLED_AFTER_US)
+    node.peers.wait(STALLED_AFTER.us)
     node.connector.want()
     node.peers.wait(0)
     first.stalled_checks_left = 1

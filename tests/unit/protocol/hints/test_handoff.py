@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from kvorum.durations import HINT_CREDIT
+from kvorum.durations import HINT_CREDIT, UNRESPONSIVE_AFTER
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record, record_of
 from kvorum.protocol.background_scheduler import RECORD_RECEIVED
 from kvorum.protocol.hints import handoff
-from kvorum.wire.batch_client import NOT_ASSIGNED, OK, OVERDUE, UNRESPONSIVE_AFTER_US, UNWRITABLE
+from kvorum.wire.batch_client import NOT_ASSIGNED, OK, OVERDUE, UNWRITABLE
 from kvorum.wire.messages.handoff import HandoffCredit, HandoffOffer
 from tests.support.fakes.hints import HintHolder
 from tests.support.fakes.recording import OneNode, answers_payload, entries_of, number_of
@@ -92,7 +92,7 @@ def test_handoff_resumes_when_unresponsive_owner_responds_on_the_same_connection
     scenario.deliver()
     link = scenario.env.links[2]
     link.probe()
-    scenario.advance(2 * UNRESPONSIVE_AFTER_US + STEP_US)
+    scenario.advance(2 * UNRESPONSIVE_AFTER.us + STEP_US)
     assert link.state < OVERDUE
     assert scenario.keep(scenario.hinted[0]) == OK
     scenario.credit(100)

@@ -2,10 +2,10 @@
 
 import msgspec
 
+from kvorum.durations import UNRESPONSIVE_AFTER
 from kvorum.model.cluster.member_status import MemberState
 from kvorum.model.cluster.topology import encode_topology
 from kvorum.protocol.members.membership import SHUTDOWN_NOTICES_MAX
-from kvorum.wire.batch_client import UNRESPONSIVE_AFTER_US
 from kvorum.wire.messages.gossip import Probe, TopologyPush
 from tests.support.fakes.membership import OneMember, initial_belief
 from tests.support.fakes.recording import OneNode
@@ -23,7 +23,7 @@ def test_responsive_member_stays_connected_when_others_report_it_dead() -> None:
     harness = OneMember()
     link = harness.env.links[3]
     link.open(harness.env.now)
-    harness.env.now += UNRESPONSIVE_AFTER_US - 1
+    harness.env.now += UNRESPONSIVE_AFTER.us - 1
     harness.learn(initial_belief(3, state=MemberState.DEAD, by=2))
     assert harness.env.dropped == []
     (sent_probe,) = [probe for to, probe in harness.sent(Probe) if to == 3]

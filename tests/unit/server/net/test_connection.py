@@ -10,6 +10,7 @@ from kvorum.admin.cluster_client import Cluster
 from kvorum.admin.server import AdminPort
 from kvorum.client.ops.requests import decode_failure
 from kvorum.config import NodeConfig
+from kvorum.durations import QUERY_TIMEOUT
 from kvorum.errors import NOT_OWNER
 from kvorum.http.server import IDLE_AFTER_US, HttpServer
 from kvorum.model.records.stored_record import record_of
@@ -21,7 +22,6 @@ from kvorum.protocol.connections.inbound import (
     CleanShutdown,
 )
 from kvorum.protocol.node import Node
-from kvorum.protocol.tables.table_service import CONFIRM_TIMEOUT_US
 from kvorum.server.net.connection import HELLO_SECONDS, Connection, InboundConnection, Listener
 from kvorum.server.net.outbound import OutboundConnection
 from kvorum.server.node_driver import NodeDriver
@@ -421,7 +421,7 @@ def test_shutdown_waits_for_response_to_table_change() -> None:
         caller.send(encode(TableCreate(1, "carts")))
         end = start_shutdown_drain(caller)
         assert not (await asyncio.wait([end], timeout=0.05))[0]
-        one.advance(CONFIRM_TIMEOUT_US)
+        one.advance(QUERY_TIMEOUT.us)
         caller.driver.end()
         await end
         assert isinstance(decode_control(caller.take()[0]), TableAnswer)
