@@ -20,8 +20,9 @@ MYPY_VERSION: Final = "2.4.1"
 #   event loop.
 COMPILED: Final = {
     "": "counters durations fault_points thresholds",
-    "client/core": "connection_pool key_order node_connection own_writes pending_requests"
-    " repeat_budget retry_policy routing send_window session slow_nodes transfers upload_meter",
+    "client/core": "connection_pool key_order late_responses node_connection own_writes"
+    " pending_requests repeat_budget retry_policy routing send_window session slow_nodes transfers"
+    " upload_meter",
     "client/net": "sockets",
     "client/ops": "bulk_window multi_request request_state requests",
     "dynamodb": "api_call leader_functions node_call node_responses runtime stalls",

@@ -2,7 +2,7 @@
 
 Without a deadline, an attempt could wait in the socket of a frozen node while its client succeeds
 through another node, and then replace a later write. A client therefore moves a put only after the
-previous attempt has expired (``client/core/retry_policy.py``).
+previous attempt has expired (``client/core/late_responses.py``).
 
 A put states its deadline as a *lifetime*, which counts from the time at which it was first sent.
 The lifetime is a floating-point number in one byte, and 0 means none.

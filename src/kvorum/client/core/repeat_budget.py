@@ -2,7 +2,8 @@
 
 Repeating a request helps if its node has failed. It harms if the cluster is overloaded or the link
 is full, because every copy makes the other requests later still. The budget therefore limits the
-number of repeats at a time, and the bytes that repeats may waste.
+number of repeats at a time, the share of the requests that are hedged before their timeout, and the
+bytes that repeats may waste.
 
 A repeat has wasted its bytes if both attempts are answered. A frozen node answers nothing, so
 leaving it costs nothing, however large the requests are.
@@ -16,6 +17,9 @@ from typing import Any, Final
 from kvorum.client.ops.requests import RETRY_ATTEMPT_TIMEOUT_US, Request
 
 HEDGED_REQUESTS_MAX: Final = 64
+# Hedges add at most 3% to the cluster's load.
+REQUESTS_PER_HEDGE: Final = 33
+HEDGE_BURST: Final = 10
 # Waste is paid off by this many times its size in other traffic.
 BYTES_PER_WASTED_BYTE: Final = 16
 WASTE_BURST_BYTES: Final = 64 << 10
@@ -27,10 +31,14 @@ class RepeatBudget:
     """One session's repeats in progress, and the bytes that earlier repeats have wasted."""
 
     def __init__(self) -> None:
-        self.carried_bytes = 0  # The session adds all bytes that it sends and receives.
-        self._paid_at_bytes = 0  # The value of ``carried_bytes`` at which all waste is paid off.
+        # The session adds all bytes that it sends and receives.
+        self.carried_bytes = 0
+        # All waste is paid off when ``carried_bytes`` reaches this value.
+        self._paid_at_bytes = 0
         self._forgotten_at = 0
         self._hedged: deque[Request[Any]] = deque()
+        # The requests up to this sequence number have paid for earlier hedges.
+        self._spent_to = 0
 
     def on_wasted(self, size: int, now: int) -> None:
         if now >= self._forgotten_at or self._paid_at_bytes < self.carried_bytes:
@@ -51,3 +59,11 @@ class RepeatBudget:
 
     def on_repeat(self, request: Request[Any]) -> None:
         self._hedged.append(request)
+
+    def allows_hedge(self, request: Request[Any]) -> bool:
+        return self._spent_to + REQUESTS_PER_HEDGE <= request.sequence
+
+    def on_hedge(self, request: Request[Any]) -> None:
+        oldest = request.sequence - REQUESTS_PER_HEDGE * HEDGE_BURST
+        self._spent_to = max(self._spent_to, oldest) + REQUESTS_PER_HEDGE
+        self.on_repeat(request)

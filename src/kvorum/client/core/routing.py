@@ -10,6 +10,7 @@ from kvorum.client.core.node_connection import (
     NodeConnection,
 )
 from kvorum.client.core.own_writes import OwnWrites
+from kvorum.client.core.repeat_budget import RepeatBudget
 from kvorum.client.core.slow_nodes import SlowNodes
 from kvorum.client.net.addresses import Address
 from kvorum.client.ops.requests import Request
@@ -46,7 +47,8 @@ class Routes:
     def __init__(self, addresses: list[Address]) -> None:
         self.connections = [NodeConnection(address) for address in addresses]
         self.given = self.connections[:]
-        self.slow = SlowNodes(self.connections)
+        self.budget = RepeatBudget()
+        self.slow = SlowNodes(self.connections, self.budget)
         self.own_writes = OwnWrites()
         self.n = 0  # The replication factor, or 0 until the topology is known.
         self._by_address = {connection.address: [connection] for connection in self.connections}

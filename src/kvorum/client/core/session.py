@@ -4,8 +4,9 @@ A session starts with a few addresses, and learns the topology from one of those
 each request to the first responsive owner of the key, so that one node creates most of a key's dots
 and its contexts stay small. Slow owners come last (``slow_nodes.py``).
 
-The session moves each request through the states in ``client/ops/request_state.py``. Whenever an
-attempt fails, ``_retry`` asks ``retry_policy.py`` what to do.
+The session moves each request through the states in ``client/ops/request_state.py``. It asks
+``late_responses.py`` how long to wait for a response, and ``retry_policy.py`` what to do when an
+attempt has failed.
 
 The session never adds a context to a put. A client (``client/async_client.py`` or
 ``client/sync_client.py``) supplies received bytes and the time, and performs the session's I/O
@@ -19,6 +20,7 @@ from typing import Any, Final
 
 from kvorum.client.core.connection_pool import NEVER, STALL_THRESHOLD_US, IoAdapter
 from kvorum.client.core.key_order import KeyOrder, connection_to_follow, must_wait
+from kvorum.client.core.late_responses import LateResponses
 from kvorum.client.core.metadata_refresh import TableNames, TopologyUpdates
 from kvorum.client.core.node_connection import (
     FENCED,
@@ -124,10 +126,9 @@ class ClientSession(PendingRequests):
         self.client_id = client_id
         self._last_sequence = 0
         self._last_counter = 0
-        self._transfers = Transfers()
-        self._policy = RetryPolicy(
-            self.routes, self._open, self._transfers.budget, int.from_bytes(client_id[:3], "big")
-        )
+        self._transfers = Transfers(self.routes.budget)
+        self._late = LateResponses(self.routes, self._transfers, self._open, self._note_silence)
+        self._policy = RetryPolicy(self.routes, int.from_bytes(client_id[:3], "big"))
         self.tables = TableNames(self)
         self.updates = TopologyUpdates(self)
 
@@ -799,10 +800,6 @@ class ClientSession(PendingRequests):
         """Carry out the retry policy's decision. ``error`` is reported if the request must fail."""
         now = self.io.now
         action, at = self._policy.decide(request, connection, setback, now)
-        if action is Action.WAIT:
-            request.state_until = max(request.state_until, at)
-            self._schedule_check(request, min(at, request.deadline))
-            return
         if action is Action.FAIL:
             assert error is not None
             self.fail_request(request, error)
@@ -977,13 +974,11 @@ class ClientSession(PendingRequests):
                 self._resume(request, now)
         else:
             connection = request.connection
-            until = self._transfers.explained_until(request, connection, now)
+            until = self._late.repeat_time(request, connection, now)
             if now < until:
                 self._schedule_check(request, min(until, request.deadline))
-                return
-            if request.state_until <= now:
-                self._note_silence(request, connection, now)
-            self._retry(request, connection, Setback.LATE)
+            else:
+                self._retry(request, connection, Setback.LATE)
 
     def _extend_for_link(self, request: Request[Any], now: int) -> None:
         """Count a request's timeout from the last progress of the transfer that it waits for."""

@@ -19,7 +19,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from kvorum.client.core.node_connection import NodeConnection
-from kvorum.client.core.request_budget import RequestBudget
+from kvorum.client.core.repeat_budget import RepeatBudget
 from kvorum.client.core.upload_meter import SMALL_BYTES
 from kvorum.client.ops.requests import Get, Request
 
@@ -33,17 +33,15 @@ AVOID_US: Final = 10_000_000
 TRIAL_INTERVAL_US: Final = 50_000
 # With this many requests in flight to a node, the client's own backlog may explain a delay.
 BACKLOG_MIN: Final = 32
-REQUESTS_PER_HEDGE: Final = 33  # Hedges add at most 3% to the cluster's load.
-HEDGE_BURST: Final = 10
 
 
 class SlowNodes:
     """One session's judgement of which nodes are slow."""
 
-    def __init__(self, connections: list[NodeConnection]) -> None:
+    def __init__(self, connections: list[NodeConnection], budget: RepeatBudget) -> None:
         self._connections = connections
         self.active_until = 0  # After this time, ``order`` need not be called.
-        self._hedges = RequestBudget(REQUESTS_PER_HEDGE, HEDGE_BURST)
+        self._budget = budget
         self._trial_at = 0
 
     # Measuring.
@@ -106,7 +104,7 @@ class SlowNodes:
         if (
             connection.last_received_at > request.sent_at  # The request is slow, and not the node.
             or not self._is_outlier(connection, now - request.sent_at, factor, now)
-            or not (request.is_write or self._hedges.spend(request.sequence))
+            or not (request.is_write or self._budget.allows_hedge(request))
         ):
             return False
         connection.hedged_since = connection.hedged_since or request.sent_at
@@ -135,7 +133,7 @@ class SlowNodes:
             request.__class__ is not Get
             or connection.in_flight
             or now < max(connection.slow_until - AVOID_US // 2, self._trial_at + TRIAL_INTERVAL_US)
-            or not self._hedges.allows(request.sequence)
+            or not self._budget.allows_hedge(request)
         ):
             return False
         self._trial_at = now

@@ -28,8 +28,8 @@ def longest_wait_us(request: Request[Any], since: int) -> int:
 class Transfers:
     """What one session knows about the slow transfers on all its connections."""
 
-    def __init__(self) -> None:
-        self.budget = RepeatBudget()
+    def __init__(self, budget: RepeatBudget) -> None:
+        self.budget = budget
         self.advanced_at = 0  # When a slow transfer last advanced on any connection.
         self._piece_at = 0  # When a read last completed no frame.
         self._pause_us = 0  # The pause that is allowed at the rate of that transfer.
