@@ -33,10 +33,6 @@ IDLE_AFTER_US: Final = 500_000
 # How long to wait for the response to a probe before opening a spare connection.
 PROBE_TIMEOUT_US: Final = 250_000
 PROBE_TIMEOUT_MAX_US: Final = 1_000_000  # The upper limit of the probe timeout, for distant nodes.
-# A liveness probe is queued behind the requests in flight, so the probe's timeout grows by this
-# many microseconds for each byte of those requests. The value assumes an upload speed of half a
-# megabit per second.
-UPLOAD_US_PER_BYTE: Final = 16
 # The longest wait for a node's response before another node is tried, even if the first node is
 # usually slow.
 ADAPTIVE_TIMEOUT_MAX_US: Final = 300_000
@@ -225,9 +221,9 @@ class NodeConnection:
     def probed(self, number: int, now: int) -> None:
         """Record a sent liveness probe. Its deadline allows for the requests queued ahead of it."""
         self.probe_number = number
-        uploaded = sum(request.size for request in self.in_flight.values() if request is not None)
         self.probed_at = now
-        self.probe_deadline = now + self.probe_timeout_us + UPLOAD_US_PER_BYTE * uploaded
+        upload_us = self.upload.expected_us(self.upload.backlog)
+        self.probe_deadline = now + self.probe_timeout_us + upload_us
 
     def opening(self, channel: int, now: int) -> None:
         self.channel = channel

@@ -4,16 +4,13 @@ import msgspec
 import pytest
 
 from kvorum.client.core.connection_pool import NEXT_ADDRESS_DELAY_US
-from kvorum.client.core.node_connection import IDLE_AFTER_US, PROBE_TIMEOUT_US, UPLOAD_US_PER_BYTE
+from kvorum.client.core.node_connection import IDLE_AFTER_US, PROBE_TIMEOUT_US
 from kvorum.client.ops.control_requests import make_status_request
 from kvorum.client.ops.requests import FIRST_ATTEMPT_TIMEOUT_US, Put
 from kvorum.errors import NoNodeReachable
 from kvorum.wire.messages import StatusQuery, TableAnswer
 from kvorum.wire.messages.changes import WaitQuery
 from tests.support.fakes.scripted_session import ScriptedIoAdapter, error_of, everywhere
-
-# The time after which an unanswered probe closes a connection that has little data in flight.
-DEAD_CONNECTION_TIMEOUT_US = PROBE_TIMEOUT_US + 100 * UPLOAD_US_PER_BYTE
 
 
 @pytest.fixture
@@ -50,7 +47,7 @@ def test_put_that_was_never_sent_can_safely_go_to_a_restarted_node(
     """
     put = put_after_idle_period(alone)
     old = alone.channel(1)
-    alone.pass_time(DEAD_CONNECTION_TIMEOUT_US)
+    alone.pass_time(PROBE_TIMEOUT_US)
     alone.welcome(1, nonce=b"other")
     assert old not in alone.ports
     alone.confirm(1, alone.one_asked(1))
@@ -62,7 +59,7 @@ def test_in_flight_put_is_resent_with_the_same_id_on_a_new_connection(
 ) -> None:
     put = alone.put()
     lost = alone.one_asked(1)
-    alone.pass_time(FIRST_ATTEMPT_TIMEOUT_US + DEAD_CONNECTION_TIMEOUT_US)
+    alone.pass_time(FIRST_ATTEMPT_TIMEOUT_US + PROBE_TIMEOUT_US)
     alone.welcome(1)
     resent = alone.one_asked(1)
     assert (resent.client, resent.counter) == (lost.client, lost.counter)
@@ -71,13 +68,24 @@ def test_in_flight_put_is_resent_with_the_same_id_on_a_new_connection(
     assert put.outcome()
 
 
+def test_probe_behind_an_upload_gets_the_time_that_the_upload_needs(
+    alone: ScriptedIoAdapter,
+) -> None:
+    alone.put("small")
+    alone.put("large", bytes(100_000))  # This takes 0.8 s at the assumed rate of 1 Mbit/s.
+    alone.pass_time(FIRST_ATTEMPT_TIMEOUT_US + PROBE_TIMEOUT_US + 700_000)
+    assert len(alone.channels(1)) == 1
+    alone.pass_time(200_000)
+    assert len(alone.channels(1)) == 2
+
+
 def test_get_on_an_idle_connection_is_sent_at_once_and_resent_after_reconnect(
     alone: ScriptedIoAdapter,
 ) -> None:
     alone.pass_time(IDLE_AFTER_US)
     get = alone.get()
     alone.one_asked(1)
-    alone.pass_time(DEAD_CONNECTION_TIMEOUT_US)
+    alone.pass_time(PROBE_TIMEOUT_US)
     alone.welcome(1)
     alone.show(1, alone.one_asked(1), [b"x"])
     assert get.outcome().value == b"x"
