@@ -44,7 +44,8 @@ class _LocalStamp:
 
     def __init__(self, shared: SharedState) -> None:
         self._shared = shared
-        self._value = shared.env.wall  # Differs from the stamps before a restart.
+        # The stamp starts at the wall time, so that it differs from the stamps before a restart.
+        self._value = shared.env.wall
         self._waiting: dict[Callable[[int], None], None] = {}
         self.asked_at = 0
 
@@ -166,9 +167,9 @@ class TableActivity(Feature):
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self._stamps: dict[bytes, _LocalStamp] = {}  # By table id.
+        self._stamps: dict[bytes, _LocalStamp] = {}
         self.requests = OpenRequests(core, "a wait for writes")
-        self._subscriptions: dict[bytes, _Subscription] = {}  # By table id.
+        self._subscriptions: dict[bytes, _Subscription] = {}
 
     def subscribe(self, table_id: bytes, subscriber: Subscriber) -> None:
         """Call ``subscriber`` soon after each later write of a table in this region.

@@ -40,7 +40,8 @@ class EntryRepair:
         self._is_asking = False
         # For each entry, the owners that cannot supply it.
         self._exhausted: dict[bytes, list[int]] = {}
-        self._turn = 0  # Selects the next owner, so that one which never responds is passed over.
+        # This counter rotates through the owners, so that an unresponsive owner is passed over.
+        self._turn = 0
 
     def start(self) -> None:
         """Ask for the next corrupt entry, unless a query is in flight."""

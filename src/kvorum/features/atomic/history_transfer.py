@@ -51,7 +51,8 @@ class _Transfer:
 
     def __init__(self, log: RaftLog) -> None:
         self.log = log
-        self.history: LogHistory = log.history  # A log gets a new history when it restarts.
+        # The history that this transfer fills. A log gets a new history when it restarts.
+        self.history: LogHistory = log.history
         self.is_in_round = False
         self.remaining: deque[int] = deque()  # The sources that this round has yet to exhaust.
         # The sources that have nothing older, each with whether its own history is complete.

@@ -38,7 +38,8 @@ class NodeFences:
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self.versions: dict[bytes, int] = {}  # By table id.
+        # The fenced description version of each table, by table id.
+        self.versions: dict[bytes, int] = {}
         start, end = SPACE_FENCES, SPACE_FENCES + b"\xff" * (TABLE_ID_BYTES + 1)
         while rows := core.store.scan(start, end, SCAN_ROWS):
             for key, value in rows:

@@ -48,7 +48,8 @@ class Surveys:
         """``serve`` returns this node's own response to a query."""
         self._shared = shared
         self._serve = serve
-        self._slow_until: dict[int, int] = {}  # By member.
+        # The time until which each slow member is asked last.
+        self._slow_until: dict[int, int] = {}
 
     def begin(
         self,

@@ -96,7 +96,7 @@ class TopologyPaxos:
         # The latest ``Prepare`` that arrived during the wait after the start, with its sender.
         self._postponed: tuple[int, Prepare] | None = None
         self._hash = topology_hash(topology)
-        # Whether another member has a different topology with the same version number (epoch).
+        # Whether another member has a different topology with the same epoch.
         self._is_forked = False
         if self._vote.epoch != topology.epoch:
             self._vote = AcceptorState(topology.epoch)

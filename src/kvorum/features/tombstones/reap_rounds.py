@@ -117,8 +117,7 @@ class ReapRound:
         # increases before each tombstone removal. Nodes that have adopted it refuse records that
         # were read under a lower number.
         self.generation = 0
-        # The highest reap generation (the number that increases before each tombstone removal) that
-        # any participant has reported.
+        # The highest reap generation that any participant has reported.
         self.highest = 0
         # The participants that have not responded in the current phase.
         self.awaited = dict.fromkeys(others)

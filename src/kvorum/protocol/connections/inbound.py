@@ -103,7 +103,7 @@ class InboundSessions:
         node.close_inbound = self.close_established
 
     def notify_clients(self) -> None:
-        """Send the topology's version number (epoch) to the clients that subscribed to changes."""
+        """Send the topology's epoch to the clients that subscribed to changes."""
         news = encode(TopologyNews(0, self.node.ring.epoch))
         for session in self.open:
             if session.follows:
@@ -179,12 +179,14 @@ class InboundSession(ConnectionSession):
         self._role = _UNIDENTIFIED
         self._hello: Hello | None = None
         self._batches: BatchServer | None = None
-        self._gate: FrameGate | None = None  # Exists while records are prefetched for frames.
+        # The gate exists only while frames are waiting for their records to be prefetched.
+        self._gate: FrameGate | None = None
         # The authenticated user, or None if the other side is a member or needs no credentials.
         self.caller: Caller | None = None
         # Received requests that are postponed because too much response data is waiting to be sent.
         self.held: list[bytes] = []
-        self._backlog = Backlog(connection)  # Later requests, which wait for their turn.
+        # The requests that arrived after those in ``held``, and that wait for their turn.
+        self._backlog = Backlog(connection)
         self.active_at = 0  # When frames last arrived.
         self.program = ""  # The client's address and software, as far as they identify a program.
 

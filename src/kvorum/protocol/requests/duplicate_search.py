@@ -53,7 +53,8 @@ class DuplicateSearch:
         self._shared = shared
         self._put_ids = put_ids
         self._running_at = shared.env.now
-        self._resumed_at: int | None = None  # The end of this process's last freeze.
+        # The time at which this process last resumed after a freeze, if it was ever frozen.
+        self._resumed_at: int | None = None
         self._started_at = shared.env.now
         self._lost_at: dict[int, int] = {}  # When each member's connection last closed.
         # The number of running searches for each put id.
