@@ -11,6 +11,7 @@ from typing import Any, Final, Generic, TypeVar
 
 from msgspec.structs import replace
 
+from kvorum.backoff import doubled_pause_us
 from kvorum.client.arguments import (
     BYTES,
     DEFAULT_ATTEMPTS,
@@ -97,8 +98,8 @@ class Update(Generic[V]):
                 self._attempts += 1
             if not self._attempts or (self._retries_conflicts and not is_in_time):
                 return False
-            self.backoff_us = min(
-                FIRST_BACKOFF_US << min(self._conflicts - 1, 16), LONGEST_BACKOFF_US
+            self.backoff_us = doubled_pause_us(
+                FIRST_BACKOFF_US, LONGEST_BACKOFF_US, self._conflicts - 1
             )
             self.request = self._get.clone()
             return True

@@ -22,6 +22,7 @@ from enum import Enum
 from typing import Final
 
 from kvorum.durations import DIFF_CLAIM, SHORT_CLAIM
+from kvorum.model.token_bucket import TokenBucket
 from kvorum.protocol.anti_entropy.region_inflow import InflowNotices
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages import Bottleneck
@@ -66,7 +67,8 @@ class BulkTransfers:
         self._unclaimed_until = {False: 0, True: 0}
         # The end of the wait that has been charged to the budget.
         self._yield_until = 0
-        self._budget_full_at = 0
+        # Each token allows a microsecond of waiting for other transfers.
+        self._yield_budget = TokenBucket()
 
     def claim(
         self, member: int, initiator: Initiator, start: bytes, end: bytes, is_bulk: bool = False
@@ -126,10 +128,12 @@ class BulkTransfers:
     def _may_yield(self, now: int) -> bool:
         """Charge a wait for other transfers to the budget, or return False if that is used up."""
         if now >= self._yield_until:
-            if self._budget_full_at - now >= YIELD_US_MAX * (YIELD_SHARE - 1):
+            # The bucket keeps earning during a wait, so its burst is less than the longest wait.
+            burst = YIELD_US_MAX - YIELD_US_MAX // YIELD_SHARE
+            if self._yield_budget.wait_us(now, 1_000_000 // YIELD_SHARE, burst):
                 return False
             self._yield_until = now + WAIT_US
-            self._budget_full_at = max(self._budget_full_at, now) + WAIT_US * YIELD_SHARE
+            self._yield_budget.take(WAIT_US)
         return True
 
     @property
