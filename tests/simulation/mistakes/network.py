@@ -3,6 +3,7 @@
 ``tests/simulation/simulator/test_checkers.py`` runs them.
 """
 
+from kvorum.durations import PEER_WAIT, WAITING_RETRY
 from kvorum.model.latency_estimator import LatencyEstimator
 from kvorum.protocol.connections.peer_connector import Connector
 from kvorum.protocol.requests.quorum_read import QuorumRead
@@ -22,6 +23,14 @@ def waits_a_second_for_a_silent_node(patch: Patch) -> None:
 def does_not_wait_for_reconnecting_members(patch: Patch) -> None:
     """A get is refused at once, although the unreachable members are about to reconnect."""
     patch.setattr(QuorumRead, "wait_for_unreachable", lambda get, missing: False)
+
+
+@caught_by("refused", 5, draw_cuts)
+def gives_up_on_a_peer_before_the_next_connection_attempt(patch: Patch) -> None:
+    """Two durations are in the wrong order, so a request cannot outwait a reconnection."""
+    wait_us, retry_us = PEER_WAIT.us, WAITING_RETRY.us
+    patch.setattr(PEER_WAIT, "formula", lambda: retry_us // 5)
+    patch.setattr(WAITING_RETRY, "formula", lambda: wait_us)
 
 
 @caught_by("not prompt", 6, draw_cuts)
