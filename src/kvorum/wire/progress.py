@@ -11,6 +11,8 @@ Between nodes, **a timeout is a period without progress, under one overall limit
 
 from typing import Final
 
+from kvorum.durations import TRANSFER_PAUSE
+
 REPORT_INTERVAL_US: Final = 20_000
 # Fewer pieces are no evidence of a slow link, because the sender may just have been interrupted.
 PIECES_MIN: Final = 3
@@ -20,7 +22,6 @@ FULL_READ_BYTES: Final = 32 << 10
 # many bytes would take, within the bounds below. A fast link thus hardly delays a failover.
 PAUSE_BYTES: Final = 2 << 20
 PAUSE_MIN_US: Final = 100_000
-PAUSE_MAX_US: Final = 3_000_000
 # Progress extends a timeout to at most this long. Progress is measured for whole connections, so
 # other traffic could otherwise keep a lost request alive forever.
 TRANSFER_US_MAX: Final = 300_000_000
@@ -29,7 +30,7 @@ TRANSFER_US_MAX: Final = 300_000_000
 def pause_allowed_us(bytes_per_second: int) -> int:
     """Return how long a transfer at this rate still counts as advancing after its last bytes."""
     pause = PAUSE_BYTES * 1_000_000 // max(bytes_per_second, 1)
-    return min(max(pause, PAUSE_MIN_US), PAUSE_MAX_US)
+    return min(max(pause, PAUSE_MIN_US), TRANSFER_PAUSE.us)
 
 
 class Transfer:

@@ -11,8 +11,9 @@ from kvorum.client.core.node_connection import NodeConnection
 from kvorum.client.core.repeat_budget import RepeatBudget
 from kvorum.client.core.upload_meter import SMALL_BYTES
 from kvorum.client.ops.requests import Request
+from kvorum.durations import TRANSFER_PAUSE
 from kvorum.wire.messages.retries import Progress
-from kvorum.wire.progress import PAUSE_MAX_US, PAUSE_MIN_US, pause_allowed_us
+from kvorum.wire.progress import PAUSE_MIN_US, pause_allowed_us
 
 # After this many responses that are all small, the client expects the next one to be small too.
 SMALL_RESPONSES_MIN: Final = 4
@@ -93,7 +94,7 @@ class Transfers:
         if self._seems_large(request):
             # A repeat would be expensive, and the other connections probably share the link.
             if self.budget.is_overdrawn(now):
-                wait_us = max(wait_us, PAUSE_MAX_US)
+                wait_us = max(wait_us, TRANSFER_PAUSE.us)
             elif self.advanced_at > request.sent_at:
                 wait_us = max(wait_us, self._pause_us)
         return max(until, request.sent_at + min(wait_us, longest_wait_us(request, request.sent_at)))

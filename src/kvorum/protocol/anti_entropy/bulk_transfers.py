@@ -21,12 +21,12 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Final
 
-from kvorum.durations import DIFF_CLAIM, SHORT_CLAIM
+from kvorum.durations import DIFF_CLAIM, SHORT_CLAIM, TRANSFER_PAUSE
 from kvorum.model.token_bucket import TokenBucket
 from kvorum.protocol.anti_entropy.region_inflow import InflowNotices
 from kvorum.protocol.shared_state import SharedState
 from kvorum.wire.messages import Bottleneck
-from kvorum.wire.progress import PAUSE_MAX_US, TRANSFER_US_MAX
+from kvorum.wire.progress import TRANSFER_US_MAX
 
 WAIT_US: Final = 5_000  # How long a waiting diff pauses before it checks again.
 # Diffs wait for other transfers for up to a minute at once, and for a tenth of the time overall.
@@ -99,7 +99,7 @@ class BulkTransfers:
         for initiator in Initiator:
             claim = self._claims.get((member, initiator))
             if claim is not None and now < min(
-                claim.expires_at + PAUSE_MAX_US, claim.began_at + TRANSFER_US_MAX
+                claim.expires_at + TRANSFER_PAUSE.us, claim.began_at + TRANSFER_US_MAX
             ):
                 claim.expires_at = max(claim.expires_at, until)
                 claim.is_arriving = is_claimed = True

@@ -12,6 +12,7 @@ from typing import Final
 
 from mypy_extensions import mypyc_attr
 
+from kvorum.durations import TRANSFER_PAUSE
 from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.replicas.record_sender import LOST, RecordSender
@@ -25,7 +26,6 @@ from kvorum.wire.batch_client import (
     Link,
     pack_put,
 )
-from kvorum.wire.progress import PAUSE_MAX_US
 
 # Maximum number of owners in another region that are tried for one write.
 OWNERS_TRIED_MAX: Final = 3
@@ -143,7 +143,7 @@ class CrossRegionWrite(RecordSender):
             # On a full link, a transfer can take seconds to get its first packets through. Sending
             # all its records to another owner would fill the link further.
             check = partial(self._leave_if_unresponsive, link)
-            self._shared.timers.at(self._shared.env.now + PAUSE_MAX_US, check)
+            self._shared.timers.at(self._shared.env.now + TRANSFER_PAUSE.us, check)
         else:
             self.end(LOST)
 

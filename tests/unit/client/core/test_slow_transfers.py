@@ -4,8 +4,8 @@ import pytest
 
 from kvorum.client.core.repeat_budget import WASTE_MEMORY_US, RepeatBudget
 from kvorum.client.ops.requests import make_put
+from kvorum.durations import TRANSFER_PAUSE
 from kvorum.wire.messages.retries import Progress
-from kvorum.wire.progress import PAUSE_MAX_US
 from tests.support.fakes.scripted_session import SECOND, ScriptedIoAdapter, everywhere, only
 
 
@@ -24,7 +24,7 @@ def test_upload_moves_only_when_its_progress_reports_have_stopped():
     for _ in range(8):
         world.pass_time(SECOND // 2)
         world.reply(member, Progress(0, 100_000))
-    world.pass_time(PAUSE_MAX_US - 1000)
+    world.pass_time(TRANSFER_PAUSE.us - 1000)
     assert not put.in_doubt
     assert len(world.channels(member)) == 1
     world.pass_time(2000)
