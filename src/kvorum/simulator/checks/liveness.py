@@ -23,6 +23,7 @@ A starting node that cannot reach all others may wait up to ``REAP_REPORT_WAIT``
 to be confirmed. Until then it entitles no client, and a put that it has received may wait there.
 
 Only plans with ``prompt`` set are checked, because their disks, network and processes are fast.
+The limit applies to the default durations, and grows with scaled ones.
 """
 
 from typing import TYPE_CHECKING, Final
@@ -176,7 +177,8 @@ class LivenessChecker:
         if isinstance(request, Put) and request.connection is not None:
             began = max(began, self._waited_at.get(request.connection.member, 0))
         took = self._world.schedule.now - began
-        if took > LIMIT_US * max(needed - 1, 1) and operation not in self._reported:
+        limit_us = self._world.plan.stretched(LIMIT_US) * max(needed - 1, 1)
+        if took > limit_us and operation not in self._reported:
             if is_in_doubt:
                 self._world.exemptions.use(Exemption.WAITING_PUT.when(request.done))
                 return

@@ -1,5 +1,6 @@
 """The storage engine of a simulated machine, and the ways in which it can fail or lie."""
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from kvorum.model.keyspace import BEYOND_HINTS, SPACE_LOG, SPACE_RECORDS
@@ -28,6 +29,17 @@ class SimulatedEngine(DurableMemoryEngine):
     @property
     def is_damaged(self) -> bool:
         return bool(self.wrong_rows or self.unreadable)
+
+    def forget_hidden_rows(self, is_replaced: Callable[[bytes], bool]) -> None:
+        """Remove the hidden rows that the node has replaced or dropped since they were hidden.
+
+        A flush drops only the rows that a scan finds, so such a row would otherwise stay in
+        ``records``, where the checkers would take it for a row that the node still has.
+        """
+        keys = [key for key, row in self.wrong_rows.items() if row is None and is_replaced(key)]
+        for key in keys:
+            del self.wrong_rows[key]
+        super().commit([], keys, [])
 
     @override
     def get(self, key: bytes) -> bytes | None:

@@ -242,6 +242,8 @@ class Machine:
         process.node.refills.begin(self.repair.report)
         if self.repair.report.is_in_place:
             check_store(process.node)
+            if isinstance(self.engine, SimulatedEngine):
+                self.engine.forget_hidden_rows(store.buffer.overrides)
             self.repair.hand_over(process)
         process.begin()
 
