@@ -40,6 +40,11 @@ class Backoff:
         """Whether a pause was requested since the last reset. This helps to log an outage once."""
         return self._pause_us > 0
 
+    @property
+    def is_at_limit(self) -> bool:
+        """Whether the next pause will be the longest one."""
+        return (2 * self._pause_us or self._first_us) >= self._longest_us
+
     def next_pause_us(self, *errors: BaseException, at_most_us: int | None = None) -> int:
         """Count a failed attempt, and return the pause before the next one.
 

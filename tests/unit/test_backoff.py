@@ -49,3 +49,9 @@ def test_doubled_pause_equals_the_pause_of_a_backoff():
     assert [doubled_pause_us(3, 1000, n) for n in range(50)] == [
         backoff.next_pause_us() for _ in range(50)
     ]
+
+
+def test_backoff_knows_when_its_next_pause_is_the_longest():
+    backoff = Backoff(10, 30)
+    steps = [(backoff.is_at_limit, backoff.next_pause_us()) for _ in range(4)]
+    assert steps == [(False, 10), (False, 20), (True, 30), (True, 30)]

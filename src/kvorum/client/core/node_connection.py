@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from kvorum.backoff import doubled_pause_us
 from kvorum.client.core.upload_meter import SMALL_BYTES, UploadMeter
 from kvorum.client.net.addresses import Address
 from kvorum.client.ops.requests import Request
@@ -269,7 +270,7 @@ class NodeConnection:
             self.failed_at = now
         # Reconnect without a backoff if the connection was healthy until now.
         worked = self.ready and not self.failures
-        back_off = min(BACKOFF_FIRST_US << min(self.failures, 10), BACKOFF_MAX_US)
+        back_off = doubled_pause_us(BACKOFF_FIRST_US, BACKOFF_MAX_US, self.failures)
         self.retry_at = now if worked else now + back_off
         waiting = [
             request

@@ -17,7 +17,7 @@ from __future__ import annotations
 from enum import Enum
 from typing import Any, Final
 
-from kvorum.backoff import LONGEST_PAUSE_US
+from kvorum.backoff import LONGEST_PAUSE_US, doubled_pause_us
 from kvorum.client.core.node_connection import NodeConnection
 from kvorum.client.core.routing import Routes
 from kvorum.client.core.slow_nodes import BACKLOG_MIN
@@ -147,7 +147,7 @@ class RetryPolicy:
     def _backoff(self, request: Request[Any], now: int) -> int:
         """Return a pause with jitter, which leaves time for the next attempt."""
         shed = request.failures.shed
-        longest = min(BACKOFF_FIRST_US << min(shed, 10), LONGEST_PAUSE_US)
+        longest = doubled_pause_us(BACKOFF_FIRST_US, LONGEST_PAUSE_US, shed)
         half = max(min(longest, (request.deadline - now) // 2) // 2, 1)
         jitter = (self._seed + request.sequence + shed) * 2_654_435_761 % half
         # The first refusal may only have corrected the client's clock, so its pause is short.

@@ -36,6 +36,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
+from kvorum.backoff import Backoff, doubled_pause_us
 from kvorum.durations import DIFF_TIMEOUT, EARLY_ROUND_DELAY, INFLOW_NOTICE_INTERVAL, VERIFY_DELAY
 from kvorum.model.merkle import spans_of
 from kvorum.overrides import override
@@ -134,8 +135,8 @@ class AntiEntropySession:
         self.equal_since = NOT_COMPARED
         # The number of consecutive diffs that failed.
         self.failures = 0
-        # The delay before the next repetition of a round that a replica waits for.
-        self.retry_delay_us = VERIFY_DELAY.us
+        # The delays before the repetitions of a round that a replica waits for.
+        self.backoff = Backoff(VERIFY_DELAY.us, VERIFY_DELAY.us)
         # Starts the next anti-entropy round with this peer.
         self.timer = Timer(anti_entropy.timers, partial(anti_entropy.on_due, self))
 
@@ -183,12 +184,6 @@ class AntiEntropySession:
         self.first_owned_diffs += 1
         if self.first_owned_diffs >= FIRST_OWNED_DIFFS_MAX:
             self.first_owned_only = False
-
-    def next_retry_delay(self) -> int:
-        """Return the delay before a round is repeated, and double it for the next time."""
-        delay_us = self.retry_delay_us
-        self.retry_delay_us = min(2 * delay_us, VERIFY_DELAY.us)
-        return delay_us
 
 
 class AntiEntropy(Task):
@@ -274,7 +269,7 @@ class AntiEntropy(Task):
             return False
         if not session.is_diff_required:
             session.diff = None
-        session.retry_delay_us = FIRST_RETRY_DELAY_US
+        session.backoff = Backoff(FIRST_RETRY_DELAY_US, VERIFY_DELAY.us)
         session.timer.start_within(0)
         return True
 
@@ -452,7 +447,7 @@ class AntiEntropy(Task):
         retry_soon = is_requested or (
             is_catching_up and (digest is None or bool(self._partitions.with_unsynced_owners))
         )
-        delay_us = session.next_retry_delay() if retry_soon else 2 * self._interval_us
+        delay_us = session.backoff.next_pause_us() if retry_soon else 2 * self._interval_us
         session.timer.start(self._jitter(delay_us))
 
     def _jitter(self, time: int) -> int:
@@ -606,7 +601,7 @@ class AntiEntropy(Task):
             spans = spans_of(session.compared, self.shift)
         elif requested and not is_catching_up:
             spans, session.compared = spans_of(requested, self.shift), requested
-        elif is_catching_up and session.retry_delay_us < VERIFY_DELAY.us:
+        elif is_catching_up and not session.backoff.is_at_limit:
             # Later attempts cover all partitions, so that a partition which cannot catch up does
             # not keep the others from being compared.
             awaited = {*self._catch_up.waiting_for(session.member), *requested, *session.uncompared}
@@ -700,14 +695,11 @@ class AntiEntropy(Task):
         return 0
 
     def _end(self, session: AntiEntropySession, diff: MerkleDiff) -> None:
-        env = self.env
         session.diff = None
         if diff.failed or diff.undelivered:
             session.failures += 1
-            session.timer.start_at(
-                env.now
-                + self._jitter(min(EARLY_ROUND_DELAY.us << session.failures, self._interval_us))
-            )
+            pause_us = doubled_pause_us(EARLY_ROUND_DELAY.us, self._interval_us, session.failures)
+            session.timer.start(self._jitter(pause_us))
             return
         session.failures = 0
         session.peer_completeness = NO_COMPLETENESS_REPORT
@@ -720,7 +712,7 @@ class AntiEntropy(Task):
             comparison.mark_compared(session.member, diff.synced_partitions(session.compared))
         is_unfinished = (diff.uncertain and self._catch_up.busy) or self._requested(session)
         if self._catch_up.waits_for(session.member) and not session.is_remote:
-            session.timer.start(self._jitter(session.next_retry_delay()))
+            session.timer.start(self._jitter(session.backoff.next_pause_us()))
         elif diff.repaired or was_partial or is_unfinished or self._is_resyncing(session):
             session.timer.start(self._jitter(VERIFY_DELAY.us))
         else:
