@@ -811,6 +811,11 @@ class WriteBuffer:
         self._aged_position = self.position
 
     @property
+    def essential_position(self) -> int:
+        """The position of the last entry, disregarding the final ones whose sync is postponed."""
+        return self._postponed_from if self.position == self._postponed_to else self.position
+
+    @property
     def is_sync_postponed(self) -> bool:
         """Whether all entries that are not durable yet can do without a sync for now."""
         return (

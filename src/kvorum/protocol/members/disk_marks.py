@@ -76,8 +76,9 @@ class DiskMarks:
     def _save(self) -> None:
         """Write the new marks to the store, without counting these writes as news."""
         store = self._shared.store
-        if store.position > self._seen_position:
-            self._news_position = store.position
+        # Writes whose sync is postponed are no news either, because a restart repeats them.
+        if store.buffer.essential_position > self._seen_position:
+            self._news_position = store.buffer.essential_position
         if store.writable:
             for member in self._unsaved:
                 store.put(mark_key(member), msgspec.msgpack.encode(self._marks[member]))

@@ -39,6 +39,24 @@ def test_written_log_rests_and_is_compacted_when_its_put_ids_expire(cluster):
     assert not any(log.index_by_put_id for log in logs)
 
 
+def test_compaction_postpones_its_sync_and_causes_no_disk_mark(cluster):
+    cluster.client().table("seats").set("k", b"1")
+    cluster.sleep(3)
+    marks = [dict(node.rollbacks.marks._marks) for node in nodes(cluster)]
+    first = nodes(cluster)[0]
+    (log,) = first.feature(AtomicTables).groups.logs.values()
+    cluster.sleep(2 * first.config.retry_window_ms / 1000 - 5)
+    for _ in range(100):
+        if log.compacted_index == log.last_index:
+            break
+        cluster.sleep(0.1)
+    assert first.store.buffer.is_sync_postponed
+    assert not first.when_durable.all_on_disk
+    cluster.sleep(5)
+    assert first.when_durable.all_on_disk
+    assert [node.rollbacks.marks._marks for node in nodes(cluster)] == marks
+
+
 def test_applied_records_share_the_sync_of_the_next_write(cluster, monkeypatch):
     table = cluster.client().table("seats")
     table.set("k", b"0")

@@ -610,7 +610,10 @@ class RaftLog:
             expired = max(0, expired - 1)
         self._expired_points = expired
         if self.compacted_index > compacted_before:
+            # The state needs no sync of its own, because a restart would compact the log again.
+            position = self._store.position
             self.save()
+            self._store.buffer.postpone_sync(position)
         return expired < len(points) or self._bytes_since_point > 0
 
     def compact_past(self, index: int) -> None:
