@@ -293,8 +293,7 @@ class Elections:
             )
             self._env.send(member, vote)
             return
-        if request.term > log.term:
-            groups.enter_term(log, request.term)
+        groups.enter_term(log, request.term)
         is_candidate_behind = log.is_more_up_to_date(request.last_term, request.last_index)
         granted = request.term == log.term and not is_candidate_behind
         vote = RequestVoteResponse(

@@ -48,8 +48,7 @@ class RaftFollower:
             return LATER, b""
         if term < log.term:
             return _rejection(STALE_TERM, log, 0)
-        if term > log.term:
-            groups.enter_term(log, term)
+        groups.enter_term(log, term)
         if log.role is Role.LEADER:
             # This node is the leader, so only a faulty peer can have sent this request. Reject it,
             # so that it cannot overwrite the leader's log.

@@ -334,9 +334,10 @@ class RaftGroups:
     # Terms and leaders (section 5.1).
 
     def enter_term(self, log: RaftLog, term: int) -> None:
-        """Enter a higher term, and become a follower."""
-        log.enter_term(term)
-        self.step_down(log)
+        """Enter a term that another node has reported and become a follower, if it is higher."""
+        if term > log.term:
+            log.enter_term(term)
+            self.step_down(log)
 
     def step_down(self, log: RaftLog) -> None:
         """Become a follower, if this node is the leader or a candidate."""
@@ -346,11 +347,6 @@ class RaftGroups:
             self.leaders.pop(log.partition, None)
             self.active_leaders.pop(log.partition, None)
             leader.release_pending()
-
-    def on_higher_term(self, log: RaftLog, term: int) -> None:
-        """Handle a term that a follower has reported in a rejection."""
-        if term > log.term:
-            self.enter_term(log, term)
 
     def reachable_leader(self, log: RaftLog) -> int:
         """Return the member id of the known leader if it is reachable, or else ``NO_LEADER_ID``."""
@@ -426,7 +422,7 @@ class RaftGroups:
                 self._on_term_reported(self.open(partition), term)
 
     def _on_term_reported(self, log: RaftLog, term: int) -> None:
-        if term > log.term and not log.is_voting:
+        if not log.is_voting:
             self.enter_term(log, term)
 
     def on_data_lost(self, partitions: list[int] | None = None) -> None:

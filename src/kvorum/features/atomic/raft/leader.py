@@ -243,7 +243,7 @@ class _AppendResponseHandler(ReplyHandler):
         follower = self._follower
         reason, term, retry_after = decode_rejection(record)
         if reason == STALE_TERM:
-            self._leader.groups.on_higher_term(self._leader.log, term)
+            self._leader.groups.enter_term(self._leader.log, term)
         elif reason == LOG_MISMATCH:
             if self._attempt == follower.attempt:
                 follower.attempt += 1

@@ -216,9 +216,12 @@ class RaftLog:
         self.compacted_index = self.compacted_term = 0
         # The last entry whose records have been written (``lastApplied`` in the paper).
         self.applied_index = 0
-        self.min_match_index = 0  # The highest index that every replica is known to have.
-        self.size_bytes = 0  # The total size of the entries after ``compacted_index``.
-        self.first_stored_index = 1  # The index of the oldest entry that is still on disk.
+        # The highest index that every replica is known to have.
+        self.min_match_index = 0
+        # The total size of the entries after ``compacted_index``.
+        self.size_bytes = 0
+        # The index of the oldest entry that is still on disk.
+        self.first_stored_index = 1
         # The total size of the entries that were applied and compacted, but stay on disk for change
         # feed consumers.
         self.retained_bytes = 0
@@ -255,20 +258,26 @@ class RaftLog:
         # The number of compaction points that are so old that clients no longer retry the puts that
         # precede them.
         self._expired_points = 0
-        self._bytes_since_point = 0  # The bytes appended since the last compaction point.
-        self._last_index_seen = 0  # The value of ``last_index`` when ``compact`` was last called.
-        self.first_stored_time = 0  # The time of the oldest entry on disk, or 0 if it is unknown.
+        # The bytes appended since the last compaction point.
+        self._bytes_since_point = 0
+        # The value of ``last_index`` when ``compact`` was last called.
+        self._last_index_seen = 0
+        # The time of the oldest entry on disk, or 0 if it is unknown.
+        self.first_stored_time = 0
         # Puts that were first sent before this time can be missing from ``index_by_put_id``, so
         # their retries might not be recognized.
         self.put_ids_since = 0
-        self.put_ids_after = 0  # The last entry in which such a put can be.
+        # The last entry in which such a put can be.
+        self.put_ids_after = 0
         # The member id of the leader of the current term, if it is known.
         self.leader_id = NO_LEADER_ID
-        self.leader_contact_at = NEVER  # When this replica last heard from the leader.
+        # When this replica last heard from the leader.
+        self.leader_contact_at = NEVER
         self.role = Role.FOLLOWER
         # This node's state as the candidate or leader, or None while it is a follower.
         self.leadership: RaftLeader | None = None
-        self._saved_applied_index = 0  # The value of ``applied_index`` that was last saved to disk.
+        # The value of ``applied_index`` that was last saved to disk.
+        self._saved_applied_index = 0
         # Whether the log entries could be read from the storage engine. While this is False, the
         # replica does not vote, lead or accept entries.
         self.is_readable = True

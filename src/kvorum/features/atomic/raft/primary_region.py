@@ -23,16 +23,14 @@ class PrimaryRegion:
     """Says which nodes own each partition's Raft log, and which of them are reachable."""
 
     __slots__ = (
-        "_anti_entropy",
         "_assignments",
-        "_catch_up",
         "_change_epoch",
+        "_core",
         "_env",
         "_me",
         "_next_assignments",
         "_no_partitions",
         "_partitions",
-        "_peer_features",
         "_removals",
         "_ring",
         "is_here",
@@ -46,13 +44,11 @@ class PrimaryRegion:
 
     def __init__(self, core: Core) -> None:
         ring, partitions = core.ring, core.partitions
+        self._core = core
         self._me = core.me
         self._ring = ring
         self._env = core.env
         self._partitions = partitions
-        self._peer_features = core.peer_features
-        self._anti_entropy = core.anti_entropy
-        self._catch_up = core.catch_up
         self._no_partitions = [NOT_READY] * ring.partitions
         # The partition assignments of the primary region, if this node is in another region.
         self._assignments: Entries = ()
@@ -147,17 +143,21 @@ class PrimaryRegion:
             return
         owners = self.owners(partition)
         peers = tuple(
-            [member for member in self._anti_entropy.counterparts(partition) if member in owners]
+            [
+                member
+                for member in self._core.anti_entropy.counterparts(partition)
+                if member in owners
+            ]
         )
         unsynced = self._partitions.get(partition).unsynced_owners
         if restart or any(
             self._ring.is_remote(member) and member not in peers for member in unsynced
         ):
-            self._catch_up.require_sync_with(partition, peers)
+            self._core.catch_up.require_sync_with(partition, peers)
 
     def is_volatile(self, member: int) -> bool:
         """Return whether a member keeps its data in memory only."""
-        return self._peer_features.volatile.get(member, False)
+        return self._core.peer_features.volatile.get(member, False)
 
     def oldest_epoch(self, partition: int) -> int:
         """Return the oldest epoch that an AppendEntries request may carry."""

@@ -89,7 +89,7 @@ def test_raft_role_changes_between_follower_and_candidate_and_leader() -> None:
     assert leadership is not None
     leadership.record_vote(2, True, True)
     roles.append(log.role)
-    groups.on_higher_term(log, make_generation(9, 3))
+    groups.enter_term(log, make_generation(9, 3))
     assert [*roles, log.role] == [Role.FOLLOWER, Role.CANDIDATE, Role.LEADER, Role.FOLLOWER]
     harness.node.feature(AtomicTables).elections.campaign(log)
     assert (log.role, leadership.role) == (Role.CANDIDATE, Role.FOLLOWER)
