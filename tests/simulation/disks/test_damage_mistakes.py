@@ -9,9 +9,10 @@ from kvorum.simulator.plans.generate import draw_plan
 from kvorum.simulator.plans.plan import SECOND, PlannedFault
 from kvorum.simulator.run import run_plan
 from kvorum.simulator.simulation import checker_of
+from kvorum.simulator.workloads.dynamodb_calls import STREAMED
 from kvorum.storage import wal
 from kvorum.storage.write_buffer import WriteBuffer
-from tests.simulation.dynamodb.test_faults import calm_plan
+from tests.simulation.dynamodb.test_faults import calm_plan, on_table
 
 pytestmark = pytest.mark.long
 
@@ -25,7 +26,8 @@ def damage(seed):
 
 
 def items_under_load(seed):
-    plan = calm_plan(seed, ["update"] * 60, 4 * SECOND)
+    """All updates go to the table without indexes, on which a stale read shows in the item."""
+    plan = on_table(STREAMED, calm_plan(seed, ["update"] * 60, 4 * SECOND))
     limits = {"checked_rows_per_second": 0}
     return replace(plan, faults=damage(seed), freeze_bytes=2_000, thresholds=limits)
 
