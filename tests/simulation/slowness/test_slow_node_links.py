@@ -54,7 +54,7 @@ def test_anti_entropy_does_not_repeat_hints_that_are_on_their_way(mbit, count, s
 @pytest.mark.parametrize("is_cut", [False, True])
 @pytest.mark.parametrize(("mbit", "count", "size"), [FEW_LARGE, MANY_SMALL])
 def test_writes_cross_between_regions_once(is_cut, mbit, count, size):
-    with Cluster(regions=("eu", "us"), seed=2) as cluster:
+    with Cluster(regions=("eu", "us")) as cluster:
         table, values = used_table(cluster), random_values(count, size)
         if is_cut:
             cluster.cut("us")

@@ -31,7 +31,7 @@ from kvorum.protocol.anti_entropy.merkle_diff import (
     xor_of_hashes,
 )
 from kvorum.protocol.anti_entropy.repair_batch import RepairBatch
-from kvorum.protocol.background_scheduler import RUN_RECEIVED
+from kvorum.protocol.background_scheduler import RECORD_READ, RECORD_SENT, RUN_RECEIVED
 from kvorum.storage.engine import EngineFailed
 from kvorum.thresholds import BULK_RECORDS_MIN, REPAIR_BYTES_MAX
 from kvorum.wire.messages import Message
@@ -305,8 +305,13 @@ class AntiEntropyResponder:
             self._active_at[member] = reader.env.now
             while not reader.prefetch(spans, end, query.end):
                 yield self._allowance
+            rows_max = remaining
+            if not query.bulk_records_max:
+                # Outside a run, sending a record costs much more than ``READ_SHARE`` allows for.
+                affordable = self._allowance // (RECORD_READ + RECORD_SENT)
+                rows_max = min(remaining, len(theirs) + max(affordable, 1))
             rows, end, cost = reader.read_records(
-                spans, end, query.end, self._allowance // READ_SHARE, remaining
+                spans, end, query.end, self._allowance // READ_SHARE, rows_max
             )
             cost += reader.add_sorted(batch, _differing(rows, theirs, wanted, hashes))
             remaining -= len(rows)

@@ -189,7 +189,7 @@ def test_new_query_stops_sending_records_for_the_previous_query(again: bool) -> 
     while not scenario.sent():
         scenario.harness.advance(100)
     before = len(scenario.sent())
-    assert before < len(scenario.keys), "records are sent gradually"
+    assert before < 20, "records are sent gradually"
     peer_hashes = {key: scenario.hash(key) for key in scenario.keys}
     scenario.send_queries(
         scenario.query(peer_hashes, number=8) if again else LeavesQuery(8, [], b"")
