@@ -18,6 +18,7 @@ from kvorum.backup.restore_order import POSITION_BITS, Positioned, sorted_bands
 from kvorum.client.arguments import PutOptions
 from kvorum.client.inspection_results import TableDescription
 from kvorum.client.ops.control_requests import ControlRequest
+from kvorum.client.ops.multi_request import WINDOW_BYTES
 from kvorum.client.ops.requests import Put
 from kvorum.client.sync_client import Client
 from kvorum.errors import TRANSIENT_ERRORS, CommandFailed, KvorumError
@@ -32,7 +33,7 @@ from kvorum.wire.messages.backup import RUN_BYTES_MAX, RUN_ROWS_MAX, RestoreAnsw
 BATCH_ROWS: Final = 32_768
 BATCH_BYTES: Final = 16 << 20
 RUNS_IN_FLIGHT: Final = 24
-# Progress is reported after this many runs or puts.
+# Progress is reported after this many runs or puts. The puts of a step are in flight together.
 RUNS_PER_STEP: Final = 256
 PUTS_PER_STEP: Final = 2_000
 # A record of more than this many bytes is split, and each of its siblings is restored by a separate
@@ -54,6 +55,9 @@ class RecordWriter:
         self._client = client
         self._progress = progress
         self.written = 0
+        # The records that wait to be sent as puts, by table, and their number and total size.
+        self._queued: dict[str, list[BackupRow]] = {}
+        self._queued_rows = self._queued_bytes = 0
 
     def write(self, tables: list[TableDescription], rows: Iterable[tuple[str, BackupRow]]) -> None:
         """Write each record into its table, which must be in ``tables``.
@@ -72,6 +76,7 @@ class RecordWriter:
                     self._write_largest(buffer, with_runs)
             while buffer.rows:
                 self._write_largest(buffer, with_runs)
+        self._write_queued()
 
     def _positioned(
         self, rows: Iterable[tuple[str, BackupRow]], hashes: dict[str, blake2b]
@@ -88,7 +93,7 @@ class RecordWriter:
             if table in with_runs:
                 self._write_runs(table, [run for group in groups for run in _runs(group)])
             else:
-                self._write_puts(table, [row for group in groups for row in group])
+                self._queue_puts(table, [row for group in groups for row in group])
 
     def _write_runs(self, table: str, runs: list[list[BackupRow]]) -> None:
         remaining = [row for run in runs if not _is_worth_a_run(run) for row in run]
@@ -105,7 +110,22 @@ class RecordWriter:
                     declined += run
             self._write_puts(table, declined)
             self._progress(self.written)
-        self._write_puts(table, remaining)
+        self._queue_puts(table, remaining)
+
+    def _queue_puts(self, table: str, rows: list[BackupRow]) -> None:
+        """Collect puts across bands, because a few puts at a time would share few disk syncs."""
+        for row in rows:
+            self._queued.setdefault(table, []).append(row)
+            self._queued_rows += 1
+            self._queued_bytes += len(row.record)
+            if self._queued_rows >= PUTS_PER_STEP or self._queued_bytes >= WINDOW_BYTES:
+                self._write_queued()
+
+    def _write_queued(self) -> None:
+        queued, self._queued = self._queued, {}
+        self._queued_rows = self._queued_bytes = 0
+        for table, rows in queued.items():
+            self._write_puts(table, rows)
 
     def _write_puts(self, table: str, rows: list[BackupRow]) -> None:
         for first in range(0, len(rows), PUTS_PER_STEP):
@@ -120,7 +140,7 @@ class RecordWriter:
         remaining = [(row, part) for row in rows for part in split_record(row.record)]
         while remaining:
             results = self._client.runtime.run_many(
-                [_put(table, *write) for write in remaining], True
+                [_put(table, *write) for write in remaining], True, PUTS_PER_STEP
             )
             failed = []
             errors = []

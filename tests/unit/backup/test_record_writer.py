@@ -82,6 +82,29 @@ def test_restore_uses_puts_for_partitions_with_few_records(
         assert stored_at(cluster, "a") == source[1]
 
 
+@pytest.mark.parametrize("bytes_max", [record_writer.WINDOW_BYTES, 1])
+def test_puts_of_all_bands_are_sent_together_unless_they_are_large(
+    source: tuple[Path, Records], backup: Backup, monkeypatch: pytest.MonkeyPatch, bytes_max: int
+) -> None:
+    monkeypatch.undo()
+    monkeypatch.setattr("kvorum.backup.restore_order.BAND_PARTITIONS", 1)
+    monkeypatch.setattr(record_writer, "WINDOW_BYTES", bytes_max)
+    steps: list[int] = []
+    put_all = record_writer.RecordWriter._put_all
+
+    def counting(writer: record_writer.RecordWriter, table: str, rows: list[BackupRow]) -> None:
+        steps.append(len(rows))
+        put_all(writer, table, rows)
+
+    monkeypatch.setattr(record_writer.RecordWriter, "_put_all", counting)
+    with Cluster() as cluster:
+        Restore(cluster.client(), backup).run()
+        puts = count_puts(cluster, "abc")
+        assert puts >= 30
+        assert steps == ([1] * puts if bytes_max == 1 else [puts])
+        assert stored_at(cluster, "a") == source[1]
+
+
 def test_restore_uses_puts_while_an_owner_is_down(
     source: tuple[Path, Records], backup: Backup
 ) -> None:
