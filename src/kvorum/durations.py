@@ -113,6 +113,11 @@ SILENCE_LIMIT: Final = Derived(
     "silence_limit",
     lambda: max(_SETTINGS.request_timeout_ms * 1000, LONG_POLL.us) + 2 * QUERY_TIMEOUT.us,
 )
+# The record of a lock expires this long after its lease. The leader that sets the expiry time may
+# be behind by the permitted clock skew, and the next leader may be ahead by as much.
+LOCK_EXPIRY_MARGIN: Final = Derived(
+    "lock_expiry_margin", lambda: 2 * _SETTINGS.max_clock_skew_ms * 1000
+)
 
 # Membership changes.
 

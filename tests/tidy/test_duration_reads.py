@@ -1,6 +1,7 @@
 """The source reads the table of durations in a way that lets the simulator scale them."""
 
 import ast
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -33,3 +34,10 @@ def test_no_duration_is_copied_on_import() -> None:
         for name in read_on_import(ast.parse(text))
     ]
     assert not copied, "read the duration where it is used, or derive a new one in the table"
+
+
+def test_every_duration_is_read_outside_the_table() -> None:
+    """An entry that no code reads would be scaled to no effect, and its rules would be untrue."""
+    paths = [path for path in PACKAGE.rglob("*.py") if path.name != "durations.py"]
+    source = "\n".join(path.read_text(encoding="utf-8") for path in paths)
+    assert {name.upper() for name in DURATIONS} <= set(re.findall(r"\b([A-Z_]+)\.us\b", source))

@@ -26,8 +26,9 @@ CODE_MAX: Final = 255
 DRIFT_MAX_US: Final = 5_000
 # How outdated a node's reading of its own clock may be when it begins to process its input.
 CLOCK_AGE_MAX_US: Final = 5_000
-# How long a sender waits beyond the deadline. This exceeds the sum of the two errors above.
-DEADLINE_MARGIN_US: Final = 20_000
+# How long a sender waits beyond the deadline. If this did not exceed the sum of the two errors
+# above, a node could start a put after its sender had moved the put to another node.
+DEADLINE_MARGIN_US: Final = 2 * (DRIFT_MAX_US + CLOCK_AGE_MAX_US)
 RESPONSE_TIME_MAX_US: Final = 100_000
 EXPIRED_TEXT: Final = "the node could not start the put before its deadline; nothing was written"
 _READING_BYTES: Final = 9

@@ -27,6 +27,7 @@ from kvorum.client.locks.lease_record import LeaseRecord
 from kvorum.client.locks.renewal import AsyncRenewal
 from kvorum.client.ops import control_requests, requests
 from kvorum.client.results import Found, Stored
+from kvorum.durations import LOCK_EXPIRY_MARGIN
 from kvorum.errors import (
     TRANSIENT_ERRORS,
     BadContext,
@@ -46,9 +47,6 @@ RENEWALS_PER_TTL: Final = 3
 # Timers stop while the machine is suspended, so a holder compares the clock at least this often.
 RENEWAL_CHECK_US: Final = 1_000_000
 CLOCK_MARGIN_DIVISOR: Final = 10  # The holder does not rely on the last tenth of the time to live.
-# Twice the default of ``max_clock_skew_ms``, because the leader that sets the expiry time may be
-# behind by that much, and the next leader ahead.
-CLOCK_SKEW_ALLOWANCE_US: Final = 20_000_000
 # The pauses stay short, so that a renewal has many attempts before it is late.
 LEASE_PAUSE_MAX_US: Final = 200_000
 # Expiry does not wake a long poll at once, so a waiting process also reads the key this often.
@@ -243,7 +241,7 @@ class AsyncLease:
 
     async def _put(self, payload: bytes, timeout_us: int) -> Stored[bytes]:
         record = LeaseRecord(self._holder, self._description, self._ttl_us, payload)
-        expiry_us = min(self._ttl_us + CLOCK_SKEW_ALLOWANCE_US, LONGEST_TTL_SECONDS * 1_000_000)
+        expiry_us = min(self._ttl_us + LOCK_EXPIRY_MARGIN.us, LONGEST_TTL_SECONDS * 1_000_000)
         options = PutOptions(retry=True, ttl=0 if payload else expiry_us)
         put = requests.make_put(
             self.table, self.key, record.encode(), self._context, self._sort_key, options

@@ -15,6 +15,13 @@ from typing import Final
 from msgspec.structs import replace
 
 from kvorum.backoff import Backoff
+from kvorum.durations import (
+    ELECTION_BACKOFF_MAX,
+    ELECTION_TIMEOUT,
+    HEARTBEAT_RESPONSE,
+    LEADER_CONTACT,
+    SLOW_ELECTION_TIMEOUT,
+)
 from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.hung_disks import HungDisks
 from kvorum.features.atomic.raft.leader import RaftLeader
@@ -24,20 +31,10 @@ from kvorum.protocol.core import Core
 from kvorum.wire.batch_client import RESPONSIVE
 from kvorum.wire.messages.raft import RaftWakeUp, RequestVote, RequestVoteResponse
 
-# A leader that was heard from within this time is assumed to be alive.
-LEADER_CONTACT_US: Final = 300_000
-# How long a leader may take to respond when it is asked for a heartbeat.
-HEARTBEAT_RESPONSE_TIMEOUT_US: Final = 50_000
-# The minimum time between two elections. The actual timeout is random, up to twice as long.
-ELECTION_TIMEOUT_US: Final = 100_000
 # An election waits for the candidate's disk and then for the voters' disks. On a slow disk, the
 # timeout is therefore this many times the latest such wait, up to the following limit. Otherwise,
 # the owners would keep interrupting each other's elections.
 ELECTION_TIMEOUT_SYNCS: Final = 3
-SLOW_ELECTION_TIMEOUT_US_MAX: Final = 1_600_000
-# The election timeout doubles after each failed election, up to this limit, because disks may be
-# slow.
-ELECTION_BACKOFF_US_MAX: Final = 32 * ELECTION_TIMEOUT_US
 
 
 class _Election:
@@ -51,8 +48,8 @@ class _Election:
     def __init__(self) -> None:
         # The earliest time at which this node may start an election.
         self.not_before = 0
-        self.timeout_us = ELECTION_TIMEOUT_US
-        self.backoff = Backoff(2 * ELECTION_TIMEOUT_US, ELECTION_BACKOFF_US_MAX)
+        self.timeout_us = ELECTION_TIMEOUT.us
+        self.backoff = Backoff(2 * ELECTION_TIMEOUT.us, ELECTION_BACKOFF_MAX.us)
         # When the leader was last asked for a heartbeat.
         self.heartbeat_requested_at = NEVER
         # The earliest time at which this node may appoint a successor again.
@@ -63,7 +60,7 @@ class _Election:
     def reset(self) -> None:
         """Reset the election timeout, because there is a leader or the owners have changed."""
         self.not_before = 0
-        self.timeout_us = ELECTION_TIMEOUT_US
+        self.timeout_us = ELECTION_TIMEOUT.us
         self.backoff.reset()
 
 
@@ -98,7 +95,7 @@ class Elections:
         self.hung_disks = HungDisks(core)
         self._elections: dict[int, _Election] = {}
         # The least election timeout that the speed of this node's disk allows.
-        self._election_timeout_us = ELECTION_TIMEOUT_US
+        self._election_timeout_us = ELECTION_TIMEOUT.us
 
     def _election_of(self, partition: int) -> _Election:
         election = self._elections.get(partition)
@@ -136,7 +133,7 @@ class Elections:
         """
         if self._active_leader(log) in (NO_LEADER_ID, self._core.me):
             self.campaign(log)
-        elif self._env.now - log.leader_contact_at < LEADER_CONTACT_US:
+        elif self._env.now - log.leader_contact_at < LEADER_CONTACT.us:
             self._on_leader(log)
 
     def _adapt_election_timeout(self, log: RaftLog) -> None:
@@ -146,9 +143,9 @@ class Elections:
         def on_durable() -> None:
             needed_us = ELECTION_TIMEOUT_SYNCS * (self._env.now - began)
             self._election_timeout_us = min(
-                max(needed_us, ELECTION_TIMEOUT_US), SLOW_ELECTION_TIMEOUT_US_MAX
+                max(needed_us, ELECTION_TIMEOUT.us), SLOW_ELECTION_TIMEOUT.us
             )
-            if needed_us > ELECTION_TIMEOUT_US and log.leader_id == NO_LEADER_ID:
+            if needed_us > ELECTION_TIMEOUT.us and log.leader_id == NO_LEADER_ID:
                 self._postpone_election(log.partition)
 
         if not self._core.when_durable.all_on_disk:
@@ -208,7 +205,7 @@ class Elections:
         for owner in self._core.ring.owners(partition):
             link = self._env.links.get(owner)
             if link is not None and link.state == RESPONSIVE and not self.hung_disks.hangs(owner):
-                election.next_appointment_at = now + HEARTBEAT_RESPONSE_TIMEOUT_US
+                election.next_appointment_at = now + HEARTBEAT_RESPONSE.us
                 self._env.send(owner, RaftWakeUp(partition))
                 return
 
@@ -222,12 +219,12 @@ class Elections:
         leader = log.leadership
         if leader is not None and log.role is Role.LEADER:
             log.leader_contact_at = leader.confirmed_at
-        if leader_id == NO_LEADER_ID or now - log.leader_contact_at < LEADER_CONTACT_US:
+        if leader_id == NO_LEADER_ID or now - log.leader_contact_at < LEADER_CONTACT.us:
             return leader_id
         election = self._election_of(log.partition)
         asked_at = election.heartbeat_requested_at
-        if asked_at > log.leader_contact_at and now - asked_at < 2 * LEADER_CONTACT_US:
-            return NO_LEADER_ID if now - asked_at > HEARTBEAT_RESPONSE_TIMEOUT_US else leader_id
+        if asked_at > log.leader_contact_at and now - asked_at < 2 * LEADER_CONTACT.us:
+            return NO_LEADER_ID if now - asked_at > HEARTBEAT_RESPONSE.us else leader_id
         election.heartbeat_requested_at = now
         self.request_heartbeat(log, leader_id)
         return leader_id
