@@ -17,7 +17,7 @@ from tests.support.accidents.run import Run
 pytestmark = pytest.mark.long
 
 
-@pytest.mark.parametrize("seed", [*range(1, 41), 5201, 5227, 5288, 5539, 5544, 5648])
+@pytest.mark.parametrize("seed", [*range(1, 41), 5201, 5227, 5288, 5539, 5544, 5648, 91033, 91196])
 def test_seed_passes(seed):
     assert Run(draw_accidents(seed)).run() == []
 
@@ -47,6 +47,10 @@ def leader_steps_down(transfer, leader):
     core.timers.at(core.env.now, lambda: leader.groups.step_down(leader.log))
 
 
+def transfers_without_a_disk_check(patch):
+    patch.setattr(LeadershipTransfer, "_can_elect_successor", lambda self, partition: True)
+
+
 def replaces_without_a_disk_check(patch):
     patch.setattr(MoveTransitions, "needs_disk_check", lambda self, entry: False)
 
@@ -67,6 +71,7 @@ MISTAKES = [
     (refills_without_a_handover, "lost", 2, ("kill", "b"), ("hidden row", "a", 3)),
     (stays_down_until_all_owners_are_up, "unavailable", 3, ("kill", "c"), ("hidden row", "a", 1)),
     (steps_down_without_a_successor, "worse", 3, ("hung disk", ALL), ("wrong clock", "a", 0)),
+    (transfers_without_a_disk_check, "worse", 2, ("lost log end", "b"), ("hung disk", "a", 3)),
     (replaces_without_a_disk_check, "worse", 6, ("hung disk", "b"), ("replacement", "f", 3)),
     (status_ignores_the_old_owners, "status", 6, ("replacement", "f"), ("kill", "e", None)),
 ]

@@ -8,9 +8,10 @@ from kvorum.admin.availability import atomic_outages, unavailable_tables
 from kvorum.admin.fault_tolerance import margin_of
 from kvorum.admin.status import available_members, readable_members
 from kvorum.config import NodeConfig
-from kvorum.errors import KvorumError
+from kvorum.errors import KvorumError, NoNodeReachable
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.keyspace import SPACE_ASIDE
+from kvorum.simulator.runtime.damage_repair import RESTART_US
 from kvorum.testing import Cluster
 from kvorum.testing.clients import SimulatedClient
 from tests.support.accidents.faults import Faults
@@ -69,7 +70,11 @@ class Run:
             one for one in self.world.machines.values() if one.member not in self.faults.down
         ]
         addresses = [self.cluster.address(machine.name) for machine in machines]
-        self.client = SimulatedClient(self.cluster, addresses, timeout_seconds=3)
+        try:
+            self.client = SimulatedClient(self.cluster, addresses, timeout_seconds=3)
+        except NoNodeReachable:
+            self.cluster.sleep(2 * RESTART_US / 1_000_000)  # The only node has just found damage.
+            self.client = SimulatedClient(self.cluster, addresses, timeout_seconds=3)
 
     def _new_keys(self, count):
         """Return unused keys. Half of them share their partition keys with others."""

@@ -59,7 +59,10 @@ class RaftTerms(Message, tag=143):
 
 
 class DiskProbe(Message, tag=460):
-    """Says that the sender's disk hangs, and asks the receiver to write and sync something."""
+    """Asks the receiver to write and sync something."""
+
+    # Whether the sender's disk hangs. If not, the sender wants to transfer a leadership.
+    is_hung: bool = True
 
 
 class DiskProbeResponse(Message, tag=461):

@@ -52,12 +52,19 @@ class LeadershipTransfer:
                 first_owner != self._core.me
                 and leader.can_transfer_to(first_owner)
                 and not self._hung_disks.hangs(first_owner)
+                and self._can_elect_successor(partition)
             ):
                 self._elections.yield_to(leader.log, first_owner)
                 transfers += 1
                 is_urgent = groups.primary_region.is_too_slow_to_lead(partition)
                 if transfers >= (URGENT_TRANSFERS_MAX if is_urgent else 1):
                     return
+
+    def _can_elect_successor(self, partition: int) -> bool:
+        """Return whether an election would succeed, although a disk may hang unnoticed."""
+        owners = self._groups.primary_region.owners(partition)
+        others = [one for one in owners if one != self._core.me and self._env.reaches(one)]
+        return 2 * len(others) > len(owners) or self._hung_disks.check_all(others)
 
     def _offer_leadership(self, leader: RaftLeader) -> None:
         """Ask a follower to campaign, if it can win without this node's vote.
