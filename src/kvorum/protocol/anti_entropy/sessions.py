@@ -276,8 +276,8 @@ class AntiEntropy(Task):
     def on_probe_interval(self) -> None:
         """Update what depends on the peers' connections and on this node's catch-up."""
         self.update_unavailable()
-        # A future owner needs another comparison when its Raft log starts after compacted entries.
-        if self._known_losses < self._catch_up.losses and not self._shared.ring.is_stable:
+        # A replica needs another comparison if, for example, its Raft log has skipped entries.
+        if self._known_losses < self._catch_up.losses:
             for session in self.sessions.values():
                 self._hurry(session)
         self._known_losses = self._catch_up.losses
