@@ -12,6 +12,8 @@ requests on the other replicas too.
 **Load shedding.** A burst only waits, however long the queue is. The node refuses a get or put only
 if it has waited so long that its response would miss the timeout that the client has stated in its
 ``Hello``. Such a request has written nothing. Clients that state no timeout are never refused.
+For as long as refusals continue, the limit is halved. Otherwise every request that is served would
+have waited for almost the whole limit, and the busy replicas would make many of them late.
 
 Waiting requests are read from their sockets, because their age is unknown until then.
 """
@@ -200,8 +202,9 @@ class FairQueue:
     def _shed(self, backlog: Backlog) -> None:
         """Refuse a connection's oldest gets and puts, as far as they have waited too long."""
         now, connection = self._env.now, backlog.connection
+        wait_max_us = backlog.wait_max_us // (2 if now < self._overloaded_until else 1)
         for _ in range(SHED_PER_TURN_MAX):
-            if not backlog.size or backlog.arrivals[0] >= now - backlog.wait_max_us:
+            if not backlog.size or backlog.arrivals[0] >= now - wait_max_us:
                 return
             payload = backlog.payloads[0]
             if payload[0] not in (GET, PUT) or len(payload) < GET_HEAD_BYTES:

@@ -114,6 +114,17 @@ def test_overload_is_shed_from_the_client_that_causes_it_and_keeps_the_throughpu
     assert sorted(flood.started + flood.shed) == list(range(400 * SHARE))
 
 
+def test_lasting_overload_leaves_half_of_the_wait_for_the_replicas():
+    scenario = Scenario(2)
+    scenario.clients[1].backlog.wait_max_us = WAIT_MAX_US
+    _, flood = scenario.run(100, 1, 2 * SHARE)
+    assert max(flood.waits[50 * SHARE :]) <= WAIT_MAX_US // 2
+    scenario.run(100)
+    scenario.run(1, 1, 5 * SHARE)
+    scenario.run(10, 1)
+    assert flood.waits[-1] > WAIT_MAX_US // 2  # After the overload, a burst has the whole limit.
+
+
 def test_growing_queue_is_not_shed_within_the_timeout_of_its_client():
     _, bulk = Scenario(2).run(200, 1, 2 * SHARE)
     assert max(bulk.waits) > 10 * WAIT_MAX_US
