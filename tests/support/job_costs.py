@@ -13,7 +13,6 @@ from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_recor
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.overrides import override
 from kvorum.protocol.environment import ClientChannel
-from kvorum.protocol.replicas.read_checks import ReadChecks
 from kvorum.simulator.runtime import connections
 from kvorum.storage.write_buffer import WriteBuffer
 from kvorum.testing import Cluster
@@ -37,11 +36,7 @@ class Scale(NamedTuple):
 
 
 def count_costs(patch: pytest.MonkeyPatch) -> Counter[str]:
-    """Return a counter of the "rows" that all nodes read and the "messages" that they receive.
-
-    Verifying a read scans its whole Merkle leaf. Those "checked rows" are counted separately,
-    because a budget per second limits them.
-    """
+    """Return a counter of the "rows" that all nodes read and the "messages" that they receive."""
     costs = Counter[str]()
 
     def count(owner: object, name: str, unit: str, amount: Callable[[Any], int]) -> None:
@@ -59,16 +54,6 @@ def count_costs(patch: pytest.MonkeyPatch) -> Counter[str]:
     count(WriteBuffer, "scan", "rows", lambda rows: len(rows) or 1)
     count(WriteBuffer, "scan_runs", "rows", lambda result: len(result[0]) or 1)
     count(connections, "messages_in", "messages", int)
-    check = ReadChecks._checked_leaf
-
-    def counted_check(checks: ReadChecks, leaf: int) -> object:
-        before = costs["rows"]
-        rows = check(checks, leaf)
-        costs["checked rows"] += costs["rows"] - before
-        costs["rows"] = before
-        return rows
-
-    patch.setattr(ReadChecks, "_checked_leaf", counted_check)
     return costs
 
 

@@ -26,6 +26,7 @@ from tests.support.job_costs import KEYS, VALUES, Scale, Scenario, count_costs
 pytestmark = [pytest.mark.long, pytest.mark.pure]
 
 NODES: Final = 4  # With more nodes than replicas, no node can serve a whole table by itself.
+BUDGET: Final = 200  # Rows a second for the verification of reads.
 GROWTH_MAX: Final = 1.5
 SLACK: Final = 30  # Allows for gossip and other periodic work that coincides with a job.
 # The jobs whose cost may grow, with the amount on which it depends and the reason.
@@ -191,15 +192,22 @@ def test_verification_of_reads_stays_within_its_budget(
 ) -> None:
     costs = count_costs(monkeypatch)
     monkeypatch.setattr(table_stats, "SEEK_ROWS", 0)
-    monkeypatch.setattr(CHECKED_ROWS_PER_SECOND, "value", 2000)
-    with Cluster(NODES) as cluster:
-        scenario = Scenario(cluster, Scale(records=100), tmp_path)
-        costs.clear()
-        start = cluster.now
-        for _ in range(20):
-            assert len(list(scenario.plain.keys())) == len(KEYS)
-        seconds = (cluster.now - start) / 1_000_000 + 1  # A node can save up for one second.
-    assert 0 < costs["checked rows"] <= NODES * CHECKED_ROWS_PER_SECOND.value * seconds
+
+    def list_keys(budget: int) -> tuple[int, float]:
+        """Return the rows that listings read, and their duration in seconds."""
+        monkeypatch.setattr(CHECKED_ROWS_PER_SECOND, "value", budget)
+        with Cluster(NODES) as cluster:
+            scenario = Scenario(cluster, Scale(records=10), tmp_path)
+            costs.clear()
+            start = cluster.now
+            for _ in range(20):
+                assert len(list(scenario.plain.keys())) == len(KEYS)
+            return costs["rows"], (cluster.now - start) / 1_000_000
+
+    unchecked, _ = list_keys(0)
+    checked, seconds = list_keys(BUDGET)
+    # A node can save up its budget for one second.
+    assert 0 < checked - unchecked <= NODES * BUDGET * (seconds + 1)
 
 
 def test_jobs_that_read_whole_merkle_leaves_are_detected(monkeypatch: pytest.MonkeyPatch) -> None:

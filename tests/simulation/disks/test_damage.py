@@ -506,7 +506,7 @@ def rows_read_for(lab, monkeypatch, request):
     costs = count_costs(monkeypatch)
     request()
     monkeypatch.undo()
-    return costs["rows"] + costs["checked rows"]
+    return costs["rows"]
 
 
 @pytest.mark.pure

@@ -7,8 +7,8 @@ therefore run at the end of the event loop iteration, before any effect leaves t
 
 If a read has returned all records of a leaf, hashing them is enough. Otherwise the leaf must be
 read again, which is done only for a few small leaves in each iteration, so that a check costs less
-than its request. All checks together have a budget of two percent of a core, and never wait for a
-disk.
+than its request. For scans, no more rows are read again than they have returned. All checks
+together have a budget of two percent of a core, and never wait for a disk.
 
 Reads of atomic tables that hashing does not prove are compared with a second replica instead
 (``features/atomic/raft/cross_checks.py``). Other reads that are not checked here are left to the
@@ -92,6 +92,8 @@ class ReadChecks:
         engine = buffer.engine.capabilities
         self._is_trusted = engine.trusted
         self._budget = TokenBucket()
+        # The rows that recent scans have returned, less those that were read again to check them.
+        self._scan_credit = 0
         # Marks the leaves that were too large to read again. All marks expire at ``_large_until``.
         self._is_large = bytearray(LEAVES)
         self._large_until = 0
@@ -147,10 +149,13 @@ class ReadChecks:
                 break
         # Scans cost less for each record than gets do, so fewer leaves are read for them.
         leaves_max = min(leaves_max, len(doubtful) + leaves_max // 4)
+        returned = sum([len(rows) for _, rows in scans])
+        self._scan_credit = min(self._scan_credit + returned, CHECKED_LEAF_ROWS.value)
         for runs, rows in scans:
             # Long scans, such as those of a backup, leave half of the budget to single keys.
             if (
                 len(doubtful) >= leaves_max
+                or self._scan_credit < 0
                 or self._rows_left() <= CHECKED_ROWS_PER_SECOND.value // 2
             ):
                 break
@@ -161,7 +166,7 @@ class ReadChecks:
                 if len(doubtful) < leaves_max and not self._is_large[leaf]:
                     doubtful.setdefault(leaf, [])
         for leaf, leaf_keys in doubtful.items():
-            records = self._checked_leaf(leaf)
+            records = self._checked_leaf(leaf, is_for_scan=not leaf_keys)
             for key in leaf_keys:
                 # Damage can mislead a search but not a scan.
                 if records is not None and records.get(key) != keys[key]:
@@ -212,10 +217,12 @@ class ReadChecks:
             self._is_large, self._large_until = bytearray(LEAVES), now + LARGE_LEAVES_US
         return not CHECKED_ROWS_PER_SECOND.note(self._rows_left() <= cost)
 
-    def _checked_leaf(self, leaf: int) -> dict[bytes, bytes] | None:
+    def _checked_leaf(self, leaf: int, is_for_scan: bool) -> dict[bytes, bytes] | None:
         """Read a small leaf, and return its records if they match its hash."""
         buffer, trees = self._buffer, self._trees
         if buffer.is_cold or trees.stale[leaf] or not self._can_afford(SCAN_COST):
+            return None
+        if is_for_scan and self._scan_credit < 0:
             return None
         rows_max = CHECKED_LEAF_ROWS.value
         bytes_max = rows_max << BYTES_SHIFT
@@ -229,6 +236,8 @@ class ReadChecks:
             buffer.notes_reads = True
         size = sum([len(stored) for _, stored in rows])
         self._budget.take(SCAN_COST + len(rows) + (size >> BYTES_SHIFT))
+        if is_for_scan:
+            self._scan_credit -= len(rows)
         self._mark_damaged_leaves()
         if CHECKED_LEAF_ROWS.note(len(rows) > rows_max or size > bytes_max):
             self._is_large[leaf] = 1
