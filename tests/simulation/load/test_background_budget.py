@@ -121,6 +121,10 @@ class LoadedCluster:
             self.world.schedule.after(number * PRELOAD_PAUSE, self._work, "blind", number)
         self.run(self._records * PRELOAD_PAUSE + SECOND)
         assert not self.world.busy
+        for process in self.world.running:
+            # Start as if the cluster had been idle for a long time.
+            process.env.latencies.clear()
+            process.node.background._served_at_adjustment = process.node.background._served()
 
     def _work(self, kind: str, key: int) -> None:
         self._sent += 1
@@ -211,6 +215,7 @@ def test_latency_stays_under_the_threshold_while_an_empty_node_is_refilled() -> 
     cluster = LoadedCluster(RECORDS, RATE)
     cluster.replace_disk(LOST)
     unloaded = cluster.until_caught_up(LOST, CATCH_UP_TIMEOUT_US)
+    assert min(cluster.background(member).share for member in (1, 2)) >= cluster.share_max
 
     cluster.begin_load()
     cluster.run(2 * SECOND)
