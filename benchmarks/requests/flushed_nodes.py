@@ -32,7 +32,7 @@ VALUE: Final = b"v" * 200
 RECORDS: Final = 100_000
 LARGE_KEY_RECORDS: Final = 1000
 # The records that the cases use. Each table has this many small keys, and as many under large keys.
-USED_RECORDS: Final = 3000
+USED_RECORDS: Final = 5000
 LOW_RATE: Final = "10 a second"
 LOW_RATE_REQUESTS: Final = 50
 FULL_LOAD: Final = "full load"
