@@ -72,6 +72,7 @@ nav:
       - Architecture: internals/architecture.md
       - The Dynamo paper: internals/dynamo-paper.md
       - Replication: internals/replication.md
+      - Waiting, retrying and timing out: internals/time.md
       - Continuous backups: internals/backups.md
       - How kvorum is tested: internals/testing.md
       - Glossary for contributors: internals/glossary.md
