@@ -73,8 +73,7 @@ class Manifest(msgspec.Struct):
     # The total size of the backup's data, including the data that it shares with earlier backups.
     bytes: int
     copied_bytes: int  # The size of the data that this backup added to the folder.
-    # The number of hints (writes that are stored for an unavailable owner) that had not been
-    # delivered when the backup started.
+    # The number of hints that had not been delivered when the backup started.
     hints: int
     # The number of partitions that may lack an acknowledged write, because too many of their nodes
     # were unavailable.

@@ -52,7 +52,7 @@ KEY_COMPLETE: Final = b"\x00complete"
 KEY_DISK_PROBE: Final = b"\x00disk-probe"
 # The format of the due index (u8), and the nonce of the last start in which it was complete.
 KEY_DUE: Final = b"\x00due"
-# The topology version (epoch) to which the stored partition state refers (u64). The default is 1.
+# The epoch to which the stored partition state refers (u64). The default is 1.
 KEY_EPOCH: Final = b"\x00epoch"
 # The id, host, port and zone of each member, as listed in the topology file with which the node was
 # last started (msgpack).
@@ -74,20 +74,19 @@ KEY_SCRUB: Final = b"\x00scrub"  # The Merkle leaf at which the scrub continues 
 # name of the node whose disk was lost (``features/rebalancing/disk_losses.py``).
 KEY_SURVIVORS: Final = b"\x00survivors"
 KEY_TOPOLOGY: Final = b"\x00topology"  # The most recently applied topology document.
-# A bitmap of the partitions whose reap generation (the counter of tombstone removal rounds) this
-# node has yet to learn from the other replicas.
+# A bitmap of the partitions whose reap generation this node has yet to learn from the other
+# replicas.
 KEY_UNADOPTED: Final = b"\x00unadopted"
 # This node's Paxos ``AcceptorState`` for the next topology (msgpack).
 KEY_VOTE: Final = b"\x00vote"
 # For each table id: the lowest version of its DynamoDB description that writes must have (u64).
 SPACE_FENCES: Final = b"\x00fence"
-# For each partition: its current reap generation (the counter of tombstone removal rounds), and the
-# last generation in which records were removed. Both default to 0.
+# For each partition: its current reap generation, and the last generation in which records were
+# removed. Both default to 0.
 SPACE_GENERATIONS: Final = b"\x00gen"
 # For each member: the last ``DiskMark`` that it has sent (msgpack).
 SPACE_MARKS: Final = b"\x00mark"
-# For each partition: the last reap generation (the counter of tombstone removal rounds) that was
-# raised on this node (u64 BE).
+# For each partition: the last reap generation that was raised on this node (u64 BE).
 SPACE_RAISED: Final = b"\x00raised"
 # For each partition: the persistent state of this node's ``RaftLog``.
 SPACE_RAFT_STATE: Final = b"\x00seat"

@@ -47,8 +47,7 @@ class SimulationObserver:
     def on_generations_adopted(self, process: "Process") -> None:
         """Called when new replicas of a node have finished initializing and become writable.
 
-        A replica is initialized once it has learned the partition's reap generation (the counter of
-        tombstone removal rounds).
+        A replica is initialized once it has learned the partition's reap generation.
         """
 
     def on_restored(self, machine: "Machine", taken_at: int) -> None:

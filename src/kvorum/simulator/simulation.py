@@ -154,8 +154,7 @@ class World:
         # By partition: the last time that the partition moved to owners that all keep their data
         # only in memory, and those owners.
         self.without_disk: dict[int, tuple[int, tuple[int, ...]]] = {}
-        # For each topology version (epoch): the hash of the topology, and when each machine applied
-        # it.
+        # For each epoch: the hash of the topology, and when each machine applied it.
         self._topologies: dict[int, tuple[bytes, dict[Machine, int]]] = {}
         self.formatter: TraceFormatter | None = None
         if trace.keep:
@@ -223,7 +222,7 @@ class World:
         """Record that a node has applied a topology, and track the newest topology.
 
         If all nodes that had a topology lose their disks, the cluster starts again from the initial
-        topology. It is then allowed to reuse a topology version number (epoch).
+        topology. It is then allowed to reuse an epoch.
         """
         machine.put_in_force(topology)
         if machine.is_declared_lost:

@@ -128,7 +128,7 @@ _pack_hint: Final = _hint.pack
 unpack_hint: Final[Unpack[tuple[int, int, int]]] = _hint.unpack_from
 HINT_BYTES: Final = _hint.size
 # The size of the two fields that precede each payload in a response: the payload's length, and the
-# partition's reap generation (its latest round of tombstone removal).
+# partition's reap generation.
 PAYLOAD_HEADER_BYTES: Final = 12
 
 

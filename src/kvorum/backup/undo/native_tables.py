@@ -3,8 +3,8 @@
 An atomic table gets a conditional put. The other tables have no conditions, and their usual writes
 are not safe to interrupt: several siblings would need several puts, a repeated put would leave two
 equal siblings, and a repeated addition would count twice. The undo therefore builds the next
-version of the record itself, under an actor (a writer id) of its own, and a node merges that record
-like one from another replica. Writes that the undo has not read survive the merge.
+version of the record itself, under an actor of its own, and a node merges that record like one from
+another replica. Writes that the undo has not read survive the merge.
 """
 
 import os

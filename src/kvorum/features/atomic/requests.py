@@ -937,7 +937,7 @@ def _replaces_all(put: PutRequest) -> bool:
 
 
 def _dot(term: int, log_index: int) -> bytes:
-    """Return the dot (the unique id of a write) for the log entry with this term and index."""
+    """Return the dot for the log entry with this term and index."""
     writer = BytesWriter()
     write_u64_be(writer, term)
     write_u64_be(writer, log_index)

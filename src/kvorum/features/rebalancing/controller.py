@@ -58,8 +58,8 @@ VOTE_NEEDED: Final = (
     "start them again"
 )
 JOIN_REQUEST_AGE_MAX_US: Final = 60_000_000  # How long a client may keep retrying one join request.
-# When an operator declares members lost, this node first checks which voters (the members that vote
-# on topology changes) are alive. It waits this long for their responses.
+# When an operator declares members lost, this node first checks which voters are alive. It waits
+# this long for their responses.
 VOTER_POLL_TIMEOUT_US: Final = 500_000
 REMOVED: Final = (
     "this node left or was removed from the cluster while it was down or unreachable. To use this "
@@ -75,7 +75,7 @@ class _ChosenChange(NamedTuple):
 
     edit: RequestedChange[Any]
     answer: bytes
-    epoch: int  # The version number (epoch) of the topology that contains the change.
+    epoch: int  # The epoch of the topology that contains the change.
     # The deadline after which the client gets its response even if some members have not learned of
     # the change.
     until: int
@@ -107,7 +107,7 @@ class RebalanceController:
         self._recoveries: list[Recovery] = []
         self._replace_after_us = core.config.replace_after_s * 1_000_000
         self._timer = Timer(core.timers, self.on_timer)
-        # The version number (epoch) of the newest topology that is synced to this node's disk.
+        # The epoch of the newest topology that is synced to this node's disk.
         self.stored = core.ring.epoch
         core.catch_up.on_finished = self._reporter.report_soon
         self.wake()

@@ -167,9 +167,9 @@ def apply_region_changes(
     for index, region in enumerate(regions):
         if region not in new_regions:
             removed_entries = entries[index * size : (index + 1) * size]
-            # Stamp every partition assignment with the new epoch (topology version), even if its
-            # nodes are unchanged. The change of epoch aborts any tombstone removal in progress.
-            # Such a removal must not complete without the members of the removed region.
+            # Stamp every partition assignment with the new epoch, even if its nodes are unchanged.
+            # The change of epoch aborts any tombstone removal in progress. Such a removal must not
+            # complete without the members of the removed region.
             region_entries = tuple(
                 [
                     msgspec.structs.replace(

@@ -177,7 +177,7 @@ class Ring:
         return partition not in self._write_replicas and partition not in self._keepers
 
     def partition_epoch(self, partition: int) -> int:
-        """Return the topology version (epoch) in which the partition's nodes last changed."""
+        """Return the epoch in which the partition's nodes last changed."""
         return self._epochs[partition]
 
     def is_owner(self, member: int, partition: int) -> bool:
@@ -251,7 +251,7 @@ class Ring:
         return epoch
 
     def epoch_for(self, member: int, partition: int) -> int:
-        """Return the topology version (epoch) to send with a record of ``partition`` to ``member``.
+        """Return the epoch to send with a record of ``partition`` to ``member``.
 
         The receiver expects at least the epoch in which the partition's nodes last changed in the
         receiver's own region. That epoch differs between regions, so a member of another region is

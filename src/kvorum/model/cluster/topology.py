@@ -94,7 +94,7 @@ class PartitionEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     owners: tuple[int, ...]  # The nodes that serve reads and coordinate requests.
     # The nodes that the partition is moving to, while its data is being transferred to them.
     next_owners: tuple[int, ...] = ()
-    epoch: int = 1  # The topology version (epoch) in which this assignment last changed.
+    epoch: int = 1  # The epoch in which this assignment last changed.
     # The previous owners, which keep receiving writes until the switch to the new owners is
     # complete.
     last_owners: tuple[int, ...] = ()
@@ -143,8 +143,8 @@ class EpochNote(msgspec.Struct, frozen=True, omit_defaults=True):
     at: int  # The proposer's wall clock time, in microseconds.
     by: str  # The name of the member that proposed the change.
     why: str
-    # Carrying out a change can take several topology versions (epochs). This field has the last of
-    # those epochs, or 0 if the change took only one.
+    # Carrying out a change can take several epochs. This field has the last of those epochs, or 0
+    # if the change took only one.
     last_epoch: int = 0
     until: int = 0  # The time at which ``last_epoch`` was proposed.
 
@@ -155,7 +155,7 @@ class HomeChange(msgspec.Struct, frozen=True, omit_defaults=True):
     See ``features/rebalancing/primary_region_change.py``.
     """
 
-    epoch: int  # The topology version (epoch) in which this step was taken.
+    epoch: int  # The epoch in which this step was taken.
     # The future primary region, or None if the change has finished or was canceled.
     next: str | None = None
     # Whether the Raft groups of atomic tables are in joint consensus, in which they need a majority
@@ -222,9 +222,9 @@ def regions_of(members: Sequence[Member]) -> tuple[str, ...]:
 class Word(msgspec.Struct, array_like=True, gc=False):
     """A member's progress report during rebalancing.
 
-    A report describes only state that is on disk, so it remains true for the topology version
-    (epoch) that it names. The member that plans the moves therefore has no state that would be lost
-    in a crash, and any other member needs only the topology to take over the planning.
+    A report describes only state that is on disk, so it remains true for the epoch that it names.
+    The member that plans the moves therefore has no state that would be lost in a crash, and any
+    other member needs only the topology to take over the planning.
     """
 
     epoch: int  # The version (epoch) of the topology that the member has applied.

@@ -84,7 +84,7 @@ def context_of_record(engine_key: bytes, data: bytes, clock: int, offset: int = 
 
 
 def context_of_dots(engine_key: bytes, seen: DotSet, clock: int) -> bytes:
-    """Return the causal context that covers a set of dots (ids of writes)."""
+    """Return the causal context that covers a set of dots."""
     entry_count, run_count, encoded = seen.encode()
     digest = key_digest(engine_key)
     body = _pack_head(FORMAT, 0, entry_count, run_count, 0, digest, clock) + encoded
@@ -151,7 +151,7 @@ def context_clock(context: bytes) -> int:
 
 
 def context_dots(context: bytes) -> DotSet:
-    """Return the dots (ids of writes) that the context covers."""
+    """Return the dots that the context covers."""
     _, _, entry_count, run_count, _, _, _ = _unpack_head(context, 0)
     return DotSet.decode(context, HEAD_BYTES, entry_count, run_count)
 

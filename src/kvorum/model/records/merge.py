@@ -35,7 +35,7 @@ DATA_DROPPED_FLAGS: Final = EXPIRES | HAS_TOMBSTONE
 
 
 def dot_set_of(record: bytes) -> DotSet:
-    """Return the set of dots (ids of writes) that a record has seen."""
+    """Return the set of dots that a record has seen."""
     _, _, entry_count, run_count, _ = head_of(record)
     return DotSet.decode(record, HEAD_BYTES, entry_count, run_count)
 
@@ -135,9 +135,8 @@ def visible_values(record: bytes, now: int) -> list[Value]:
     """Return the values of ``record`` as a reader sees them at ``now``, in microseconds.
 
     An expired value is returned as a tombstone. Two equal values come from one write that was sent
-    twice if they have the same put id (the id that a client gives a put), or if both came from HTTP
-    requests that a proxy can repeat. Such values are returned once, with the later expiry, and the
-    causal context covers both.
+    twice if they have the same put id, or if both came from HTTP requests that a proxy can repeat.
+    Such values are returned once, with the later expiry, and the causal context covers both.
 
     Different values with the same put id are separate writes whose senders reused the id. All of
     them are returned, because a hidden value would be overwritten without having been seen.
@@ -181,9 +180,9 @@ def as_tombstone(encoded: bytes) -> bytes:
 def without_data(record: bytes) -> bytes:
     """Drop the data of all values that have an expiry. The caller ensures that they have expired.
 
-    The values become tombstones, but keep their dots (write ids), timestamps and expiry times.
-    Version comparisons with other records therefore give the same results as before. If another
-    replica still has the data of such a value, ``merge`` keeps that data.
+    The values become tombstones, but keep their dots, timestamps and expiry times. Version
+    comparisons with other records therefore give the same results as before. If another replica
+    still has the data of such a value, ``merge`` keeps that data.
     """
     _, flags, entry_count, run_count, _ = head_of(record)
     seen = record[HEAD_BYTES : values_offset(record)]

@@ -34,7 +34,7 @@ def is_reapable(record: bytes, expired_by: int, max_clock_skew: int) -> bool:
 
 
 def retired_actors(record: bytes, local_actors: dict[bytes, None]) -> list[bytes]:
-    """Return the actors (writer ids) that can be removed from a record's version vector.
+    """Return the actors that can be removed from a record's version vector.
 
     An actor can be removed if the record has no value written by that actor, and no owner will use
     the actor again. ``local_actors`` are the actors that the owners currently use for this key.

@@ -320,8 +320,8 @@ def supersedes_at(newer: bytes, newer_offset: int, older: bytes, older_offset: i
     position = newer_offset + HEAD_BYTES
     older_position = older_offset + HEAD_BYTES
     if newer_entries == older_entries and not newer_runs and not older_runs:
-        # Fast path: the two version vectors usually list the same actors (writer ids), so only the
-        # counters have to be compared.
+        # Fast path: the two version vectors usually list the same actors, so only the counters have
+        # to be compared.
         end = position + ENTRY_BYTES * newer_entries
         while position < end:
             entry = newer[position : position + ENTRY_BYTES]
@@ -329,8 +329,8 @@ def supersedes_at(newer: bytes, newer_offset: int, older: bytes, older_offset: i
             if entry != older_entry and (
                 entry < older_entry or entry[:ACTOR_BYTES] != older_entry[:ACTOR_BYTES]
             ):
-                # The two version vectors have the same length but different actors (writer ids), so
-                # neither can contain the other.
+                # The two version vectors have the same length but different actors, so neither can
+                # contain the other.
                 return False
             position += ENTRY_BYTES
             older_position += ENTRY_BYTES

@@ -129,7 +129,7 @@ class AntiEntropySession:
         # This node's count of data loss events (``CatchUp.losses``) when the current Merkle diff
         # began. If the count rises during the diff, the diff must be repeated.
         self.losses = 0
-        self.epoch = 0  # The topology version (epoch) at the start of the current Merkle diff.
+        self.epoch = 0  # The epoch at the start of the current Merkle diff.
         # The time since which every comparison has found the two nodes' records equal. The value is
         # ``UNEQUAL`` if the records differ, and ``NOT_COMPARED`` before the first comparison.
         self.equal_since = NOT_COMPARED

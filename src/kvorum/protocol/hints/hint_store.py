@@ -269,7 +269,7 @@ class Hints:
         """Store the new version for a put that this node coordinates as a fallback node.
 
         The version is stored in a hint that is addressed to all owners. The hint writes under its
-        own actor (writer id in the version vector). Raises ``NotWritten`` if the put is refused.
+        own actor. Raises ``NotWritten`` if the put is refused.
         """
         shared = self._shared
         stored = shared.store.get(SPACE_HINTS + key[1:])

@@ -61,8 +61,8 @@ class ReplicaState(IntEnum):
     """The state of this node's replica of a partition."""
 
     ABSENT = 0  # Not assigned to this node. Records left from an earlier topology are not served.
-    # The replica is new, and has not yet learned the partition's reap generation (which counts
-    # tombstone removals) from the other nodes. It accepts no reads or writes.
+    # The replica is new, and has not yet learned the partition's reap generation from the other
+    # nodes. It accepts no reads or writes.
     INITIALIZING = 1
     # After a restart, the replica waits for another node to confirm that it has missed no tombstone
     # removal. It accepts no reads or writes.
@@ -169,15 +169,14 @@ class Partitions:
         # if this node serves the partition in a certain way, and ``NOT_READY`` otherwise.
         # ``current`` covers the partitions that this node serves in any role.
         self.current = [NOT_READY] * ring.partitions
-        # For each partition, the reap generation (which increases before each tombstone removal) if
-        # this node stores the partition's writes as records and not as hints. Otherwise
-        # ``NOT_READY``.
+        # For each partition, the reap generation if this node stores the partition's writes as
+        # records and not as hints. Otherwise ``NOT_READY``.
         self.writable = [NOT_READY] * ring.partitions
-        # For each partition, the reap generation (which increases before each tombstone removal) if
-        # this node serves the partition as an owner. Otherwise ``NOT_READY``.
+        # For each partition, the reap generation if this node serves the partition as an owner.
+        # Otherwise ``NOT_READY``.
         self.owned = [NOT_READY] * ring.partitions
-        # For each partition, the reap generation (which increases before each tombstone removal) if
-        # this node takes part in the partition's anti-entropy. Otherwise ``NOT_READY``.
+        # For each partition, the reap generation if this node takes part in the partition's
+        # anti-entropy. Otherwise ``NOT_READY``.
         self.synced = [NOT_READY] * ring.partitions
         # For each partition, the epoch in which the partition's assignment last changed, or 0 if it
         # has never changed. Requests from a coordinator with an older topology are refused.

@@ -350,8 +350,8 @@ class VersionWriter:
     ) -> CreatedVersion:
         """Create a new version of ``held``, which is the record in a hint.
 
-        A hint is written under its own actor (writer id in the version vector). The caller must
-        store the result before it handles anything else. Raises ``NotWritten``.
+        A hint is written under its own actor. The caller must store the result before it handles
+        anything else. Raises ``NotWritten``.
         """
         if not self.confirmed:
             self._renew_unconfirmed_id()
@@ -360,10 +360,9 @@ class VersionWriter:
     def restore_record(self, key: bytes, partition_key: bytes, record: bytes) -> CreatedVersion:
         """Merge a whole record from a backup into this node's record. Raises ``NotWritten``.
 
-        No version is created, and the values keep their dots (the unique ids of their writes). This
-        node does not resume writing under an actor (writer id) in the record, even one that it has
-        used before. The backup may be older than that actor's last writes, so their dots would be
-        used twice.
+        No version is created, and the values keep their dots. This node does not resume writing
+        under an actor in the record, even one that it has used before. The backup may be older than
+        that actor's last writes, so their dots would be used twice.
         """
         held = self._store.get(key)
         if is_damaged(held):
@@ -586,11 +585,11 @@ class VersionWriter:
             )
 
     def _next_dot(self, own: bytes, record: bytes, context: bytes, count: int = 1) -> bytes:
-        """Return the dot (unique id) for a new write to this record. Raises ``NotWritten``.
+        """Return the dot for a new write to this record. Raises ``NotWritten``.
 
-        A dot is an actor (a writer id) and a counter. This node continues its own actor for the key
-        if it has one, and otherwise creates a new actor (rule 3 in the module docstring). The actor
-        is guaranteed to have ``count`` unused dots, starting with this one.
+        A dot is an actor and a counter. This node continues its own actor for the key if it has
+        one, and otherwise creates a new actor (rule 3 in the module docstring). The actor is
+        guaranteed to have ``count`` unused dots, starting with this one.
         """
         store = self._store
         try:

@@ -49,7 +49,7 @@ class History(OutcomeObserver):
         self.writes: dict[bytes, Write] = {}
         self.keys: dict[bytes, KeyHistory] = {}
         self.dots: dict[bytes, WrittenVersion] = {}
-        # For each record that has been seen so far: the dots (write ids) of its live values.
+        # For each record that has been seen so far: the dots of its live values.
         self._records: dict[bytes, tuple[bytes, ...]] = {}
         # When the first node began each round of tombstone removal, by partition and reap
         # generation (the round's number).

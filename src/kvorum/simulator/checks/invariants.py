@@ -141,7 +141,7 @@ class InvariantChecker:
         # data.
         self.lost_tables: dict[str, None] = {}
         # By member and partition: when the replica first became ready to serve. A new replica must
-        # first learn the partition's reap generation (the counter of tombstone removal rounds).
+        # first learn the partition's reap generation.
         self._initialized_at: dict[tuple[int, int], int] = {}
 
     def on_generations_adopted(self, process: "Process") -> None:

@@ -100,8 +100,8 @@ class Machine:
         self.role_changed_at: dict[int, int] = {}
         # The topologies that this node has applied, each with the time at which it was applied.
         self._applied_topologies: list[tuple[int, Topology]] = []
-        # By partition: the topology version (epoch) in which this member last stopped having any
-        # role for the partition.
+        # By partition: the epoch in which this member last stopped having any role for the
+        # partition.
         self.released_in_epoch: dict[int, int] = {}
         self.stopped_at = -1  # When the machine's last process ended, or -1.
         self.power_lost_at = -1

@@ -59,7 +59,7 @@ class ExplainAnswer(Message, tag=32):
     request: int
     position: bytes  # The key's position on the ring (16 bytes).
     partition: int  # The partition to which the key belongs.
-    epoch: int  # The topology version (epoch) in which the partition's assignment last changed.
+    epoch: int  # The epoch in which the partition's assignment last changed.
     owners: list[int]  # Member ids, in the order of the preference list.
     replicas: list[LocalRecord]  # One item for each owner, in the same order.
     fallbacks: list[LocalRecord] = []  # One item for each fallback node in the preference list.

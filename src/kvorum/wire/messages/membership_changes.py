@@ -19,7 +19,7 @@ class MoveProgressReport(Message, tag=102):
 
 
 class MoveProgressQuery(Message, tag=103):
-    """Asks a voter (a member that decides on topology changes) for its rebalancing progress.
+    """Asks a voter for its rebalancing progress.
 
     A member that has left the cluster sends this query before it shuts down.
     """

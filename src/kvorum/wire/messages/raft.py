@@ -13,7 +13,7 @@ class RequestVote(Message, tag=140):
     """
 
     partition: int
-    epoch: int  # The topology version (epoch) in which the partition's assignment last changed.
+    epoch: int  # The epoch in which the partition's assignment last changed.
     term: int
     last_term: int  # The term of the candidate's last log entry.
     last_index: int  # The index of the candidate's last log entry.

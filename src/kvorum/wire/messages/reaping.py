@@ -28,7 +28,7 @@ NonNegative = Annotated[int, msgspec.Meta(ge=0)]
 
 
 class GenerationStates(Message, tag=70):
-    """The sender's reap generation (the number of its last tombstone removal) per partition.
+    """The sender's reap generation per partition.
 
     This is the first message on a control connection.
 
@@ -36,9 +36,8 @@ class GenerationStates(Message, tag=70):
     same connection.
     """
 
-    # For each partition: its number, its reap generation (which identifies the latest round of
-    # tombstone removal), and the last generation that removed data. Partitions that are not listed
-    # are in the first generation.
+    # For each partition: its number, its reap generation, and the last generation that removed
+    # data. Partitions that are not listed are in the first generation.
     entered: list[tuple[NonNegative, NonNegative, NonNegative]]
     # Bitmap of the partitions for which the sender has a new replica that has not learned about
     # past tombstone removals yet.
@@ -52,7 +51,7 @@ class GenerationStates(Message, tag=70):
 
 
 class GenerationQuery(Message, tag=71):
-    """Requests a node's reap generation (its latest tombstone removal round) for a partition.
+    """Requests a node's reap generation for a partition.
 
     The response is ``GenerationState``. This message begins a round. A node also sends it when it
     receives a record with a generation that it does not know.
@@ -62,7 +61,7 @@ class GenerationQuery(Message, tag=71):
 
 
 class GenerationState(Message, tag=72):
-    """The sender's reap generation (its latest tombstone removal round) for one partition.
+    """The sender's reap generation for one partition.
 
     This is the response to ``GenerationQuery``, and to a ``ReapPrepare`` whose generation is not
     higher than the sender's.
@@ -89,8 +88,8 @@ class ReapPrepare(Message, tag=73):
     generation: NonNegative  # Identifies the new round of tombstone removal.
     # Identifies the last round of tombstone removal that actually removed data.
     dropped: NonNegative
-    # The topology version (epoch) in which the partition's assignment last changed. A node that has
-    # a different version does not participate in the tombstone removal.
+    # The epoch in which the partition's assignment last changed. A node that has a different
+    # epoch does not participate in the tombstone removal.
     epoch: NonNegative
     keys: list[bytes]  # The engine keys of the records to remove.
 
@@ -113,8 +112,7 @@ class ReapPrepareResponse(Message, tag=74):
 
     partition: NonNegative
     generation: NonNegative
-    # The topology version (epoch) in which the partition's assignment last changed, according to
-    # the sender.
+    # The epoch in which the partition's assignment last changed, according to the sender.
     epoch: NonNegative
     keys: list[KeyReport]
 
@@ -142,8 +140,8 @@ class ReapedKey(msgspec.Struct, array_like=True, gc=False):
 
     key: bytes
     version: bytes  # The digest of the record that all owners reported.
-    # The actors (writer ids) to remove from the record's version vector. If the list is empty, the
-    # entire record is removed.
+    # The actors to remove from the record's version vector. If the list is empty, the entire record
+    # is removed.
     retired: list[bytes] = []
 
 
@@ -155,8 +153,8 @@ class ReapDrop(Message, tag=77):
 
     partition: NonNegative
     generation: NonNegative
-    # The topology version (epoch) in which the partition's assignment last changed. An owner that
-    # has a different version ignores the message.
+    # The epoch in which the partition's assignment last changed. An owner that has a different
+    # epoch ignores the message.
     epoch: NonNegative
     reaped: list[ReapedKey]
 
