@@ -24,9 +24,7 @@ PAPER: Final = {1: "99.94 %", 2: "0.00057 %", 3: "0.00047 %", 4: "0.00009 %"}
 WORDS: Final = ("", "one", "two", "three", "four")
 
 
-def count_versions(
-    seed: int, pause: float, seconds: float, robots: int = ROBOTS, carts: int = 1
-) -> Mapping[int, int]:
+def count_versions(seed: int, pause: float, seconds: float, carts: int = 1) -> Mapping[int, int]:
     """Run the shopping cart workload, and count the gets by how many versions they returned.
 
     The robots, which are automated clients that write constantly, share ``carts``.
@@ -35,7 +33,7 @@ def count_versions(
     clients = [cluster.client() for _ in range(CLIENTS)]
     for number in range(PEOPLE):
         SimulatedUser(cluster, clients[number % CLIENTS], stats, [f"person {number}"], PERSON_PAUSE)
-    for number in range(robots):
+    for number in range(ROBOTS):
         SimulatedUser(
             cluster, clients[number % CLIENTS], stats, [f"robots {number % carts}"], pause
         )

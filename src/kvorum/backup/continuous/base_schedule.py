@@ -9,10 +9,10 @@ from kvorum.backup.continuous.follower import Poll
 from kvorum.backup.continuous.log_file import Base, BaseId
 from kvorum.backup.continuous.log_reader import StoredLog
 from kvorum.backup.manifest import BackupTable
+from kvorum.durations import DAY_US
 
 FAILED_BASE_PAUSE_MAX_US: Final = 3_600_000_000
 LONGEST_PAUSE_IN_GAP_US: Final = 60_000_000
-DAY_US: Final = 86_400_000_000
 LONGEST_KEEP: Final = timedelta(days=35)  # A longer --keep does not make bases rarer.
 LOG_FILES_MAX: Final = 20_000  # Limits the requests of a restore. A merged file counts as one.
 

@@ -69,18 +69,15 @@ def paragraphs_of(function: Callable[..., object]) -> list[str]:
     return [" ".join(part.split()) for part in (function.__doc__ or "").split("\n\n")]
 
 
-def meaning_of(parameter: Parameter, quote: str = "") -> str:
-    """Return the help for an argument or option, with its environment variable and default.
-
-    ``quote`` is put around literal text, for example backticks in Markdown.
-    """
+def meaning_of(parameter: Parameter) -> str:
+    """Return the help for an argument or option, with its environment variable and default."""
     parts = [parameter.help]
     if parameter.variable:
-        parts.append(f"Can also be set with {quote}{parameter.variable}{quote}.")
+        parts.append(f"Can also be set with {parameter.variable}.")
     if parameter.default is REQUIRED and parameter.options:
         parts.append("Required.")
     if parameter.default_text:
-        parts.append(f"Default: {quote}{parameter.default_text}{quote}.")
+        parts.append(f"Default: {parameter.default_text}.")
     return " ".join(parts)
 
 

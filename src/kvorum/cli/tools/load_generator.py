@@ -19,7 +19,7 @@ from contextlib import suppress
 from itertools import accumulate
 from math import ceil
 from multiprocessing.connection import Connection
-from typing import Any, Final, Literal, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from kvorum.cli.framework.common_options import region_of_client, secure_file, zone_of_client
 from kvorum.client.async_client import AsyncClient, AsyncTable
@@ -33,7 +33,6 @@ FILL_BATCH_KEYS: Final = 2_000  # The number of keys per batch when the table is
 # failure.
 REQUEST_TIMEOUT_SECONDS: Final = 60.0
 ZIPF_EXPONENT: Final = 0.99
-Kind = Literal["get", "put"]
 
 
 class Load(NamedTuple):

@@ -62,13 +62,12 @@ class SocketConnection:
     """One connection's socket and send queue. While connecting, each attempt has its own socket."""
 
     __slots__ = (
-        "address", "attempts", "causes", "channel", "endpoints", "mask", "queue",
-        "refused", "socket", "unsent",
+        "attempts", "causes", "channel", "endpoints", "mask", "queue", "refused", "socket",
+        "unsent",
     )  # fmt: skip
 
-    def __init__(self, channel: int, address: Address) -> None:
+    def __init__(self, channel: int) -> None:
         self.channel = channel
-        self.address = address
         self.endpoints: list[Endpoint] = []  # The endpoints that are still to be tried.
         self.attempts: dict[socket.socket, Endpoint] = {}  # The connection attempts in progress.
         self.causes: list[str] = []  # The errors of the failed attempts.
@@ -124,7 +123,7 @@ class Sockets(IoAdapter):
 
     @override
     def open(self, channel: int, address: Address, rotation: int) -> None:
-        connection = SocketConnection(channel, address)
+        connection = SocketConnection(channel)
         self._connections[channel] = connection
         connection.endpoints = parse_numeric(address)
         if connection.endpoints:

@@ -31,7 +31,6 @@ from kvorum.model.records.version_vector import (
 
 FORMAT: Final = 1
 HEAD_BYTES: Final = 28
-DIGEST_BYTES: Final = 12
 CHECKSUM_BYTES: Final = 4
 NO_SORT_KEY: Final = b"\0\0\0\0"  # The checksum of an empty sort key.
 # A put to an atomic table uses this context to succeed only if the key has no value. Nodes of older

@@ -218,7 +218,6 @@ class VersionWriter:
         "_record_bytes_max",
         "_records",
         "_renewal_reason",
-        "_shared",
         "_store",
         "clock",
         "confirmed",
@@ -229,7 +228,6 @@ class VersionWriter:
         self, shared: SharedState, records: RecordStore, catch_up: CatchUp, clocks: PeerClocks
     ) -> None:
         clock = shared.clock
-        self._shared = shared
         self._catch_up = catch_up
         self._clocks = clocks
         self._env = shared.env

@@ -102,10 +102,10 @@ class DataLoss:
             self.has_occurred(0) and all(one.damage_to() or one.member in gone for one in founders)
         )
 
-    def has_occurred(self, since: int, key: bytes = b"", until: int = FOREVER) -> bool:
-        """Return whether any node has lost its disk, or its record of ``key``, in a period."""
+    def has_occurred(self, since: int, key: bytes = b"") -> bool:
+        """Return whether any node has lost its disk, or its record of ``key``, since a time."""
         machines = self._world.all_machines.values()
-        return any(since <= one.at <= until for each in machines for one in each.damage_to(key))
+        return any(since <= one.at for each in machines for one in each.damage_to(key))
 
     def unnoticed(self, key: bytes, since: int) -> Exemption | None:
         """Return whether a key's replica may lack a write of the time ``since`` unknowingly."""

@@ -26,10 +26,10 @@ def can_lose_a_machine(plan: Plan) -> bool:
     )
 
 
-def with_bad_disk(plan: Plan, share: float = BAD_DISK_SHARE) -> Plan:
-    """Return the plan, in the given share of the suitable cases with damage to one disk."""
+def with_bad_disk(plan: Plan) -> Plan:
+    """Return the plan, in a share of the suitable cases with damage to one disk."""
     random = Random(f"{plan.seed}/damage")
-    if not can_lose_a_machine(plan) or random.random() >= share:
+    if not can_lose_a_machine(plan) or random.random() >= BAD_DISK_SHARE:
         return plan
     with_wrong_clock = (fault.node for fault in plan.faults if fault.kind in WRONG_CLOCK_KINDS)
     node = next(with_wrong_clock, random.randint(1, plan.members))

@@ -29,12 +29,11 @@ class SendBuffer:
 
 
 class Bottleneck:
-    """Carries ``bits_per_second``, and queues packets for up to ``queue_us``."""
+    """Carries ``bits_per_second``, and queues packets for up to ``QUEUE_US``."""
 
-    def __init__(self, schedule: Schedule, bits_per_second: int, queue_us: int = QUEUE_US) -> None:
+    def __init__(self, schedule: Schedule, bits_per_second: int) -> None:
         self._schedule = schedule
         self._bits_per_second = bits_per_second
-        self._queue_us = queue_us
         wanted = bits_per_second // 8 // PACKETS_PER_SECOND
         self._packet_bytes = min(max(wanted, PACKET_BYTES), PACKET_BYTES_MAX)
         self._turns: deque[SendBuffer] = deque()
@@ -61,7 +60,7 @@ class Bottleneck:
 
     def _fill_queue(self) -> None:
         now = self._schedule.now
-        while self._turns and self._free_at - now <= self._queue_us:
+        while self._turns and self._free_at - now <= QUEUE_US:
             buffer = self._turns.popleft()
             if not buffer.packets:
                 continue  # The connection was reset.
@@ -72,7 +71,7 @@ class Bottleneck:
             if buffer.packets:
                 self._turns.append(buffer)
         if self._turns:
-            self._schedule.at(self._free_at - self._queue_us, self._fill_queue)
+            self._schedule.at(self._free_at - QUEUE_US, self._fill_queue)
 
     def _duration_us(self, packet: bytes) -> int:
         return len(packet) * 8_000_000 // self._bits_per_second
