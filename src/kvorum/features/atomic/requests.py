@@ -149,7 +149,7 @@ CORRUPT_ON_LEADER: Final = "a record is damaged on the leader and is being repai
 MAJORITY_TIMED_OUT: Final = "a majority of the key's owners did not respond in time"
 LEADER_TIMED_OUT: Final = "the leader of the key's partition did not accept the request in time"
 # The pause before a request that the leader did not accept is routed again.
-RETRY_PAUSE_US: Final = 20_000
+REROUTE_PAUSE_US: Final = 20_000
 # A leader deletes no further expired values while this many of its writes await their commit.
 UNAPPLIED_EXPIRIES_MAX: Final = 1024
 
@@ -418,7 +418,7 @@ class AtomicRequests(TableKind):
     def retry_later(self, request: AtomicRequest) -> None:
         """Route a request again after a pause, in which another owner may become the leader."""
         self.in_flight += 1
-        self._retries.append((self.env.now + RETRY_PAUSE_US, request))
+        self._retries.append((self.env.now + REROUTE_PAUSE_US, request))
 
     def _wait_for_leader(self, request: AtomicRequest, log: RaftLog) -> None:
         self._waiting.setdefault(log.partition, []).append(request)

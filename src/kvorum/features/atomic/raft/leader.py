@@ -75,7 +75,7 @@ HEARTBEAT_ALL_AFTER_US: Final = 10_000
 # share the load.
 FASTER_BY_US: Final = 1_000
 # The longest pause between two attempts to reach a follower that accepts nothing.
-RETRY_PAUSE_MAX_US: Final = 100_000
+FOLLOWER_PAUSE_MAX_US: Final = 100_000
 # A follower that has just connected refuses entries until its own handshake has finished. Retry
 # without a pause for this long, or else anti-entropy would send the same records first.
 EAGER_RETRY_US: Final = 100_000
@@ -174,7 +174,7 @@ class FollowerProgress:
         self.paused = True
         self.flow = Flow.UNCERTAIN
         self.paused_at = self.paused_at or now
-        self.retry_at = now + min((now - self.paused_at) >> 1, RETRY_PAUSE_MAX_US)
+        self.retry_at = now + min((now - self.paused_at) >> 1, FOLLOWER_PAUSE_MAX_US)
 
 
 class _AppendResponseHandler(ReplyHandler):
