@@ -7,6 +7,7 @@ from typing import Final
 
 from kvorum.durations import CLAIM_ABANDONED_AFTER
 from kvorum.dynamodb.native_port import NativePort
+from kvorum.dynamodb.streams.operations import ITERATOR_SECONDS
 from kvorum.model.rate_limits import REQUESTS
 from kvorum.simulator.checks.dynamodb_availability import check_catalog_outage
 from kvorum.simulator.checks.dynamodb_history import DynamoHistory
@@ -245,6 +246,15 @@ class DynamoWorkload:
         probes = len(self._world.machines) + 1
         await sdk.sleep(probes * self._world.plan.config.probe_interval_ms * 1000)
 
+    async def _age_claims(self, sdk: Sdk) -> None:
+        """Set the clocks ahead in steps, between which the consumer renews its shard iterator."""
+        skew_us, step_us = 2 * CLAIM_ABANDONED_AFTER.us, ITERATOR_SECONDS * SECOND * 2 // 3
+        for partial_skew_us in range(step_us, skew_us, step_us):
+            await self._set_clocks_ahead(sdk, partial_skew_us)
+            if not self._is_trimmed:
+                await self._poll(sdk)
+        await self._set_clocks_ahead(sdk, skew_us)
+
     async def _query_indexes(self, calls: RecordedCalls) -> None:
         for index in self._indexes:
             for tag in range(TAGS):
@@ -266,7 +276,7 @@ class DynamoWorkload:
             world.exemptions.use(Exemption.INTERRUPTED_CALL)
             await self._query_indexes(calls)  # The updates below would hide a missing entry.
             # Later calls remove what an interrupted call has left, once it is old enough.
-            await self._set_clocks_ahead(sdk, 2 * CLAIM_ABANDONED_AFTER.us)
+            await self._age_claims(sdk)
             for key in self._keys:
                 if key.startswith(INDEXED):
                     await until_done(partial(calls.update, key))
