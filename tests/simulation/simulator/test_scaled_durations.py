@@ -8,24 +8,24 @@ import pytest
 from kvorum.cli.framework.error_handling import OK, USAGE
 from kvorum.cli.main import run
 from kvorum.durations import PERCENT_MAX, PERCENT_MIN, SCALABLE
+from kvorum.model.quorum import Durability
 from kvorum.simulator.plans import shrink
-from kvorum.simulator.plans.generate import draw_plan
 from kvorum.simulator.plans.generate_durations import rules_broken_by, with_scaled_durations
-from kvorum.simulator.plans.plan import Plan
+from kvorum.simulator.plans.plan import Plan, TablePlan
 from kvorum.simulator.plans.plan_file import PlanInvalid, read_plan, write_plan
 from kvorum.simulator.run import Result, run_plan
 
-SHORT_PLAN = replace(draw_plan(1), faults=(), points=(), work=draw_plan(1).work[:20])
+IDLE_PLAN = Plan(1, 2, 2, 4, (TablePlan("default", 1, 1, Durability.ONE),))
 
 
 def plans(count: int, always: bool) -> list[Plan]:
-    return [with_scaled_durations(replace(SHORT_PLAN, seed=seed), always) for seed in range(count)]
+    return [with_scaled_durations(replace(IDLE_PLAN, seed=seed), always) for seed in range(count)]
 
 
 def test_a_third_of_the_seeds_scale_durations_and_change_nothing_else() -> None:
     drawn = plans(150, always=False)
     assert 35 <= sum(bool(plan.durations) for plan in drawn) <= 65
-    assert all(replace(plan, seed=1, durations={}) == SHORT_PLAN for plan in drawn)
+    assert all(replace(plan, seed=1, durations={}) == IDLE_PLAN for plan in drawn)
 
 
 def test_seeds_keep_the_order_and_reach_the_extremes() -> None:
@@ -40,10 +40,10 @@ def test_seeds_keep_the_order_and_reach_the_extremes() -> None:
 
 def test_durations_are_scaled_only_during_their_run() -> None:
     def events(percents: dict[str, int]) -> int:
-        return run_plan(replace(SHORT_PLAN, durations=percents)).events
+        return run_plan(replace(IDLE_PLAN, durations=percents)).events
 
     before = events({})
-    assert events({"unresponsive_after": 25}) != before
+    assert events({"early_round_delay": 25, "move_step": 25}) != before
     assert events({}) == before
 
 
@@ -59,7 +59,7 @@ def test_plan_files_keep_the_durations() -> None:
 )
 def test_plan_file_with_an_invalid_duration_is_refused(name: str, percent: int) -> None:
     with pytest.raises(PlanInvalid, match=name):
-        read_plan(write_plan(replace(SHORT_PLAN, durations={name: percent}), []))
+        read_plan(write_plan(replace(IDLE_PLAN, durations={name: percent}), []))
 
 
 def test_shrinking_keeps_the_cause_and_the_factors_that_its_order_needs(
@@ -70,7 +70,7 @@ def test_shrinking_keeps_the_cause_and_the_factors_that_its_order_needs(
 
     monkeypatch.setattr(shrink, "run_plan", fails_with_long_pauses)
     needed = {"transfer_pause": 400, "diff_timeout": 250}
-    plan = replace(SHORT_PLAN, durations={"long_poll": 25, **needed, "move_step": 400})
+    plan = replace(IDLE_PLAN, durations={"long_poll": 25, **needed, "move_step": 400})
     shrinker = shrink.Shrinker(plan, fails_with_long_pauses(plan), lambda progress: None)
     shrinker.shrink()
     assert shrinker.plan.durations == needed
