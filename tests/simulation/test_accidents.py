@@ -17,7 +17,9 @@ from tests.support.accidents.run import Run
 pytestmark = pytest.mark.long
 
 
-@pytest.mark.parametrize("seed", [*range(1, 41), 5201, 5227, 5288, 5539, 5544, 5648, 91033, 91196])
+@pytest.mark.parametrize(
+    "seed", [*range(1, 41), 5201, 5227, 5288, 5539, 5544, 5648, 91033, 91066, 91196]
+)
 def test_seed_passes(seed):
     assert Run(draw_accidents(seed)).run() == []
 

@@ -213,9 +213,8 @@ class DamageRepair:
         now, engine, is_stopping = int(time.time()), store.identity.engine, env.stop_wanted.is_set()
         if tolerated := self.tolerated:
             if self.is_postponed and store.buffer.was_misled:
-                # The store was checked at this start, so another check would not help for long.
                 is_stopping &= self._verdict is Verdict.WAIT
-                self._restart(lambda _: tolerated.unusable(), is_stopping)
+                self._restart(lambda _: tolerated.found_again(), is_stopping)
             return
         if self._can_refill(engine, first if self._node is None else self._node.ring.topology):
             self._restart(lambda stored: stored.found(reason, now, engine), is_stopping)

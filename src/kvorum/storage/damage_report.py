@@ -18,6 +18,8 @@ from kvorum.storage.wal_replay import WalCorrupt, WalTooNew
 DAMAGE_FILE: Final = "damage.json"
 FORMAT: Final = 1
 REASON_LENGTH_MAX: Final = 500
+# Files that return wrong rows after this many verifications are not used any more.
+VERIFICATIONS_MAX: Final = 3
 
 
 def is_damage(error: Exception) -> bool:
@@ -47,6 +49,8 @@ class DamageReport(msgspec.Struct, frozen=True):
     # Whether the damaged files must outlast the refill, because the node cannot hand their data
     # over. Until the refill is confirmed, the other owners can still make that unnecessary.
     archives: bool = False
+    # How often the files have returned wrong rows although the node had verified them at its start.
+    relapses: int = 0
 
     @property
     def is_in_place(self) -> bool:
@@ -58,8 +62,14 @@ class DamageReport(msgspec.Struct, frozen=True):
         """Whether the node must not start on the files that are in place."""
         return self.stage is RepairStage.CONFIRMED or (self.is_in_place and self.archives)
 
-    def unusable(self) -> "DamageReport":
-        return msgspec.structs.replace(self, archives=True)
+    def found_again(self) -> "DamageReport":
+        """Return the report after new damage was found in files that had been verified.
+
+        The files may have the only replica of a write, so the node verifies them again.
+        """
+        relapses = self.relapses + 1
+        archives = self.archives or relapses >= VERIFICATIONS_MAX
+        return msgspec.structs.replace(self, relapses=relapses, archives=archives)
 
     def found(self, reason: str, now: int, engine: str) -> "DamageReport":
         """Return the report after damage was found at the time ``now``."""

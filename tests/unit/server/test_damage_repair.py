@@ -138,7 +138,9 @@ def test_node_runs_on_files_that_it_can_open_also_after_a_restart(directory, is_
 def test_files_that_have_misled_a_node_twice_are_replaced(directory):
     directory.fill()
     with closing(DiskFolder(str(directory.path / "store"))) as folder:
-        write_damage_report(folder, DamageReport().found("wrong", 1, "lmdb").unusable())
+        report = DamageReport().found("wrong", 1, "lmdb").found_again().found_again()
+        assert not report.is_unusable
+        write_damage_report(folder, report.found_again())
     directory.prepare()
     assert directory.contents() == ("lmdb", None)
 

@@ -38,7 +38,7 @@ class SimulatedRepair:
         if not machine.has_damaged_files:
             machine.world.fail(f"false damage: {machine.name} has intact files, but {reason}")
         if self.report.is_in_place:
-            self.report = self.report.unusable()
+            self.report = self.report.found_again()
         else:
             self.report = self.report.found(reason, machine.wall() // 1_000_000, "memory")
 
