@@ -96,6 +96,9 @@ class Feature:
     def on_data_lost(self, partitions: list[int] | None) -> None:
         """Called when replicas may have lost acknowledged writes. None means all partitions."""
 
+    def on_wrong_records(self, partition: int, low: bytes, high: bytes) -> None:
+        """Called at the start if earlier processes may have misread the records in a key range."""
+
     def is_ready(self, partition: int) -> bool:
         """Return whether this node has received all of this feature's state for a partition.
 

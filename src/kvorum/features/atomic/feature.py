@@ -192,6 +192,10 @@ class AtomicTables(Feature):
         self.groups.on_data_lost(partitions)
 
     @override
+    def on_wrong_records(self, partition: int, low: bytes, high: bytes) -> None:
+        self.groups.on_wrong_records(partition, low, high)
+
+    @override
     def is_ready(self, partition: int) -> bool:
         return self.groups.is_ready(partition) and self.histories.is_ready(partition)
 

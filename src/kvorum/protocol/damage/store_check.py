@@ -8,6 +8,8 @@ records of a Merkle leaf that add up to the leaf's hash are therefore right. In 
 - An outdated version is harmless, because the other owners' versions replace it. The exception is a
   value whose tombstone has been reaped, which would come back. If the partition has reaped any
   tombstone, the leaf's records are therefore set aside (``protocol/stale_copies.py``).
+- The Raft entries that this node may have computed from the leaf's records are discarded, unless
+  they were applied.
 - Rows that the engine cannot read are masked, so that the rest of the store can be scanned.
 
 A replica that may have lost a vote or an acknowledged Raft entry does not vote until it has caught
@@ -110,8 +112,11 @@ def _salvage(core: Core, leaf: int, rows: Rows | None) -> None:
     if rows is None:
         readable = _readable_ends(store, low, high)
         rows = sorted((readable | dict(store.buffer.mask_unreadable(low, high))).items())
-    elif partition.dropped != FIRST_GENERATION:
-        rows = _without_doubtful(core, leaf, rows)
+    else:
+        for feature in core.features:
+            feature.on_wrong_records(partition.number, low, high)
+        if partition.dropped != FIRST_GENERATION:
+            rows = _without_doubtful(core, leaf, rows)
     store.drop_range(low, high)
     trees.clear(leaf, leaf + 1)
     for key, stored in rows:

@@ -28,12 +28,14 @@ from typing import Final
 
 from kvorum.features.atomic.raft.apply import StateMachine
 from kvorum.features.atomic.raft.cross_checks import CrossChecks
+from kvorum.features.atomic.raft.entry import is_refusal, records_of, term_and_time
 from kvorum.features.atomic.raft.leader import RaftLeader
 from kvorum.features.atomic.raft.log import (
     NEVER,
     NO_LEADER_ID,
     RaftLog,
     is_stored_as_voting,
+    leader_of_term,
     prefetch_log,
     raft_state_key,
     stored_history,
@@ -435,6 +437,25 @@ class RaftGroups:
             if log is not None:
                 log.become_non_voting()
                 self.step_down(log)
+
+    def on_wrong_records(self, partition: int, low: bytes, high: bytes) -> None:
+        """Discard the unapplied entries that this node may have computed from misread records.
+
+        A leader stores an entry before a follower has confirmed the read behind it, and the check
+        ends with the leader's process. If this node led again, it would commit the entry unchecked.
+        The entry may also have been confirmed and acknowledged, so the replica stops voting.
+        """
+        log = self.find(partition)
+        if log is None:
+            return
+        for index, (entry, _) in enumerate(log.unapplied, log.applied_index + 1):
+            keys = [key for key, _ in records_of(entry)]
+            # The entry of a refusal does not name a key that seemed absent.
+            is_suspect = any(low <= key < high for key in keys) if keys else is_refusal(entry)
+            if is_suspect and leader_of_term(term_and_time(entry)[0]) == self.me:
+                self.on_data_lost([partition])
+                log.truncate(index)
+                return
 
     def on_disconnected(self, member: int) -> None:
         """Tell the Raft groups that this node leads that the connection to a member has closed."""
