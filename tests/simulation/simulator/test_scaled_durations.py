@@ -11,7 +11,7 @@ from kvorum.durations import PERCENT_MAX, PERCENT_MIN, SCALABLE
 from kvorum.model.quorum import Durability
 from kvorum.simulator.plans import shrink
 from kvorum.simulator.plans.generate_durations import rules_broken_by, with_scaled_durations
-from kvorum.simulator.plans.plan import Plan, TablePlan
+from kvorum.simulator.plans.plan import Distance, Plan, TablePlan
 from kvorum.simulator.plans.plan_file import PlanInvalid, read_plan, write_plan
 from kvorum.simulator.run import Result, run_plan
 
@@ -36,6 +36,13 @@ def test_seeds_keep_the_order_and_reach_the_extremes() -> None:
         assert max(used) == PERCENT_MAX, name
         # These two must exceed a setting, which is not scaled.
         assert min(used) == PERCENT_MIN or name in ("lone_voter_startup", "clock_skew_bound")
+
+
+def test_timeouts_stay_longer_than_the_round_trip_between_regions() -> None:
+    distant = replace(IDLE_PLAN, regions=("eu", "us"), distances=(Distance("eu", "us", 150_000),))
+    drawn = [with_scaled_durations(replace(distant, seed=seed), True) for seed in range(150)]
+    assert min(plan.durations.get("backup_poll_timeout", 100) for plan in drawn) == 40
+    assert min(plan.durations.get("ballot_timeout", 100) for plan in drawn) == 65
 
 
 def test_durations_are_scaled_only_during_their_run() -> None:

@@ -5,7 +5,7 @@ from dataclasses import replace
 from random import Random
 from typing import Final
 
-from kvorum.durations import PERCENT_MAX, PERCENT_MIN, SCALABLE, broken_rules, scaled
+from kvorum.durations import PERCENT_MAX, PERCENT_MIN, ROUND_TRIPS, SCALABLE, broken_rules, scaled
 from kvorum.simulator.plans.plan import Plan
 
 SCALED_SEEDS_SHARE: Final = 1 / 3
@@ -21,6 +21,12 @@ def rules_broken_by(percents: Mapping[str, int]) -> list[str]:
         return broken_rules()
 
 
+def _slowest_round_trip_us(plan: Plan) -> int:
+    """Return how long the most distant node can take to respond after a sync of its disk."""
+    distance = max((distance.delay for distance in plan.distances), default=0)
+    return 2 * (plan.delay + plan.jitter + plan.gather + distance + plan.disk_delay)
+
+
 def with_scaled_durations(plan: Plan, always: bool = False) -> Plan:
     """Return the plan with other durations, if its seed is one of those that scale them.
 
@@ -32,9 +38,12 @@ def with_scaled_durations(plan: Plan, always: bool = False) -> Plan:
         return plan
     share = random.choice(CHANGED_SHARES)
     drawn: list[tuple[float, str, int]] = []
-    for name in SCALABLE:
+    for name, duration in SCALABLE.items():
         own = Random(f"{plan.seed}/duration/{name}")
-        drawn.append((own.random(), name, own.choice(PERCENTS)))
+        chance, percent = own.random(), own.choice(PERCENTS)
+        needed_us = ROUND_TRIPS.get(duration, 0) * _slowest_round_trip_us(plan)
+        if duration.default_us * percent // 100 > needed_us:
+            drawn.append((chance, name, percent))
     # The factors are tried in a random order, and one that would break a rule is left out. The
     # second pass adds the factors for which the first pass has made room.
     percents: dict[str, int] = {}
