@@ -11,7 +11,7 @@ from collections.abc import Container, Sequence
 import msgspec
 
 from kvorum.admin.fault_tolerance import Tables, is_atomic, tables_without_quorum
-from kvorum.admin.region_status import has_complete_replica, is_fenced
+from kvorum.admin.region_status import has_complete_replica, has_partition, is_fenced
 from kvorum.client.inspection_results import Statuses, TableDescription, answers_in
 from kvorum.model.cluster.regions import entries_of, primary_region_of, region_name, views_of
 from kvorum.model.cluster.topology import Topology
@@ -105,14 +105,13 @@ def _outage_seen_by(
     }
 
     entries = entries_of(topology, primary)
-    # A node that omits the list of its complete replicas is not catching up.
-    with_lists = {answer.member: answer for answer in answers.values() if answer.whole}
+    by_member = {answer.member: answer for answer in answers.values()}
     # A node that damage has cost Raft state votes again only after it has heard from a leader.
     forgetful = {one.member for one in answers.values() if one.damage_found and one.logs_behind}
     without_majority = 0
     awaited: set[int] = set()  # The nodes without which a move cannot commit any write.
     for number, entry in enumerate(entries):
-        if not _can_elect(number, entry.owners, available, with_lists, forgetful):
+        if not _can_elect(number, entry.owners, available, by_member, forgetful):
             without_majority += 1
         elif entry.others and 2 * len(available.intersection(entry.others)) <= len(entry.others):
             without_majority += 1
@@ -149,11 +148,17 @@ def _can_elect(
     """Return whether the available owners of a partition can elect a Raft leader.
 
     An owner that has lost its data does not count toward a majority until it has caught up with all
-    other owners. If all owners are available, they can always elect a leader.
+    other owners and with a leader. If all owners are available, they can always elect one.
     """
     voting = [
         owner
         for owner in available.intersection(owners) - forgetful
-        if owner not in statuses or has_complete_replica(statuses[owner], partition)
+        if owner not in statuses or _may_vote(statuses[owner], partition)
     ]
     return available.issuperset(owners) or 2 * len(voting) > len(owners)
+
+
+def _may_vote(answer: StatusAnswer, partition: int) -> bool:
+    # A node that omits the list of its complete replicas is not catching up.
+    is_complete = not answer.whole or has_complete_replica(answer, partition)
+    return is_complete and not has_partition(answer.non_voting, partition)

@@ -121,7 +121,12 @@ def _region(topology: Topology, statuses: Statuses, name: str) -> Region:
 
 
 def has_complete_replica(answer: StatusAnswer, partition: int) -> bool:
-    bitmap, byte_index = answer.whole, partition >> 3
+    return has_partition(answer.whole, partition)
+
+
+def has_partition(bitmap: bytes, partition: int) -> bool:
+    """Return whether a partition's bit is set in one of the bitmaps of a status."""
+    byte_index = partition >> 3
     return byte_index < len(bitmap) and bool(bitmap[byte_index] >> (partition & 7) & 1)
 
 

@@ -44,7 +44,16 @@ from kvorum.wire.messages import (
 # A hint that is still undelivered after this many microseconds is reported as a fault.
 HINTS_OVERDUE_US: Final = 600_000_000
 # The fields of a status that its JSON view omits.
-NOT_SHOWN: Final = ("restorable", "request", "member", "name", "samples", "whole", "load")
+NOT_SHOWN: Final = (
+    "restorable",
+    "request",
+    "member",
+    "name",
+    "samples",
+    "whole",
+    "load",
+    "non_voting",
+)
 
 
 def coverage_of(topology: Topology, statuses: Statuses) -> list[int]:

@@ -236,6 +236,11 @@ class AtomicTables(Feature):
         status.partitions_led = len(self.groups.leaders)
         status.change_bytes = self.groups.retention.size_bytes
         status.logs_behind = self.groups.logs_behind
+        logs = self.groups.logs.values()
+        if numbers := [
+            log.partition for log in logs if not (log.is_voting or log.is_uninitialized)
+        ]:
+            status.non_voting = self._core.partitions.bitmap(numbers)
 
     def _on_consumer_query(self, client: ClientChannel, query: ChangesQuery) -> None:
         """Handle a consumer's change feed request."""

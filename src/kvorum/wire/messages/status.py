@@ -283,3 +283,6 @@ class StatusAnswer(Message, tag=30):
     # has not been measured yet.
     transfer_rate: int = -1
     transfer_limit: str = ""  # The value of a ``Bottleneck``, or empty if there is none.
+    # A bitmap of the partitions in which this node cannot vote until it has heard from a Raft
+    # leader. It is empty if there are none.
+    non_voting: bytes = b""
