@@ -12,6 +12,7 @@ DAMAGE = (
     b'{"format":1,"stage":"confirmed","reason":"a page is corrupt","found_at":1700000000,'
     b'"engine":"lmdb","refills":[1700000005],"archives":false}\n'
 )
+DAMAGE_AGAIN = DAMAGE.replace(b"}", b',"relapses":1}')
 ROWS = b"\x92\x81\xc4\5\0vote\xce\xe8\xb7\xbe\x43\x91\xc4\x0b\5\0\1\0\0\0\0\0\0\0\7"
 
 
@@ -32,8 +33,9 @@ def test_damage_report():
     disk.write("damage.json", DAMAGE)
     report = read_damage_report(disk)
     assert (report.stage, report.refills) == (RepairStage.CONFIRMED, (1_700_000_005,))
-    write_damage_report(disk, report)
-    assert disk.read("damage.json") == DAMAGE
+    write_damage_report(disk, report.found_again())
+    assert disk.read("damage.json") == DAMAGE_AGAIN
+    assert read_damage_report(disk).relapses == 1
 
 
 def test_expected_rows():
