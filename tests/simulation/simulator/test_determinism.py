@@ -29,7 +29,7 @@ def test_seed_gives_the_same_trace_regardless_of_hash_randomization() -> None:
 def test_every_replica_response_status_has_a_name_in_traces() -> None:
     """A status without a name would crash any run that records a trace."""
     document = Path(batch_client.__file__).read_text()
-    statuses = document[document.index("\nOK: Final") : document.index("\nCOUNT_MAX")]
+    statuses = document[document.index("\nOK: Final") : document.index("\nDISCONNECTED")]
     names = re.findall(r"^([A-Z_]+): Final = \d+", statuses, re.MULTILINE)
     assert len(names) == len(STATUS_NAMES)
     for name in names:
