@@ -5,12 +5,14 @@ from dataclasses import replace
 import pytest
 
 from kvorum.dynamodb.streams.log_merger import LogMerger
+from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.atomic.history_transfer import HistoryTransfers
 from kvorum.features.atomic.raft.history_pages import HistoryPage
 from kvorum.features.atomic.raft.unread_changes import UnreadChanges
 from kvorum.features.atomic.requests import AtomicRequests
 from kvorum.model.records.liveness import NEVER
 from kvorum.simulator.plans.plan import SECOND, PlannedFault
+from kvorum.testing import Cluster
 from tests.simulation.dynamodb.test_faults import calm_plan
 from tests.support.mistake_plans import assert_checker_catches
 from tests.support.seeds import assert_seeds_pass
@@ -86,3 +88,16 @@ def test_plans_pass_without_a_mistake(draw):
 def test_checker_catches_the_mistake(mistake, draw, checker, monkeypatch):
     mistake(monkeypatch)
     assert_checker_catches(draw, checker)
+
+
+def test_stored_size_includes_the_entries_that_are_not_compacted_yet():
+    """Otherwise a node would miss their removal, and would not flush to free its disk."""
+    with Cluster(1) as cluster:
+        client = cluster.client()
+        client.create_table("state", resolution="atomic")
+        client.table("state").put_many({f"key-{number}": bytes(10_000) for number in range(20)})
+        groups = cluster._world.process(1).node.feature(AtomicTables).groups
+        assert groups.retention.size_bytes == 0
+        assert 200_000 < groups.stored_bytes < 220_000
+        cluster.sleep(150)
+        assert 200_000 < groups.retention.size_bytes == groups.stored_bytes < 220_000

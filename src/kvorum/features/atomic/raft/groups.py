@@ -314,6 +314,11 @@ class RaftGroups:
         return self.try_become_voting(log) and log.in_sync_epoch == self.epoch_of(partition)
 
     @property
+    def stored_bytes(self) -> int:
+        """The size of this node's log entries, whether or not they have been compacted."""
+        return self.retention.size_bytes + sum([log.size_bytes for log in self.logs.values()])
+
+    @property
     def logs_behind(self) -> int:
         """The number of this node's Raft logs that are not fully available.
 
