@@ -171,6 +171,15 @@ class DamageRepair:
         """React to the damage that is found from now on, even while the node is constructed."""
         store.buffer.on_damage = partial(self._on_damage, store, env, topology)
 
+    def give_up_files(self, error: EngineFailed) -> NoReturn:
+        """Restart for a refill, because the node cannot read what it needs in order to start.
+
+        Raises ``SettingsInvalid`` or ``NotNow`` if the node may not refill itself.
+        """
+        if (tolerated := self.tolerated) and self.is_postponed:
+            self._restart(lambda _: tolerated.unusable(), is_stopping=False)
+        raise cannot_use(self._data, error) from error
+
     def attach(self, node: Node, report: DamageReport) -> None:
         """Check the store if it is damaged. Raises ``SettingsInvalid`` or ``NotNow``."""
         self._node = node

@@ -62,6 +62,9 @@ class DamageReport(msgspec.Struct, frozen=True):
         """Whether the node must not start on the files that are in place."""
         return self.stage is RepairStage.CONFIRMED or (self.is_in_place and self.archives)
 
+    def unusable(self) -> "DamageReport":
+        return msgspec.structs.replace(self, archives=True)
+
     def found_again(self) -> "DamageReport":
         """Return the report after new damage was found in files that had been verified.
 

@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import sys
 from contextlib import closing
 
 import pytest
@@ -15,6 +16,7 @@ from kvorum.server.disk import damaged_files
 from kvorum.server.disk.datadir import DataDamaged, open_data
 from kvorum.server.disk.filesystem import DiskFolder
 from kvorum.storage.damage_report import DamageReport, RepairStage, write_damage_report
+from kvorum.storage.engine import EngineDamaged
 from kvorum.storage.flush import drain
 from kvorum.testing import Cluster
 
@@ -135,12 +137,25 @@ def test_node_runs_on_files_that_it_can_open_also_after_a_restart(directory, is_
         assert directory.contents() == ("lmdb", b"value")
 
 
-def test_files_that_have_misled_a_node_twice_are_replaced(directory):
+def test_files_that_have_misled_a_node_after_three_verifications_are_replaced(directory):
     directory.fill()
     with closing(DiskFolder(str(directory.path / "store"))) as folder:
         report = DamageReport().found("wrong", 1, "lmdb").found_again().found_again()
         assert not report.is_unusable
         write_damage_report(folder, report.found_again())
+    directory.prepare()
+    assert directory.contents() == ("lmdb", None)
+
+
+def test_files_on_which_the_node_cannot_be_constructed_are_replaced(directory, monkeypatch):
+    directory.fill()
+    with closing(DiskFolder(str(directory.path / "store"))) as folder:
+        write_damage_report(folder, DamageReport().found("wrong", 1, "lmdb"))
+    directory.prepare()
+    monkeypatch.setattr(damage_repair, "_close_files_on_exec", lambda: None)
+    monkeypatch.setattr(os, "execv", lambda *_: sys.exit())
+    with pytest.raises(SystemExit):
+        directory.repair.give_up_files(EngineDamaged("block checksum mismatch"))
     directory.prepare()
     assert directory.contents() == ("lmdb", None)
 
