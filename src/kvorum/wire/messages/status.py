@@ -119,9 +119,11 @@ class NodeLoad(msgspec.Struct, frozen=True, array_like=True):
 class ReachedLimit(msgspec.Struct, gc=False):
     """A limit that all clients of a node share, and the user or address that held most of it."""
 
-    resource: str  # What is limited, such as "client connections".
+    # The name of the limited resource, such as "client connections".
+    resource: str
     limit: int
-    tenant: str  # Such as "user shop" or "address 10.0.0.7".
+    # The tenant that held most of the resource, such as "user shop" or "address 10.0.0.7".
+    tenant: str
     held: int
 
 
