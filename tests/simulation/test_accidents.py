@@ -18,7 +18,22 @@ pytestmark = pytest.mark.long
 
 
 @pytest.mark.parametrize(
-    "seed", [*range(1, 41), 5201, 5227, 5288, 5539, 5544, 5648, 91033, 91066, 91196, 200102, 200186]
+    "seed",
+    [
+        *range(1, 41),
+        5201,
+        5227,
+        5288,
+        5539,
+        5544,
+        5648,
+        91033,
+        91066,
+        91196,
+        200102,
+        200186,
+        400106,
+    ],
 )
 def test_seed_passes(seed):
     assert Run(draw_accidents(seed)).run() == []

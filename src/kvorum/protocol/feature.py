@@ -19,6 +19,7 @@ from mypy_extensions import mypyc_attr
 from kvorum.errors import BAD_REQUEST
 from kvorum.model.tables import TableSettings
 from kvorum.overrides import override
+from kvorum.protocol.damage.wrong_leaf import WrongLeaf
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.request_handlers import RequestHandler
 from kvorum.storage.prefetch import Wait
@@ -96,8 +97,8 @@ class Feature:
     def on_data_lost(self, partitions: list[int] | None) -> None:
         """Called when replicas may have lost acknowledged writes. None means all partitions."""
 
-    def on_wrong_records(self, partition: int, low: bytes, high: bytes) -> None:
-        """Called at the start if earlier processes may have misread the records in a key range."""
+    def on_wrong_records(self, partition: int, leaf: WrongLeaf) -> None:
+        """Called at the start if earlier processes may have misread the records of a leaf."""
 
     def is_ready(self, partition: int) -> bool:
         """Return whether this node has received all of this feature's state for a partition.

@@ -33,6 +33,7 @@ from kvorum.model.quorum import Resolution
 from kvorum.model.tables import TableSettings
 from kvorum.overrides import override
 from kvorum.protocol.core import Core
+from kvorum.protocol.damage.wrong_leaf import WrongLeaf
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import BatchHandler, Feature, MessageHandler, TableKind
 from kvorum.protocol.request_handlers import RequestHandler, readers
@@ -192,8 +193,8 @@ class AtomicTables(Feature):
         self.groups.on_data_lost(partitions)
 
     @override
-    def on_wrong_records(self, partition: int, low: bytes, high: bytes) -> None:
-        self.groups.on_wrong_records(partition, low, high)
+    def on_wrong_records(self, partition: int, leaf: WrongLeaf) -> None:
+        self.groups.on_wrong_records(partition, leaf)
 
     @override
     def is_ready(self, partition: int) -> bool:

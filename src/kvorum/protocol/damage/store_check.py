@@ -25,6 +25,7 @@ from typing import Final
 from kvorum.model.keyspace import SPACE_RAFT_STATE
 from kvorum.model.merkle import LEAVES, entry_hash, leaf_of, leaf_start
 from kvorum.protocol.core import Core
+from kvorum.protocol.damage.wrong_leaf import WrongLeaf
 from kvorum.protocol.members.refills import is_only_owner
 from kvorum.protocol.replicas.partition_state import FIRST_GENERATION
 from kvorum.protocol.replicas.scanner import Scanner
@@ -113,10 +114,11 @@ def _salvage(core: Core, leaf: int, rows: Rows | None) -> None:
         readable = _readable_ends(store, low, high)
         rows = sorted((readable | dict(store.buffer.mask_unreadable(low, high))).items())
     else:
+        wrong = WrongLeaf(leaf, trees.leaves[leaf], rows)
         for feature in core.features:
-            feature.on_wrong_records(partition.number, low, high)
+            feature.on_wrong_records(partition.number, wrong)
         if partition.dropped != FIRST_GENERATION:
-            rows = _without_doubtful(core, leaf, rows)
+            rows = _without_doubtful(core, wrong.surplus, rows)
     store.drop_range(low, high)
     trees.clear(leaf, leaf + 1)
     for key, stored in rows:
@@ -135,11 +137,8 @@ def _readable_ends(store: Store, low: bytes, high: bytes) -> dict[bytes, bytes]:
     return rows
 
 
-def _without_doubtful(core: Core, leaf: int, rows: Rows) -> Rows:
+def _without_doubtful(core: Core, surplus: int, rows: Rows) -> Rows:
     """Return the rows of a leaf that cannot be reaped values, and set the others aside."""
-    surplus = core.records.trees.leaves[leaf]
-    for key, stored in rows:
-        surplus ^= entry_hash(key, stored)
     expected = [row for row in rows if entry_hash(*row) != surplus]
     if not surplus or len(expected) < len(rows):
         return expected  # These rows add up to the leaf's hash.

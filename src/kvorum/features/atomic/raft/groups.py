@@ -46,6 +46,7 @@ from kvorum.features.atomic.raft.retention import Retention
 from kvorum.features.atomic.raft.unread_changes import UnreadChanges
 from kvorum.model.keyspace import SPACE_RAFT_STATE
 from kvorum.protocol.core import Core
+from kvorum.protocol.damage.wrong_leaf import WrongLeaf
 from kvorum.protocol.replicas.partition_state import ReplicaRole
 from kvorum.storage.prefetch import Wait
 from kvorum.wire.batch_client import OVERDUE
@@ -443,7 +444,7 @@ class RaftGroups:
                 log.become_non_voting()
                 self.step_down(log)
 
-    def on_wrong_records(self, partition: int, low: bytes, high: bytes) -> None:
+    def on_wrong_records(self, partition: int, leaf: WrongLeaf) -> None:
         """Discard the unapplied entries that this node may have computed from misread records.
 
         A leader stores an entry before a follower has confirmed the read behind it, and the check
@@ -453,14 +454,19 @@ class RaftGroups:
         log = self.find(partition)
         if log is None:
             return
-        for index, (entry, _) in enumerate(log.unapplied, log.applied_index + 1):
+        suspects: list[int] = []
+        for index, (entry, written) in enumerate(log.unapplied, log.applied_index + 1):
             keys = [key for key, _ in records_of(entry)]
             # The entry of a refusal does not name a key that seemed absent.
-            is_suspect = any(low <= key < high for key in keys) if keys else is_refusal(entry)
-            if is_suspect and leader_of_term(term_and_time(entry)[0]) == self.me:
-                self.on_data_lost([partition])
-                log.truncate(index)
-                return
+            is_suspect = any(leaf.covers(key) for key in keys) if keys else is_refusal(entry)
+            if any(leaf.was_given(key, stored) for key, stored in written):
+                # The applied index is saved late. The log is committed at least up to this entry.
+                suspects.clear()
+            elif is_suspect and leader_of_term(term_and_time(entry)[0]) == self.me:
+                suspects.append(index)
+        if suspects:
+            self.on_data_lost([partition])
+            log.truncate(suspects[0])
 
     def on_disconnected(self, member: int) -> None:
         """Tell the Raft groups that this node leads that the connection to a member has closed."""
