@@ -17,6 +17,7 @@ from botocore.config import Config
 
 import kvorum
 from tests.compatibility.make import extract
+from tests.compatibility.release_order import SUPPORTED
 from tests.support.fakes.dynamodb import index, table
 from tests.support.processes.runbooks import (
     EU,
@@ -45,6 +46,7 @@ RELEASES = Path(__file__).parents[1] / "compatibility" / "releases"
 FAILOVER = "failover.md"
 RESTORE = "restore.md"
 UPGRADE = "upgrade.md"
+NEW_VERSION = "0.4.0"  # The version to which that page upgrades.
 EXAMPLE_TIME = "2026-12-20 14:31:59"
 
 
@@ -110,12 +112,13 @@ def upgraded_nodes(site: Site) -> set[str]:
     return {name for name, text in software.items() if "+old" not in text}
 
 
-def test_rolling_upgrade_and_rollback_lose_no_write(tmp_path: Path) -> None:
+@pytest.mark.parametrize("release", SUPPORTED, ids=lambda release: release.name)
+def test_rolling_upgrade_and_rollback_lose_no_write(release: Path, tmp_path: Path) -> None:
     """The writes must be in the tables, in a continuous backup, and in a paused stream."""
-    extract(RELEASES / "0.2.0" / "source.tar.xz", tmp_path / "old")
+    extract(release / "source.tar.xz", tmp_path / "old")
     # Several builds share this version, so give the old one a version of its own.
     module = tmp_path / "old" / "kvorum" / "__init__.py"
-    module.write_text(module.read_text().replace('"0.2.0"', '"0.2.0+old"'))
+    module.write_text(module.read_text().replace(f'"{release.name}"', f'"{release.name}+old"'))
     serve_dynamodb = "--dynamodb 127.0.0.1:{port}"
     backup_service = "kvorum backup /backup --continuous"
     restore_points = []
@@ -133,7 +136,7 @@ def test_rolling_upgrade_and_rollback_lose_no_write(tmp_path: Path) -> None:
 
     with Site(tmp_path) as site, ExitStack() as clients:
         site.install("old", tmp_path / "old")
-        site.install("0.3.0")
+        site.install(NEW_VERSION)
         site.create_cluster(three_nodes("abc", 0), serve_dynamodb)
         site.run(WAIT_UNTIL_HEALTHY)
         url = add_user(site, "--admin 'dynamodb.*'")
@@ -164,7 +167,7 @@ def test_rolling_upgrade_and_rollback_lose_no_write(tmp_path: Path) -> None:
         assert sorted(paused.ids) == stored
 
         site.run("kvorum backup verify /backup")
-        site.run("ln -sfn /opt/kvorum-0.3.0 /opt/kvorum")
+        site.run(f"ln -sfn /opt/kvorum-{NEW_VERSION} /opt/kvorum")
         # The old release's service has recorded the first point, and the new one's the second.
         for name, (saved_keys, saved_ids, moment) in zip("xy", restore_points, strict=True):
             site.kill(*site.nodes)
@@ -175,16 +178,17 @@ def test_rolling_upgrade_and_rollback_lose_no_write(tmp_path: Path) -> None:
 
 
 def test_upgrade_that_stops_all_nodes_keeps_all_data(tmp_path: Path) -> None:
+    """Follows the procedure in ``deploy/early-builds.md``."""
     extract(RELEASES / "0.1.0.dev0+0199deb" / "source.tar.xz", tmp_path / "old")
     with Site(tmp_path) as site:
         site.install("old", tmp_path / "old")
-        site.install("0.3.0")
+        site.install(NEW_VERSION)
         site.create_cluster(three_nodes("abc", 0))
         # That release has no `status --check`, and refuses these commands until it is ready.
         for command in ("table create seats --resolution atomic", "put 12A ann --table seats"):
             site.run(f"until kvorum {command}; do ((SECONDS < {TIMEOUT_SECONDS})) || exit 1; done")
         site.follow(UPGRADE, "Prepare", skipping=[2, 5])  # Step 5 is for rolling upgrades.
-        site.follow(UPGRADE, "Upgrade with all nodes stopped")
+        site.follow(UPGRADE, "Upgrade each node")  # Each step runs on all three machines.
         site.follow(UPGRADE, "Finish")
         with site.connect(EU) as client:
             assert client.table("seats")["12A"] == b"ann"
