@@ -1,9 +1,8 @@
-"""Indexes that are added during an upgrade from 0.2.0, or during a rollback, have all items."""
+"""Indexes that are added during a rolling upgrade, or during a rollback, have all items."""
 
 import os
 from contextlib import closing
 from functools import partial
-from pathlib import Path
 from unittest.mock import patch
 
 import boto3
@@ -11,11 +10,11 @@ import pytest
 
 from tests.compatibility.features import ANY_LOGIN
 from tests.compatibility.make import extract
+from tests.compatibility.release_order import SUPPORTED
 from tests.support.fakes.dynamodb import defined, index, table
 from tests.support.processes.cluster import running_cluster
 
 pytestmark = pytest.mark.long
-RELEASE = Path(__file__).parents[2] / "compatibility" / "releases" / "0.2.0"
 
 
 def call(node, operation, **request):
@@ -25,8 +24,9 @@ def call(node, operation, **request):
         return getattr(client, operation)(**{"TableName": "people"} | request)
 
 
-def test_indexes_are_complete_during_a_rolling_upgrade_and_the_way_back(tmp_path):
-    extract(RELEASE / "source.tar.xz", tmp_path)
+@pytest.mark.parametrize("release", SUPPORTED, ids=lambda release: release.name)
+def test_indexes_are_complete_during_a_rolling_upgrade_and_the_way_back(release, tmp_path):
+    extract(release / "source.tar.xz", tmp_path)
     old, written, indexes = set("abc"), [], []
 
     def start_release(name, start, *arguments):
