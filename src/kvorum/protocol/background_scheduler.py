@@ -14,10 +14,11 @@ make requests queue up:
   always busy. Tasks may therefore fill the loop's time up to ``BUSY_MAX``. Waiting for a core
   within an iteration counts as busy, so the share also shrinks on an overloaded machine.
 - **For a disk, the network or a peer.** These queues show only in the latency of requests. Its
-  target is half of ``background_latency_limit_ms``, because the node sees only part of the latency
-  that a client sees. The share is halved if a tenth of the requests exceed the target, and take
-  twice as long as they did with hardly any background work. Requests that are slow anyway, such as
-  large batches, thus do not reduce the share, because that would not help them.
+  99th percentile should stay below half of ``background_latency_limit_ms``, because the node sees
+  only part of the latency that a client sees. The target for the 90th percentile is half of that
+  again. The share is halved if a tenth of the requests exceed the target, and take twice as long
+  as they did with hardly any background work. Requests that are slow anyway, such as large batches,
+  thus do not reduce the share, because that would not help them.
 
 **Bounds.** The settings ``background_share_*`` bound the result. The maximum is higher while the
 node serves no get or put, neither as a coordinator nor as a replica. The first request ends that at
@@ -71,6 +72,9 @@ QUIET_US: Final = 500_000  # After this time without requests, the node is idle.
 RESTART_US: Final = 1_000_000
 BOTTLENECK_US: Final = 2_000_000  # How long a bottleneck is reported after it was last observed.
 SAMPLE_WINDOW_MIN_US: Final = 500_000  # Latency is evaluated at most this often.
+# Latency counts as undisturbed after this time at the minimum share. The other nodes' work delays
+# this node's requests too, and they need as long to reduce their shares.
+SETTLE_US: Final = 4 * SAMPLE_WINDOW_MIN_US
 SAMPLES_MIN: Final = 50  # Number of latency samples needed to estimate the 99th percentile.
 # After this time, the 99th percentile latency is estimated even if there are fewer than
 # ``SAMPLES_MIN`` samples.
@@ -133,7 +137,7 @@ class BackgroundScheduler:
     def __init__(self, shared: SharedState) -> None:
         self._shared = shared
         env, config = shared.env, shared.config
-        self._target = config.background_latency_limit_ms * 1000 // 2
+        self._target = config.background_latency_limit_ms * 1000 // 4
         self._usual_floor = config.background_share_min_percent * FULL_SHARE // 100
         self._share_max = config.background_share_max_percent * FULL_SHARE // 100
         moves_floor = config.background_share_moves_percent * FULL_SHARE // 100
@@ -159,6 +163,8 @@ class BackgroundScheduler:
         self._gathered_since, self._used_before_samples = env.now, 0
         # The 90th percentile latency of the last period with hardly any background work.
         self._undisturbed_p90 = 0
+        # When a period with more than the minimum of background work last ended.
+        self._disturbed_at = env.now - SETTLE_US
         self._share_for_latency = self._share_max  # The largest share that the latency allows.
         self.share = self._share_max  # The current budget, in thousandths of the node's time.
         # The 99th percentile request latency when the budget was last adjusted, or -1 if there were
@@ -171,8 +177,8 @@ class BackgroundScheduler:
         self._charged = 0
         # The sum of ``spent`` and ``_charged`` when the background budget was last adjusted.
         self._used_at_adjustment = 0
-        # ``Environment.busy_us`` and the result of ``_served`` at the same time.
-        self._busy_at_adjustment = self._served_at_adjustment = 0
+        # ``Environment.busy_us``, the CPU time and the result of ``_served`` at the same time.
+        self._busy_at_adjustment = self._cpu_at_adjustment = self._served_at_adjustment = 0
         self._has_requests_until = env.now + QUIET_US
         self._bottleneck, self._bottleneck_until = Bottleneck.SHARE, env.now
 
@@ -329,7 +335,10 @@ class BackgroundScheduler:
         window_us = SAMPLE_WINDOW_MIN_US if len(env.latencies) >= SAMPLES_MIN else SAMPLE_WINDOW_US
         if now - self._gathered_since >= window_us:
             self._evaluate_latencies(now)
-        is_busy = 2 * (busy - used) > FULL_SHARE
+        # The wait for a core does not count here, because the move itself may have caused it.
+        cpu_us = env.cpu_time()
+        running = busy if cpu_us < 0 else (cpu_us - self._cpu_at_adjustment) * FULL_SHARE // elapsed
+        is_busy = 2 * (running - used) > FULL_SHARE
         self._floor = self._moves_floor if self.is_moving and is_busy else self._usual_floor
         if now < self._has_requests_until:
             # Scaling also accounts for the time that tasks take without being charged for it.
@@ -339,7 +348,7 @@ class BackgroundScheduler:
         else:
             self.share = self._ceiling = self._idle_share
         self._adjusted_at, self._is_running = now, True
-        self._used_at_adjustment = self.used
+        self._used_at_adjustment, self._cpu_at_adjustment = self.used, cpu_us
         self._busy_at_adjustment, self._served_at_adjustment = env.busy_us, self._served()
 
     def _note_bottleneck(self, now: int, busy: int, used: int) -> None:
@@ -362,8 +371,12 @@ class BackgroundScheduler:
         self.p99 = latencies[len(latencies) * 99 // 100] if latencies else -1
         p90 = latencies[len(latencies) * 9 // 10] if latencies else 0
         used = (self.used - self._used_before_samples) * FULL_SHARE // (now - self._gathered_since)
-        if latencies and (used <= self._usual_floor or self.share == self._usual_floor):
+        if used > self._usual_floor and self.share > self._usual_floor:
+            self._disturbed_at = now
+        elif latencies and now - self._disturbed_at >= SETTLE_US:
             self._undisturbed_p90 = p90
+        if latencies and p90 < self._undisturbed_p90:  # The slow requests have ended.
+            self._undisturbed_p90 = (self._undisturbed_p90 + p90) // 2
         tolerated = max(self._target, 2 * self._undisturbed_p90)
         if p90 > tolerated:
             self._share_for_latency = max(min(self.share, self._share_max) // 2, self._usual_floor)

@@ -389,8 +389,9 @@ def count_duration(counts: OperationCounts, took: int) -> None:
 
 def record_latency(env: Environment, took: int) -> None:
     """Record a request's latency, so that background work can back off when requests are slow."""
-    if len(env.latencies) < LATENCIES_KEPT:
-        env.latencies.append(took)
+    if len(env.latencies) >= LATENCIES_KEPT:
+        del env.latencies[: LATENCIES_KEPT // 2]
+    env.latencies.append(took)
 
 
 def first_request_number(env: Environment) -> int:

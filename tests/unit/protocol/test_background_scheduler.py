@@ -7,19 +7,19 @@ from kvorum.protocol.background_scheduler import (
     BUSY_MAX,
     FULL_SHARE,
     IDLE_STEP_UNITS_MAX,
+    SETTLE_US,
     STEP_UNITS_MAX,
     BackgroundScheduler,
     Task,
 )
+from kvorum.protocol.environment import LATENCIES_KEPT, record_latency
 from kvorum.wire.messages import Bottleneck
 from tests.support.fakes.recording import RecordingEnvironment, core_on
 
 SECOND = 1_000_000
 HALF_SECOND = SECOND // 2
 LATENCY_LIMIT_US = NodeConfig().background_latency_limit_ms * 1000
-TARGET_LATENCY_US = (
-    LATENCY_LIMIT_US // 2
-)  # A node measures only a little more than half of the latency that clients see.
+TARGET_LATENCY_US = LATENCY_LIMIT_US // 4  # For the 90th percentile, as the node measures it.
 LOW_LATENCY_US = TARGET_LATENCY_US // 2
 MIN_SHARE = NodeConfig().background_share_min_percent * FULL_SHARE // 100
 MAX_SHARE = NodeConfig().background_share_max_percent * FULL_SHARE // 100
@@ -194,16 +194,42 @@ def test_work_slows_down_if_it_pushes_latency_above_the_target(limit_ms: int):
     scenario = busy_with_requests(background_latency_limit_ms=limit_ms)
     shares = []
     for _ in range(500):
-        scenario.run(10_000, 100 * scenario.background.share)
+        scenario.run(10_000, 50 * scenario.background.share)
         shares.append(scenario.background.share)
-    assert {*shares[200:]} == {MAX_SHARE if limit_ms == 1000 else TARGET_LATENCY_US // 100}
+    assert {*shares[200:]} == {MAX_SHARE if limit_ms == 1000 else TARGET_LATENCY_US // 50}
+
+
+def test_earlier_slow_requests_do_not_excuse_the_delay_that_work_causes():
+    scenario = busy_with_requests(10 * LATENCY_LIMIT_US)
+    scenario.run(5 * SECOND, LOW_LATENCY_US)
+    assert scenario.background.share == MAX_SHARE
+    scenario.run(2 * SECOND, LATENCY_LIMIT_US)
+    assert scenario.background.share == MIN_SHARE
+
+
+def test_work_that_begins_after_a_pause_sees_the_latest_requests():
+    scenario = SchedulerScenario()
+    for took in [LATENCY_LIMIT_US] * LATENCIES_KEPT + [LOW_LATENCY_US] * LATENCIES_KEPT:
+        record_latency(scenario.env, took)
+    assert len(scenario.env.latencies) <= LATENCIES_KEPT
+    scenario.run(SECOND)
+    scenario.background.wake(FixedWork(10**6))
+    scenario.run(1_000)
+    assert scenario.background.p99 == LOW_LATENCY_US
+
+
+def test_delay_from_the_work_of_other_nodes_is_not_taken_for_the_usual_latency():
+    scenario = busy_with_requests()
+    scenario.run(SECOND, LOW_LATENCY_US)
+    scenario.run(3 * SECOND, LATENCY_LIMIT_US)
+    assert scenario.background.share == MIN_SHARE
 
 
 def test_share_recovers_if_slowing_down_does_not_lower_the_latency():
     scenario = busy_with_requests()
     scenario.run(SECOND, LOW_LATENCY_US)
     shares = []
-    for _ in range(10):
+    for _ in range(10 + SETTLE_US // HALF_SECOND):
         scenario.run(HALF_SECOND, 10 * LATENCY_LIMIT_US)
         shares.append(scenario.background.share)
     assert MIN_SHARE in shares
@@ -257,9 +283,16 @@ def test_measured_time_limits_the_steps_and_the_share_even_after_a_late_iteratio
     assert max(scenario.slices) <= 1_100
 
 
-def test_move_gets_its_share_although_iterations_are_long(monkeypatch):
+@pytest.mark.parametrize(
+    ("running_percent", "least", "most"), [(100, 0.27, 0.33), (20, 0.03, 0.06)]
+)
+def test_move_gets_its_share_if_requests_use_the_core(monkeypatch, running_percent, least, most):
+    """A node that mostly waits for a core gets only the usual minimum."""
     scenario, task = SchedulerScenario(), FixedWork(10**9, step_cost=200)
-    monkeypatch.setattr(scenario.env, "cpu_time", lambda: 10**9 - task.left)
+    env = scenario.env
+    monkeypatch.setattr(
+        env, "cpu_time", lambda: 10**9 - task.left + env.busy_us * running_percent // 100
+    )
     scenario.background.wake(task)
 
     def share_when_saturated() -> float:
@@ -272,7 +305,7 @@ def test_move_gets_its_share_although_iterations_are_long(monkeypatch):
         return (scenario.background.spent - before) / (15 * SECOND)
 
     scenario.background.is_moving = True
-    assert 0.27 < share_when_saturated() < 0.33
+    assert least < share_when_saturated() < most
     scenario.background.is_moving = False
     assert share_when_saturated() < 0.06
 
