@@ -117,8 +117,12 @@ def kvorum_dynamodb_session(_kvorum_dynamodb_node: "DynamoDB") -> Iterator["Dyna
 
 @pytest.fixture(autouse=True)
 def _kvorum_dynamodb_implied(request: pytest.FixtureRequest) -> None:
-    """Add the fixture to a test that has only the strict marker or a longer-lived fixture."""
-    if SESSION_FIXTURE in request.fixturenames or request.node.get_closest_marker("kvorum_strict"):
+    """Set up the fixture before a test's other fixtures, which could otherwise reach AWS.
+
+    A test that has only the strict marker or a longer-lived fixture gets it too.
+    """
+    is_requested = not {"kvorum_dynamodb", SESSION_FIXTURE}.isdisjoint(request.fixturenames)
+    if is_requested or request.node.get_closest_marker("kvorum_strict"):
         request.getfixturevalue("kvorum_dynamodb")
 
 

@@ -109,6 +109,17 @@ def test_client_from_import_time_reaches_the_node(kvorum_dynamodb):
     assert os.environ["NO_PROXY"] == "internal.example,127.0.0.1"
     assert client.list_tables()["TableNames"] == []
 """
+EARLIER_FIXTURE = """
+import os
+import pytest
+
+@pytest.fixture
+def endpoint():
+    return os.environ.get("AWS_ENDPOINT_URL_DYNAMODB")
+
+def test_order(endpoint, kvorum_dynamodb):
+    assert endpoint == kvorum_dynamodb.endpoint_url
+"""
 
 
 def run_pytest(folder, files, *options, **variables):
@@ -161,3 +172,7 @@ def test_example_of_the_manual_fails_only_in_strict_mode_with_the_explanation_sh
     marked = "import pytest\npytestmark = pytest.mark.kvorum_strict\n"
     output = run_pytest(tmp_path, {"test_marked.py": marked + example, "test_plain.py": example})
     assert_mentions(output, explanation.strip(), "FAILED test_marked.py", "1 failed, 1 passed")
+
+
+def test_fixture_that_is_named_first_still_reaches_the_node(tmp_path):
+    assert "1 passed" in run_pytest(tmp_path, {"test_order.py": EARLIER_FIXTURE})
