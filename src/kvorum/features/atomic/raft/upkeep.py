@@ -30,8 +30,8 @@ class LogUpkeep:
     """Checks this node's active Raft logs in batches."""
 
     __slots__ = (
-        "_check_queue", "_core", "_elections", "_env", "_groups", "_resting", "_transfer",
-        "_wake_ups",
+        "_check_queue", "_core", "_elections", "_env", "_groups", "_requested_elections",
+        "_resting", "_transfer", "_wake_ups",
     )  # fmt: skip
 
     def __init__(
@@ -48,6 +48,8 @@ class LogUpkeep:
         self._wake_ups: list[tuple[int, int]] = []
         # The partitions that the current periodic check has not reached yet.
         self._check_queue: deque[int] = deque()
+        # The number of elections that the checks have asked other nodes to start.
+        self._requested_elections = 0
 
     def check_logs(self) -> None:
         """Run the periodic check: compact logs, and start elections where a leader is needed.
@@ -106,13 +108,14 @@ class LogUpkeep:
     def _check_next_batch(self) -> None:
         groups = self._groups
         counters = self._env.counters
-        limit = counters.log_claims + ELECTIONS_PER_CHECK
+        limit = counters.log_claims + self._requested_elections + ELECTIONS_PER_CHECK
         least_budget = groups.retention.count_budget - COUNTED_PER_CHECK
         for _ in range(self._count_checkable()):
             partition = self._check_queue.popleft()
             if partition in groups.active_logs:
                 self._check_log(partition)
-            if counters.log_claims >= limit or groups.retention.count_budget <= least_budget:
+            elections = counters.log_claims + self._requested_elections
+            if elections >= limit or groups.retention.count_budget <= least_budget:
                 break
         if self._check_queue:
             self._core.timers.at(self._env.now + CHECK_PAUSE_US, self._check_next_batch)
@@ -151,11 +154,13 @@ class LogUpkeep:
         elif self._needs_leader(log):
             leader_id = groups.reachable_leader(log)
             if leader_id == NO_LEADER_ID:
-                if (
-                    not has_just_moved
-                    or groups.primary_region.preferred_leader(partition) == core.me
-                ):
+                preferred = groups.primary_region.preferred_leader(partition)
+                if not has_just_moved or preferred == core.me:
                     self._elections.campaign(log)
+                elif core.ring.is_settled(partition):
+                    # The preferred leader's own log may not show that an election is needed.
+                    self._env.send(preferred, RaftWakeUp(partition))
+                    self._requested_elections += 1
                 if not has_just_moved and groups.is_future_owner(partition, core.me):
                     # A former owner may have the only log, and cannot campaign. Announce the log
                     # again, because the owners may not have known of the move the first time.
