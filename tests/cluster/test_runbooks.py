@@ -54,7 +54,7 @@ EXAMPLE_TIME = "2026-12-20 14:31:59"
 def site(tmp_path: Path) -> Iterator[Site]:
     """A site on which today's release is installed."""
     with Site(tmp_path) as machines:
-        machines.install("0.3.0")
+        machines.install(NEW_VERSION)
         yield machines
 
 

@@ -38,7 +38,7 @@ ADD_USER = "kvorum user add shop --write default --monitor"
 def site(tmp_path: Path) -> Iterator[Site]:
     """A site on which today's release is installed."""
     with Site(tmp_path) as machines:
-        machines.install("0.3.0")
+        machines.install("0.4.0")
         yield machines
 
 

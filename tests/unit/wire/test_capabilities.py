@@ -52,7 +52,7 @@ def test_node_announces_its_handlers_and_the_flags_that_older_releases_read() ->
     assert unset == ["dynamodb"]
 
 
-@pytest.mark.parametrize("version", ["0.2.0.dev0", "0.2.0", "0.2.1.dev0", "0.3.0"])
+@pytest.mark.parametrize("version", ["0.2.0.dev0", "0.2.0", "0.2.1.dev0", "0.3.0", "0.4.0"])
 @pytest.mark.parametrize("has_fields", [False, True])
 def test_nodes_are_supported_from_version_0_2_0(version: str, has_fields: bool) -> None:
     software = f"kvorum {version} (compiled)"
