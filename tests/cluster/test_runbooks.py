@@ -17,7 +17,7 @@ from botocore.config import Config
 
 import kvorum
 from tests.compatibility.make import extract
-from tests.compatibility.release_order import SUPPORTED
+from tests.compatibility.release_order import EARLIER_SUPPORTED
 from tests.support.fakes.dynamodb import index, table
 from tests.support.processes.runbooks import (
     EU,
@@ -112,7 +112,7 @@ def upgraded_nodes(site: Site) -> set[str]:
     return {name for name, text in software.items() if "+old" not in text}
 
 
-@pytest.mark.parametrize("release", SUPPORTED, ids=lambda release: release.name)
+@pytest.mark.parametrize("release", EARLIER_SUPPORTED, ids=lambda release: release.name)
 def test_rolling_upgrade_and_rollback_lose_no_write(release: Path, tmp_path: Path) -> None:
     """The writes must be in the tables, in a continuous backup, and in a paused stream."""
     extract(release / "source.tar.xz", tmp_path / "old")

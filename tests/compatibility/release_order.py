@@ -15,6 +15,8 @@ and remove the marked code. The following must stay:
 
 from pathlib import Path
 
+from kvorum import __version__
+
 # Oldest first. The names cannot be sorted, because some differ only in a commit hash.
 NAMES = (
     "0.1.0.dev0",
@@ -24,6 +26,7 @@ NAMES = (
     "0.2.0.dev0+4d77673",
     "0.2.0",
     "0.3.0",
+    "0.4.0",
 )
 # The first release that stores a summary of the records with each flush.
 FIRST_WITH_SUMMARY = "0.2.0.dev0+4a426a3"
@@ -33,6 +36,8 @@ FIRST_SUPPORTED = "0.2.0"
 RELEASES = [Path(__file__).parent / "releases" / name for name in NAMES]
 UNSUPPORTED = RELEASES[: NAMES.index(FIRST_SUPPORTED)]
 SUPPORTED = RELEASES[NAMES.index(FIRST_SUPPORTED) :]
+# The supported releases from which users upgrade to the current version.
+EARLIER_SUPPORTED = [release for release in SUPPORTED if release.name != __version__]
 # The release with which tests of rolling upgrades start.
 PREVIOUS = SUPPORTED[0]
 

@@ -69,6 +69,8 @@ def use_commands(shell: CommandLine, cluster: RunningCluster, offered: Promises)
         use_top_and_backup_history(shell, ask)
     if "kvorum secure require-proof" in offered:
         use_proof_and_space_options(shell)
+    if "--strict" in offered.get("kvorum dynamodb", ()):
+        use_escapes_and_strict_mode(shell, ask)
     start_nodes(shell, cluster)
 
 
@@ -530,6 +532,21 @@ def use_proof_and_space_options(shell: CommandLine) -> None:
         ("simulate", "--space", "--help"),
     ):
         result = shell.run(*words)
+        assert result.code == 0, (words, result)
+
+
+def use_escapes_and_strict_mode(shell: CommandLine, ask: Any) -> None:
+    """Import quotes that are escaped in each way, and parse the options of slow commands."""
+    for escape, cell in (("double", '"a ""b"""'), ("backslash", r'"a \"b\""')):
+        file = shell.folder / f"{escape}.csv"
+        file.write_text(f"id,text\n{escape},{cell}\n")
+        ask("import", str(file), "--key", "id", "--value", "text", "--escape", escape)
+        assert ask("get", escape)["values"][0]["text"] == 'a "b"'
+    for words in (
+        ("dynamodb", "--strict", "--without", "stale-reads"),
+        ("simulate", "--scale-durations"),
+    ):
+        result = shell.run(*words, "--help")
         assert result.code == 0, (words, result)
 
 

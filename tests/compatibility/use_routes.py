@@ -319,6 +319,9 @@ def use_administration_port(api: Api, offered: Promises) -> None:
         "/data.js",
     ):
         assert api.ask(f"GET {path}").body
+    if "200 .moves.limited_by" in offered["GET /api/status"]:
+        node = api.ask("GET /api/status").json()["nodes"]["a"]
+        assert {"transfer_rate", "transfer_limit"} <= node.keys()
     assert b"kvorum_puts_total" in api.ask("GET /metrics").body
     api.ask("GET /api/events", query={"after": "0"})
     api.ask("GET /api/history", query={"after": "0"})

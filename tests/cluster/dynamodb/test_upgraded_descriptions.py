@@ -10,7 +10,7 @@ import pytest
 
 from tests.compatibility.features import ANY_LOGIN
 from tests.compatibility.make import extract
-from tests.compatibility.release_order import SUPPORTED
+from tests.compatibility.release_order import EARLIER_SUPPORTED
 from tests.support.fakes.dynamodb import defined, index, table
 from tests.support.processes.cluster import running_cluster
 
@@ -24,7 +24,7 @@ def call(node, operation, **request):
         return getattr(client, operation)(**{"TableName": "people"} | request)
 
 
-@pytest.mark.parametrize("release", SUPPORTED, ids=lambda release: release.name)
+@pytest.mark.parametrize("release", EARLIER_SUPPORTED, ids=lambda release: release.name)
 def test_indexes_are_complete_during_a_rolling_upgrade_and_the_way_back(release, tmp_path):
     extract(release / "source.tar.xz", tmp_path)
     old, written, indexes = set("abc"), [], []

@@ -11,7 +11,7 @@ import pytest
 import kvorum
 from tests.compatibility.features import ANY_LOGIN
 from tests.compatibility.make import extract
-from tests.compatibility.release_order import SUPPORTED
+from tests.compatibility.release_order import EARLIER_SUPPORTED
 from tests.support.fakes.dynamodb import index, table
 from tests.support.processes.cluster import running_cluster
 
@@ -80,7 +80,7 @@ def check_native_range(node, key):
             assert [row.sort_key for row in jobs.range(key, reverse=reverse)] == [b"080"]
 
 
-@pytest.mark.parametrize("release", SUPPORTED, ids=lambda release: release.name)
+@pytest.mark.parametrize("release", EARLIER_SUPPORTED, ids=lambda release: release.name)
 def test_reads_are_correct_on_every_node_during_a_rolling_upgrade(release, tmp_path):
     extract(release / "source.tar.xz", tmp_path)
     old = set("abc")
