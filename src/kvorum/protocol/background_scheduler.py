@@ -74,7 +74,7 @@ BOTTLENECK_US: Final = 2_000_000  # How long a bottleneck is reported after it w
 SAMPLE_WINDOW_MIN_US: Final = 500_000  # Latency is evaluated at most this often.
 # Latency counts as undisturbed after this time at the minimum share. The other nodes' work delays
 # this node's requests too, and they need as long to reduce their shares.
-SETTLE_US: Final = 4 * SAMPLE_WINDOW_MIN_US
+SETTLE_US: Final = 2 * SAMPLE_WINDOW_MIN_US
 SAMPLES_MIN: Final = 50  # Number of latency samples needed to estimate the 99th percentile.
 # After this time, the 99th percentile latency is estimated even if there are fewer than
 # ``SAMPLES_MIN`` samples.
@@ -161,7 +161,8 @@ class BackgroundScheduler:
         self._adjusted_at = env.now
         # When the first of the current latency samples could be taken, and ``used`` at that time.
         self._gathered_since, self._used_before_samples = env.now, 0
-        # The 90th percentile latency of the last period with hardly any background work.
+        # The 90th percentile latency of the last period with hardly any background work, or 0 if
+        # there has been no such period yet.
         self._undisturbed_p90 = 0
         # When a period with more than the minimum of background work last ended.
         self._disturbed_at = env.now - SETTLE_US
@@ -373,12 +374,14 @@ class BackgroundScheduler:
         used = (self.used - self._used_before_samples) * FULL_SHARE // (now - self._gathered_since)
         if used > self._usual_floor and self.share > self._usual_floor:
             self._disturbed_at = now
-        elif latencies and now - self._disturbed_at >= SETTLE_US:
+        elif latencies and (now - self._disturbed_at >= SETTLE_US or not self._undisturbed_p90):
             self._undisturbed_p90 = p90
-        if latencies and p90 < self._undisturbed_p90:  # The slow requests have ended.
-            self._undisturbed_p90 = (self._undisturbed_p90 + p90) // 2
+        if latencies and 2 * p90 < self._undisturbed_p90:
+            self._undisturbed_p90 = p90  # The slow requests have ended.
         tolerated = max(self._target, 2 * self._undisturbed_p90)
-        if p90 > tolerated:
+        if p90 > tolerated and not self._undisturbed_p90:
+            self._share_for_latency = self._usual_floor  # Find out how slow requests are anyway.
+        elif p90 > tolerated:
             self._share_for_latency = max(min(self.share, self._share_max) // 2, self._usual_floor)
         elif 4 * p90 <= 3 * tolerated:
             self._share_for_latency = min(2 * self._share_for_latency, self._share_max)

@@ -218,10 +218,17 @@ def test_work_that_begins_after_a_pause_sees_the_latest_requests():
     assert scenario.background.p99 == LOW_LATENCY_US
 
 
+def test_new_node_soon_learns_that_requests_are_slow_anyway():
+    scenario = SchedulerScenario()
+    scenario.background.wake(FixedWork(10**12, step_cost=50))
+    scenario.run(3 * SECOND, 10 * LATENCY_LIMIT_US)
+    assert scenario.background.share == MAX_SHARE
+
+
 def test_delay_from_the_work_of_other_nodes_is_not_taken_for_the_usual_latency():
     scenario = busy_with_requests()
     scenario.run(SECOND, LOW_LATENCY_US)
-    scenario.run(3 * SECOND, LATENCY_LIMIT_US)
+    scenario.run(3 * HALF_SECOND + SETTLE_US - 100_000, LATENCY_LIMIT_US)
     assert scenario.background.share == MIN_SHARE
 
 

@@ -95,9 +95,8 @@ BULK_LEAVES_ACCEPTED_MAX: Final = 8192
 # Listing more would block the event loop for milliseconds.
 BULK_LEAVES_SENT_MAX: Final = 1024
 # A bulk transfer of records is limited to the amount of background work that the node's budget
-# allows in this time. If one round trip takes longer, the round-trip time is used. Requests
-# wait while the records of one response are stored, so this time must be short.
-BULK_BUDGET_US: Final = 8_000
+# allows in this time. If one round trip takes longer, the round-trip time is used.
+BULK_BUDGET_US: Final = 20_000
 # If responses are slow, because of the network or a busy machine, a few large queries are faster
 # than many small ones.
 # Maximum factor by which a query's limits on Merkle leaves and keys are multiplied.
@@ -413,10 +412,11 @@ class MerkleDiff:
 
         Partitions whose ``position`` is below ``since`` are omitted.
         """
+        first, count, reached = self._first, self._reader.partition_of(LEAVES), self.reached
         return [
             partition
             for partition in partitions
-            if since <= self.position(partition) < self.reached and partition not in self.uncertain
+            if since <= (partition - first) % count < reached and partition not in self.uncertain
         ]
 
     def work_for(self, allowance: int) -> int:
