@@ -73,13 +73,15 @@ def test_long_move_reports_true_sizes_and_estimates():
         check_size()
         statuses = {process.node.name: process.node.status(0) for process in world.running}
         moves = moves_of(world.ring.topology, statuses)
+        if moves.coming:
+            last_seen_moving = world.schedule.now / 1e6
         if moves.receiving and moves.seconds:
             estimates.append((world.schedule.now / 1e6, moves.seconds))
             assert_mentions(moves_text(moves), "left, limited by the")
         cluster.sleep(0.5)
-    (middle_at, middle), (last_at, last) = estimates[len(estimates) // 2], estimates[-1]
+    middle_at, middle = estimates[len(estimates) // 2]
     assert middle > 3
-    assert middle == pytest.approx(last_at + last - middle_at, rel=0.5)
+    assert middle == pytest.approx(last_seen_moving - middle_at, rel=0.5)
 
     decommission(world, world.machines[4])
     while not cluster.has_settled(3):
