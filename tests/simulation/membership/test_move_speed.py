@@ -64,7 +64,7 @@ def test_long_move_reports_true_sizes_and_estimates():
         [(_, records, _)] = counter.sizes_of(
             [world.process(1).node.registry.live(DEFAULT_TABLE_ID)]
         )
-        assert records == pytest.approx(RECORDS, rel=0.04)
+        assert records == pytest.approx(RECORDS + len(cluster.puts), rel=0.04)
 
     add_member(world)
     cluster.sleep(2)
