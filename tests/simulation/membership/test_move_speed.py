@@ -4,9 +4,11 @@ from typing import Final
 
 import pytest
 
+import kvorum
 from kvorum.admin.rebalance_progress import moves_of, moves_text
 from kvorum.model.tables import DEFAULT_TABLE_ID
 from kvorum.simulator.faults.membership_changes import add_member, decommission
+from kvorum.testing import Cluster
 from tests.support.mentions import assert_mentions
 from tests.support.moves import MovingCluster, count_queries
 
@@ -27,6 +29,24 @@ def test_writes_do_not_slow_down_moves(per_second, batch):
     cluster.keep_writing(per_second, batch)
     cluster.sleep(1)
     assert max(cluster.refill(), cluster.join(), cluster.leave()) < 2
+
+
+def test_forwarded_atomic_writes_need_no_retry_during_moves():
+    """The DynamoDB API would pass an unknown outcome on to its caller as an error."""
+    with Cluster(seed=1) as nodes, kvorum.connect(nodes.address("a"), only_given=True) as client:
+        client.create_table("seats", resolution="atomic")
+        world, seats = nodes._world, client.table("seats")
+
+        def write_until(has_moved):
+            while not has_moved():
+                seats.put_many({f"seat {number}": b"taken" for number in range(20)})
+
+        add_member(world)
+        write_until(lambda: world.ring.is_stable and world.ring.partitions_of(4))
+        decommission(world, world.machines[4])
+        write_until(lambda: len(world.running) == 3)
+        assert world.process(1).env.counters.forwarded > 0
+        assert [process.env.counters.puts_unknown for process in world.running] == [0, 0, 0]
 
 
 def test_leave_does_not_wait_for_routine_diffs():

@@ -370,7 +370,12 @@ class AtomicRequests(TableKind):
                 self._hand_over(request)
             else:
                 self._wait_for_leader(request, log)
-        elif flags & FORWARDED and (groups.primary_region.is_here or is_relayed(request.payload)):
+        elif flags & FORWARDED and (
+            # A put from this node's log goes on to the new leader, which knows its outcome.
+            not request.may_be_written
+            if groups.primary_region.is_here
+            else is_relayed(request.payload)
+        ):
             self._fail(request, NOT_OWNER, "this node does not own the key's partition")
         elif not groups.primary_region.is_here:
             order = groups.primary_region.route(partition)
