@@ -404,17 +404,21 @@ class InvariantChecker:
         for copy in history.held_before(started_at, found.replicas):
             if not (known | reaped) & copy.version.bit:
                 self._world.fail_unless(
-                    self._still_a_hint(copy, found),
+                    self._is_catching_up(copy, found),
                     name,
                     f"stale: a get of {name} at {found.replicas} misses {copy.version.write.text}, "
                     f"which {copy.machine.name} holds",
                 )
 
-    def _still_a_hint(self, copy: AcknowledgedCopy, found: Found) -> Exemption | None:
-        """A new owner may still store its copy as a hint, if the get says that it is incomplete."""
+    def _is_catching_up(self, copy: AcknowledgedCopy, found: Found) -> Exemption | None:
+        """Excuse an owner that is catching up, if the get says that it is incomplete.
+
+        A new owner may still store its copy as a hint. A damaged node may have lost its copy.
+        """
         admitted = found.may_miss_acknowledged or found.fallback_read
         is_new_owner = copy.machine.took_over(copy.version.write.key, copy.taken_at)
-        return Exemption.STALE_READ.when(admitted and is_new_owner)
+        is_damaged = copy.machine.repair.report.is_in_place
+        return Exemption.STALE_READ.when(admitted and (is_new_owner or is_damaged))
 
     def check_omitted_keys(
         self,
@@ -555,7 +559,7 @@ class InvariantChecker:
                 and not history.reaped_since(started_at) & copy.version.bit
             ):
                 self._world.fail_unless(
-                    self._still_a_hint(copy, found),
+                    self._is_catching_up(copy, found),
                     name,
                     f"stale: a get of {name} at {found.replicas} returned an older value than "
                     f"{copy.version.write.text}, which {copy.machine.name} holds",
