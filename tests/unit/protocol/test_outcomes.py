@@ -31,7 +31,7 @@ from kvorum.wire.client_frames import (
     refused_frame_with_value,
     unknown_frame,
 )
-from tests.support.fakes.recording import OneNode, Unknown
+from tests.support.fakes.recording import OneNode
 from tests.support.fakes.wired_nodes import Cluster
 from tests.unit.features.atomic.raft.test_primary_region import SEATS, cut_off, in_us
 from tests.unit.protocol.requests.test_forward import foreign_key
@@ -78,7 +78,7 @@ def test_success_and_conflict_are_never_downgraded_to_an_unknown_outcome(frame: 
     assert allowing_for_write(frame) == frame
 
 
-def test_deposed_leader_does_not_refuse_a_write_that_is_already_in_its_log() -> None:
+def test_deposed_leader_passes_on_a_write_that_is_already_in_its_log() -> None:
     cluster = Cluster()
     table = cluster.create("seats", resolution="atomic")
     cluster[1].put(table=table, sloppy=DEFAULT)
@@ -90,7 +90,9 @@ def test_deposed_leader_does_not_refuse_a_write_that_is_already_in_its_log() -> 
     groups.primary_region.owned = [-1] * leader.ring.partitions
     groups.step_down(raft_leader.log)
     assert partition not in groups.leaders
-    assert isinstance(leader.client.outcome(), Unknown)
+    wait_for_response(cluster, leader.node.me)
+    assert leader.client.stored().w == 2
+    assert leader.env.counters.forwarded > 0
 
 
 @pytest.mark.parametrize("resolution", ["siblings", "atomic"])
