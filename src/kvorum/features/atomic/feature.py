@@ -31,9 +31,9 @@ from kvorum.features.atomic.requests import AtomicRequests
 from kvorum.features.atomic.waiting_feeds import WaitingFeeds
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import TableSettings
+from kvorum.model.wrong_leaf import WrongLeaf
 from kvorum.overrides import override
 from kvorum.protocol.core import Core
-from kvorum.protocol.damage.wrong_leaf import WrongLeaf
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import BatchHandler, Feature, MessageHandler, TableKind
 from kvorum.protocol.request_handlers import RequestHandler, readers

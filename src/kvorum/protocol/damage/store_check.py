@@ -24,8 +24,8 @@ from typing import Final
 
 from kvorum.model.keyspace import SPACE_RAFT_STATE
 from kvorum.model.merkle import LEAVES, entry_hash, leaf_of, leaf_start
+from kvorum.model.wrong_leaf import WrongLeaf
 from kvorum.protocol.core import Core
-from kvorum.protocol.damage.wrong_leaf import WrongLeaf
 from kvorum.protocol.members.refills import is_only_owner
 from kvorum.protocol.replicas.partition_state import FIRST_GENERATION
 from kvorum.protocol.replicas.scanner import Scanner

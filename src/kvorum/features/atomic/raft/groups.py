@@ -45,8 +45,8 @@ from kvorum.features.atomic.raft.primary_region import PrimaryRegion
 from kvorum.features.atomic.raft.retention import Retention
 from kvorum.features.atomic.raft.unread_changes import UnreadChanges
 from kvorum.model.keyspace import SPACE_RAFT_STATE
+from kvorum.model.wrong_leaf import WrongLeaf
 from kvorum.protocol.core import Core
-from kvorum.protocol.damage.wrong_leaf import WrongLeaf
 from kvorum.protocol.replicas.partition_state import ReplicaRole
 from kvorum.storage.prefetch import Wait
 from kvorum.wire.batch_client import OVERDUE

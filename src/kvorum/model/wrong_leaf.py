@@ -1,13 +1,12 @@
 """What a Merkle leaf's hash still proves after the engine has lost or altered its records."""
 
 from kvorum.model.merkle import entry_hash, leaf_of
-from kvorum.storage.engine import Rows
 
 
 class WrongLeaf:
     """A leaf whose hash is right, together with the rows that the damaged engine returns for it."""
 
-    def __init__(self, number: int, expected_hash: int, rows: Rows) -> None:
+    def __init__(self, number: int, expected_hash: int, rows: list[tuple[bytes, bytes]]) -> None:
         self._number = number
         self._hashes = {key: entry_hash(key, stored) for key, stored in rows}
         # The XOR of the hashes of all records that are missing, and of all that should not exist.
