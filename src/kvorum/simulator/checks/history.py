@@ -115,6 +115,10 @@ class History(OutcomeObserver):
                 atomic.on_record(process, key, stored)
             elif key[0] == 1:
                 old, is_misled = process.stored(key), process.may_misread(key)
+                if old and key in process.store.buffer.quarantined():
+                    # A row that the engine cannot read is replaced like a corrupt one.
+                    old = None
+                    process.machine.note_lost_record(key)
                 put(key, stored)
                 before = record_of(old) if old else b""
                 check = partial(self._on_record, process, key, before, record_of(stored))

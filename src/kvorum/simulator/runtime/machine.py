@@ -418,6 +418,10 @@ class Machine:
         stored[at] ^= 1 << self.random.randrange(8)
         self.engine.records[key] = bytes(stored)
         self.has_damaged_files = True
+        self.note_lost_record(key)
+
+    def note_lost_record(self, key: bytes) -> None:
+        """Tell the checkers that damage has destroyed this machine's copy of a record."""
         self.destroyed_at = self.world.schedule.now
         self.damage.append(Damage(self.destroyed_at, SPACE_RECORDS + key[1:]))
         self.world.observer.on_destroyed(self, SPACE_RECORDS + key[1:])
