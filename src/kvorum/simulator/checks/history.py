@@ -114,11 +114,7 @@ class History(OutcomeObserver):
                 put(key, stored)
                 atomic.on_record(process, key, stored)
             elif key[0] == 1:
-                old, is_misled = process.stored(key), process.may_misread(key)
-                if old and key in process.store.buffer.quarantined():
-                    # A row that the engine cannot read is replaced like a corrupt one.
-                    old = None
-                    process.machine.note_lost_record(key)
+                old, is_misled = self._replaced_row(process, key), process.may_misread(key)
                 put(key, stored)
                 before = record_of(old) if old else b""
                 check = partial(self._on_record, process, key, before, record_of(stored))
@@ -466,6 +462,14 @@ class History(OutcomeObserver):
         for owner in owners:
             self.record_owner_copy(version, owner)
         return True
+
+    def _replaced_row(self, process: "Process", key: bytes) -> bytes | None:
+        """Return the row that a write replaces. An unreadable row is lost, like a corrupt one."""
+        old = process.stored(key)
+        if old and key in process.store.buffer.quarantined():
+            process.machine.note_lost_record(key)
+            return None
+        return old
 
     def _on_record(
         self, process: "Process", key: bytes, old: bytes, record: bytes, note: str = ""
