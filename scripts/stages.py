@@ -127,7 +127,7 @@ def run(stage: Stage, tally: Path, log: IO[str] | None = None) -> Outcome:
     if stage.folders:
         python = (sys.executable, "-m", stage.runner, "-q", "--durations=5", "--durations-min=2")
         # At the lowest priority, a test can get almost no CPU time for minutes.
-        timeout = ("--timeout=900",) if log else ()
+        timeout = ("--timeout=3600",) if log else ()
         options = (*timeout, f"--junitxml=test-results/{stage.name}.xml", *stage.pytest_options)
         ignored = [f"--ignore=tests/{name}" for name in stage.ignored]
         paths = [f"tests/{name}" for name in stage.folders]
