@@ -217,7 +217,8 @@ def test_pod_that_reaches_no_peer_can_be_deleted(cluster: Installation) -> None:
     # After a restart, the container finds the other pods at an address where nothing listens.
     pid = cluster.supervisor_pid("kvorum-2")
     hosts = " ".join(node.partition(":")[0] for node in cluster.nodes[:2])
-    Path(f"/proc/{pid}/root/etc/hosts").write_text(f"127.0.0.2 {hosts}\n")
+    container_files = Path("/proc", str(pid), "root")
+    (container_files / "etc" / "hosts").write_text(f"127.0.0.2 {hosts}\n")
     os.killpg(pid, signal.SIGKILL)
     cluster.wait_for("restart", lambda: cluster.logs("kvorum-2").count('"listening"') == 2)
     cluster.delete_pod("kvorum-2")
