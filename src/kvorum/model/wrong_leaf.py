@@ -17,7 +17,7 @@ class WrongLeaf:
     def covers(self, key: bytes) -> bool:
         return leaf_of(key) == self._number
 
-    def was_given(self, key: bytes, stored: bytes) -> bool:
+    def was_written(self, key: bytes, stored: bytes) -> bool:
         """Return whether this record is among the rows, or is the one record that they lack."""
         difference = self._hashes.get(key, 0) ^ entry_hash(key, stored)
         return self.covers(key) and difference in (0, self.surplus)

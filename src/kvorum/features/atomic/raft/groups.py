@@ -459,7 +459,7 @@ class RaftGroups:
             keys = [key for key, _ in records_of(entry)]
             # The entry of a refusal does not name a key that seemed absent.
             is_suspect = any(leaf.covers(key) for key in keys) if keys else is_refusal(entry)
-            if any(leaf.was_given(key, stored) for key, stored in written):
+            if any(leaf.was_written(key, stored) for key, stored in written):
                 # The applied index is saved late. The log is committed at least up to this entry.
                 suspects.clear()
             elif is_suspect and leader_of_term(term_and_time(entry)[0]) == self.me:
