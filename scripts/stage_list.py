@@ -30,7 +30,7 @@ class Stage:
     pytest_options: tuple[str, ...] = ()
     # Whether pytest and the processes that it starts run the compiled build.
     compiled: bool = False
-    # Whether the stage runs beside those with real processes. It must not depend on real time.
+    # Whether the stage runs beside the other stages. It must not depend on real time.
     background: bool = False
     # The module that takes pytest's arguments.
     runner: str = "pytest"
@@ -61,7 +61,6 @@ STAGES = (
             ("ruff", "format", "--check", "--quiet", "."),
             ("lint-imports", "--no-cache"),
         ),
-        background=True,
     ),
     Stage("unit", Tier.QUICK, folders=IN_PROCESS, marks="not long", pytest_options=ALL_CORES),
     Stage(

@@ -5,8 +5,10 @@ the named stage. A failing stage does not stop the others. The duration of each 
 ``test-results/STAGE.xml``.
 
 The quick stages run pure Python. In a longer run, the stage ``install`` first installs and compiles
-kvorum as users do, and the stages with real processes then run that compiled code. They spend much
-of their time waiting, so the stages that only compute run beside them, at the lowest priority.
+kvorum as users do, and the stages with real processes then run that compiled code.
+
+Most stages leave a core idle at times, so the stages that only compute run beside them, at the
+lowest priority.
 """
 
 import argparse
@@ -81,7 +83,7 @@ def main() -> int:
         file = Path(folder, "tally")
         outcomes = (
             run_in_parallel(stages, file)
-            if INSTALL in stages
+            if {stage.background for stage in stages} == {False, True}
             else [run(stage, file) for stage in stages]
         )
         tally.read(file)
@@ -104,7 +106,7 @@ def run_in_parallel(stages: list[Stage], tally: Path) -> list[Outcome]:
             futures = [
                 thread.submit(run_in_background, stage, log) for stage in stages if stage.background
             ]
-            outcomes = [run(INSTALL, tally)]
+            outcomes = [run(INSTALL, tally)] if INSTALL in stages else []
             installed.set()
             outcomes += [
                 run(stage, tally)
