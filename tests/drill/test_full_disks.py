@@ -79,6 +79,14 @@ def fill(cluster):
     return keys
 
 
+def take_free_space(path):
+    """Allocate in steps, because btrfs allocates nothing if the whole request does not fit."""
+    step, free = 256 << 10, shutil.disk_usage(path.parent).free
+    with path.open("wb") as file, suppress(OSError):
+        for offset in range(0, free, step):
+            os.posix_fallocate(file.fileno(), offset, min(step, free - offset))
+
+
 def assert_stored(client, table, keys, **options):
     assert keys
     for key, found in zip(keys, client.table(table).get_many(keys, **options), strict=True):
@@ -147,11 +155,12 @@ def test_ballast_lets_a_table_be_dropped_after_another_program_has_filled_the_di
         kept = write(client, "default", batch("kept"))
         fill(cluster)
         for name in "abc":
-            free = shutil.disk_usage(cluster.data_dir(name)).free
-            with (cluster.data_dir(name) / "other").open("wb") as file, suppress(OSError):
-                os.posix_fallocate(file.fileno(), 0, free)
+            take_free_space(cluster.data_dir(name) / "other")
+        # btrfs shows freed space only after its next commit, which can take 30 seconds.
         wait_for(
-            "ballast", lambda: all(client.status(name).disk_free_bytes > 1 << 20 for name in "abc")
+            "ballast",
+            lambda: all(client.status(name).disk_free_bytes > 1 << 20 for name in "abc"),
+            TIMEOUT_SECONDS,
         )
         client.drop_table("logs")
         assert_writes_resume(client)

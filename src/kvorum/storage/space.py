@@ -159,9 +159,15 @@ class SpaceMeter:
         if engine.capabilities.remote:
             return  # Only the log is on this disk.
         try:
-            self._engine = engine.stats()
+            stats = engine.stats()
         except EngineFailed:
             return  # The store reports the failure, and the last statistics are the best estimate.
+        # Preallocated blocks are outside the engine, because the log can use them too.
+        self._engine = stats._replace(
+            used_bytes=stats.used_bytes - stats.preallocated_bytes,
+            reusable_bytes=stats.reusable_bytes - stats.preallocated_bytes,
+            temporary_bytes=stats.temporary_bytes + stats.preallocated_bytes,
+        )
         outside += self._engine.temporary_bytes
         is_growing = 0 < used_before < self._engine.used_bytes
         if is_growing and self.level < SpaceLevel.FULL and 4 * outside < 3 * self.reserve:

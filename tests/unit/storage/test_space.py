@@ -35,9 +35,10 @@ class Volume(DurableMemoryEngine):
     def stats(self):
         return self.sizes
 
-    def level(self, used, free, reusable=0, compaction=0, temporary=0, data=None):
+    def level(self, used, free, reusable=0, compaction=0, temporary=0, preallocated=0, data=None):
         self.free = free * MB
-        self.sizes = EngineStats(0, used * MB, 0, reusable * MB, compaction * MB, temporary * MB)
+        sizes = (used, 0, reusable, compaction, temporary, preallocated)
+        self.sizes = EngineStats(0, *(size * MB for size in sizes))
         self.buffer.flush_requested = True
         assert drain(self.buffer)
         self.meter.measure(data and data * MB)
@@ -96,6 +97,15 @@ def test_free_pages_stop_counting_if_the_engine_grows_into_the_reserve():
     assert volume.level(9700, 300, reusable=2000) == "AMPLE"
     assert volume.level(9800, 200, reusable=2000) == "FULL"
     assert volume.level(9800, 200, reusable=4000) == "AMPLE"
+
+
+@pytest.mark.parametrize("free", [200, 10])
+def test_half_empty_disk_is_not_full_if_the_file_system_preallocates_the_other_half(free):
+    volume = Volume()
+    assert volume.level(4900, 5100) == "AMPLE"
+    preallocated = 5000 - free
+    assert volume.level(10_000 - free, free, preallocated, preallocated=preallocated) == "AMPLE"
+    assert volume.level(10_000 - free, free, 100, preallocated=100) in ("FULL", "CRITICAL")
 
 
 def test_measurement_is_outdated_after_a_flush_has_emptied_the_buffer():

@@ -44,6 +44,7 @@ class SpaceReclaimer:
         buffer = self._buffer
         if buffer.log is None:
             return
+        buffer.engine.data_bytes = data_bytes
         segment = buffer.log.number
         first_unflushed = segment - (buffer.frozen is not None)
         awaited = self._compact_after_segment

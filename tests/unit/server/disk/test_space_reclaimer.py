@@ -52,6 +52,7 @@ def test_compaction_waits_until_the_removals_have_reached_the_engine(buffer):
     assert drain(buffer)
     reclaimer.check(0)
     assert requests
+    assert buffer.engine.data_bytes == 0
 
 
 def test_removed_keys_are_flushed_once_scans_keep_stepping_over_them(buffer):

@@ -7,7 +7,8 @@ from random import Random
 import pytest
 import rocksdict
 
-from kvorum.storage.engines import rocksdb
+from kvorum.storage.engine import EngineFull
+from kvorum.storage.engines import compaction_space, rocksdb
 from kvorum.storage.engines.rocksdb import RocksdbEngine
 from kvorum.storage.write_buffer import WriteBuffer
 from tests.support.fakes.cold_disk import ColdDisk
@@ -46,6 +47,21 @@ def test_requested_compaction_returns_the_space_of_shrunken_records(engine, tmp_
     compact(engine)
     assert sum(file.stat().st_size for file in tmp_path.glob("*.sst")) < 400_000
     assert engine.scan(b"", b"\xff", 5000) == ROWS[:300] + tombstones
+
+
+def test_compaction_needs_free_space_only_for_the_remaining_data(engine, tmp_path, monkeypatch):
+    compact(engine)
+    engine.commit([(ROWS[300][0], b"\xff")], [], [])
+    monkeypatch.setattr(compaction_space, "SPARE_BYTES", 0)
+    monkeypatch.setattr(compaction_space, "free_disk_bytes", lambda folder: 1_000_000)
+    for data_bytes in (None, 1_000_000):
+        engine.data_bytes = data_bytes
+        with pytest.raises(EngineFull):
+            compact(engine)
+    engine.data_bytes = 300_000
+    compact(engine)
+    assert sum(file.stat().st_size for file in tmp_path.glob("*.sst")) < 400_000
+    assert engine.scan(b"", b"\xff", 5000) == ROWS[:300]
 
 
 def test_removals_rewrite_the_store_only_if_they_slow_down_scans(engine, monkeypatch):
