@@ -49,6 +49,7 @@ class NodeDriver:
         self.accepted = Listener(self, node.config)
         self._timer: TimerHandle | None = None
         self._timer_deadline = -1
+        self._is_stopped = False
         self._last_refusal = ""  # The text that was logged last, so that it is not repeated.
         # The number of damaged records that have been reported in the log so far.
         self._quarantines = 0
@@ -198,7 +199,19 @@ class NodeDriver:
         self.begin()
         job()
 
+    def repeat(self, seconds: float, check: Callable[[], None]) -> None:
+        """Call ``check`` at this interval until ``stop``, after which the store is closed."""
+
+        def run() -> None:
+            if not self._is_stopped:
+                # Set the timer first, so that no error can end the checks.
+                self.loop.call_later(seconds, run)
+                check()
+
+        self.loop.call_later(seconds, run)
+
     def stop(self) -> None:
+        self._is_stopped = True
         self.env.audit_dropped()
         self._stalls.close()
         if self._timer is not None:

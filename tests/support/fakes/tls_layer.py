@@ -29,5 +29,4 @@ def reload(security: Security, cluster_file: bytes = b"") -> list[str]:
         replace_file(security.file, cluster_file)
     security.driver.reset_mock()
     security._check_certificate()
-    security.driver.loop.call_later.assert_called_once()
     return [call.args[0] for call in security.driver.env.report.call_args_list]

@@ -103,14 +103,12 @@ class Security:
         """Start the periodic certificate check, and return the access control for clients."""
         self.driver = driver
         driver.env.audit = self._audit
-        driver.loop.call_later(FILE_CHECK_SECONDS, self._check_certificate)
+        driver.repeat(FILE_CHECK_SECONDS, self._check_certificate)
         self.access = Access(driver.node, self.trust.secrets, not self.plain_too, self._ca)
         self._report_state()
         return self.access
 
     def _check_certificate(self) -> None:
-        # Set the timer first, so that no error can end the checks.
-        self.driver.loop.call_later(FILE_CHECK_SECONDS, self._check_certificate)
         signatures = self._signatures()
         is_new = signatures != self._files_seen
         if not (is_new or self.problem) and 0 <= time.time() - self._renewed_at < RENEW_SECONDS:

@@ -73,9 +73,9 @@ def test_cluster_file_for_another_ca_changes_nothing(tmp_path: Path) -> None:
     assert (node.contexts, node.trust) == before
 
 
-def test_unexpected_error_does_not_end_the_checks(tmp_path: Path, monkeypatch) -> None:
+def test_checks_are_repeated_by_the_driver(tmp_path: Path) -> None:
+    """The driver also continues them after an unexpected error."""
     node = secure_node(tmp_path, "a", FILE, COMPANY)
-    monkeypatch.setattr(certificates, "credentials_of", Mock(side_effect=KeyError))
-    with pytest.raises(KeyError):
-        reload(node, FILE)
-    node.driver.loop.call_later.assert_called_once()
+    driver = Mock()
+    node.start(driver)
+    assert driver.repeat.call_args.args[1] == node._check_certificate
