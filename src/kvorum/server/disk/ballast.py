@@ -102,7 +102,9 @@ def _allocate(descriptor: int, start: int, end: int) -> None:
     """Make a part of a file take disk space. Raises ``OSError``."""
     if hasattr(os, "posix_fallocate"):
         try:
-            os.posix_fallocate(descriptor, start, end - start)
+            # btrfs frees only whole extents, so truncating one large extent would free nothing.
+            for offset in range(start, end, STEP_BYTES):
+                os.posix_fallocate(descriptor, offset, min(STEP_BYTES, end - offset))
         except OSError as error:
             if error.errno not in (errno.EOPNOTSUPP, errno.EINVAL):
                 raise
