@@ -123,7 +123,7 @@ class History(OutcomeObserver):
                 else:
                     check()
             elif key[0] == 2:
-                old = process.stored(key)
+                old = self._replaced_row(process, key)
                 put(key, stored)
                 self._on_hint(process, SPACE_RECORDS + key[1:], old, decode_hint(stored))
             else:
@@ -150,7 +150,7 @@ class History(OutcomeObserver):
                 delete(key)
                 self._on_record_removed(process, key, record_of(old) if old else b"")
             elif key[0] == 2:
-                old = process.stored(key)
+                old = self._replaced_row(process, key)
                 delete(key)
                 if old:
                     self._on_hint(process, SPACE_RECORDS + key[1:], old, None)
