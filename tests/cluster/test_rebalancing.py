@@ -10,7 +10,7 @@ from kvorum.client.net.addresses import Address
 from kvorum.model.cluster.topology import encode_topology
 from tests.support.processes.cluster import KVORUM, RunningCluster, running_cluster
 from tests.support.processes.writers import Writers, value_of
-from tests.support.replica_comparison import Wanted, mismatched_keys
+from tests.support.replica_comparison import Wanted, wait_until_alike
 from tests.support.waiting import wait_until
 
 
@@ -96,7 +96,12 @@ def test_no_write_is_lost_when_nodes_are_added_and_replaced_under_load() -> None
             wait_until_settled(cluster, "d", "e", "f")
         with cluster.connect() as client:
             expected: Wanted = {key: [value_of(key).decode()] for key in writers.written}
-            assert not mismatched_keys(client, expected)
+            results = client.table("default").get_many(expected)
+            for key, found in zip(expected, results, strict=True):
+                assert {*found.values} == {value_of(key)}
+            # A write during the last move can reach its third owner only through anti-entropy.
+            _, differing, error = wait_until_alike(cluster.addresses, expected, 60)
+            assert (differing, error) == ([], "")
             assert not any(result.values for result in client.table("default").get_many(deleted))
 
 
