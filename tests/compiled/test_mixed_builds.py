@@ -18,6 +18,7 @@ from kvorum.build_info import is_pure
 from kvorum.client.ops.control_requests import ControlRequest, make_top_request
 from kvorum.storage.wal_records import decode_frames
 from kvorum.testing import Cluster
+from kvorum.thresholds import RESTORE_RUN_RECORDS
 from kvorum.wire.messages import BulkPut, BulkTaken, OptionsRestore, TableAnswer
 from kvorum.wire.messages.activity import ActivityAnswer, ActivityQuery
 from kvorum.wire.messages.backup_log import FramesAnswer, FramesQuery, LogAnswer, LogQuery, LogState
@@ -180,10 +181,17 @@ def back_up_and_restore(node, folder):
         assert result.code == 0, result.err
         return result.out
 
+    # A restore sends records in batches only if one partition has many of them.
+    wide, width = f"{node.name}-wide", RESTORE_RUN_RECORDS.value
+    with kvorum.connect(node.address, timeout_seconds=60) as client:
+        client.create_table(wide)
+        for number in range(width):
+            client.table(wide).put("key", b"value", sort_key=str(number))
     run("backup", str(folder))
-    for name in (f"{node.name}-siblings", f"dynamodb.{node.name}-items"):
+    sizes = dict.fromkeys((f"{node.name}-siblings", f"dynamodb.{node.name}-items"), len(KEYS))
+    for name, size in (sizes | {wide: width}).items():
         run("restore", str(folder), "--table", name, "--as", f"{name}-old")
-        assert len(run("export", "--table", f"{name}-old").splitlines()) == len(KEYS)
+        assert len(run("export", "--table", f"{name}-old").splitlines()) == size
 
 
 @pytest.fixture
