@@ -6,6 +6,7 @@ import pytest
 
 from kvorum.operating_system import usable_cores
 from kvorum.simulator.plans.generate import LARGE_CLUSTER_SIZES, draw_plan
+from kvorum.simulator.plans.generate_backup import draw_backup
 from kvorum.simulator.plans.generate_continuous import draw_continuous
 from kvorum.simulator.plans.generate_dynamodb import draw_dynamodb
 from kvorum.simulator.plans.generate_feeds import draw_feeds
@@ -59,6 +60,7 @@ OTHER_WORKLOADS = {
         "retained_changes_bytes history_page_entries history_page_bytes changes_page_bytes"
     ),
     draw_continuous: "retained_wal_bytes wal_page_bytes backup_page_rows expired_data_grace_us",
+    draw_backup: "restore_run_records",
     draw_listings: "key_page_bytes record_page_bytes listed_record_bytes",
     draw_ranges: "range_page_bytes",
     draw_follow: "consumer_notes_max",
