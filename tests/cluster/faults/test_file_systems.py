@@ -3,6 +3,7 @@
 import os
 import shutil
 import subprocess
+import time
 from contextlib import contextmanager, suppress
 from functools import partial
 from types import SimpleNamespace
@@ -59,10 +60,21 @@ def percent_used(folder, engine):
         for batch in range(70):
             values = {f"{batch} {number}": os.urandom(200_000) for number in range(5)}
             wait_for("room in the write buffer", partial(write, client, values))
-        subprocess.run(["sync", "-f", folder], check=True)  # btrfs counts blocks at its commits.
+        # The output of a running compaction would count as neither used nor free.
+        wait_for("the end of flushes and compactions", partial(is_at_rest, folder), 60)
         status = client.status("a")
     stored = status.used_bytes - status.reusable_bytes
     return 100 * stored / (status.used_bytes + status.disk_free_bytes)
+
+
+def is_at_rest(folder):
+    def state():
+        subprocess.run(["sync", "-f", folder], check=True)  # btrfs counts blocks at its commits.
+        return shutil.disk_usage(folder).free // MB, sorted(folder.rglob("*"))
+
+    before = state()
+    time.sleep(2)
+    return state() == before
 
 
 def write(client, values):
