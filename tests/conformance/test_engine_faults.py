@@ -403,3 +403,31 @@ def test_engine_recovers_from_a_full_disk_without_data_loss(name: str, tmp_path:
         assert child.returncode == 0
     finally:
         subprocess.run(["umount", "--lazy", str(tmp_path)], check=True)
+
+
+@pytest.mark.long
+@requires("tmpfs-mounts")
+def test_rocksdb_reports_a_compaction_that_runs_out_of_space(tmp_path: Path) -> None:
+    def compact() -> None:
+        has_more = engine.compact(True)
+        while has_more:
+            has_more = engine.compact(False)
+
+    mounted = ["mount", "-t", "tmpfs", "-o", "size=200m", "none", str(tmp_path)]
+    rows = [(b"\x01%04d" % number, Random(number).randbytes(40_000)) for number in range(1000)]
+    subprocess.run(mounted, check=True)
+    try:
+        with closing(open_engine("rocksdb", str(tmp_path / "engine"), "")) as engine:
+            for half in (rows[::2], rows[1::2]):
+                engine.commit([], [], half)
+                engine.trim()
+            (tmp_path / "other").write_bytes(bytes(shutil.disk_usage(tmp_path).free - (20 << 20)))
+            engine.data_bytes = 1 << 20  # With this estimate, the compaction seems to fit.
+            with pytest.raises(EngineFull, match="cannot compact"):
+                compact()
+            (tmp_path / "other").unlink()
+        with closing(open_engine("rocksdb", str(tmp_path / "engine"), "")) as engine:
+            compact()
+            assert all(engine.get(key) == value for key, value in rows)
+    finally:
+        subprocess.run(["umount", "--lazy", str(tmp_path)], check=True)
