@@ -6,6 +6,7 @@ import pytest
 
 from kvorum import KvorumError
 from kvorum.config import NodeConfig
+from kvorum.features.atomic.raft import obstacles
 from kvorum.simulator.faults.membership_changes import add_member
 from kvorum.simulator.plans.plan import Plan
 from kvorum.testing import Cluster, cluster
@@ -46,6 +47,44 @@ def test_elections_end_although_a_sync_takes_longer_than_their_shortest_timeout(
         client.table("seats").put_many((f"seat {number}", b"taken") for number in range(20))
         nodes.start("a")  # The other nodes hand its partitions back.
         assert 0 < elections_after(20) == elections_after(10)
+
+
+def slowest_request_during_a_refill_ms(size: int, has_leaders: bool) -> int:
+    with Cluster(size) as nodes, nodes.client(timeout_seconds=10) as client:
+        client.create_table("seats", resolution="atomic")
+        world, seats = nodes._world, client.table("seats")
+        seats.put_many((f"seat {number}", b"free") for number in range(8))
+        if not has_leaders:
+            nodes.kill("bc")
+            nodes.start("bc")
+        nodes.kill("a")
+        world.machines[1].wipe()
+        nodes.start("a", at_once=True)
+        for process in world.running:  # The refill makes no progress, as if it were very large.
+            process.node.anti_entropy.sessions.clear()
+        nodes.sleep(3)
+        slowest_us = 0
+        for number in range(20):
+            began = nodes.now
+            seats.set(f"seat {number}", b"taken")
+            assert seats.get(f"seat {number}").value == b"taken"
+            slowest_us = max(slowest_us, nodes.now - began)
+        assert any(world.machines[1].process.node.partitions.behind)
+    return slowest_us // 1000
+
+
+@pytest.mark.parametrize("has_leaders", [True, False])
+@pytest.mark.parametrize("size", [3, 5])
+def test_requests_do_not_wait_for_a_node_that_refills(size: int, has_leaders: bool) -> None:
+    assert slowest_request_during_a_refill_ms(size, has_leaders) < 100
+
+
+@pytest.mark.pure
+def test_requests_wait_if_a_node_that_refills_holds_them(monkeypatch: pytest.MonkeyPatch) -> None:
+    forbidden = dict(obstacles.FORBIDDEN)
+    forbidden[obstacles.Obstacle.CATCHING_UP] &= ~obstacles.LEAD
+    monkeypatch.setattr(obstacles, "FORBIDDEN", list(forbidden.items()))
+    assert slowest_request_during_a_refill_ms(3, True) > 1000
 
 
 def test_partition_moves_back_to_the_only_node_that_has_its_log(

@@ -55,9 +55,10 @@ is b's term with the counter 2, and ``#3`` is the third entry of the log. For th
 3. **Stable storage may be lost.** A disk can be replaced, rolled back or damaged, and some engines
    keep data only in memory. Such a replica is *non-voting* until it has caught up, because it may
    have forgotten votes and entries (``groups.py``). For the same reason, a leader resets a
-   follower's match index whenever the connection to it closes. A node that starts from a copy of
-   its data directory does not vote until all other owners have confirmed that the copy is current.
-   Traces: ``disk_is_rolled_back``, ``data_directory_is_copied``.
+   follower's match index whenever the connection to it closes. While the replica fetches records,
+   it passes requests to the other owners. A node that starts from a copy of its data directory
+   does not vote until all other owners have confirmed that the copy is current.
+   Traces: ``disk_is_rolled_back``, ``leader_returns_with_new_disk``, ``data_directory_is_copied``.
 
 4. **All owners together can elect a leader without a majority of voting replicas.** Otherwise the
    partition would stay unavailable forever after most of its disks were lost. If fewer than half of

@@ -59,7 +59,7 @@ FORBIDDEN: Final[list[tuple[Obstacle, int]]] = [
     (Obstacle.SLOW_FLUSH, VOTE | CAMPAIGN | WRITE),
     (Obstacle.UNCONFIRMED_COPY, VOTE | CAMPAIGN | LEAD),
     (Obstacle.UNREADABLE_LOG, VOTE | CAMPAIGN),
-    (Obstacle.CATCHING_UP, VOTE | CAMPAIGN),
+    (Obstacle.CATCHING_UP, VOTE | CAMPAIGN | LEAD),
     (Obstacle.NO_MAJORITY, CAMPAIGN | WRITE),
     (Obstacle.DISK_EXHAUSTED, CAMPAIGN | LEAD | WRITE),
     (Obstacle.HUNG_DISK, CAMPAIGN | LEAD),
@@ -137,7 +137,7 @@ class Obstacles:
         by waiting.
         """
         return (
-            self.find(LEAD, partition) is not None
+            self.find(LEAD, partition, self._groups.logs.get(partition)) is not None
             and len(self._core.ring.owners(partition)) > 1
             and not self._groups.primary_region.missing_majority(partition)
         )
