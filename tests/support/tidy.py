@@ -28,6 +28,7 @@ RELEASE_COMMITS = (
     "4d77673",
     "2fed12b",
     "278733f",
+    "1149973",
 )
 # The releases whose nodes can run in one cluster with current nodes.
 SUPPORTED_COMMITS = RELEASE_COMMITS[RELEASE_COMMITS.index("2fed12b") :]
