@@ -1,0 +1,139 @@
+"""Groups the members of a cluster into machines, whose nodes fail together.
+
+A *machine* is the set of nodes that have the same host in the topology. Hosts are compared as
+text and never resolved, because every node must reach the same result.
+
+- A node with a loopback address is a machine of its own, so that a local cluster behaves like one
+  with a server for each node.
+- A Kubernetes pod has its own host name, and is therefore a machine of its own.
+- If all nodes share one other host, they are one machine. No placement survives the loss of that
+  machine, so the safety rules count its nodes instead (``failure_domains``).
+"""
+
+import re
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from kvorum.model.cluster.host_checks import is_loopback
+
+if TYPE_CHECKING:
+    from kvorum.model.cluster.topology import Member
+
+# ``kvorum serve --name m1 --cores 2`` names its nodes m1-1 and m1-2.
+_NUMBERED_NAME: Final = re.compile(r"(.+)-[0-9]+")
+
+
+class Machine(NamedTuple):
+    """The nodes that share a host."""
+
+    # The name for users: "m1" if the nodes are m1-1, m1-2 and so on, the node's name if there is
+    # only one node, and otherwise the host. It is never the name of a node on another machine.
+    name: str
+    host: str
+    members: "tuple[Member, ...]"  # Ordered by id. Includes members that are leaving or lost.
+
+
+def machine_key(member: "Member") -> str:
+    """Return a text that is equal for two members exactly if they are on the same machine."""
+    return member.address if is_loopback(member.host) else _normalized(member.host)
+
+
+def machines_of(members: "Iterable[Member]") -> list[Machine]:
+    """Return the machines of these members, ordered by their lowest member id.
+
+    Pass all members of the topology, because a machine's name depends on the other names in use.
+    """
+    groups = _grouped(members)
+    stems = _unambiguous_stems(groups)
+    names = {member.name: None for group in groups.values() for member in group}
+    machines = []
+    for key, group in groups.items():
+        first = group[0]
+        if len(group) == 1:
+            name = first.name
+        else:
+            # No node's name contains a colon.
+            name = stems.get(key) or (f"{key}:*" if key in names else key)
+        machines.append(Machine(name, first.host, tuple(group)))
+    return machines
+
+
+def machines_by_member(members: "Iterable[Member]") -> dict[int, Machine]:
+    """Return the machine of each member, by member id."""
+    return {member.id: machine for machine in machines_of(members) for member in machine.members}
+
+
+def machine_named(members: "Sequence[Member]", name: str) -> Machine | None:
+    """Return the machine that a user means by ``name``, or None.
+
+    Besides ``Machine.name``, this accepts the machine's host, and "m1" for a machine whose only
+    node is m1-1. The name of a node never selects a machine that has other nodes.
+    """
+    machines = machines_of(members)
+    for machine in machines:
+        if machine.name == name:
+            return machine
+    if any(member.name == name for member in members):
+        return None
+    stems = _unambiguous_stems(_grouped(members))
+    for machine in machines:
+        key = machine_key(machine.members[0])
+        is_host = not is_loopback(machine.host) and key == _normalized(name)
+        if is_host or stems.get(key) == name:
+            return machine
+    return None
+
+
+def failure_domains(members: "Iterable[Member]") -> dict[int, int]:
+    """Return, for each member id, a number that is equal for the members that count as one.
+
+    These are the members of one machine in one region, and the number is their lowest id. In a
+    region that runs on a single machine, each node counts by itself.
+    """
+    regions: dict[str, list[Member]] = {}
+    for member in members:
+        regions.setdefault(member.region, []).append(member)
+    domains: dict[int, int] = {}
+    for in_region in regions.values():
+        groups = _grouped(in_region)
+        for group in groups.values():
+            for member in group:
+                domains[member.id] = group[0].id if len(groups) > 1 else member.id
+    return domains
+
+
+def _normalized(host: str) -> str:
+    return host.lower().removesuffix(".")
+
+
+def _grouped(members: "Iterable[Member]") -> "dict[str, list[Member]]":
+    groups: dict[str, list[Member]] = {}
+    for member in sorted(members, key=lambda member: member.id):
+        groups.setdefault(machine_key(member), []).append(member)
+    return groups
+
+
+def _unambiguous_stems(groups: "dict[str, list[Member]]") -> dict[str, str]:
+    """Return, by machine key, the name before the number that all nodes of a machine share.
+
+    A stem is left out if it could mean something else: a node, a host, or nodes elsewhere, as with
+    the pods kvorum-0 and kvorum-1.
+    """
+    taken = dict.fromkeys(groups)
+    machines_with_stem: dict[str, dict[str, None]] = {}
+    shared: dict[str, str] = {}
+    for key, group in groups.items():
+        stems: dict[str, None] = {}
+        for member in group:
+            taken[member.name] = None
+            match = _NUMBERED_NAME.fullmatch(member.name)
+            stem = match[1] if match else ""
+            stems[stem] = None
+            machines_with_stem.setdefault(stem, {})[key] = None
+        if len(stems) == 1 and "" not in stems:
+            shared[key] = next(iter(stems))
+    return {
+        key: stem
+        for key, stem in shared.items()
+        if len(machines_with_stem[stem]) == 1 and stem not in taken
+    }
