@@ -7,8 +7,8 @@ from kvorum.admin import availability
 from kvorum.admin.availability import _outage_seen_by
 from kvorum.features.atomic.raft.leadership_transfer import LeadershipTransfer
 from kvorum.features.rebalancing.transitions import MoveTransitions
-from kvorum.protocol.damage.handover import Handover
-from kvorum.protocol.members.refills import RefillSurvey, Verdict
+from kvorum.protocol.health.handover import Handover
+from kvorum.protocol.health.survey import RefillSurvey, Verdict
 from kvorum.simulator.runtime.damage_repair import SimulatedRepair
 from kvorum.simulator.simulation import checker_of
 from tests.support.accidents.plans import ALL, Accident, AccidentPlan, draw_accidents

@@ -1,4 +1,4 @@
-"""Carries out the repair of a damaged data directory (``protocol/members/refills.py``).
+"""Carries out the repair of a damaged data directory (``protocol/health/survey.py``).
 
 A running node that finds damage executes its own command again. It thus loses all state in memory,
 as in a crash, but needs no service manager and keeps its process id.
@@ -26,15 +26,15 @@ from kvorum.model.cluster.topology import (
     decode_topology,
     encode_topology,
 )
-from kvorum.protocol.damage.handover import Handover
-from kvorum.protocol.damage.store_check import check_store
-from kvorum.protocol.inspection.status import summary_of
-from kvorum.protocol.members.refills import (
+from kvorum.protocol.health.handover import Handover
+from kvorum.protocol.health.store_check import check_store
+from kvorum.protocol.health.survey import (
     RefillSurvey,
     Verdict,
     is_only_owner,
     is_refilled,
 )
+from kvorum.protocol.inspection.status import summary_of
 from kvorum.protocol.node import Node
 from kvorum.server.disk.ballast import release_for_start
 from kvorum.server.disk.damaged_files import (

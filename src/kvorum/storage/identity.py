@@ -94,7 +94,7 @@ class Identity(msgspec.Struct, frozen=True, omit_defaults=True):
     # field and the next, so there can be fewer positions than nonces.
     ends: tuple[int, ...] = ()
     # The inode number of the directory, or 0 if it is unknown. In a copy, it remains that of the
-    # original until the copy has been accepted (``protocol/members/rollbacks.py``).
+    # original until the copy has been accepted (``protocol/health/rollbacks.py``).
     folder_inode: int = 0
 
     @property

@@ -6,7 +6,7 @@ import pytest
 
 from kvorum.errors import NoNodeReachable, QuorumNotMet
 from kvorum.model.quorum import Durability
-from kvorum.protocol.members import disk_marks
+from kvorum.protocol.health import disk_marks
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork, TablePlan
 from kvorum.simulator.run import run_plan
 from kvorum.storage import identity

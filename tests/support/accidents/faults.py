@@ -3,8 +3,8 @@
 from collections import defaultdict
 
 from kvorum.model.keyspace import SPACE_LOG, SPACE_RAFT_STATE, SPACE_RECORDS
+from kvorum.protocol.health.survey import is_refilled
 from kvorum.protocol.inspection.status import summary_of
-from kvorum.protocol.members.refills import is_refilled
 from kvorum.simulator.faults.membership_changes import add_member, decommission
 from kvorum.simulator.plans.plan import SECOND, PlannedFault
 from kvorum.simulator.runtime.machine import SUMMARY_LOSS_PERIOD, UNLIMITED_BYTES

@@ -9,7 +9,7 @@ import pytest
 
 from kvorum.config import NodeConfig
 from kvorum.errors import KvorumError, SettingsInvalid
-from kvorum.protocol.members.refills import Verdict
+from kvorum.protocol.health.survey import Verdict
 from kvorum.server import damage_repair
 from kvorum.server.damage_repair import DamageRepair
 from kvorum.server.disk import damaged_files

@@ -14,8 +14,8 @@ A new replica is INITIALIZING until it has learned the partition's reap generati
 assigned node has confirmed that it missed no reap round. A replica that may lack acknowledged
 writes is CATCHING_UP until it has run anti-entropy with every node that may have them
 (``catch_up.py``). A SERVING replica counts toward read quorums. A replica that did miss a reap
-round is STALE: its records are set aside (``protocol/stale_copies.py``), and it then catches up
-from the other owners.
+round is STALE: its records are set aside (``protocol/health/stale_copies.py``), and it then
+catches up from the other owners.
 
 Only ``Partitions`` modifies these objects. For speed, the request path reads flat lists that
 ``Partitions`` derives from them: ``current``, ``writable``, ``owned``, ``synced``, ``epochs`` and

@@ -10,8 +10,8 @@ the higher generation, reads the record again, and sends the result.
 Along with the generation, a node stores the *last drop*: the latest generation whose round removed
 something. A store that never entered that generation has missed the round, because its disk was
 rolled back or restored from an image. Its replica is **stale**. A stale replica is neither served
-nor sent to other nodes. Its records are set aside (``protocol/stale_copies.py``), and the other
-owners refill the partition.
+nor sent to other nodes. Its records are set aside (``protocol/health/stale_copies.py``), and the
+other owners refill the partition.
 
 Before a store serves a partition, it makes sure that it has not missed a round:
 

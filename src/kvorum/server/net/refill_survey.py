@@ -1,4 +1,4 @@
-"""Runs the survey of a damaged node over sockets (``protocol/members/refills.py``).
+"""Runs the survey of a damaged node over sockets (``protocol/health/survey.py``).
 
 The node has no store at this point. It listens only so that other damaged nodes learn of its state,
 and closes all other connections at once.
@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 from kvorum.client.net.tls import node_of
 from kvorum.durations import REFILL_SURVEY_INTERVAL
 from kvorum.model.cluster.topology import Member
-from kvorum.protocol.members.refills import INTACT, RefillSurvey, Verdict
+from kvorum.protocol.health.survey import INTACT, RefillSurvey, Verdict
 from kvorum.server.tls.peer_trust import PROOF_BYTES, PROOF_PROTOCOL
 from kvorum.wire.codec import MessageInvalid, decode_hello, decode_reply, encode
 from kvorum.wire.framing import HANDSHAKE_BYTES_MAX, FrameInvalid, FrameReader

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from kvorum.protocol.members.disk_marks import mark_key
+from kvorum.protocol.health.disk_marks import mark_key
 from kvorum.storage.identity import Identity
 from kvorum.wire.messages import DiskMark
 

@@ -1,14 +1,14 @@
 """Carries out the repair of a simulated machine's damaged files.
 
-The real survey and responses decide (``protocol/members/refills.py``). This module takes the place
+The real survey and responses decide (``protocol/health/survey.py``). This module takes the place
 of the sockets and of moving the files. A question reaches a member whose path is not blocked.
 """
 
 from typing import TYPE_CHECKING, Final
 
 from kvorum.durations import REFILL_SURVEY_INTERVAL
-from kvorum.protocol.damage.handover import Handover
-from kvorum.protocol.members.refills import RefillSurvey, Verdict
+from kvorum.protocol.health.handover import Handover
+from kvorum.protocol.health.survey import RefillSurvey, Verdict
 from kvorum.simulator.exemptions import Exemption
 from kvorum.storage.damage_report import DamageReport, RepairStage
 from kvorum.wire.messages import RefillResponse

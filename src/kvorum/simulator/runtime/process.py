@@ -27,7 +27,7 @@ from kvorum.protocol.connections.authorization import Access
 from kvorum.protocol.connections.inbound import STOPPED, CleanShutdown, InboundSessions
 from kvorum.protocol.connections.session import RefusedWrites
 from kvorum.protocol.environment import Environment
-from kvorum.protocol.members.refills import is_only_owner
+from kvorum.protocol.health.survey import is_only_owner
 from kvorum.protocol.node import Node
 from kvorum.protocol.topology.sync import newest_topology
 from kvorum.simulator.exemptions import Exemption

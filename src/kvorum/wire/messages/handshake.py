@@ -152,7 +152,7 @@ class TopologySuperseded(Reject, tag=160):
 
 
 class RefillResponse(Reject, tag=400):
-    """The response to a ``Hello`` with ``ROLE_DAMAGED`` (``protocol/members/refills.py``)."""
+    """The response to a ``Hello`` with ``ROLE_DAMAGED`` (``protocol/health/refills.py``)."""
 
     # Whether the member has all data of the partitions that it shares with the damaged node. If
     # not, ``text`` gives the reason.

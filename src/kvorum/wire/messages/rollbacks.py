@@ -1,4 +1,4 @@
-"""Messages about rolled-back disks (``protocol/members/rollbacks.py``)."""
+"""Messages about rolled-back disks (``protocol/health/rollbacks.py``)."""
 
 from kvorum.wire.messages import DiskMark, Message
 

@@ -6,7 +6,7 @@ them, starting at a time when all of them accept writes.
 """
 
 from kvorum.protocol.core import Core
-from kvorum.protocol.members.refills import RefillSurvey
+from kvorum.protocol.health.survey import RefillSurvey
 
 
 class Handover:

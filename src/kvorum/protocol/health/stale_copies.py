@@ -10,7 +10,7 @@ moved by a background task, one partition at a time. The partition is not served
 write can interfere.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Final
 
@@ -51,8 +51,9 @@ PAGE_BYTES_MAX: Final = 256 << 10
 class StaleCopies(Task):
     """Sets aside the records of stale replicas, and serves them to operators."""
 
-    def __init__(self, core: Core) -> None:
+    def __init__(self, core: Core, on_start_over: Callable[[int], None]) -> None:
         self._core = core
+        self._on_start_over = on_start_over  # Receives the partition of a stale replica.
         self._store = core.store
         # For each partition whose records are being set aside, the ``_move`` generator that does
         # the work.
@@ -83,7 +84,7 @@ class StaleCopies(Task):
     def _start_over(self, partition: int) -> None:
         """Tell the other components to disregard the previous contents of a stale replica."""
         self._core.catch_up.clear_complete_flag(partition)
-        self._core.requests.on_stale_copy(partition)
+        self._on_start_over(partition)
         for feature in self._core.features:
             feature.on_data_lost([partition])
 

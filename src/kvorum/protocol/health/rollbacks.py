@@ -21,7 +21,7 @@ from kvorum.errors import Overloaded
 from kvorum.model.keyspace import KEY_ROLLBACK
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
-from kvorum.protocol.members.disk_marks import DiskMarks
+from kvorum.protocol.health.disk_marks import DiskMarks
 from kvorum.storage.identity import EARLIER_NONCES_MAX
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import DiskMark

@@ -7,7 +7,7 @@ records of a Merkle leaf that add up to the leaf's hash are therefore right. In 
   quorum until anti-entropy has compared it with all other owners.
 - An outdated version is harmless, because the other owners' versions replace it. The exception is a
   value whose tombstone has been reaped, which would come back. If the partition has reaped any
-  tombstone, the leaf's records are therefore set aside (``protocol/stale_copies.py``).
+  tombstone, the leaf's records are therefore set aside (``protocol/health/stale_copies.py``).
 - The Raft entries that this node may have computed from the leaf's records are discarded, unless
   they were applied.
 - Rows that the engine cannot read are masked, so that the rest of the store can be scanned.
@@ -26,7 +26,7 @@ from kvorum.model.keyspace import SPACE_RAFT_STATE
 from kvorum.model.merkle import LEAVES, entry_hash, leaf_of, leaf_start
 from kvorum.model.wrong_leaf import WrongLeaf
 from kvorum.protocol.core import Core
-from kvorum.protocol.members.refills import is_only_owner
+from kvorum.protocol.health.survey import is_only_owner
 from kvorum.protocol.replicas.partition_state import FIRST_GENERATION
 from kvorum.protocol.replicas.scanner import Scanner
 from kvorum.storage.engine import EngineDamaged, Rows

@@ -8,10 +8,10 @@ from kvorum.model.key_hashing import SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.records.hint import Hint
 from kvorum.model.records.record import Value, first_record, record_digest, split_values
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record
+from kvorum.protocol.health.stale_copies import StaleCopies
 from kvorum.protocol.replicas.partition_state import FIRST_GENERATION, NOT_READY
 from kvorum.protocol.replicas.reap_generations import make_generation
 from kvorum.protocol.replicas.scanner import ROWS_MAX
-from kvorum.protocol.stale_copies import StaleCopies
 from kvorum.protocol.timers import RETRY_PAUSE_US
 from kvorum.storage.engine import EngineFailed
 from kvorum.wire.messages import ControlRefused

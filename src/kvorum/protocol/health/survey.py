@@ -5,10 +5,10 @@ other damage, it is unknown what else the files lack or contain, so the node pro
 
 1. It records the damage (``storage/damage_report.py``), and ends as if it had crashed. Nothing that
    it has computed from the damaged read is logged or sent.
-2. It starts again, verifies all its records (``protocol/damage/store_check.py``), and serves them
+2. It starts again, verifies all its records (``protocol/health/store_check.py``), and serves them
    for as long as necessary. It never waits for another node in order to serve.
 3. It asks the other owners whether they are complete. Once they all are, it runs anti-entropy with
-   each of them, because it may have the only replica of a write (``protocol/damage/handover.py``).
+   each of them, because it may have the only replica of a write (``protocol/health/handover.py``).
 4. It stops cleanly, sets its files aside, and starts like a node with a new disk, which neither
    votes nor counts toward read quorums until it has caught up. It then deletes the old files.
 
@@ -25,21 +25,15 @@ therefore ask and respond without a store, and without seeming to be up.
 from enum import Enum, auto
 from typing import Final, Protocol
 
-from kvorum.durations import PEER_DAMAGE_SHOWN
 from kvorum.model.cluster.lost_regions import is_newer
-from kvorum.model.cluster.member_status import MemberState
 from kvorum.model.cluster.topology import (
     Member,
     PartitionEntry,
     Topology,
     decode_topology,
-    encode_topology,
 )
-from kvorum.model.keyspace import KEY_DISK_PROBE, SPACE_LOG
-from kvorum.protocol.core import Core
-from kvorum.storage.damage_report import DamageReport, RepairStage
 from kvorum.wire.framing import PROTOCOL_VERSION, PROTOCOL_VERSION_MIN
-from kvorum.wire.messages import ROLE_DAMAGED, DamageStatus, Hello, RefillResponse, StatusAnswer
+from kvorum.wire.messages import ROLE_DAMAGED, Hello, RefillResponse, StatusAnswer
 
 # A node that cannot hand over its data gives the other owners this many rounds to vouch for it.
 ROUNDS_BEFORE_REPLACING: Final = 20
@@ -55,7 +49,7 @@ class Verdict(Enum):
     REPLACE = auto()  # The node cannot hand over its data, so it archives its files and refills.
 
 
-def _stores_records(entry: PartitionEntry, member: int) -> bool:
+def stores_records(entry: PartitionEntry, member: int) -> bool:
     return member in entry.owners or member in entry.others or member in entry.keepers
 
 
@@ -119,7 +113,7 @@ class RefillSurvey:
         return [member for member in others if member.id in owners or not owners]
 
     def _other_owners(self) -> set[int]:
-        shared = [entry for entry in self.topology.partitions if _stores_records(entry, self._me)]
+        shared = [entry for entry in self.topology.partitions if stores_records(entry, self._me)]
         return {owner for entry in shared for owner in entry.owners} - {self._me}
 
     def question(self, member: int) -> Hello:
@@ -178,123 +172,3 @@ class RefillSurvey:
             should_replace &= not node.can_finish and owners <= given.keys()
         self._waited_rounds = self._waited_rounds + 1 if should_replace else 0
         return Verdict.REPLACE if self._waited_rounds > ROUNDS_BEFORE_REPLACING else Verdict.WAIT
-
-
-class Refills:
-    """The part of a running node that responds to damaged peers, and reports damage in status."""
-
-    def __init__(self, core: Core) -> None:
-        self._core = core
-        # The report of this node's own damage, which the runtime maintains.
-        self.report = DamageReport()
-        # The partitions that are incomplete only for lack of records, so that no vote is missing.
-        self.lost_only_records: set[int] = set()
-        # For each damaged member, the time of its last question and the damage that it named.
-        self._peers: dict[int, tuple[int, str]] = {}
-        # The members that have closed their last connection themselves. A member that has become
-        # silent instead may have accepted writes behind a network partition.
-        self._stopped: set[int] = set()
-        # For each member, the position of this node's write-ahead log and the number of its corrupt
-        # rows when that member last asked.
-        self._asked_at: dict[int, int] = {}
-        self._quarantined_at: dict[int, int] = {}
-
-    @property
-    def has_lost_state(self) -> bool:
-        """Whether this start has found the node's own state outdated, as after a rollback."""
-        store = self._core.store
-        return self.report.is_in_place and (store.has_lost_writes or bool(store.wrong_rows))
-
-    def lacks_records(self, partition: int) -> bool:
-        """Return whether damage has cost this node records that it has not fetched again yet.
-
-        It must not lead the partition then, because a leader has the last word on disputed reads.
-        """
-        return self.report.is_in_place and not self._core.partitions.get(partition).complete
-
-    def begin(self, report: DamageReport) -> None:
-        """Take over the report of a repair that was unfinished when the node started."""
-        if report.stage is not RepairStage.DONE:
-            self.report = report
-
-    def on_question(self, hello: Hello) -> RefillResponse:
-        """Tell a damaged member whether this node has all data of the partitions they share."""
-        core, member = self._core, hello.member
-        if hello.damage and core.ring.member(member) is not None:
-            if member not in self._peers:
-                core.env.report("peer_damaged", member=member, reason=hello.damage)
-            self._peers[member] = (core.env.now, hello.damage)
-        shared = [
-            core.partitions.get(number)
-            for number in core.ring.partitions_of(core.me)
-            if _stores_records(core.ring.entries[number], member)
-        ]
-        problem = ""
-        if self.report.is_in_place and any(partition.awaited for partition in shared):
-            problem = "has damaged files too"
-        elif not all(partition.complete for partition in shared):
-            problem = "has not received all of its data yet"
-        elif shared and core.store.buffer.has_storage_fault:
-            problem = f"refuses writes: {core.store.refusal}"
-        elif any(key.startswith(SPACE_LOG) for key in core.store.buffer.quarantined()):
-            problem = "has corrupt changes that it may need from this node"
-        elif shared and not hello.damage and self._has_found_corruption(member):
-            problem = "has just found corrupt records that it may need from this node"
-        elif shared and not hello.damage and not self._has_synced_for(member):
-            problem = "has not synced its latest writes yet"
-        elif shared and hello.damage and not self._has_caught_up_with(member):
-            problem = "may lack writes that only this node has"
-        code = INTACT if self.report.stage is RepairStage.DONE else ROLE_DAMAGED
-        return RefillResponse(code, problem, not problem, encode_topology(core.ring.topology))
-
-    def _has_found_corruption(self, member: int) -> bool:
-        """Return whether this node has quarantined a row since a member's previous question."""
-        count = self._core.store.buffer.quarantine_count
-        before, self._quarantined_at[member] = self._quarantined_at.get(member, count), count
-        return before != count
-
-    def _has_synced_for(self, member: int) -> bool:
-        """Return whether all writes up to a member's previous question are on this node's disk.
-
-        A member must not give up its files while this disk hangs, which only a write can reveal.
-        """
-        store = self._core.store
-        position = self._asked_at.get(member)
-        if position is not None and store.durable_position < position:
-            return store.volatile
-        store.delete(KEY_DISK_PROBE)
-        self._asked_at[member] = store.position
-        return position is not None
-
-    def _has_caught_up_with(self, member: int) -> bool:
-        """Return whether this node had compared all records with a member when that one stopped."""
-        session = self._core.anti_entropy.sessions.get(member)
-        return member in self._stopped and not (session and session.uncompared)
-
-    def on_control_open(self, member: int) -> None:
-        """Forget a member's damage, which the member now reports itself."""
-        self._peers.pop(member, None)
-        self._stopped.discard(member)
-        self._asked_at.pop(member, None)
-
-    def on_data_closed(self, member: int) -> None:
-        status, link = self._core.members.of(member), self._core.env.links.get(member)
-        is_suspected = status is None or status.state in (MemberState.SUSPECT, MemberState.DEAD)
-        if not (is_suspected or link is None or link.is_overdue):
-            self._stopped.add(member)
-
-    def describe(self, status: StatusAnswer) -> None:
-        """Describe this node's damage, and that of the peers that are waiting for a refill."""
-        core, report = self._core, self.report
-        damage = [
-            DamageStatus(member.name, "waiting", reason)
-            for number, (asked_at, reason) in self._peers.items()
-            if core.env.now - asked_at < PEER_DAMAGE_SHOWN.us
-            and (member := core.ring.member(number)) is not None
-        ]
-        if report.found_at:
-            damage.append(
-                DamageStatus(core.name, report.stage.value, report.reason, report.found_at)
-            )
-        status.damage, status.damage_found = damage, report.found_at
-        status.unrepaired_nodes = sum(one.is_unrepaired for one in damage)
