@@ -31,7 +31,7 @@ from kvorum.model.quorum import Resolution
 from kvorum.model.records.causal_context import context_clock, context_dots, has_seen
 from kvorum.model.records.crdt_counter import clear_counter, increment_counter
 from kvorum.model.records.liveness import is_live
-from kvorum.model.records.merge import dot_set_of, encode, values_by_dot
+from kvorum.model.records.merge import dot_set_of, encode, values_by_dot, with_expiry
 from kvorum.model.records.record import NO_PUT_ID, Value, highest_clock, lww_record, pack_value
 from kvorum.model.records.version_vector import ACTOR_BYTES, make_dot, next_dot
 from kvorum.model.table_options import LONGEST_TTL_US
@@ -146,9 +146,16 @@ class SiblingsUndo(NativeUndo):
         seen = context_dots(read.context)
         seen.add(dot)
         values: dict[bytes, bytes] = {}
-        for value in self._earlier(change, wall):
+        earlier = self._earlier(change, wall)
+        other_expiry = self._with_other_expiry(live, earlier)
+        for value in earlier:
             if (kept := live.get(self._identity(value))) is not None:
                 values[kept.dot] = _encoded(kept, kept.dot, kept.clock)
+                continue
+            if (kept := other_expiry.pop((value.data, value.content_type), None)) is not None:
+                # With the higher timestamp, the earlier expiry wins when the node merges.
+                encoded = _encoded(kept, kept.dot, kept.clock + 1)
+                values[kept.dot] = with_expiry(encoded, value.expiry)
                 continue
             values[dot] = _encoded(value, dot, clock)
             seen.add(dot)
@@ -159,6 +166,19 @@ class SiblingsUndo(NativeUndo):
         if not values or (has_only_kept and self.resolution is not Resolution.SIBLINGS):
             values[dot] = _tombstone(dot, clock)
         return self._merge_request(change, encode(seen, values))
+
+    def _with_other_expiry(
+        self, live: dict[object, Value], earlier: list[Value]
+    ) -> dict[tuple[bytes, bytes], Value]:
+        """Return the elements that may differ from earlier ones only in their expiry."""
+        if self.resolution is Resolution.SIBLINGS:
+            return {}
+        unchanged = set(map(self._identity, earlier))
+        return {
+            (value.data, value.content_type): value
+            for identity, value in live.items()
+            if identity not in unchanged
+        }
 
     def _identity(self, value: Value) -> object:
         """Equal siblings are different values if they come from different writes."""

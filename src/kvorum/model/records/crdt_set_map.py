@@ -12,6 +12,11 @@ removal affects only the values that it has seen:
 A client sends a *change*, which has one value for each element. The values are encoded as in a
 record, but with zeros for the dot, the timestamps and the put id. A tombstone removes the element
 with that name.
+
+A set or map has one lifetime, which ends at the latest expiry among its values. Every change stores
+that time in all values, so that no removal, not even a concurrent one, can take it away. The values
+keep their dots, because a value under a new dot would survive a concurrent removal. ``merge``
+chooses between two expiry times of one dot.
 """
 
 from bisect import bisect
@@ -20,8 +25,8 @@ from typing import Final
 
 from kvorum.model.binary import Unpack
 from kvorum.model.quorum import Resolution
-from kvorum.model.records.liveness import is_live
-from kvorum.model.records.merge import dot_set_of, merge
+from kvorum.model.records.liveness import NEVER, is_live, live_until
+from kvorum.model.records.merge import dot_set_of, merge, with_expiry
 from kvorum.model.records.record import (
     EXPIRES,
     HAS_TOMBSTONE,
@@ -137,12 +142,13 @@ def apply_element_change(
     because a record that knows of a write must also know what that write removed. Otherwise removed
     elements would reappear.
 
-    A record expires as a whole, when its last value does. If it has expired, only the new elements
-    remain.
+    If the record is empty or has expired, only the new elements remain, and they get ``expiry``.
+    Otherwise ``expiry`` can only extend the record's lifetime, and 0 leaves it unchanged.
     """
     if read and read != record:
         record = merge(record, read) if record else read
     seen = dot_set_of(record) if record else DotSet()
+    expiry = _extended(record, expiry, wall)
     head = _pack_times(clock, expiry) + put_id
     new: list[bytes] = []
     last = dot
@@ -166,6 +172,8 @@ def apply_element_change(
         for value in _visible_values(record, wall)
         if name_of(value, resolution) not in elements
     ]
+    if record and record_flags(record, 0) & EXPIRES:
+        values = [with_expiry(value, expiry) for value in values]
     if not new:
         seen.add(dot)
         if not values:
@@ -173,6 +181,14 @@ def apply_element_change(
     position = bisect(values, dot)
     values[position:position] = new
     return assemble(0, *seen.encode(), values), last
+
+
+def _extended(record: bytes, expiry: int, wall: int) -> int:
+    """Return the later of ``expiry`` and the record's expiry, or 0 if the record is permanent."""
+    if not record or not is_live(record, 0, wall):
+        return expiry
+    until = live_until(record, 0) if record_flags(record, 0) & EXPIRES else NEVER
+    return 0 if until == NEVER else max(until, expiry)
 
 
 def _visible_values(record: bytes, wall: int) -> list[bytes]:

@@ -32,6 +32,10 @@ from kvorum.model.records.version_vector import DOT_BYTES, DotSet
 
 # Only a record with both of these flags can contain expired values whose data was dropped.
 DATA_DROPPED_FLAGS: Final = EXPIRES | HAS_TOMBSTONE
+# The offsets of the timestamp, the expiry and the put id in an encoded value.
+CLOCK_AT: Final = 16
+EXPIRY_AT: Final = 24
+PUT_ID_AT: Final = 32
 
 
 def dot_set_of(record: bytes) -> DotSet:
@@ -71,15 +75,34 @@ def merge(left: bytes, right: bytes) -> bytes:
             values[dot] = value
     for dot, value in right_values.items():
         if dot in left_values:
-            # Both records have this write. If the value in ``right`` is a tombstone, keep the value
-            # in ``left``, which may still have the data that ``right`` dropped when the value
-            # expired.
-            if not is_tombstone(value):
-                values[dot] = value
+            if value != left_values[dot]:
+                values[dot] = _merge_value(left_values[dot], value)
         elif not left_seen.covers(dot):
             values[dot] = value
     left_seen.merge(right_seen)
     return encode(left_seen, values)
+
+
+def _merge_value(left: bytes, right: bytes) -> bytes:
+    """Merge two different encodings of one write.
+
+    One of them may be a tombstone, because its data was dropped when it expired. The elements of a
+    set or map can also differ in their expiry (``crdt_set_map.py``). The one with the higher
+    timestamp wins, and for equal timestamps the one that expires later.
+    """
+    one, other = Value(left), Value(right)
+    is_left_newer = (one.clock, not one.expiry, one.expiry) > (
+        other.clock,
+        not other.expiry,
+        other.expiry,
+    )
+    times = (left if is_left_newer else right)[CLOCK_AT:PUT_ID_AT]
+    return left[:CLOCK_AT] + times + (left if other.tombstone else right)[PUT_ID_AT:]
+
+
+def with_expiry(value: bytes, expiry: int) -> bytes:
+    """Return an encoded value with another expiry."""
+    return value[:EXPIRY_AT] + expiry.to_bytes(8, "little") + value[PUT_ID_AT:]
 
 
 def update(record: bytes | None, context: DotSet | None, value: bytes) -> bytes:

@@ -6,7 +6,7 @@ of the key is preserved in the stored record.
 """
 
 from kvorum.model.records.merge import lacks_data, merge
-from kvorum.model.records.record import LWW, record_flags, supersedes_at
+from kvorum.model.records.record import EXPIRES, LWW, record_flags, supersedes_at
 from kvorum.model.records.stored_record import (
     HEAD_BYTES,
     NO_LOCAL_DOT,
@@ -93,14 +93,25 @@ class Merger:
             if merged != held:
                 self._records.write(key, held, merged)
             return
-        if supersedes_at(copy, offset, held, offset):
+        if supersedes_at(copy, offset, held, offset) and not _differ_in_expiry(held, copy, offset):
             stored = copy if own == NO_LOCAL_DOT else with_local_dot(copy, own)
             self._records.write(key, held, stored)
             return
-        if supersedes_at(held, offset, copy, offset):
+        if supersedes_at(held, offset, copy, offset) and not _differ_in_expiry(held, copy, offset):
             if record_flags(copy, offset) & LWW:
                 self._env.counters.lww_dropped += 1
             return
         self._env.counters.replica_merges += 1
         merged = merge(held[offset:], copy[offset:])
         self._records.write(key, held, held[:offset] + merged)
+
+
+def _differ_in_expiry(held: bytes, copy: bytes, offset: int) -> bool:
+    """Return whether two different records with an expiry have seen the same writes."""
+    # Compatibility with 1149973: when it merges concurrent changes of a set or map, it keeps either
+    # expiry of an element. Replicas that only replaced such records could swap them forever.
+    return (
+        (record_flags(held, offset) | record_flags(copy, offset)) & (EXPIRES | LWW) == EXPIRES
+        and supersedes_at(held, offset, copy, offset)
+        and supersedes_at(copy, offset, held, offset)
+    )

@@ -146,6 +146,8 @@ def test_values_get_back_their_expiry_times(kind, cluster, client, incident):
     numbers.write("untouched", 1, ttl_seconds=100)
     original = expiries("long")
     with incident.period():
+        if kind in ("set", "map"):  # A write would keep their lifetimes.
+            numbers.table.delete_many(["long", "short", "forever"])
         numbers.write("long", 2)
         numbers.write("short", 2)
         client.set_table("t", ttl_seconds=50)
@@ -188,12 +190,15 @@ def test_write_between_the_read_and_the_write_of_an_undo_survives(
     assert numbers.all() == {"k": expected, "new": [5 if kind == "counter" else 7]}
 
 
-def test_concurrent_removal_of_an_undamaged_element_survives(client, incident, on_writes):
+@pytest.mark.parametrize("ttl_seconds", [0, 9000])
+def test_concurrent_removal_of_an_undamaged_element_survives(
+    ttl_seconds, client, incident, on_writes
+):
     def race(send, puts):
         tags.discard("removed")
         return send(puts)
 
-    client.create_table("t", resolution="set")
+    client.create_table("t", resolution="set", ttl_seconds=ttl_seconds)
     tags = client.sets("t")["k"]
     tags.add("kept", "removed", "lost")
     with incident.period():

@@ -90,3 +90,14 @@ def test_tombstone_is_not_mistaken_for_a_purged_expired_value() -> None:
     deleted = first_record(pack_value(dot(1, 1), 5, 0, bytes(16), True, b"", b""))
     assert not lacks_data(deleted, 0)
     assert without_data(deleted) == deleted
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_maps_that_differ_only_in_their_expiry_converge_on_the_later_one(order: int) -> None:
+    """An older node can leave such records when it merges concurrent changes."""
+    harness = OneNode()
+    key = harness.key(b"alice")
+    shorter, longer = (map_record(harness, b"cart", expiry=1 << bits) for bits in (58, 59))
+    for record in (shorter, longer)[::order]:
+        receive(harness, key, record)
+    assert record_of(harness.store.get(key) or b"") == longer
