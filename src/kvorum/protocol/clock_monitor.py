@@ -399,6 +399,8 @@ class ClockLease:
         # After a pause, the rest of the lease may not cover a record from a node with a fast clock.
         was_idle = now - self._used_at > shared.clock.lease_span
         self._used_at = now
+        if self._waiting:
+            return False  # The put must not overtake a waiting put of the same key.
         if not was_idle and shared.clock.lease - shared.env.wall > LEASE_LEFT_MIN_US:
             return True
         self.renew()

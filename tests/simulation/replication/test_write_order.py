@@ -134,6 +134,19 @@ def test_lww_put_that_moves_does_not_overtake_the_next_put_of_its_key(pause_ms, 
         assert asyncio.run(write(cluster)) == (b"second",)
 
 
+@pytest.mark.usefixtures("any_client")
+@pytest.mark.parametrize("pause_seconds", [3, 11, 12, 14, 30])
+def test_puts_of_a_key_keep_their_order_while_the_clock_lease_is_renewed(pause_seconds):
+    with Cluster() as cluster:
+        client = cluster.client()
+        client.create_table("t", resolution="lww")
+        table = client.table("t")
+        for _ in range(4):
+            cluster.sleep(pause_seconds)
+            table.put_many([("k", b"old"), ("k", b"new")])
+            assert table.get("k", r=3).value == b"new"
+
+
 @pytest.mark.parametrize(("frozen", "w"), [("bc", 2), ("c", 3)])
 def test_lww_write_without_a_quorum_is_refused_promptly(frozen, w):
     with Cluster() as cluster:
