@@ -289,14 +289,14 @@ class AsyncTableCalls(AnyTable[V]):
         The tuple is empty if the key has no value. If ``merge`` returns None, the key is deleted.
         Returns the ``Stored`` of the write. The options and errors are as in ``get`` and ``put``.
 
-        ``merge`` may be called more than once, so it should have no side effects:
+        The update is retried in two cases:
 
-        - In an atomic table, if another write comes first, the update is retried after a random
-          pause. ``Conflict`` is raised when the client's timeout has passed.
-        - If the outcome of the write is unknown and a read does not find it, the update is retried,
-          up to five attempts in all.
+        - In an atomic table, if another write comes first, ``merge`` is called again after a random
+          pause, so it should have no side effects. ``Conflict`` is raised at the client's timeout.
+        - If the outcome of the write is unknown, the same write is resent, up to five attempts in
+          all, so that it is applied once. ``OutcomeUnknown`` is raised if that stays unknown.
 
-        An explicit ``attempts`` replaces both limits with a maximum number of calls of ``merge``.
+        An explicit ``attempts`` replaces both limits with a maximum number of writes.
         """
         if unknown:
             raise no_such_argument(self.update, unknown)

@@ -55,11 +55,12 @@ class Update(Generic[V]):
     """A read-modify-write: a get, a merge and a put, with retries.
 
     The client runs ``request`` and calls ``advance``, and repeats this until ``advance`` returns
-    False. If a put's outcome is unknown, the key is read again to find out whether the put was
-    applied.
+    False.
 
-    The session remembers the id of each put until the update ends (``Put.held``). A put can
-    therefore be resent to any owner and still counts as one write.
+    A put with an unknown outcome may have been applied and then replaced, so ``merge`` is not
+    called again. The same put is resent instead, and the session remembers its id until the update
+    ends (``Put.held``). In an atomic table, the leader recognizes the id. In other tables, the key
+    is read first, and the outcome stays unknown if another write may have replaced the put.
     """
 
     def __init__(self, get: Get[V], merge: Merge[V], options: PutOptions, attempts: Given) -> None:
@@ -74,7 +75,8 @@ class Update(Generic[V]):
         self.backoff_us = 0  # The upper bound of the next pause, in microseconds.
         # All puts of this update. The session remembers their ids until the update ends.
         self.puts: list[Put[Any]] = []
-        self._put_in_doubt: Put[V] | None = None  # The last put whose outcome was unknown.
+        self._put_in_doubt: Put[V] | None = None  # The last put, if its outcome is unknown.
+        self._merged_ids: tuple[bytes, ...] = ()  # The put ids of the versions that it replaces.
         self._get = get  # The update's first get request. Later reads are made with copies of it.
         self.request: Get[V] | Put[V] = get
 
@@ -88,9 +90,13 @@ class Update(Generic[V]):
         if isinstance(request, Get):
             if request.error is not None:
                 return False
-            self._prepare_put(request)
-            return True
+            if self._put_in_doubt is None:
+                self._prepare_put(request)
+                return True
+            self.request = self._put_in_doubt
+            return self._may_resend(self._put_in_doubt, request.outcome().put_ids)
         if isinstance(request.error, Conflict):
+            self._put_in_doubt = None  # A conflict proves that no attempt of the put was applied.
             self._conflicts += 1
             if self._retries_conflicts:
                 # Do not count this attempt, because retries after a conflict are limited only by
@@ -106,41 +112,44 @@ class Update(Generic[V]):
         if isinstance(request.error, OutcomeUnknown):
             self._put_in_doubt = request
             if self._attempts:
-                self.request = self._get.clone()
+                self._attempts -= 1
+                if not request.is_idempotent:
+                    self.request = self._get.clone()
                 return True
         return False
+
+    def _may_resend(self, put: Put[V], found_ids: tuple[bytes, ...]) -> bool:
+        """Return whether a read shows that no later write has replaced a put that is in doubt.
+
+        A put that the read has found is resent too, so that the response confirms the quorum.
+        """
+        return (
+            not found_ids
+            or put.put_id in found_ids
+            or any(put_id in self._merged_ids for put_id in found_ids)
+        )
 
     def _prepare_put(self, request: Get[V]) -> None:
         found = request.outcome()
         self._attempts -= 1
-        applied_ids = found.put_ids
-        for put in self.puts[::-1]:
-            if put.put_id in applied_ids:
-                # The put was applied, but perhaps on too few replicas. Resend it with the same id,
-                # so that the response confirms the requested quorum.
-                self.request = put
-                return
+        self._merged_ids = found.put_ids
         table, key, sort_key = request.table, request.partition_key, request.sort_key
         context = found.context
-        try:
-            merged = self._merge(found.values)
-            write: Put[V]
-            if merged is None:
-                options = replace(self._options, ttl=0, content_type=b"")
-                write = make_delete(table, key, context, sort_key, options)
-            else:
-                options = self._options
-                write = make_put(table, key, merged, context, sort_key, options, 0, request.codec)
-        except KvorumError as error:
-            self._check_doubt(error)
-            raise
+        merged = self._merge(found.values)
+        write: Put[V]
+        if merged is None:
+            options = replace(self._options, ttl=0, content_type=b"")
+            write = make_delete(table, key, context, sort_key, options)
+        else:
+            options = self._options
+            write = make_put(table, key, merged, context, sort_key, options, 0, request.codec)
         write.held = True
         self.puts.append(write)
         self.request = write
 
     def outcome(self) -> Stored[V]:
         request = self.request
-        if request.error is not None:
+        if request.error is not None and isinstance(request, Get):
             self._check_doubt(request.error)
         if isinstance(request.error, Conflict):
             limit = "timeout_seconds of the client" if self._retries_conflicts else "attempts"
@@ -161,15 +170,10 @@ class Update(Generic[V]):
     def _check_doubt(self, error: KvorumError) -> None:
         """Raise ``OutcomeUnknown`` instead of ``error`` if an earlier put may have been applied."""
         doubted = self._put_in_doubt
-        if doubted is not None and not isinstance(error, OutcomeUnknown):
-            what = (
-                "the read before the next attempt failed"
-                if isinstance(self.request, Get)
-                else ("the last attempt failed")
-            )
+        if doubted is not None:
             raise OutcomeUnknown(
-                f"an earlier attempt of this update may have been applied, and {what}: {error}. "
-                "Read the key before you repeat the update",
+                "an earlier attempt of this update may have been applied, and the read before the "
+                f"next attempt failed: {error}. Read the key before you repeat the update",
                 doubted.put_id,
             ) from error
 

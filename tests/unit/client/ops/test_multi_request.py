@@ -93,25 +93,42 @@ def test_update_resends_an_unconfirmed_put_if_a_read_finds_its_value(
     assert driver.merged == [(b"old",)]
 
 
-def test_update_merges_again_if_a_read_does_not_find_its_unconfirmed_put(
+def test_update_resends_an_unconfirmed_put_if_the_key_is_unchanged(
     world: ScriptedIoAdapter,
 ) -> None:
     driver = UpdateDriver(world)
     driver.time_out_first_put()
     driver.advance()
-    driver.respond_to_get([b"newer"])
+    driver.respond_to_get([b"old"])
     driver.advance()
     member = world.owners_of(b"alice")[0]
     sent = world.one_asked(member)
-    assert (sent.counter, sent.lowest_open) == (2, 1)
+    assert (sent.counter, sent.lowest_open) == (1, 1)
     world.confirm(member, sent)
     assert not driver.advance()
-    assert driver.merged == [(b"old",), (b"newer",)]
+    assert driver.merged == [(b"old",)]
     for put in driver.update.puts:
         world.session.release(put)
     put = world.put()
-    assert put.counter == 3
-    assert world.one_asked(member).lowest_open == 3
+    assert put.counter == 2
+    assert world.one_asked(member).lowest_open == 2
+
+
+@pytest.mark.parametrize("first_read", [[b"old"], []])
+def test_update_outcome_is_unknown_if_another_write_may_have_replaced_its_put(
+    world: ScriptedIoAdapter, first_read: list[bytes]
+) -> None:
+    driver = UpdateDriver(world)
+    driver.respond_to_get(first_read)
+    driver.advance()
+    put_id = driver.time_out_put()
+    driver.advance()
+    driver.respond_to_get([b"merged, and changed again"], b"q" * 16)
+    assert not driver.advance()
+    with pytest.raises(OutcomeUnknown) as caught:
+        driver.update.outcome()
+    assert caught.value.put_id == put_id
+    assert driver.merged == [tuple(first_read)]
 
 
 def test_update_rejects_zero_attempts(world: ScriptedIoAdapter) -> None:
@@ -122,37 +139,33 @@ def test_update_rejects_zero_attempts(world: ScriptedIoAdapter) -> None:
 def test_update_outcome_stays_unknown_if_its_retry_is_refused(
     world: ScriptedIoAdapter,
 ) -> None:
-    """The first put may still be applied, so the client cannot claim that nothing was written."""
-    driver = UpdateDriver(world)
+    """The first attempt may have been applied, so the client cannot report a refusal."""
+    driver = UpdateDriver(world, attempts=2)
     put_id = driver.time_out_first_put()
     driver.advance()
-    driver.respond_to_get([b"newer"])
+    driver.respond_to_get([b"old"])
     assert driver.advance()
-    second = driver.update.request
     for member in world.owners_of(b"alice"):
         world.refuse_request(member, world.one_asked(member).number, OVERLOADED)
-    assert isinstance(error_of(second), Overloaded)
     assert not driver.advance()
-    with pytest.raises(OutcomeUnknown, match=r"last attempt.*: no") as caught:
+    with pytest.raises(OutcomeUnknown, match=r"last one failed: no") as caught:
         driver.update.outcome()
     assert caught.value.put_id == put_id
 
 
-def test_update_is_not_applied_twice_when_an_earlier_attempt_lands_late(
+def test_update_outcome_stays_unknown_if_the_next_read_is_refused(
     world: ScriptedIoAdapter,
 ) -> None:
-    """The first put appears while the second is also in doubt, and must not be merged again."""
     driver = UpdateDriver(world)
-    first = driver.time_out_first_put()
+    put_id = driver.time_out_first_put()
     driver.advance()
-    driver.respond_to_get([b"newer"])
-    driver.advance()
-    assert driver.time_out_put() != first
-    driver.advance()
-    driver.respond_to_get([b"merged"], first)
-    assert driver.advance()
-    assert driver.update.request is driver.update.puts[0]
-    assert driver.merged == [(b"old",), (b"newer",)]
+    for member in world.owners_of(b"alice"):
+        world.refuse_request(member, world.one_asked(member).number, OVERLOADED)
+    assert isinstance(error_of(driver.update.request), Overloaded)
+    assert not driver.advance()
+    with pytest.raises(OutcomeUnknown) as caught:
+        driver.update.outcome()
+    assert caught.value.put_id == put_id
 
 
 def finish(requests: list[Any], answer_bytes: int = 100) -> None:
