@@ -459,6 +459,7 @@ class OneNode:
         client: RecordingPort | None = None,
         client_id: bytes = CLIENT_ID,
         sloppy: int = 1,
+        lifetime: int = 0,
     ) -> int:
         """Submit a put and return its request number. ``counter=0`` uses the next put id."""
         self._request += 1
@@ -482,6 +483,7 @@ class OneNode:
             durability,
             sloppy,
             ttl,
+            lifetime=lifetime,
         )
         self.node.on_client(client or self.client, frame[LENGTH_BYTES:])
         self._dial()

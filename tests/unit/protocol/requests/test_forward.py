@@ -18,6 +18,7 @@ from kvorum.wire.client_frames import (
     unpack_request_number,
 )
 from kvorum.wire.framing import LENGTH_BYTES, FrameInvalid
+from kvorum.wire.put_deadlines import CODE_MAX
 from tests.support.fakes.recording import OneNode, Outcome, RecordingPort, Refusal, Unknown
 from tests.support.fakes.wired_nodes import Cluster
 
@@ -241,6 +242,19 @@ def test_retry_of_a_previously_forwarded_put_is_not_also_written_locally() -> No
     cluster.settle()
     port.unknown()
     assert [cluster.values(member) for member in cluster.nodes] == [[b"next"]] * 3
+
+
+def test_non_owner_does_not_forward_a_resent_put_that_may_not_move() -> None:
+    """A client with an outdated topology takes this node for an owner, and resends to it."""
+    outsider = Outsider()
+    outsider.open_all()
+    outsider.harness.put(key=outsider.key, counter=1, lifetime=CODE_MAX)
+    (payload,) = [payload for port in outsider.ports.values() for payload in port.take()]
+    outsider.respond(put_ok_frame(request_number(payload), 2, 2, b"", b""))
+    outsider.outcome()  # The client does not receive this response.
+    outsider.harness.put(key=outsider.key, counter=1, lifetime=CODE_MAX)
+    assert not any(port.take() for port in outsider.ports.values())
+    assert isinstance(outsider.outcome(), Unknown)
 
 
 def test_owner_that_cannot_coordinate_a_put_forwards_it_even_to_slow_owners() -> None:
