@@ -305,6 +305,10 @@ class ReplicaReads:
         return encode_scan_result(LeaderScanResult(chunk.start, chunk.end, rows))
 
     def _scan_log(self, log: RaftLog, table_id: bytes, start: bytes, end: bytes) -> bytes | None:
+        if not log.last_index:
+            # The first leader begins the log at a far higher index. A reader that took its position
+            # from the empty log would mistake the difference for lost entries.
+            return None
         if min(parse_log_key(end)[1] - 1, log.last_index) > log.applied_index:
             return None
         try:

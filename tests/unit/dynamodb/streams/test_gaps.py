@@ -173,3 +173,16 @@ def test_disabling_a_stream_is_no_gap(table: StreamedTable, pages: int) -> None:
         ]
         assert record["dynamodb"]["Keys"]["Id"]["N"] == str(key)
         number = record["dynamodb"]["SequenceNumber"]
+
+
+def test_new_stream_is_complete_although_logs_are_open_without_a_leader() -> None:
+    """A request that fails for lack of a majority leaves such a log behind."""
+    table = StreamedTable(view="")
+    groups = table.node.one.node.feature(AtomicTables).groups
+    logs = [groups.open(partition) for partition in range(groups.ring.partitions)]
+    assert any(not log.last_index for log in logs)
+    table.set_stream(True, StreamViewType="KEYS_ONLY")
+    idle = table.streams.get_records(ShardIterator=table.iterators()[0])["NextShardIterator"]
+    for key in range(20):
+        table.put(key)
+    assert sorted(read(table, idle)) == list(range(20))
