@@ -233,7 +233,7 @@ class WriteBuffer:
         "freeze_bytes",
         "frozen",
         "has_prefetched_rows",
-        "has_unreadable_rows",
+        "has_unreadable_records",
         "is_cold",
         "is_key_intact",
         "limit_bytes",
@@ -297,7 +297,7 @@ class WriteBuffer:
         self._damaged_keys: deque[bytes] = deque(maxlen=QUARANTINE_MAX.value)
         self.quarantine_count = 0
         self.damage = ""  # The first damage that was reported, if any.
-        self.has_unreadable_rows = False  # Whether damage has made a call of the engine fail.
+        self.has_unreadable_records = False  # Whether damage has made a read of records fail.
         # Whether the engine has returned a wrong result that no checksum of a row has revealed.
         self.was_misled = False
         self._scans_avoid_drops = False  # Whether a dropped range is known to be unreadable.
@@ -422,7 +422,7 @@ class WriteBuffer:
                 self.unavailable_reason = EngineFull(text)
                 return QUARANTINED
             self.unavailable_reason = None
-            self.on_engine_error(error)
+            self.on_engine_error(error, key)
             return self._add_to_quarantine(key)
         self.unavailable_reason = None
         if self._trusted:
@@ -567,7 +567,7 @@ class WriteBuffer:
                 return self.engine.scan(runs[0][0], runs[0][1], limit, reverse, most_bytes)
             return self.engine.scan_runs(runs, limit, most_bytes)
         except EngineFailed as error:
-            self.on_engine_error(error)
+            self.on_engine_error(error, runs[0][0])
             raise
 
     def _scan_around_drops(self, runs: Ranges, limit: int, reverse: bool, most_bytes: int) -> Rows:
@@ -577,7 +577,7 @@ class WriteBuffer:
             try:
                 found = self.engine.scan(lo, hi, limit - len(rows), reverse, most_bytes)
             except EngineFailed as error:
-                self.on_engine_error(error)
+                self.on_engine_error(error, lo)
                 raise
             rows += found
             most_bytes -= sum([len(stored) for _, stored in found])
@@ -689,13 +689,13 @@ class WriteBuffer:
         keys = active.order.between(lo, hi, len(active.entries))
         rows = [(key, active.entries[key]) for key in keys if active.entries[key]]
         self.drop_range(lo, hi)
-        self._scans_avoid_drops, self.has_unreadable_rows = True, False
+        self._scans_avoid_drops, self.has_unreadable_records = True, False
         return rows
 
-    def on_engine_error(self, error: Exception) -> None:
-        """Report an error of the engine if it proves damage."""
+    def on_engine_error(self, error: Exception, key: bytes = SPACE_HINTS) -> None:
+        """Report an error of the engine if it proves damage. A failed read began at ``key``."""
         if isinstance(error, EngineDamaged) and not self.engine.away:
-            self.has_unreadable_rows = True
+            self.has_unreadable_records |= key < SPACE_HINTS
             self.report_damage(str(error))
 
     def has_log_from(self, key: bytes) -> bool:

@@ -33,7 +33,7 @@ class Handover:
 
     @property
     def can_finish(self) -> bool:
-        return self.can_serve and not self._core.store.buffer.has_unreadable_rows
+        return self.can_serve and not self._core.store.buffer.has_unreadable_records
 
     def interrupt(self) -> None:
         self._owners, self._was_finished = [], False

@@ -77,7 +77,9 @@ class Refills:
         elif shared and hello.damage and not self._has_caught_up_with(member):
             problem = "may lack writes that only this node has"
         code = INTACT if self.report.stage is RepairStage.DONE else ROLE_DAMAGED
-        return RefillResponse(code, problem, not problem, encode_topology(core.ring.topology))
+        topology = encode_topology(core.ring.topology)
+        complete = b"" if core.store.failed else core.partitions.complete_flags
+        return RefillResponse(code, problem, not problem, topology, complete)
 
     def _has_found_corruption(self, member: int) -> bool:
         """Return whether this node has quarantined a row since a member's previous question."""

@@ -16,7 +16,8 @@ If several owners are damaged, they refill one at a time, in the order of their 
 
 A node that cannot use its files has nothing to serve or hand over. It refills at once if all other
 owners have compared their records with its own. Otherwise it waits briefly, and then starts with
-new files, but never deletes the old ones.
+new files, but never deletes the old ones. So does a node whose unreadable records keep anti-entropy
+from finishing. **No wait overrides the rule that each partition has another complete replica.**
 
 The question is a ``Hello`` with its own role, and the response is a kind of ``Reject``. A node can
 therefore ask and respond without a store, and without seeming to be up.
@@ -32,6 +33,7 @@ from kvorum.model.cluster.topology import (
     Topology,
     decode_topology,
 )
+from kvorum.protocol.replicas.partition_state import is_set
 from kvorum.wire.framing import PROTOCOL_VERSION, PROTOCOL_VERSION_MIN
 from kvorum.wire.messages import ROLE_DAMAGED, Hello, RefillResponse, StatusAnswer
 
@@ -62,6 +64,14 @@ def is_refilled(status: StatusAnswer) -> bool:
     """Return whether a node that began with new files has received everything."""
     is_behind = status.partitions_behind or status.partitions_not_ready or status.logs_behind
     return not is_behind and any(peer.connected for peer in status.peers)
+
+
+def _has_replica(response: RefillResponse, partition: int) -> bool:
+    if response.complete is not None:
+        return is_set(response.complete, partition)
+    # Compatibility with 1149973: its nodes send no bitmap.
+    # Text as a code: they name this obstacle only if their replicas are complete.
+    return response.is_complete or response.text == "may lack writes that only this node has"
 
 
 class RunningNode(Protocol):
@@ -164,11 +174,23 @@ class RefillSurvey:
             node.interrupt()
         elif node.advance(sorted(owners)):
             return Verdict.REFILL
-        # New files help only if another node can fill them. If two nodes cannot use their files,
-        # those may have the only replicas of a write, and an operator may be able to save them.
+        # If two nodes cannot use their files, those may have the only replicas of a write, and an
+        # operator may be able to save them.
         self.needs_operator = not all(given[member].topology for member in damaged)
         should_replace = bool(given) and not self.needs_operator
         if node is not None and node.can_serve:
             should_replace &= not node.can_finish and owners <= given.keys()
+            # Of two damaged nodes, only one may rely on the other's replica.
+            current -= {member for member in damaged if member < self._me}
+        if should_replace and not self._has_sources({one: responses[one] for one in current}):
+            should_replace, self.needs_operator = False, owners <= current
         self._waited_rounds = self._waited_rounds + 1 if should_replace else 0
         return Verdict.REPLACE if self._waited_rounds > ROUNDS_BEFORE_REPLACING else Verdict.WAIT
+
+    def _has_sources(self, responses: dict[int, RefillResponse]) -> bool:
+        """Return whether each partition of this node has a complete replica on these members."""
+        return all(
+            any(_has_replica(responses[one], number) for one in entry.owners if one in responses)
+            for number, entry in enumerate(self.topology.partitions)
+            if stores_records(entry, self._me)
+        )

@@ -158,3 +158,5 @@ class RefillResponse(Reject, tag=400):
     # not, ``text`` gives the reason.
     is_complete: bool
     topology: bytes  # The member's topology document, or empty if its store is not open.
+    # A bitmap of the partitions of which the member has a complete replica.
+    complete: bytes | None = None
