@@ -18,18 +18,20 @@ from kvorum.model.records.version_vector import make_actor, make_dot
 REPLICAS = st.integers(0, 2)
 # For each changed element, whether it is added. Nothing expires, because the time stays at 1.
 PARTS = st.dictionaries(st.sampled_from([b"a", b"b", b"c"]), st.booleans(), min_size=1)
-CHANGES = st.tuples(REPLICAS, PARTS, st.sampled_from([0, 10, 20, 30]))
+CHANGES = st.tuples(REPLICAS, PARTS, st.sampled_from([0, 10, 20, 30]), st.booleans())
 MERGES = st.tuples(REPLICAS, REPLICAS)
 
 
-def changed(record: bytes, parts: dict[bytes, bool], dot: bytes, expiry: int) -> bytes:
+def changed(
+    record: bytes, parts: dict[bytes, bool], dot: bytes, expiry: int, is_exact: bool = False
+) -> bytes:
     change = b"".join(
         (encode_element_write if is_added else encode_element_removal)(b"", name)
         for name, is_added in parts.items()
     )
     elements = decode_change(change, Resolution.SET)
     return apply_element_change(
-        record, b"", Resolution.SET, elements, dot, 1, expiry, NO_PUT_ID, 1
+        record, b"", Resolution.SET, elements, dot, 1, expiry, NO_PUT_ID, 1, is_exact
     )[0]
 
 
@@ -49,15 +51,15 @@ def test_lifetimes_follow_the_rules_and_replicas_converge(steps) -> None:
             for copies in (records, without_lifetimes):
                 copies[replica] = merged(copies[replica], copies[step[0]])
             continue
-        parts, expiry = step
+        parts, expiry, is_exact = step
         dot = make_dot(make_actor(b"store 0%d" % replica, number + 1), 1)
         before = live_until(records[replica], 0) if records[replica] else 0
-        record = records[replica] = changed(records[replica], parts, dot, expiry)
+        record = records[replica] = changed(records[replica], parts, dot, expiry, is_exact)
         without_lifetimes[replica] = changed(without_lifetimes[replica], parts, dot, 0)
         check_record(record)
         assert elements_in(record) == elements_in(without_lifetimes[replica])
         if elements_in(record):
-            assert live_until(record, 0) == (max(before, expiry) or NEVER)
+            assert live_until(record, 0) == (max(0 if is_exact else before, expiry) or NEVER)
         for other in filter(None, records):
             assert not supersedes(record, other) or merge(other, record) == record
     a, b, c = records

@@ -10,6 +10,7 @@ from kvorum.errors import KvorumError
 from kvorum.http.errors import HttpProblem
 from kvorum.http.headers import require_json
 from kvorum.model.quorum import Resolution
+from kvorum.model.records.crdt_set_map import EXACT_LIFETIME, with_option
 from kvorum.overrides import override
 from kvorum.rest.keys import KeyPut
 from kvorum.rest.request_schemas import decode_body
@@ -36,6 +37,8 @@ USAGE_BY_RESOLUTION: Final = {
     Resolution.COUNTER: 'a counter takes {"add": NUMBER}',
 }
 
+EMPTY_UPDATE: Final = "the update is empty; specify an element, or use PATCH to set only the expiry"
+
 
 class KeyChange(KeyPut):
     """A request that updates a set, map or counter."""
@@ -55,6 +58,8 @@ class KeyChange(KeyPut):
         # node rejects the update with a message that is more helpful than a parse error.
         if resolution >= Resolution.SET:
             self.body = encode_change(self.body, resolution)
+            if self.options.ttl_seconds and resolution is not Resolution.COUNTER:
+                self.body = with_option(self.body, EXACT_LIFETIME)
         super().begin()
 
 
@@ -86,5 +91,5 @@ def encode_change(body: bytes, resolution: Resolution) -> bytes:
     except (KvorumError, ValueError, RecursionError) as error:
         raise HttpProblem("bad_body", str(error)) from None
     if not encoded:
-        raise HttpProblem("bad_body", "the update is empty; specify at least one element")
+        raise HttpProblem("bad_body", EMPTY_UPDATE)
     return encoded

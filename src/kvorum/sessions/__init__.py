@@ -137,7 +137,8 @@ class SessionTable:
             ttl_seconds = (
                 min(seconds_left, LONGEST_TTL_SECONDS) if seconds_left > 0 else EXPIRED_TTL_SECONDS
             )
-            self._maps[key].change(written, removed, ttl_seconds=ttl_seconds)
+            # An overlapping request may have chosen a longer lifetime. ``load`` enforces a shorter.
+            self._maps[key].change(written, removed, ttl_seconds=ttl_seconds, extend_only=True)
         return Saved(encoded, at, True) if is_changed else None
 
     def _differs(self, known: bytes | None, data: bytes) -> bool:

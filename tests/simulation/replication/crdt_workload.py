@@ -171,6 +171,7 @@ class Run:
             expiry: int,
             put_id: bytes,
             wall: int,
+            is_exact: bool,
         ) -> tuple[bytes, bytes]:
             seen = {
                 value[:16]: value
@@ -179,7 +180,7 @@ class Run:
                 for value in split_values(source)
             }
             result, last = original(
-                record, read, resolution, elements, dot, clock, expiry, put_id, wall
+                record, read, resolution, elements, dot, clock, expiry, put_id, wall, is_exact
             )
             names = [name for name, content in elements.items() if content]
             written = {

@@ -60,7 +60,7 @@ def test_async_map_has_an_update_method(client):
         (lambda client: client.sets("map")["nobody"].read(), r"client.maps\('map'\)"),
         (lambda client: client.counters("set")["ann"].read(), r"client.sets\('set'\)"),
         (lambda client: client.table("lww").add("n", 1), "resolution atomic"),
-        (lambda client: client.table("map").touch("ann", 5), "touch does not work"),
+        (lambda client: client.sets("map")["ann"].change(ttl_seconds=5), r"client.maps\('map'\)"),
         (lambda client: client.table("lww").set("a", b"", nx=True), r"put\(.*if_absent=True"),
         (lambda client: client.table("lww").set("a", b"", if_absent=True), r"put\(.*if_absent"),
         (lambda client: client.create_table("lww", ttl_seconds=5), "set_table"),

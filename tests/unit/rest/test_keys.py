@@ -516,6 +516,18 @@ def test_post_updates_a_crdt_and_get_returns_the_merged_value() -> None:
     assert problem(client.ask("GET", MAP))["code"] == "deleted"
 
 
+def test_post_and_patch_replace_the_lifetime_of_a_set() -> None:
+    http = HttpNode()
+    add_tables(http.one)
+    client = http.client()
+    assert client.ask("PATCH", SET + NONE + "&ttl_seconds=5").status == 404
+    assert client.ask("POST", SET + NONE, b'{"add": [1, 2]}', **JSON).status == 204
+    for method, body, seconds in (("POST", b'{"remove": [2]}', 30), ("PATCH", None, 10)):
+        assert client.ask(method, f"{SET}{NONE}&ttl_seconds={seconds}", body, **JSON).status == 204
+        expires = client.ask("GET", SET).headers["x-kvorum-expires"]
+        assert expires.startswith(f"2023-11-14T22:13:{20 + seconds}")
+
+
 def test_options_request_lists_allowed_methods() -> None:
     reply = HttpNode().client().ask("OPTIONS", KEY)
     assert (reply.status, reply.headers["allow"]) == (204, METHODS)

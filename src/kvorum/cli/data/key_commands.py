@@ -303,7 +303,7 @@ def touch(
     timeout: Timeout = DEFAULT_TIMEOUT_SECONDS,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
-    """Change the expiry time of a key's value.
+    """Change the expiry time of a key's value, set or map.
 
     Exits with 3 if the key has no value.
     """
@@ -383,6 +383,11 @@ def add(
         "--at-most NUMBER",
         "Fail if the result would be greater than this. Only for atomic tables.",
     ] = None,
+    ttl_seconds: Annotated[
+        float | None,
+        "--ttl SECONDS",
+        "Let the whole set, map or number expire after this many seconds. Not for counters.",
+    ] = None,
     timeout: Timeout = DEFAULT_TIMEOUT_SECONDS,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
@@ -399,7 +404,12 @@ def add(
             if len(elements) != 1:
                 raise BadParameter("in an atomic table, `kvorum add` takes exactly one number")
             total = client.table(record.table).add(
-                key, elements[0], at_least=at_least, at_most=at_most, sort_key=sort_key
+                key,
+                elements[0],
+                at_least=at_least,
+                at_most=at_most,
+                sort_key=sort_key,
+                ttl_seconds=ttl_seconds,
             )
             assert total.value is not None
             document = stored_document(record.key, total, client.topology)
@@ -409,20 +419,30 @@ def add(
             return
         if at_least is not None or at_most is not None:
             raise BadParameter("--at-least and --at-most can be used only with atomic tables")
-        stored = change_elements(client, record, elements, ())
+        stored = change_elements(client, record, elements, (), ttl_seconds)
         show_stored(record.key, stored, client.topology)
 
 
 def change_elements(
-    client: Client, record: RecordName, add: Iterable[str], remove: Iterable[str]
+    client: Client,
+    record: RecordName,
+    add: Iterable[str],
+    remove: Iterable[str],
+    ttl_seconds: float | None = None,
 ) -> Stored[Any]:
     """Apply command-line elements to a set, map or counter, depending on the table's kind."""
     stored: Stored[Any] | None
     table, keys = record.table, record.keys
     kind = _resolution(client, table)
     if kind == "map":
-        stored = client.maps(table)[keys].change(dict(map(_field, add)), remove)
+        stored = client.maps(table)[keys].change(
+            dict(map(_field, add)), remove, ttl_seconds=ttl_seconds
+        )
     elif kind == "counter":
+        if ttl_seconds is not None:
+            raise BadParameter(
+                "--ttl cannot be used with a counter, because counters do not expire"
+            )
         amounts = [read_value(text) for text in add]
         if len(amounts) != 1:
             raise BadParameter(
@@ -433,7 +453,9 @@ def change_elements(
     else:
         # Treat the elements as members of a set. If the table does not hold sets, the node rejects
         # the request.
-        stored = client.sets(table)[keys].change(map(read_value, add), map(read_value, remove))
+        stored = client.sets(table)[keys].change(
+            map(read_value, add), map(read_value, remove), ttl_seconds=ttl_seconds
+        )
     assert stored is not None
     return stored
 

@@ -47,11 +47,13 @@ from kvorum.client.results import Found, Stored, as_element, elements_of, oldest
 from kvorum.errors import BadRequest, UndecodableValue
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.crdt_set_map import (
+    EXACT_LIFETIME,
     NAME_BYTES_MAX,
     encode_element_removal,
     encode_element_write,
     pack_field,
     unpack_field,
+    with_option,
 )
 from kvorum.overrides import override
 
@@ -277,8 +279,17 @@ class AnyElements(Generic[V]):
             f"client.table({self._table!r}), or create the table with resolution {wanted}"
         )
 
-    def _change(self, change: bytes, ttl_seconds: Lifetime | None = None) -> requests.Put[Any]:
+    def _change(
+        self, change: bytes, ttl_seconds: Lifetime | None = None, extend_only: bool = False
+    ) -> requests.Put[Any]:
+        """Return the request for a change. If the change is empty, it only sets the lifetime."""
         options = PutOptions(ttl=ttl_microseconds(ttl_seconds), content_type=self._kind)
+        if not change:
+            if extend_only:
+                raise BadRequest("extend_only=True needs an element to add, write or remove")
+            return requests.make_touch(self._table, self._key, None, self._sort_key, options)
+        if options.ttl and not extend_only:
+            change = with_option(change, EXACT_LIFETIME)
         return requests.make_change(self._table, self._key, self._sort_key, change, options)
 
     def _delete(self) -> requests.Put[Any]:
@@ -287,6 +298,11 @@ class AnyElements(Generic[V]):
     @override
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self._table!r}, {self._key!r})"
+
+
+def _if_written(stored: Stored[V]) -> Stored[V] | None:
+    """Return None for the result of a touch that has found no elements."""
+    return stored if stored.acks else None
 
 
 def set_change(
@@ -435,18 +451,22 @@ class Set(AnySet[V], MutableSet[V]):
         remove: Iterable[V | UndecodableValue] = (),
         *,
         ttl_seconds: Lifetime | None = None,
+        extend_only: bool = False,
     ) -> Stored[V] | None:
         """Add and remove elements in one request. Readers see all of the change or none of it.
 
-        An add wins over a concurrent remove. Adding an element keeps the whole set alive for
-        ``ttl_seconds``, which defaults to the table's setting.
+        An add wins over a concurrent remove. With ``ttl_seconds``, the whole set expires after
+        that time, even if no elements are given. With ``extend_only``, a longer lifetime is kept.
+        Without ``ttl_seconds``, the lifetime is extended to the table's time to live, if any.
 
         Returns a ``Stored``, or None if there was nothing to change. Raises ``OutcomeUnknown`` if
         the change may or may not have been applied.
         """
         self._cached = None
         change = set_change(self._values, add, remove, for_python=True)
-        return self._runtime.run(self._change(change, ttl_seconds)) if change else None
+        if not change and ttl_seconds is None:
+            return None
+        return _if_written(self._runtime.run(self._change(change, ttl_seconds, extend_only)))
 
     @override
     def add(self, *elements: V) -> None:
@@ -522,19 +542,23 @@ class Map(AnyMap[V], MutableMapping[str, V]):
         remove: Iterable[str] = (),
         *,
         ttl_seconds: Lifetime | None = None,
+        extend_only: bool = False,
     ) -> Stored[V] | None:
         """Write and remove fields in one request. Readers see all of the change or none of it.
 
-        The later of two writes to a field wins, and a write wins over a concurrent remove. Writing
-        a field keeps the whole map alive for ``ttl_seconds``, which defaults to the table's
-        setting.
+        The later of two writes to a field wins, and a write wins over a concurrent remove. With
+        ``ttl_seconds``, the whole map expires after that time, even if no fields are given. With
+        ``extend_only``, a longer lifetime is kept. Without ``ttl_seconds``, the lifetime is
+        extended to the table's time to live, if any.
 
         Returns a ``Stored``, or None if there was nothing to change. Raises ``OutcomeUnknown`` if
         the change may or may not have been applied.
         """
         self._cached = None
         change = map_change(self._values, write, remove)
-        return self._runtime.run(self._change(change, ttl_seconds)) if change else None
+        if not change and ttl_seconds is None:
+            return None
+        return _if_written(self._runtime.run(self._change(change, ttl_seconds, extend_only)))
 
     @override
     def clear(self) -> None:
@@ -622,19 +646,21 @@ class AsyncSet(AnySet[V]):
         remove: Iterable[V | UndecodableValue] = (),
         *,
         ttl_seconds: Lifetime | None = None,
+        extend_only: bool = False,
     ) -> Stored[V] | None:
         """Add and remove elements in one request. Readers see all of the change or none of it.
 
-        An add wins over a concurrent remove. Adding an element keeps the whole set alive for
-        ``ttl_seconds``, which defaults to the table's setting.
+        An add wins over a concurrent remove. With ``ttl_seconds``, the whole set expires after
+        that time, even if no elements are given. With ``extend_only``, a longer lifetime is kept.
+        Without ``ttl_seconds``, the lifetime is extended to the table's time to live, if any.
 
         Returns a ``Stored``, or None if there was nothing to change. Raises ``OutcomeUnknown`` if
         the change may or may not have been applied.
         """
         change = set_change(self._values, add, remove, for_python=True)
-        if not change:
+        if not change and ttl_seconds is None:
             return None
-        return await self._runtime.run(self._change(change, ttl_seconds))
+        return _if_written(await self._runtime.run(self._change(change, ttl_seconds, extend_only)))
 
     async def add(self, *elements: V) -> None:
         """Add elements in one request. See ``change``."""
@@ -673,20 +699,22 @@ class AsyncMap(AnyMap[V]):
         remove: Iterable[str] = (),
         *,
         ttl_seconds: Lifetime | None = None,
+        extend_only: bool = False,
     ) -> Stored[V] | None:
         """Write and remove fields in one request. Readers see all of the change or none of it.
 
-        The later of two writes to a field wins, and a write wins over a concurrent remove. Writing
-        a field keeps the whole map alive for ``ttl_seconds``, which defaults to the table's
-        setting.
+        The later of two writes to a field wins, and a write wins over a concurrent remove. With
+        ``ttl_seconds``, the whole map expires after that time, even if no fields are given. With
+        ``extend_only``, a longer lifetime is kept. Without ``ttl_seconds``, the lifetime is
+        extended to the table's time to live, if any.
 
         Returns a ``Stored``, or None if there was nothing to change. Raises ``OutcomeUnknown`` if
         the change may or may not have been applied.
         """
         change = map_change(self._values, write, remove)
-        if not change:
+        if not change and ttl_seconds is None:
             return None
-        return await self._runtime.run(self._change(change, ttl_seconds))
+        return _if_written(await self._runtime.run(self._change(change, ttl_seconds, extend_only)))
 
     async def update(self, *fields: Any, **named: V) -> None:
         """Write several fields in one request. The arguments are those of ``dict.update``."""

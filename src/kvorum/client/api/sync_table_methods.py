@@ -249,8 +249,8 @@ class TableCalls(AnyTable[V]):
         """Restart the time to live of a key's value, without changing the value.
 
         The value expires ``ttl_seconds`` from now; the default is the table's setting. Concurrent
-        writes by other clients are kept. The other options are as in ``put``. Sets, maps and
-        counters cannot be touched.
+        writes by other clients are kept. The other options are as in ``put``. A set or map is
+        touched as a whole. Counters cannot be touched.
 
         Returns a ``Stored``, or None if the key has no value. Raises ``TooManySiblings`` if the key
         has several values, which must be merged first. In an atomic table, raises ``Conflict`` if

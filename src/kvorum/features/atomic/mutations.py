@@ -152,6 +152,10 @@ def next_value(
         return _restored_value(put, record, dot, index)
     if put.flags & CHANGE:
         return _sum(put, record, dot, index, expiry)
+    if put.is_touch and put.content_type:
+        raise NotWritten(
+            BAD_REQUEST, "an atomic table has plain values, not elements: use table.touch() instead"
+        )
     if put.is_delete or (put.is_touch and not is_alive(record)):
         # Write a tombstone even if the key has no value, so that the id of this delete is stored in
         # the Raft log. Otherwise a delayed duplicate of the delete could remove a value that is

@@ -11,7 +11,8 @@ removal affects only the values that it has seen:
 
 A client sends a *change*, which has one value for each element. The values are encoded as in a
 record, but with zeros for the dot, the timestamps and the put id. A tombstone removes the element
-with that name.
+with that name. The expiry field of a change's first value has options (``EXACT_LIFETIME``), which
+nodes up to 0.4.0 ignore.
 
 A set or map has one lifetime, which ends at the latest expiry among its values. Every change stores
 that time in all values, so that no removal, not even a concurrent one, can take it away. The values
@@ -23,10 +24,17 @@ from bisect import bisect
 from struct import Struct
 from typing import Final
 
-from kvorum.model.binary import Unpack
+from kvorum.model.binary import Unpack, u64
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.liveness import NEVER, is_live, live_until
-from kvorum.model.records.merge import dot_set_of, merge, with_expiry
+from kvorum.model.records.merge import (
+    CLOCK_AT,
+    EXPIRY_AT,
+    PUT_ID_AT,
+    dot_set_of,
+    merge,
+    with_expiry,
+)
 from kvorum.model.records.record import (
     EXPIRES,
     HAS_TOMBSTONE,
@@ -52,6 +60,8 @@ NAME_BYTES_MAX: Final = 0xFFFF
 CONTENT_AT: Final = 48
 FLAGS_AT: Final = 52
 TYPE_LENGTH_AT: Final = 53
+# Option of a change: its time to live replaces the lifetime, instead of only extending it.
+EXACT_LIFETIME: Final = 1
 
 _pack_length: Final = Struct("<H").pack
 _unpack_length: Final[Unpack[tuple[int]]] = Struct("<H").unpack_from
@@ -82,6 +92,16 @@ def encode_element_removal(content_type: bytes, data: bytes) -> bytes:
     For a map, ``data`` contains only the field name.
     """
     return pack_value(NO_DOT, 0, 0, NO_PUT_ID, True, content_type, data)
+
+
+def with_option(change: bytes, option: int) -> bytes:
+    """Return a change, which must not be empty, with an option switched on."""
+    return change[:EXPIRY_AT] + bytes((change[EXPIRY_AT] | option,)) + change[EXPIRY_AT + 1 :]
+
+
+def has_option(change: bytes, option: int) -> bool:
+    """Return whether a valid change has an option."""
+    return change[EXPIRY_AT] & option != 0
 
 
 def name_of(value: bytes, resolution: Resolution) -> bytes:
@@ -133,6 +153,7 @@ def apply_element_change(
     expiry: int,
     put_id: bytes,
     wall: int,
+    is_exact: bool = False,
 ) -> tuple[bytes, bytes]:
     """Apply additions and removals to a set or map. Return the new record and its last dot.
 
@@ -143,12 +164,14 @@ def apply_element_change(
     elements would reappear.
 
     If the record is empty or has expired, only the new elements remain, and they get ``expiry``.
-    Otherwise ``expiry`` can only extend the record's lifetime, and 0 leaves it unchanged.
+    Otherwise ``expiry`` can only extend the record's lifetime, and 0 leaves it unchanged. With
+    ``is_exact``, it replaces the lifetime, and 0 makes the record permanent.
     """
     if read and read != record:
         record = merge(record, read) if record else read
     seen = dot_set_of(record) if record else DotSet()
-    expiry = _extended(record, expiry, wall)
+    if not is_exact:
+        expiry = _extended(record, expiry, wall)
     head = _pack_times(clock, expiry) + put_id
     new: list[bytes] = []
     last = dot
@@ -161,6 +184,7 @@ def apply_element_change(
     if (
         record
         and new
+        and not is_exact
         and not record_flags(record, 0)
         and not any([name in record for name in elements])  # noqa: C419 (for mypyc)
     ):
@@ -172,7 +196,9 @@ def apply_element_change(
         for value in _visible_values(record, wall)
         if name_of(value, resolution) not in elements
     ]
-    if record and record_flags(record, 0) & EXPIRES:
+    if is_exact:
+        values = [_with_exact_expiry(value, expiry) for value in values]
+    elif record and record_flags(record, 0) & EXPIRES:
         values = [with_expiry(value, expiry) for value in values]
     if not new:
         seen.add(dot)
@@ -189,6 +215,11 @@ def _extended(record: bytes, expiry: int, wall: int) -> int:
         return expiry
     until = live_until(record, 0) if record_flags(record, 0) & EXPIRES else NEVER
     return 0 if until == NEVER else max(until, expiry)
+
+
+def _with_exact_expiry(value: bytes, expiry: int) -> bytes:
+    """Also raise the value's timestamp by one, so that a merge prefers even an earlier expiry."""
+    return value[:CLOCK_AT] + _pack_times(u64(value, CLOCK_AT) + 1, expiry) + value[PUT_ID_AT:]
 
 
 def _visible_values(record: bytes, wall: int) -> list[bytes]:

@@ -45,7 +45,12 @@ from kvorum.model.records.causal_context import (
 )
 from kvorum.model.records.causal_context import HEAD_BYTES as CONTEXT_HEAD_BYTES
 from kvorum.model.records.crdt_counter import amount_of, clear_counter, increment_counter
-from kvorum.model.records.crdt_set_map import apply_element_change, decode_change
+from kvorum.model.records.crdt_set_map import (
+    EXACT_LIFETIME,
+    apply_element_change,
+    decode_change,
+    has_option,
+)
 from kvorum.model.records.hybrid_clock import HybridClock
 from kvorum.model.records.merge import (
     context_after_put,
@@ -466,10 +471,11 @@ class VersionWriter:
     ) -> CreatedVersion:
         """Return the version that results from adding or removing elements of a set or map.
 
-        ``read`` is the record that a preceding quorum read returned, or empty.
+        ``read`` is the record that a preceding quorum read returned, or empty. A touch is a change
+        without elements.
         """
         try:
-            elements = decode_change(put.value, table.resolution)
+            elements = {} if put.is_touch else decode_change(put.value, table.resolution)
         except RecordInvalid as error:
             raise NotWritten(BAD_REQUEST, str(error)) from error
         if read and read != record:
@@ -477,7 +483,7 @@ class VersionWriter:
             if not self.confirmed:
                 self._renew_unconfirmed_id()
         wall = self._env.wall
-        dot = self._next_dot(own, record, b"", len(elements))
+        dot = self._next_dot(own, record, b"", max(1, len(elements)))
         if table.resolution is MAP:
             self._tick_lww(
                 highest_clock(record) if record else 0, highest_clock(read) if read else 0
@@ -495,6 +501,7 @@ class VersionWriter:
             wall + ttl if ttl else 0,
             put.put_id,
             self._clocks.wall,
+            put.is_touch or (put.ttl > 0 and has_option(put.value, EXACT_LIFETIME)),
         )
         self._check_elements(max(record, read, key=len), new_record, table)
         return CreatedVersion(dot, clock, encode_stored_record(dot, put.partition_key, new_record))

@@ -39,10 +39,6 @@ TOO_LATE: Final = (
     "the put was first sent too long ago to be applied safely now; read the key to check "
     "whether an earlier attempt was applied"
 )
-TOUCH_UNSUPPORTED: Final = (
-    "touch does not work on sets, maps and counters. To extend the expiry of a set or map, "
-    "write an element again, with ttl_seconds if needed; counters do not expire"
-)
 FROM_THE_FUTURE: Final = (
     "the timestamp in the put id is in the future; reconnect to synchronize with this node's clock"
 )
@@ -96,6 +92,21 @@ def check_unusual(config: NodeConfig, n: int, put: PutRequest, table: TableSetti
     else:
         raise NotWritten(*bad_put(config, n, put))
     put.is_delete = False
+
+
+def check_touch(put: PutRequest, table: TableSettings) -> None:
+    """Raise ``NotWritten`` unless the time to live of the put's key can be changed."""
+    if table.resolution is Resolution.COUNTER:
+        text = "touch does not work on counters, because they do not expire"
+    elif put.context_length:
+        text = "a touch (a change of the expiry time) can have a context only on atomic tables"
+    elif put.content_type in (b"", table.resolution.name.lower().encode()):
+        return
+    elif table.resolution >= Resolution.SET:
+        text = plain_put_error(table)
+    else:
+        text = f"table {table.name!r} has plain values, not elements: use table.touch() instead"
+    raise NotWritten(BAD_REQUEST, text)
 
 
 def check_receipt(put: PutRequest, table: TableSettings, wall: int) -> None:

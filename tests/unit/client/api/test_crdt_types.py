@@ -168,7 +168,7 @@ def test_async_client_supports_sets_maps_and_counters(cluster: Cluster) -> None:
 INVALID_CALLS: list[tuple[Callable[[kvorum.Client], object], str]] = [
     (lambda client: client.table("carts").set("alice", b"book"), "a map under each key"),
     (lambda client: client.table("tags").put("alice", b"book"), r"client.sets\('tags'\)"),
-    (lambda client: client.table("tags").touch("alice", 5), "write an element again"),
+    (lambda client: client.table("views").touch("home", 5), "do not expire"),
     (lambda client: client.sets("default")["alice"].add("book"), "has plain values"),
     (lambda client: client.maps("tags")["alice"].update(book=2), r"client.sets\('tags'\)"),
     (lambda client: client.counters("carts")["alice"].add(), r"client.maps\('carts'\)"),
