@@ -277,12 +277,16 @@ class TableCalls(AnyTable[V]):
         sloppy: bool | None = None,
         content_type: str = "",
         attempts: int = DEFAULT_ATTEMPTS,
+        keep_ttl: bool = False,
         **unknown: NoSuchArgument,
     ) -> Stored[V]:
         """Read a key, pass the tuple of its values to ``merge``, and write the result.
 
         The tuple is empty if the key has no value. If ``merge`` returns None, the key is deleted.
         Returns the ``Stored`` of the write. The options and errors are as in ``get`` and ``put``.
+
+        With ``keep_ttl``, the result expires when the last of the values that were read would have.
+        ``ttl_seconds`` then applies only if the key has no value.
 
         The update is retried in two cases:
 
@@ -298,7 +302,8 @@ class TableCalls(AnyTable[V]):
         stored_type = content_type or self._values.content_type
         options = put_options(w, durability, sloppy, True, ttl_seconds, stored_type)
         get = requests.make_get(self.name, key, sort_key, r, sloppy, self._values)
-        return self._runtime.run_update(multi_request.Update(get, merge, options, attempts))
+        update = multi_request.Update(get, merge, options, attempts, keep_ttl)
+        return self._runtime.run_update(update)
 
     def wait(
         self,

@@ -28,9 +28,9 @@ from kvorum.client.arguments import (
 from kvorum.client.ops.bulk_window import BulkWindow
 from kvorum.client.ops.control_requests import make_get_after
 from kvorum.client.ops.requests import Get, Given, Put, Request, make_delete, make_get, make_put
-from kvorum.client.results import Stored
+from kvorum.client.results import Stored, live_versions
 from kvorum.errors import BadRequest, Conflict, KvorumError, OutcomeUnknown, Throttled
-from kvorum.wire.client_frames import READ_FIRST
+from kvorum.wire.client_frames import ABSOLUTE_EXPIRY, READ_FIRST
 
 WINDOW: Final = 256  # The maximum number of requests in flight.
 # Requests are submitted in batches of at least ``WINDOW`` divided by this number.
@@ -63,12 +63,20 @@ class Update(Generic[V]):
     is read first, and the outcome stays unknown if another write may have replaced the put.
     """
 
-    def __init__(self, get: Get[V], merge: Merge[V], options: PutOptions, attempts: Given) -> None:
+    def __init__(
+        self,
+        get: Get[V],
+        merge: Merge[V],
+        options: PutOptions,
+        attempts: Given,
+        keep_ttl: bool = False,
+    ) -> None:
         # Without an explicit limit, conflicts are retried until the client's timeout.
         self._retries_conflicts = attempts is DEFAULT_ATTEMPTS
         if number("attempts", attempts) < 1:
             raise BadRequest(f"attempts={attempts}: must be at least 1")
         self._options = options
+        self._keep_ttl = keep_ttl
         self._merge = merge
         self._attempts = attempts
         self._conflicts = 0
@@ -142,6 +150,9 @@ class Update(Generic[V]):
             write = make_delete(table, key, context, sort_key, options)
         else:
             options = self._options
+            if self._keep_ttl and found:
+                ends = [version.expiry for version in live_versions(found)]
+                options = replace(options, ttl=ABSOLUTE_EXPIRY + max(ends) if all(ends) else 0)
             write = make_put(table, key, merged, context, sort_key, options, 0, request.codec)
         write.held = True
         self.puts.append(write)

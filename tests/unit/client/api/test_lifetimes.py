@@ -149,3 +149,26 @@ def test_command_line_sets_lifetimes(cluster: Cluster, monkeypatch: pytest.Monke
         assert seconds_left(cluster, table) == 100
     assert main.run(["add", "ann", "1", "--table", "views", "--ttl", "500"]) == 2
     assert main.run(["touch", "ann", "--table", "views", "--ttl", "500"]) == 1
+
+
+@pytest.mark.parametrize("resolution", ["siblings", "lww", "atomic"])
+def test_update_keeps_the_lifetime_only_if_asked(cluster: Cluster, resolution) -> None:
+    cluster.client().create_table("values", resolution=resolution)
+    table = cluster.client().table("values", values=kvorum.JSON)
+    table.update("ann", len, ttl_seconds=500, keep_ttl=True)
+    assert seconds_left(cluster, "values") == 500
+    expires_at = table.get("ann").expires_at
+    cluster.later(100)
+    table.update("ann", len, ttl_seconds=900, keep_ttl=True)
+    assert (table.get("ann").value, table.get("ann").expires_at) == (1, expires_at)
+    table.update("ann", len)
+    table.update("ann", len, ttl_seconds=900, keep_ttl=True)
+    assert seconds_left(cluster, "values") is None
+
+
+def test_update_keeps_the_longest_lifetime_of_siblings(cluster: Cluster) -> None:
+    table = cluster.client().table("default", values=kvorum.JSON)
+    for seconds in (100, 500, 300):
+        table.put("ann", seconds, ttl_seconds=seconds)
+    table.update("ann", sum, keep_ttl=True)
+    assert seconds_left(cluster, "default") == 500
