@@ -183,6 +183,22 @@ def cut_client(world: World, fault: PlannedFault, random: Random) -> str:
     return f"{client.name}-{member}"
 
 
+def isolate_client(world: World, fault: PlannedFault, random: Random) -> str:
+    """Cut the client with the number ``node`` off from all members, or only from their responses."""
+    client = world.clients[(fault.node - 1) % len(world.clients)]
+    responses = [(member, client.host) for member in world.machines]
+    _cut(world, fault, responses if random.random() < 0.5 else _both_ways(responses))
+    return client.name
+
+
+def reset_client(world: World, fault: PlannedFault, random: Random) -> str:
+    """Hold back the responses to a client, and then lose them in a reset of its connections."""
+    client = world.clients[(fault.node - 1) % len(world.clients)]
+    world.until_healed(fault.duration, lambda: _reset_host(world, client.host))
+    _cut(world, fault, [(member, client.host) for member in world.machines])
+    return client.name
+
+
 def slow_paths(world: World, fault: PlannedFault, random: Random) -> str:
     """Slow down all paths from and to one member."""
     member = world.pick(fault.node).member
@@ -227,13 +243,17 @@ def reset(world: World, fault: PlannedFault, random: Random) -> str:
 def reset_node(world: World, fault: PlannedFault, random: Random) -> str:
     """Reset every connection of one member."""
     member = world.pick(fault.node).member
-    for number, (end, other) in list(world.network.connections.items()):
-        if member in (end.host, other.host):
-            world.network.reset(number)
+    _reset_host(world, member)
     return str(member)
+
+
+def _reset_host(world: World, host: int) -> None:
+    for number, (end, other) in list(world.network.connections.items()):
+        if host in (end.host, other.host):
+            world.network.reset(number)
 
 
 NETWORK_FAULTS: Final[tuple[Callable[[World, PlannedFault, Random], str], ...]] = (
     cut_one_way, cut_pair, isolate, split, halves, bridge, ring_of_paths, apart, swizzle,
-    cut_regions, cut_client, slow_paths, stalls, reset, reset_node,
+    cut_regions, cut_client, isolate_client, reset_client, slow_paths, stalls, reset, reset_node,
 )  # fmt: skip

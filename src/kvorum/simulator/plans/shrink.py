@@ -39,15 +39,22 @@ def kind_of(failure: str) -> str:
 class Shrinker:
     """Searches for a smaller plan that fails in the same way as the given plan."""
 
-    def __init__(self, plan: Plan, result: Result, tell: Callable[[str], None]) -> None:
+    def __init__(
+        self,
+        plan: Plan,
+        result: Result,
+        tell: Callable[[str], None],
+        run: Callable[..., Result] = run_plan,
+    ) -> None:
         """Prepare to minimize ``plan``, whose simulation failed with ``result``.
 
-        ``tell`` receives progress messages.
+        ``tell`` receives progress messages. ``run`` takes the arguments of ``run_plan``.
         """
         self.plan = plan
         self.kind = kind_of(result.failures[0])
         self.trials = 0
-        self._failed_at = run_plan(plan, until=self.kind).virtual_microseconds
+        self._run = run
+        self._failed_at = run(plan, until=self.kind).virtual_microseconds
         self._tell = tell
 
     def shrink(self) -> None:
@@ -75,7 +82,7 @@ class Shrinker:
         if candidate.durations != self.plan.durations and rules_broken_by(candidate.durations):
             return False
         self.trials += 1
-        result = run_plan(candidate, until=self.kind)
+        result = self._run(candidate, until=self.kind)
         if not any(kind_of(failure) == self.kind for failure in result.failures):
             return False
         self.plan = candidate

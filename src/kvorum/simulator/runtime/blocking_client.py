@@ -23,11 +23,11 @@ class BlockingClient(Client):
 
     def __init__(self, io: SimulatedIoAdapter, timeout: int, killed_at: int) -> None:
         # The constructor of ``Client`` is skipped, because it opens real connections.
-        self.runtime = _KillableRuntime(io, timeout, killed_at)
+        self.runtime = KillableRuntime(io, timeout, killed_at)
         self.runtime.client = self
 
 
-class _KillableRuntime(Runtime):
+class KillableRuntime(Runtime):
     def __init__(self, io: SimulatedIoAdapter, timeout: int, killed_at: int) -> None:
         super().__init__(timeout)
         self._io = io
