@@ -7,11 +7,11 @@ the flush in a thread, while the simulator and the tests call `drain`.
 """
 
 from collections.abc import Iterator
-from itertools import pairwise
+from itertools import chain, filterfalse, pairwise
 from struct import Struct
 from typing import Final
 
-from kvorum.model.keyspace import KEY_FLUSHED
+from kvorum.model.keyspace import KEY_FLUSHED, SPACE_GENERATIONS
 from kvorum.storage.engine import SCAN_BYTES, Engine
 from kvorum.storage.write_buffer import (
     Memtable,
@@ -23,6 +23,7 @@ from kvorum.storage.write_buffer import (
 from kvorum.thresholds import FLUSH_CHUNK_RECORDS
 
 CHUNK_BYTES: Final = 1 << 20
+_BEYOND_GENERATIONS: Final = SPACE_GENERATIONS + b"\xff" * 3
 
 # The flush marker records in the engine how far the write-ahead log has been flushed. It consists
 # of the node's start count and a log position.
@@ -44,6 +45,12 @@ class MemtableFlush:
         self._drops = list(frozen.drops)
         # Flush the keys in sorted order, because page-based engines write sorted keys faster.
         self._keys: Iterator[bytes] = iter(frozen.order)
+        # Reap generations come last. If the WAL is lost in mid-flush, a generation must not claim
+        # that the engine is free of the deleted values that a reap round has removed.
+        if last := frozen.order.between(
+            SPACE_GENERATIONS, _BEYOND_GENERATIONS, len(frozen.entries)
+        ):
+            self._keys = chain(filterfalse(set(last).__contains__, self._keys), last)
         self._chunk: list[bytes] = []  # The keys of the chunk that is being committed.
         self._remaining = len(frozen.entries)
         self.chunk_records = FLUSH_CHUNK_RECORDS.value
@@ -115,6 +122,7 @@ class MemtableFlush:
             if len(self._chunk) == self.chunk_records or size >= CHUNK_BYTES:
                 FLUSH_CHUNK_RECORDS.note(size < CHUNK_BYTES)
                 break
+        self._chunk.sort()
 
     def _step_drop(self) -> None:
         """Delete one chunk of keys from the engine, in the first key range that is

@@ -365,6 +365,9 @@ class WriteBuffer:
         else:
             self.drop_range(key, value)
 
+    def discard_replayed(self) -> None:
+        self._active = Memtable()
+
     def attach(self, log: WriteAheadLog) -> None:
         """Start writing to a WAL, after all of its entries have been replayed."""
         assert self.frozen is None, "the WAL is attached before the first flush"
