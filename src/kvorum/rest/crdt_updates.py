@@ -10,7 +10,7 @@ from kvorum.errors import KvorumError
 from kvorum.http.errors import HttpProblem
 from kvorum.http.headers import require_json
 from kvorum.model.quorum import Resolution
-from kvorum.model.records.crdt_set_map import EXACT_LIFETIME, with_option
+from kvorum.model.records.crdt_set_map import EXACT_LIFETIME, REMOVE_EQUAL_JSON, with_option
 from kvorum.overrides import override
 from kvorum.rest.keys import KeyPut
 from kvorum.rest.request_schemas import decode_body
@@ -88,6 +88,8 @@ def encode_change(body: bytes, resolution: Resolution) -> bytes:
         else:
             elements = [JSON.decode(bytes(element)) for element in change.add]
             encoded = set_change(JSON, elements, remove)
+            if remove:
+                encoded = with_option(encoded, REMOVE_EQUAL_JSON)
     except (KvorumError, ValueError, RecursionError) as error:
         raise HttpProblem("bad_body", str(error)) from None
     if not encoded:

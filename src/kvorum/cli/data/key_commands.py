@@ -32,12 +32,15 @@ from kvorum.cli.framework.common_options import (
 from kvorum.cli.framework.error_handling import NotFound, using
 from kvorum.cli.framework.output import acks_text, out, typed_bytes
 from kvorum.cli.framework.parser import BadParameter, Verbatim
-from kvorum.client.results import Found, Sibling, Stored, oldest_first
+from kvorum.client.arguments import JSON, put_options
+from kvorum.client.ops.requests import make_change
+from kvorum.client.results import Found, Sibling, Stored, live_versions, oldest_first
 from kvorum.client.sync_client import Client
 from kvorum.config import VALUE_BYTES_LIMIT
 from kvorum.errors import KvorumError, QuorumNotMet, SettingsInvalid, SiblingsError, UnknownTable
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.quorum import Resolution
+from kvorum.model.records.crdt_set_map import encode_element_removal
 
 if TYPE_CHECKING:
     from kvorum.client.dynamodb import ItemTable
@@ -86,6 +89,9 @@ class WriteOptions(NamedTuple):
 
 
 DEFAULT_WRITE_OPTIONS: Final = WriteOptions()
+COUNTER_USAGE: Final = (
+    "a counter is changed by adding exactly one number. To reset it to 0, use `kvorum delete KEY`"
+)
 
 
 def get(
@@ -335,12 +341,15 @@ def delete(
 
     The command first reads the key and deletes the versions that it finds, unless you pass
     --context or --blind. Exits with 3 if there is nothing to delete.
+
+    Write a set's element as `kvorum get` prints it. A string needs its quotes only if the set also
+    has a number or other JSON value with the same text. A missing element is not an error.
     """
     key, sort_key = record.keys
     check_exclusive_write_options(context, blind)
     with connect_to(nodes, only_given=via, timeout_seconds=timeout) as client:
         if elements:
-            removed = change_elements(client, record, (), elements)
+            removed = remove_elements(client, record, elements, r, write)
             show_stored(record.key, removed, client.topology)
             return
         table = client.table(record.table)
@@ -419,25 +428,19 @@ def add(
             return
         if at_least is not None or at_most is not None:
             raise BadParameter("--at-least and --at-most can be used only with atomic tables")
-        stored = change_elements(client, record, elements, (), ttl_seconds)
+        stored = add_elements(client, record, elements, ttl_seconds)
         show_stored(record.key, stored, client.topology)
 
 
-def change_elements(
-    client: Client,
-    record: RecordName,
-    add: Iterable[str],
-    remove: Iterable[str],
-    ttl_seconds: float | None = None,
+def add_elements(
+    client: Client, record: RecordName, add: Iterable[str], ttl_seconds: float | None
 ) -> Stored[Any]:
-    """Apply command-line elements to a set, map or counter, depending on the table's kind."""
+    """Add command-line elements to a set, map or counter, depending on the table's kind."""
     stored: Stored[Any] | None
     table, keys = record.table, record.keys
     kind = _resolution(client, table)
     if kind == "map":
-        stored = client.maps(table)[keys].change(
-            dict(map(_field, add)), remove, ttl_seconds=ttl_seconds
-        )
+        stored = client.maps(table)[keys].change(dict(map(_field, add)), ttl_seconds=ttl_seconds)
     elif kind == "counter":
         if ttl_seconds is not None:
             raise BadParameter(
@@ -445,19 +448,56 @@ def change_elements(
             )
         amounts = [read_value(text) for text in add]
         if len(amounts) != 1:
-            raise BadParameter(
-                "a counter is changed by adding exactly one number. To reset it to 0, use "
-                "`kvorum delete KEY`"
-            )
+            raise BadParameter(COUNTER_USAGE)
         stored = client.counters(table)[keys].add(amounts[0])
     else:
         # Treat the elements as members of a set. If the table does not hold sets, the node rejects
         # the request.
-        stored = client.sets(table)[keys].change(
-            map(read_value, add), map(read_value, remove), ttl_seconds=ttl_seconds
-        )
+        stored = client.sets(table)[keys].change(map(read_value, add), ttl_seconds=ttl_seconds)
     assert stored is not None
     return stored
+
+
+def remove_elements(
+    client: Client, record: RecordName, texts: list[str], r: int | None, write: WriteOptions
+) -> Stored[Any]:
+    """Remove command-line elements from a set, or fields from a map."""
+    # Imported here because most tables do not need it.
+    from kvorum.client.api.crdt_types import map_change
+
+    key, sort_key = record.keys
+    kind = _resolution(client, record.table)
+    if kind == "counter":
+        raise BadParameter(COUNTER_USAGE)
+    if kind == "map":
+        change = map_change(JSON, {}, texts)
+    else:
+        # If the table does not hold sets, the node rejects the change.
+        sloppy = write.sloppy
+        found = client.table(record.table).get(key, sort_key=sort_key, r=r, sloppy=sloppy)
+        change = _set_removals(found, texts)
+    options = put_options(write.w, write.durability, write.sloppy, None)
+    return client.runtime.run(make_change(record.table, key, sort_key, change, options))
+
+
+def _set_removals(found: Found[bytes], texts: list[str]) -> bytes:
+    """Encode the removal of the stored elements that ``kvorum get`` prints as these texts."""
+    from kvorum.model.records.element_json import canonical_json
+
+    removals: dict[bytes, list[bytes]] = {}
+    for version in live_versions(found):
+        form = canonical_json(version.data, bool(version.content_type))
+        removal = encode_element_removal(version.content_type, version.data)
+        removals.setdefault(form, []).append(removal)
+    parts: list[bytes] = []
+    for text in texts:
+        as_json = canonical_json(json.dumps(read_value(text)).encode())
+        stored = removals.get(as_json) or removals.get(canonical_json(typed_bytes(text), True))
+        if not stored and found.resolution is Resolution.SET:
+            out.note(f"{text!r} was not in the set")
+        # The node may find the element although this command's read has missed it.
+        parts += stored or [encode_element_removal(b"", JSON.encoded(read_value(text)))]
+    return b"".join(parts)
 
 
 def _resolution(client: Client, table: str) -> str:

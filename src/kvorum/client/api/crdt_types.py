@@ -1,13 +1,12 @@
 """Client objects for sets, maps and counters, which the nodes merge automatically (CRDTs).
 
 ``client.maps("carts")["alice"]`` is the map under one key. A change names only the elements that it
-affects, and the node merges it with concurrent changes. The client therefore does not have to read
-before it writes.
+affects, and the node merges it with concurrent changes. The client reads first only to remove
+elements from a set, because nodes compare their bytes, and equal values can have different bytes.
 """
 
 from __future__ import annotations
 
-from base64 import b64encode
 from collections.abc import (
     AsyncIterator,
     Callable,
@@ -17,8 +16,10 @@ from collections.abc import (
     MutableMapping,
     MutableSet,
 )
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, Protocol, Self, TypeVar
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Protocol, Self, TypeVar
 
+from kvorum.backoff import doubled_pause_us
 from kvorum.client.api.async_table_methods import AsyncTableCalls
 from kvorum.client.api.sync_table_methods import TableCalls
 from kvorum.client.arguments import (
@@ -43,7 +44,14 @@ from kvorum.client.arguments import (
 from kvorum.client.ops import requests
 from kvorum.client.ops.control_requests import make_get_after
 from kvorum.client.ops.requests import Request
-from kvorum.client.results import Found, Stored, as_element, elements_of, oldest_first
+from kvorum.client.results import (
+    Found,
+    Stored,
+    as_element,
+    elements_of,
+    live_versions,
+    oldest_first,
+)
 from kvorum.errors import BadRequest, UndecodableValue
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.crdt_set_map import (
@@ -55,6 +63,7 @@ from kvorum.model.records.crdt_set_map import (
     unpack_field,
     with_option,
 )
+from kvorum.model.records.element_json import json_of
 from kvorum.overrides import override
 
 if TYPE_CHECKING:
@@ -66,6 +75,9 @@ if TYPE_CHECKING:
 E = TypeVar("E", covariant=True)
 R = TypeVar("R", covariant=True)
 T = TypeVar("T")
+# The first and the longest pause of a change that waits for an earlier change of the same set.
+FIRST_TURN_PAUSE_US: Final = 250
+LONGEST_TURN_PAUSE_US: Final = 50_000
 
 
 class _Contents(Protocol[R]):
@@ -331,6 +343,40 @@ def set_change(
     return b"".join(parts)
 
 
+def _removals_of(found: Found[V], values: Codec[V], remove: list[V | UndecodableValue]) -> bytes:
+    """Encode the removal of elements in every form in which the set stores them.
+
+    A stored element can differ from today's encoding of an equal one, for example if its model has
+    gained a field since, or if another codec or time zone was used.
+    """
+    forms: dict[object, list[bytes]] = {}
+    unhashable: list[tuple[object, bytes]] = []
+    for version in live_versions(found):
+        try:
+            stored = as_element(values.decode(version.data))
+        except Exception:  # An application's codec may raise anything.
+            continue  # Reading the set reports this element.
+        removal = encode_element_removal(version.content_type, version.data)
+        try:
+            forms.setdefault(stored, []).append(removal)
+        except TypeError:
+            unhashable.append((stored, removal))
+    parts: list[bytes] = []
+    for element in remove:
+        wanted = as_element(element)
+        equal = [removal for stored, removal in unhashable if stored == wanted]
+        with suppress(TypeError):
+            equal += forms.get(wanted, [])
+        try:
+            # The node may find the element although this client's read has missed it.
+            equal.append(set_change(values, (), [element]))
+        except BadRequest:
+            if not equal:
+                raise
+        parts += equal
+    return b"".join(dict.fromkeys(parts))
+
+
 def _check_readable(values: Codec[V], element: V, data: bytes) -> None:
     """Refuse an element that would make every later read of its set fail."""
     try:
@@ -393,17 +439,13 @@ def document_of(found: Found[bytes]) -> Any:
         (sibling, sibling.value) for sibling in oldest_first(found) if sibling.value is not None
     ]
     if found.resolution is not Resolution.MAP:
-        return [_json_value(data, sibling.content_type) for sibling, data in alive]
+        # Concurrent additions of one element leave a value each.
+        elements = dict.fromkeys((data, sibling.content_type) for sibling, data in alive)
+        return [json_of(data, bool(kind)) for data, kind in elements]
     fields = [(*unpack_field(data), sibling.content_type) for sibling, data in alive]
-    return {name.decode("utf-8", "replace"): _json_value(data, kind) for name, data, kind in fields}
-
-
-def _json_value(data: bytes, content_type: str) -> Any:
-    """Decode an element as JSON or text. Other bytes become ``{"base64": ...}``."""
-    try:
-        return data.decode() if content_type else JSON.decode(data)
-    except ValueError:
-        return {"base64": b64encode(data).decode()}
+    return {
+        name.decode("utf-8", "replace"): json_of(data, bool(kind)) for name, data, kind in fields
+    }
 
 
 class AnySet(AnyElements[V]):
@@ -453,7 +495,7 @@ class Set(AnySet[V], MutableSet[V]):
         ttl_seconds: Lifetime | None = None,
         extend_only: bool = False,
     ) -> Stored[V] | None:
-        """Add and remove elements in one request. Readers see all of the change or none of it.
+        """Add and remove elements in one write. Readers see all of the change or none of it.
 
         An add wins over a concurrent remove. With ``ttl_seconds``, the whole set expires after
         that time, even if no elements are given. With ``extend_only``, a longer lifetime is kept.
@@ -463,7 +505,10 @@ class Set(AnySet[V], MutableSet[V]):
         the change may or may not have been applied.
         """
         self._cached = None
-        change = set_change(self._values, add, remove, for_python=True)
+        change = set_change(self._values, add, (), for_python=True)
+        if remove := list(remove):
+            found = self._checked(self._runtime.run(self._get(None)))
+            change = _removals_of(found, self._values, remove) + change
         if not change and ttl_seconds is None:
             return None
         return _if_written(self._runtime.run(self._change(change, ttl_seconds, extend_only)))
@@ -475,7 +520,7 @@ class Set(AnySet[V], MutableSet[V]):
 
     @override
     def discard(self, *elements: V | UndecodableValue) -> None:
-        """Remove elements in one request. Elements that are not in the set are ignored.
+        """Read the set, and remove elements in one write. Missing elements are ignored.
 
         To remove an element that cannot be decoded, pass the error that reading it has raised.
         """
@@ -509,6 +554,11 @@ class Set(AnySet[V], MutableSet[V]):
     @override
     def __ior__(self, others: Iterable[V]) -> Self:  # type: ignore[override]
         self.add(*others)
+        return self
+
+    @override
+    def __isub__(self, others: Iterable[V]) -> Self:
+        self.discard(*others)
         return self
 
     @classmethod
@@ -648,7 +698,7 @@ class AsyncSet(AnySet[V]):
         ttl_seconds: Lifetime | None = None,
         extend_only: bool = False,
     ) -> Stored[V] | None:
-        """Add and remove elements in one request. Readers see all of the change or none of it.
+        """Add and remove elements in one write. Readers see all of the change or none of it.
 
         An add wins over a concurrent remove. With ``ttl_seconds``, the whole set expires after
         that time, even if no elements are given. With ``extend_only``, a longer lifetime is kept.
@@ -657,7 +707,8 @@ class AsyncSet(AnySet[V]):
         Returns a ``Stored``, or None if there was nothing to change. Raises ``OutcomeUnknown`` if
         the change may or may not have been applied.
         """
-        change = set_change(self._values, add, remove, for_python=True)
+        change = set_change(self._values, add, (), for_python=True)
+        change = await self._removals_in_turn(list(remove)) + change
         if not change and ttl_seconds is None:
             return None
         return _if_written(await self._runtime.run(self._change(change, ttl_seconds, extend_only)))
@@ -667,7 +718,7 @@ class AsyncSet(AnySet[V]):
         await self.change(elements)
 
     async def discard(self, *elements: V | UndecodableValue) -> None:
-        """Remove elements in one request. Elements that are not in the set are ignored.
+        """Read the set, and remove elements in one write. Missing elements are ignored.
 
         To remove an element that cannot be decoded, pass the error that reading it has raised.
         """
@@ -675,7 +726,37 @@ class AsyncSet(AnySet[V]):
 
     async def clear(self) -> None:
         """Remove all elements. Elements that other clients add concurrently are kept."""
+        await self._removals_in_turn([])
         await self._runtime.run(self._delete())
+
+    async def _removals_in_turn(self, remove: list[V | UndecodableValue]) -> bytes:
+        """Encode removals, and wait until the client has sent its earlier changes of this set.
+
+        Otherwise a later addition would overtake a removal that is still reading the set. The wait
+        is a series of pauses, because the simulator's runtime has no asyncio events.
+        """
+        runtime = self._runtime
+        if not remove and not runtime.unsent_set_changes:
+            return b""
+        get = requests.make_get(*self.place, None, None, self._values)
+        place, turn = (self._table, get.partition_key, get.sort_key), object()
+        turns = runtime.unsent_set_changes.setdefault(place, [])
+        turns.append(turn)
+        try:
+            removals = b""
+            if remove:
+                removals = _removals_of(self._checked(await runtime.run(get)), self._values, remove)
+            pauses = 0
+            while turns[0] is not turn:
+                await runtime.sleep(
+                    doubled_pause_us(FIRST_TURN_PAUSE_US, LONGEST_TURN_PAUSE_US, pauses)
+                )
+                pauses += 1
+            return removals
+        finally:
+            turns.remove(turn)
+            if not turns:
+                del runtime.unsent_set_changes[place]
 
 
 class AsyncMap(AnyMap[V]):

@@ -43,6 +43,8 @@ class BaseRuntime(ABC):
         self.observed_leases = ObservedVersions()
         # The latest lease of each lock, by table and name. Its renewal keeps a held lease alive.
         self.lock_leases: WeakValueDictionary[tuple[str, str], Any] = WeakValueDictionary()
+        # For each set, the asyncio calls that have not sent their change yet, in order.
+        self.unsent_set_changes: dict[tuple[str, bytes, bytes], list[object]] = {}
 
     @abstractmethod
     def session(self) -> ClientSession:

@@ -11,8 +11,8 @@ removal affects only the values that it has seen:
 
 A client sends a *change*, which has one value for each element. The values are encoded as in a
 record, but with zeros for the dot, the timestamps and the put id. A tombstone removes the element
-with that name. The expiry field of a change's first value has options (``EXACT_LIFETIME``), which
-nodes up to 0.4.0 ignore.
+with that name. The expiry field of a change's first value has option bits, which nodes up to 0.4.0
+ignore.
 
 A set or map has one lifetime, which ends at the latest expiry among its values. Every change stores
 that time in all values, so that no removal, not even a concurrent one, can take it away. The values
@@ -62,6 +62,9 @@ FLAGS_AT: Final = 52
 TYPE_LENGTH_AT: Final = 53
 # Option of a change: its time to live replaces the lifetime, instead of only extending it.
 EXACT_LIFETIME: Final = 1
+# Option of a set's change: a removal applies to all elements with an equal JSON form
+# (``element_json.py``).
+REMOVE_EQUAL_JSON: Final = 2
 
 _pack_length: Final = Struct("<H").pack
 _unpack_length: Final[Unpack[tuple[int]]] = Struct("<H").unpack_from

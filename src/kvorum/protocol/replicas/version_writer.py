@@ -47,10 +47,12 @@ from kvorum.model.records.causal_context import HEAD_BYTES as CONTEXT_HEAD_BYTES
 from kvorum.model.records.crdt_counter import amount_of, clear_counter, increment_counter
 from kvorum.model.records.crdt_set_map import (
     EXACT_LIFETIME,
+    REMOVE_EQUAL_JSON,
     apply_element_change,
     decode_change,
     has_option,
 )
+from kvorum.model.records.element_json import with_equal_removals
 from kvorum.model.records.hybrid_clock import HybridClock
 from kvorum.model.records.merge import (
     context_after_put,
@@ -491,6 +493,8 @@ class VersionWriter:
             clock = put.after + 1 if put.after else self.clock.last
         else:
             clock = self.plain_clock.tick(wall)
+            if elements and has_option(put.value, REMOVE_EQUAL_JSON):
+                elements = with_equal_removals(elements, [each for each in (record, read) if each])
         new_record, dot = apply_element_change(
             record,
             read,
