@@ -33,6 +33,7 @@ from kvorum.simulator.workloads.key_value import SimulatedClient
 
 COLLECTIONS: Final = ("set", "map", "counter")
 TTL_SECONDS: Final = 1
+LONG_TTL_SECONDS: Final = 10 * 365 * 86_400
 ITEMS: Final = [Key(table, b"item%d" % number) for table in ITEM_TABLES for number in range(3)]
 
 
@@ -195,15 +196,15 @@ class _Operation:
             # The earlier elements were reaped. A new element must not bring back the expired ones.
             write.removes |= self._acknowledged()
         added = [] if write.is_delete else [write.number]
+        # The checker expects a write that does not expire to outlive all others. It must therefore
+        # neither inherit the short lifetime of its key, nor be given one later.
+        lifetime = {"ttl_seconds": self._ttl_seconds or LONG_TTL_SECONDS, "extend_only": True}
+        options = lifetime if added else {}
         if name == "set":
-            self._on_stored(await elements.change(added, removed, ttl_seconds=self._ttl_seconds))
+            self._on_stored(await elements.change(added, removed, **options))
         else:
             fields = dict.fromkeys(map(str, added), 1)
-            self._on_stored(
-                await elements.change(
-                    fields, list(map(str, removed)), ttl_seconds=self._ttl_seconds
-                )
-            )
+            self._on_stored(await elements.change(fields, list(map(str, removed)), **options))
 
     async def _change_counter(self) -> None:
         counter = AsyncElementTable(AsyncCounter, self._process, "counter", JSON)[self._key.name]
