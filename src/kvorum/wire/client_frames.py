@@ -65,6 +65,9 @@ DEFAULT: Final = 255  # The value of ``durability`` or ``sloppy`` that selects t
 # Added to ``ttl`` to indicate that it is an absolute expiry time rather than a duration. Older
 # nodes, which do not know this flag, refuse the request because the time to live is too long.
 ABSOLUTE_EXPIRY: Final = 1 << 61
+# The ``ttl`` of a value that does not expire, even if its table has a time to live. It is the
+# absolute expiry time 0, which means "never" in a record.
+NO_EXPIRY: Final = ABSOLUTE_EXPIRY
 
 FOUND: Final = 1  # Get response flag: the key has a record, which may contain only tombstones.
 LWW: Final = 2  # Get response flag: the table uses last write wins.

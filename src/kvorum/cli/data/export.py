@@ -24,6 +24,7 @@ import msgspec
 
 from kvorum.admin.json_views import text_document
 from kvorum.cli.data import dynamodb_tables
+from kvorum.cli.data.exported_elements import elements_in, exported_fields
 from kvorum.cli.data.read_warnings import printed_warnings
 from kvorum.cli.framework.common_options import (
     DEFAULT_NODES,
@@ -38,7 +39,6 @@ from kvorum.cli.framework.common_options import (
 )
 from kvorum.cli.framework.output import out, records_text, typed_bytes
 from kvorum.cli.framework.stdio import long_output
-from kvorum.client.api.crdt_types import document_of
 from kvorum.client.arguments import BYTES
 from kvorum.client.listing import Record
 from kvorum.client.ops.requests import decode_bare_value
@@ -86,7 +86,8 @@ def export(
     Each JSON line is an object with the fields key and value and, if they are set, sort_key,
     content_type and expires_at. Text is written as a string, and other bytes as {"base64": "..."}.
     A key with several values instead has the field siblings, a list of objects with value,
-    content_type and expires_at.
+    content_type and expires_at. A set or map has the field set or map instead of value, and the
+    field stored if that is needed to preserve the exact bytes of its elements.
 
     CSV has a column for each of these fields, and a row for each sibling. Binary data is written in
     base64. A cell that a spreadsheet would interpret as a formula is prefixed with a quote, unless
@@ -256,7 +257,7 @@ def record_line(record: Record[bytes]) -> bytes:
     document = _key_document(record.key, record.sort_key)
     found = record.found
     if found.resolution >= Resolution.SET:
-        document[found.resolution.name.lower()] = document_of(found)
+        document |= exported_fields(found.resolution.name.lower(), elements_in(found))
         if found.expires_at is not None:
             document["expires_at"] = found.expires_at
         return msgspec.json.encode(document) + b"\n"

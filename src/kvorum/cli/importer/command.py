@@ -164,6 +164,7 @@ class _RecordTarget:
         if settings.resolution == Resolution.ATOMIC and is_storage_name(name):
             raise BadRequest(native_write_refusal(name))
         self._has_counters = settings.resolution == Resolution.COUNTER
+        self._ttl_seconds = settings.ttl_seconds
         self.table_id = settings.id
 
     def rows(self, lines: Iterator[str], kind: FormatName | None, warnings: DataWarnings) -> Rows:
@@ -172,7 +173,9 @@ class _RecordTarget:
     def loading(
         self, done: ImportProgress, show: ProgressCallback, notify: NoteCallback
     ) -> RowWriter:
-        return RowWriter(self._client, self._name, self._has_counters, done, show, notify)
+        return RowWriter(
+            self._client, self._name, self._has_counters, done, show, notify, self._ttl_seconds
+        )
 
 
 class _ItemTarget:

@@ -11,6 +11,7 @@ from msgspec import DecodeError, Raw
 from msgspec.json import decode, encode, format
 
 from kvorum.cli.data.export import CELLS, FormatName, cell_bytes, without_quote
+from kvorum.cli.data.exported_elements import Element, imported_elements
 from kvorum.cli.importer.csv_records import Escape
 from kvorum.cli.importer.data_warnings import DataWarnings
 from kvorum.cli.importer.foreign_formats import Field, Fields
@@ -23,8 +24,6 @@ from kvorum.cli.importer.readers import (
     read_documents,
     read_table,
 )
-from kvorum.client.api.crdt_types import map_change, set_change
-from kvorum.client.arguments import JSON
 from kvorum.client.results import EPOCH
 from kvorum.errors import CommandFailed, SettingsInvalid
 
@@ -66,8 +65,9 @@ class Row(msgspec.Struct, gc=False):
     sort_key: bytes
     # The record's values. If there are several, they are written as siblings.
     values: list[RowValue]
-    # Whether ``values`` holds an encoded update of a set or map instead of a plain value.
-    is_change: bool = False
+    # The elements of a set or map. Its only value is then the write of these elements, whose
+    # content type is ``set`` or ``map``.
+    elements: list[Element] | None = None
 
 
 class Columns(NamedTuple):
@@ -280,7 +280,7 @@ def _row(line: int, fields: Fields, columns: Columns, warnings: DataWarnings) ->
     lacks_value = columns.value is not None and columns.value not in fields
     kind = next((name for name in ("set", "map") if name in fields), "")
     if kind and lacks_value:
-        return Row(line, key, sort_key_bytes, [_elements(kind, fields, columns)], True)
+        return Row(line, key, sort_key_bytes, *_elements(kind, fields, columns))
     if lacks_value and isinstance(fields.get("siblings"), Raw):
         siblings = decode(fields.pop("siblings"), type=list[dict[str, Raw]])
         values = [_value({**sibling}, columns, warnings) for sibling in siblings]
@@ -295,25 +295,29 @@ def _row(line: int, fields: Fields, columns: Columns, warnings: DataWarnings) ->
     return Row(line, key, sort_key_bytes, values)
 
 
-def _elements(kind: str, fields: Fields, columns: Columns) -> RowValue:
-    """Return a change that adds the row's elements to the existing set or map."""
-    elements = fields.pop(kind)
-    if not isinstance(elements, Raw):
+def _elements(kind: str, fields: Fields, columns: Columns) -> tuple[list[RowValue], list[Element]]:
+    """Return the values and the elements of a ``Row`` for a set or map."""
+    shown, stored = fields.pop(kind), fields.pop("stored", None)
+    if not isinstance(shown, Raw):
         raise ValueError(f"a {kind} cannot be read from CSV")
+    content_type = _content_type(fields, columns)
     expiry = _expiry(fields, columns)
     if fields:
         raise ValueError(_unknown_fields_message(fields))
-    if kind == "map":
-        change = map_change(JSON, decode(elements, type=dict[str, Any]), ())
-    else:
-        change = set_change(JSON, decode(elements, type=list[Any]), ())
-    return RowValue(change, "", expiry)
+    exact = bytes(stored) if isinstance(stored, Raw) else None
+    elements = imported_elements(kind, bytes(shown), content_type, exact)
+    return [RowValue(b"".join(each.encode_write() for each in elements), kind, expiry)], elements
+
+
+def _content_type(fields: Fields, columns: Columns) -> str:
+    """Remove the content type field, and return its text."""
+    field = _pop_optional(fields, columns.content_type)
+    return _bytes("content_type", field).decode() if field else ""
 
 
 def _value(fields: Fields, columns: Columns, warnings: DataWarnings) -> RowValue:
     """Build a value from the fields, and record which fields are not imported."""
-    type_field = _pop_optional(fields, columns.content_type)
-    content_type = _bytes("content_type", type_field).decode() if type_field else ""
+    content_type = _content_type(fields, columns)
     expiry = _expiry(fields, columns)
     if fields.pop("", None):  # pandas and R write row numbers in an unnamed column.
         warnings.left_out[""] += 1

@@ -13,11 +13,13 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
+from kvorum.cli.data.exported_elements import elements_in
 from kvorum.cli.importer.readers import BadRow
 from kvorum.cli.importer.row_mapping import Row, RowValue
 from kvorum.client.api.crdt_types import counter_change
 from kvorum.client.arguments import PutOptions, content_type_bytes
 from kvorum.client.ops.requests import Request, make_change, make_get, make_put
+from kvorum.client.results import Found
 from kvorum.client.sync_client import Client
 from kvorum.errors import (
     TRANSIENT_ERRORS,
@@ -28,8 +30,9 @@ from kvorum.errors import (
     TooManySiblings,
     UnknownTable,
 )
+from kvorum.model.records.crdt_set_map import EXACT_LIFETIME, with_option
 from kvorum.retry import PROGRESS_TIMEOUT_SECONDS, Retry
-from kvorum.wire.client_frames import ABSOLUTE_EXPIRY, READ_FIRST
+from kvorum.wire.client_frames import ABSOLUTE_EXPIRY, NO_EXPIRY, READ_FIRST
 
 # After its first write, an import waits long enough for an operator to react. Before that, the
 # cluster may never accept a write, for example if it has too few nodes for the table's quorum.
@@ -89,7 +92,9 @@ class RowWriter:
         done: ImportProgress,
         show: Callable[[int], object],
         notify: Callable[[str], object],
+        default_ttl_seconds: int = 0,
     ) -> None:
+        self._default_ttl_us = default_ttl_seconds * 1_000_000
         self._client = client
         self._table = table
         self._has_counters = has_counters
@@ -211,8 +216,8 @@ class RowWriter:
     ) -> Iterator[Request[Any] | KvorumError]:
         """Lazily yield a put for each single-valued row, and append the row to ``single``.
 
-        Counters and rows with several values must be read before they are written, so they are
-        collected in ``siblings``.
+        Sets, maps, counters and rows with several values must be read before they are written, so
+        they are collected in ``siblings``.
         """
         for row in rows:
             values = row.values
@@ -222,7 +227,7 @@ class RowWriter:
             if siblings:
                 # This row replaces an earlier row with the same key.
                 siblings.pop((row.key, row.sort_key), None)
-            if len(values) == 1 and not self._has_counters:
+            if len(values) == 1 and not self._has_counters and row.elements is None:
                 single.append(row)
                 yield self._put(row, values[0], None)
             elif values:
@@ -231,17 +236,10 @@ class RowWriter:
                 self.done.expired += 1
 
     def _write_siblings(self, rows: list[Row]) -> list[RefusedRow]:
-        """Write rows that have several values, so that the values become siblings.
-
-        Each key is read first, and all its values are written with the context of that read.
-        """
+        """Read the keys of rows, and replace what was found."""
         reads = self._client.runtime.run_many([self._get(row) for row in rows], True)
         puts = [
-            [current]
-            if isinstance(current, KvorumError)
-            else [self._counter_adjustment(row, current.data)]
-            if self._has_counters
-            else [self._put(row, value, current.context) for value in row.values]
+            [current] if isinstance(current, KvorumError) else self._replacement(row, current)
             for row, current in zip(rows, reads, strict=True)
         ]
         responses = iter(self._client.runtime.run_many(chain.from_iterable(puts), True))
@@ -251,6 +249,32 @@ class RowWriter:
             for per_row in outcomes
         ]
         return self._count_outcomes(rows, [per_row[0] if per_row else None for per_row in errors])
+
+    def _replacement(self, row: Row, current: Found[bytes]) -> list[Request[Any] | KvorumError]:
+        """Return the writes that give a key the contents of a row."""
+        if row.elements is not None:
+            return self._element_change(row, current)
+        if self._has_counters:
+            return [self._counter_adjustment(row, current.data)]
+        # Puts with the same context become siblings.
+        return [self._put(row, value, current.context) for value in row.values]
+
+    def _element_change(self, row: Row, current: Found[bytes]) -> list[Request[Any] | KvorumError]:
+        """Return the change that writes a row's elements and removes all others, if one is needed.
+
+        The client does not resend it, because it could undo a later change by another client.
+        """
+        (value,) = row.values
+        kept = {element.identity for element in row.elements or ()}
+        others = [element for element in elements_in(current) if element.identity not in kept]
+        change = b"".join(element.encode_removal() for element in others) + value.data
+        if not change:
+            return []
+        # The key must not keep its earlier lifetime.
+        ttl = _ttl_of(value) or self._default_ttl_us or (NO_EXPIRY if current.expires_at else 0)
+        options = PutOptions(ttl=ttl, content_type=value.content_type.encode())
+        change = with_option(change, EXACT_LIFETIME)
+        return [make_change(self._table, row.key, row.sort_key, change, options)]
 
     def _counter_adjustment(
         self, row: Row, current_values: tuple[bytes, ...]
@@ -272,27 +296,20 @@ class RowWriter:
             return error
 
     def _put(self, row: Row, value: RowValue, context: bytes | None) -> Request[Any] | KvorumError:
-        ttl = ABSOLUTE_EXPIRY + value.expiry if value.expiry else 0
         try:
-            if row.is_change:
-                # An update of a set or map is not retried, because applying it twice could undo a
-                # concurrent update by another client.
-                options = PutOptions(ttl=ttl)
-                put = make_change(self._table, row.key, row.sort_key, value.data, options)
-            else:
-                kind = content_type_bytes(value.content_type)
-                put = make_put(
-                    self._table,
-                    row.key,
-                    value.data,
-                    context,
-                    row.sort_key,
-                    PutOptions(retry=True, ttl=ttl, content_type=kind),
-                    READ_FIRST if context is None else 0,
-                )
-                put.brief = True
+            kind = content_type_bytes(value.content_type)
+            put = make_put(
+                self._table,
+                row.key,
+                value.data,
+                context,
+                row.sort_key,
+                PutOptions(retry=True, ttl=_ttl_of(value), content_type=kind),
+                READ_FIRST if context is None else 0,
+            )
         except KvorumError as error:
             return error
+        put.brief = True
         put.hedge_delay_us = RESEND_AFTER_US
         self._last_put = put
         return put
@@ -326,3 +343,8 @@ class RowWriter:
         self.done.failed += 1
         if len(self.done.problems) < PROBLEMS_SHOWN:
             self.done.problems.append((line, cause))
+
+
+def _ttl_of(value: RowValue) -> int:
+    """Return the ``ttl`` of a value's put, or 0 for the table's default."""
+    return ABSOLUTE_EXPIRY + value.expiry if value.expiry else 0

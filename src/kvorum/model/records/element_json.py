@@ -17,7 +17,12 @@ from kvorum.model.records.record import Value, split_values
 def json_of(data: bytes, has_content_type: bool) -> Any:
     """Decode an element as JSON or text. Other bytes become ``{"base64": ...}``."""
     try:
-        return data.decode() if has_content_type else json.loads(data)
+        if has_content_type:
+            return data.decode()
+        value = json.loads(data)
+        if b"\\u" in data or not data.isascii() or b"\0" in data:
+            json.dumps(value, ensure_ascii=False).encode()  # Fails for an unpaired surrogate.
+        return value
     except ValueError:
         return {"base64": b64encode(data).decode()}
 
