@@ -35,6 +35,7 @@ from kvorum.cli.framework.common_options import (
     TableName,
     connect_to,
     dynamodb_table,
+    table_named,
     tables_named,
 )
 from kvorum.cli.framework.output import out, records_text, typed_bytes
@@ -56,6 +57,7 @@ COLUMNS: Final = (*CELLS, "content_type", "expires_at", "sibling", "encoding")
 BUFFER_BYTES: Final = 256 << 10  # The size of the writes to a file.
 QUOTED: Final = "quoted"
 BASE64: Final = "base64"
+NEVER: Final = "never"  # In the column ``expires_at``.
 _ENCODING_WORDS: Final = frozenset((*CELLS, BASE64, QUOTED))
 # Matches a cell that a spreadsheet would treat as a formula. Export prefixes such a cell with a
 # quote, and import removes one quote. Cells that already have leading quotes must match too, or
@@ -122,9 +124,10 @@ def export(
             scanned = dynamodb_tables.scan(client, items, typed_bytes(prefix))
             lines: Iterator[bytes] = map(dynamodb_tables.item_line, scanned)
         elif is_csv:
+            has_default = _has_default_ttl(client, table)
             write((BOM_UTF8 if for_spreadsheet else b"") + csv_line(COLUMNS))
             records = client.table(table).records(prefix=typed_bytes(prefix), r=r, sloppy=sloppy)
-            lines = (csv_lines(record, for_spreadsheet) for record in records)
+            lines = (csv_lines(record, for_spreadsheet, has_default) for record in records)
         else:
             lines = _json_lines(client, table, typed_bytes(prefix), r, sloppy)
         for line in lines:
@@ -148,6 +151,11 @@ def _is_table(client: Client, name: str) -> bool:
     with suppress(UnknownTable, NotAllowed):
         return bool(tables_named(client, name))
     return False
+
+
+def _has_default_ttl(client: Client, table: str) -> bool:
+    """Return whether an import would give its time to live to the values that have no expiry."""
+    return table_named(client, table).ttl_seconds > 0
 
 
 def _format_of(file: str) -> FormatName:
@@ -209,13 +217,15 @@ def _json_lines(
     Most records have one value without metadata. They are encoded straight from the node's
     response, because building a ``Record`` would take more time than everything else.
     """
+    has_default = _has_default_ttl(client, table)
     walk = RecordWalk(client.table(table).name, prefix, r, sloppy, BYTES, False)
     for rows in _read_ahead(client, walk):
         for row in rows:
             key, sort_key, result = row
             value = decode_bare_value(result) if isinstance(result, bytes) else None
-            if value is None:
-                yield from map(record_line, records_of([row], BYTES))
+            if value is None or has_default:
+                for record in records_of([row], BYTES):
+                    yield record_line(record, has_default)
             else:
                 document = _key_document(key, sort_key)
                 document["value"] = json_text(value)
@@ -252,13 +262,16 @@ def _key_document(key: bytes, sort_key: bytes) -> dict[str, Any]:
     return {"key": json_text(key)}
 
 
-def record_line(record: Record[bytes]) -> bytes:
-    """Return a record as one line of JSON."""
+def record_line(record: Record[bytes], marks_permanent: bool = False) -> bytes:
+    """Return a record as one line of JSON.
+
+    With ``marks_permanent``, a value that does not expire has the field ``expires_at: null``.
+    """
     document = _key_document(record.key, record.sort_key)
     found = record.found
     if found.resolution >= Resolution.SET:
         document |= exported_fields(found.resolution.name.lower(), elements_in(found))
-        if found.expires_at is not None:
+        if found.expires_at is not None or marks_permanent:
             document["expires_at"] = found.expires_at
         return msgspec.json.encode(document) + b"\n"
     values = []
@@ -269,6 +282,8 @@ def record_line(record: Record[bytes]) -> bytes:
                 value["content_type"] = sibling.content_type
             if sibling.expiry:
                 value["expires_at"] = expiry_time(sibling.expiry)
+            elif marks_permanent:
+                value["expires_at"] = None
             values.append(value)
     document |= values[0] if len(values) == 1 else {"siblings": values}
     return msgspec.json.encode(document) + b"\n"
@@ -285,7 +300,7 @@ def json_text(data: bytes) -> str | dict[str, bytes]:
         return {"base64": data}  # msgspec encodes bytes as base64.
 
 
-def csv_lines(record: Record[bytes], quote: bool) -> bytes:
+def csv_lines(record: Record[bytes], quote: bool, marks_permanent: bool = False) -> bytes:
     """Return a record as CSV, one line per sibling. ``quote`` escapes spreadsheet formulas."""
     if record.found.resolution >= Resolution.SET:
         raise CommandFailed("sets, maps and counters cannot be exported as CSV. Use --format jsonl")
@@ -305,7 +320,8 @@ def csv_lines(record: Record[bytes], quote: bool) -> bytes:
         if quote and any(map(_is_formula, cells)):
             cells = [f"'{cell}" if _is_formula(cell) else cell for cell in cells]
             encoding.append(QUOTED)
-        expiry = expiry_time(version.expiry).isoformat() if version.expiry else ""
+        permanent = NEVER if marks_permanent else ""
+        expiry = expiry_time(version.expiry).isoformat() if version.expiry else permanent
         sibling = str(number) if len(live_versions) > 1 else ""
         lines.append(csv_line((*cells, version.content_type, expiry, sibling, " ".join(encoding))))
     return b"".join(lines)

@@ -10,7 +10,7 @@ import msgspec
 from msgspec import DecodeError, Raw
 from msgspec.json import decode, encode, format
 
-from kvorum.cli.data.export import CELLS, FormatName, cell_bytes, without_quote
+from kvorum.cli.data.export import CELLS, NEVER, FormatName, cell_bytes, without_quote
 from kvorum.cli.data.exported_elements import Element, imported_elements
 from kvorum.cli.importer.csv_records import Escape
 from kvorum.cli.importer.data_warnings import DataWarnings
@@ -28,6 +28,7 @@ from kvorum.client.results import EPOCH
 from kvorum.errors import CommandFailed, SettingsInvalid
 
 JSON_TYPE: Final = "application/json"
+PERMANENT: Final = 1 << 63  # The expiry of a value that never expires, whatever its table says.
 # The ways in which other programs write a missing number.
 MISSING_NUMBERS: Final = ("", "NA", "NaN", "nan", "null", "NULL")
 # An integer, including the formats in which spreadsheets write one.
@@ -54,7 +55,8 @@ class RowValue(msgspec.Struct, gc=False):
 
     data: bytes
     content_type: str
-    expiry: int  # Microseconds since the Unix epoch, or 0 if the value does not expire.
+    # Microseconds since the Unix epoch, ``PERMANENT``, or 0 for the table's time to live.
+    expiry: int
 
 
 class Row(msgspec.Struct, gc=False):
@@ -399,11 +401,13 @@ def _number(name: str, field: Field) -> Raw:
 
 
 def _expiry(fields: Fields, columns: Columns) -> int:
-    """Remove the expiry field, and return it in microseconds since the Unix epoch,
-    or 0 if unset.
-    """
+    """Remove the expiry field, and return it as in ``RowValue``."""
+    is_present = columns.expires_at in fields
     field = _pop_optional(fields, columns.expires_at)
     text = _bytes("expires_at", field).decode().strip() if field else ""
+    # In the files of other programs, null only means that a value is missing.
+    if text == NEVER or (is_present and field is None and not columns.chosen):
+        return PERMANENT
     if not text:
         return 0
     if unix := _UNIX_TIME.fullmatch(text):

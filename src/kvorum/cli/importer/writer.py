@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from kvorum.cli.data.exported_elements import elements_in
 from kvorum.cli.importer.readers import BadRow
-from kvorum.cli.importer.row_mapping import Row, RowValue
+from kvorum.cli.importer.row_mapping import PERMANENT, Row, RowValue
 from kvorum.client.api.crdt_types import counter_change
 from kvorum.client.arguments import PutOptions, content_type_bytes
 from kvorum.client.ops.requests import Request, make_change, make_get, make_put
@@ -281,7 +281,7 @@ class RowWriter:
     ) -> Request[Any] | KvorumError:
         """Return the increment that brings a counter from its current value to the row's value."""
         try:
-            (target,) = [int(value.data) for value in row.values if not value.expiry]
+            (target,) = [int(value.data) for value in row.values if value.expiry in (0, PERMANENT)]
             change = counter_change(target - sum(map(int, current_values)))
         except (ValueError, BadRequest):
             return BadRequest(
@@ -347,4 +347,6 @@ class RowWriter:
 
 def _ttl_of(value: RowValue) -> int:
     """Return the ``ttl`` of a value's put, or 0 for the table's default."""
+    if value.expiry == PERMANENT:
+        return NO_EXPIRY
     return ABSOLUTE_EXPIRY + value.expiry if value.expiry else 0

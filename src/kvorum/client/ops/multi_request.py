@@ -30,7 +30,7 @@ from kvorum.client.ops.control_requests import make_get_after
 from kvorum.client.ops.requests import Get, Given, Put, Request, make_delete, make_get, make_put
 from kvorum.client.results import Stored, live_versions
 from kvorum.errors import BadRequest, Conflict, KvorumError, OutcomeUnknown, Throttled
-from kvorum.wire.client_frames import ABSOLUTE_EXPIRY, READ_FIRST
+from kvorum.wire.client_frames import ABSOLUTE_EXPIRY, NO_EXPIRY, READ_FIRST
 
 WINDOW: Final = 256  # The maximum number of requests in flight.
 # Requests are submitted in batches of at least ``WINDOW`` divided by this number.
@@ -152,7 +152,9 @@ class Update(Generic[V]):
             options = self._options
             if self._keep_ttl and found:
                 ends = [version.expiry for version in live_versions(found)]
-                options = replace(options, ttl=ABSOLUTE_EXPIRY + max(ends) if all(ends) else 0)
+                options = replace(
+                    options, ttl=ABSOLUTE_EXPIRY + max(ends) if all(ends) else NO_EXPIRY
+                )
             write = make_put(table, key, merged, context, sort_key, options, 0, request.codec)
         write.held = True
         self.puts.append(write)

@@ -91,6 +91,22 @@ def test_import_restores_the_exported_contents(scene: Scene, kind: str) -> None:
     assert scene.contents() == exported
 
 
+@pytest.mark.parametrize(
+    ("kind", "suffix"), [*((kind, ".jsonl") for kind in KINDS[:-1]), ("lww", ".csv")]
+)
+def test_values_from_before_a_default_ttl_stay_permanent(scene: Scene, kind, suffix) -> None:
+    scene.create(kind)
+    scene.file = scene.file.with_suffix(suffix)
+    scene.write("old", "name", BYTES, b"permanent")
+    scene.client.set_table(scene.table, ttl_seconds=500)
+    scene.write("new", "name", BYTES, b"expiring")
+    exported = scene.contents()
+    assert scene.run("export") == 0
+    scene.client.table(scene.table).touch("old", 100)
+    assert scene.run("import") == 0
+    assert scene.contents() == exported
+
+
 def test_rows_of_earlier_releases_are_imported_as_json(scene: Scene) -> None:
     scene.create("set", ttl_seconds=500)
     scene.client.sets(scene.table)["ben"].add("admin")

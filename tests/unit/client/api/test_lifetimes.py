@@ -162,6 +162,8 @@ def test_update_keeps_the_lifetime_only_if_asked(cluster: Cluster, resolution) -
     table.update("ann", len, ttl_seconds=900, keep_ttl=True)
     assert (table.get("ann").value, table.get("ann").expires_at) == (1, expires_at)
     table.update("ann", len)
+    cluster.client().set_table("values", ttl_seconds=60)
+    cluster.sleep(1)
     table.update("ann", len, ttl_seconds=900, keep_ttl=True)
     assert seconds_left(cluster, "values") is None
 
