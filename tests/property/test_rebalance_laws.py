@@ -4,6 +4,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from kvorum.model.cluster.machines import failure_domains
 from kvorum.model.cluster.topology import Member
 from kvorum.model.placement.rebalance import PartitionPlacement, least_moves, rebalance
 from kvorum.model.placement.validate import check_plan
@@ -25,23 +26,28 @@ class MembershipChange:
         return rebalance(self.members, self.n, present, self.gone)
 
 
-def draw_member(draw: st.DrawFn, member_id: int) -> Member:
-    zone, weight = draw(st.sampled_from("vwxyz")), draw(st.sampled_from([1, 1, 1, 2, 5, 1000]))
-    return Member(member_id, f"m{member_id}", "localhost", 7000 + member_id, zone, weight)
+def draw_member(draw: st.DrawFn, member_id: int, zones: str, hosts: list[str]) -> Member:
+    zone, weight = draw(st.sampled_from(zones)), draw(st.sampled_from([1, 1, 1, 2, 5, 1000]))
+    host = draw(st.sampled_from(hosts))
+    return Member(member_id, f"m{member_id}", host, 7000 + member_id, zone, weight)
 
 
 @st.composite
 def changes(draw: st.DrawFn) -> MembershipChange:
     """Generate a cluster and simultaneous joins, leaves, zone changes and weight changes."""
     n, count = draw(st.integers(1, 4)), draw(st.integers(1, 8))
-    members = [draw_member(draw, member_id) for member_id in range(1, count + 1)]
+    zones = draw(st.sampled_from(["v", "vw", "vwxyz"]))
+    hosts = draw(st.sampled_from([["localhost"], list("abc"), list("abcdef")]))
+    members = [draw_member(draw, member_id, zones, hosts) for member_id in range(1, count + 1)]
     empty = [PartitionPlacement(())] * (1 << draw(st.integers(0, 6)))
     present = rebalance(members, n, empty)
     new_members = [
-        draw_member(draw, member.id) if draw(st.booleans()) else member for member in members
+        draw_member(draw, member.id, zones, hosts) if draw(st.booleans()) else member
+        for member in members
     ]
     new_members += [
-        draw_member(draw, count + more) for more in range(1, draw(st.integers(0, 3)) + 1)
+        draw_member(draw, count + more, zones, hosts)
+        for more in range(1, draw(st.integers(0, 3)) + 1)
     ]
     gone = draw(st.sets(st.integers(1, count), max_size=len(new_members) - 1))
     return MembershipChange(
@@ -58,6 +64,15 @@ def test_rebalancing_plan_is_valid_and_planning_again_changes_nothing(
     planned = change.plan(change.present)
     assert check_plan(change.members, change.n, change.present, planned, change.gone) is None
     assert change.plan(planned) == planned
+    machine_of = failure_domains([one for one in change.members if one.id not in change.gone])
+    machines = len(set(machine_of.values()))
+    for owners, fallbacks in planned:
+        assert len({machine_of[owner] for owner in owners}) == min(len(owners), machines)
+        # Only the first fallback node may be on a used machine while another machine is unused.
+        listed = owners + fallbacks
+        assert len({machine_of[node] for node in listed}) >= min(
+            len(listed) - bool(fallbacks), machines
+        )
 
 
 @pytest.mark.long

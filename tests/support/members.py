@@ -13,6 +13,7 @@ from kvorum.model.cluster.topology import (
     make_topology,
     topology_hash,
 )
+from kvorum.model.placement.rebalance import on_separate_machines
 from kvorum.model.quorum import Durability
 
 ENTROPY = bytes(range(ENTROPY_BYTES))
@@ -42,6 +43,25 @@ def some_members(
     )
 
 
+def machine_members(*cores: int, zones: Sequence[str] = ("",)) -> tuple[Member, ...]:
+    """Return the members m1-1, m1-2 and so on, for machines with these numbers of nodes.
+
+    Zones are assigned to the machines round-robin. Every member has a disk.
+    """
+    nodes = [(machine, core) for machine, count in enumerate(cores) for core in range(count)]
+    return tuple(
+        Member(
+            id=number,
+            name=f"m{machine + 1}-{core + 1}",
+            host=f"10.0.0.{machine + 1}",
+            port=7401 + core,
+            zone=zones[machine % len(zones)],
+            disk=f"{number:02x}",
+        )
+        for number, (machine, core) in enumerate(nodes, 1)
+    )
+
+
 def some_topology(
     count: int = 3,
     n: int = 3,
@@ -57,6 +77,12 @@ def some_topology(
         ENTROPY,
         default_durability=Durability.ONE,
     )
+
+
+def topology_without_machines(members: tuple[Member, ...], partitions: int = 64) -> Topology:
+    """Return a topology as release 0.4.0 created it, without regard to shared hosts."""
+    topology = make_topology(tuple(on_separate_machines(members)), 3, partitions, ENTROPY)
+    return msgspec.structs.replace(topology, members=members)
 
 
 def next_epoch(topology: Topology, **changes: Any) -> Topology:

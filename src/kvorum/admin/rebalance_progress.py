@@ -15,6 +15,7 @@ from kvorum.features.rebalancing.transitions import gone_members
 from kvorum.model.cluster.regions import views_of
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.placement.legacy_fallbacks import entries_with_fallbacks
+from kvorum.model.placement.machine_spread import plans_by_machine
 from kvorum.model.placement.rebalance import PartitionPlacement, rebalance
 from kvorum.model.placement.report import PlacementReport, combine_reports, evaluate_placement
 from kvorum.wire.messages import Bottleneck, StatusAnswer
@@ -64,9 +65,10 @@ def transfers_by_member(
 def planned_transfers(topology: Topology) -> dict[int, int]:
     """Return how many replicas each member would receive if the cluster rebalanced now."""
     incoming: dict[int, int] = {}
+    by_machine = plans_by_machine(topology)
     for view in views_of(topology):
         leaving = [member.id for member in view.members if member.state]
-        planned = rebalance(view.members, view.n, present_placement(view), leaving)
+        planned = rebalance(view.members, view.n, present_placement(view), leaving, (), by_machine)
         incoming |= transfers_by_member(view, planned)
     return incoming
 

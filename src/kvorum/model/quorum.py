@@ -137,6 +137,43 @@ def _count_acks(members: int, having: int, missed: int) -> int:
     return (members & having).bit_count() + min(absent, (having & ~members).bit_count())
 
 
+def count_machines(nodes: int, shared: tuple[int, ...]) -> int:
+    """Return the number of machines on which the nodes of a bit mask run.
+
+    ``shared`` has a bit mask for each machine with several nodes.
+    """
+    machines = 0
+    for machine in shared:
+        if nodes & machine:
+            machines += 1
+            nodes &= ~machine
+    return machines + count_bits(nodes)
+
+
+def machine_verdict(
+    shared: tuple[int, ...],
+    acked: int,
+    on_disk: int,
+    pending: int,
+    diskless: int,
+    w: int,
+    disk_needed: int,
+) -> int:
+    """Like ``put_verdict``, but count the nodes of each machine in ``shared`` only once."""
+    if (
+        count_machines(acked, shared) >= w
+        and count_machines(acked & on_disk, shared) >= disk_needed
+    ):
+        return ENOUGH
+    possible = acked | pending
+    if (
+        count_machines(possible, shared) < w
+        or count_machines(possible & (on_disk | ~diskless), shared) < disk_needed
+    ):
+        return NEVER
+    return NOT_YET
+
+
 def shortage_error(available: int, diskless: int, w: int, disk_needed: int) -> QuorumNotMet | None:
     """Return an error if too few nodes are available for a put, and otherwise None.
 

@@ -30,6 +30,7 @@ from kvorum.features.rebalancing.paxos import TopologyPaxos
 from kvorum.features.rebalancing.primary_region_change import is_promoting
 from kvorum.features.rebalancing.progress_reporter import ProgressReporter
 from kvorum.features.rebalancing.topology_file_reload import EditedFile
+from kvorum.features.rebalancing.transitions import spread_voters
 from kvorum.model.cluster.regions import region_from_text
 from kvorum.model.cluster.topology import Member, Topology, Word, encode_topology
 from kvorum.model.cluster.topology_history import with_note
@@ -109,6 +110,8 @@ class RebalanceController:
         self._timer = Timer(core.timers, self.on_timer)
         # The epoch of the newest topology that is synced to this node's disk.
         self.stored = core.ring.epoch
+        # Whether the voters could span more zones or machines. None until that is computed.
+        self._are_voters_close: bool | None = None
         core.catch_up.on_finished = self._reporter.report_soon
         self.wake()
 
@@ -126,11 +129,19 @@ class RebalanceController:
         """If any member is down, schedule a check for dead members that must be replaced.
 
         This node may itself have been removed as dead. The others then respond only to reject it.
+        The same check moves voters apart as soon as the members that they need respond.
         """
         if self._has_left:
             self.wake()
-        elif self._core.members.gone:
+        elif self._core.members.gone or self._should_spread_voters():
             self.wake(min(DEAD_CHECK_INTERVAL_US, self._replace_after_us or DEAD_CHECK_INTERVAL_US))
+
+    def _should_spread_voters(self) -> bool:
+        ring = self._core.ring
+        if self._are_voters_close is None:
+            spread = spread_voters(ring.topology, ring.member_ids)
+            self._are_voters_close = spread != ring.topology.voters
+        return self._are_voters_close and self.planner == self._core.me
 
     def on_topology(self, changed: list[int]) -> None:
         """Continue rebalancing under a new topology, which is already in the write-ahead log.
@@ -138,6 +149,7 @@ class RebalanceController:
         ``changed`` lists the partitions whose assignment has changed.
         """
         core = self._core
+        self._are_voters_close = None
         self._reporter.on_topology()
         self._planner.on_topology(changed)
         topology = core.ring.topology
@@ -243,6 +255,10 @@ class RebalanceController:
         known = {member.region: None for member in neighbors}
         neighbors += [member for member in members if member.region not in known]
         return {member.region: None for member in neighbors if member.id not in silent}
+
+    def find_responding(self) -> list[int]:
+        """Return this node and the members that are currently responding."""
+        return [self._core.me, *self._find_answering()]
 
     def _find_answering(self) -> dict[int, None]:
         """Return the other members that are currently responding, as far as this node can tell."""

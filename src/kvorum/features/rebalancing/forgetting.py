@@ -9,9 +9,14 @@ every other node of those partitions, and every voter that is up, confirms that:
 - it knows of no lost disk that may have left a write only on the member (``disk_losses.py``).
 
 A write that is on a second disk therefore survives. In particular, two dead members that share a
-partition are never forgotten, because together they may have been a write quorum. A majority of the
-voters must have seen the member dead for the whole period, because the planner alone may have been
-isolated. They use their monotonic clocks, so a restart can only prolong the period.
+partition are never forgotten, because together they may have been a write quorum. The exception is
+the nodes of one machine, which count only once toward a quorum. They are forgotten together,
+because each would otherwise be a survivor of the other's lost disk. A dead zone of several machines
+is not forgotten, and neither is a machine or zone that the cluster waits for (``gone_members``).
+
+A majority of the voters must have seen the member dead for the whole period, because the planner
+alone may have been isolated. They use their monotonic clocks, so a restart can only prolong the
+period.
 
 The confirmations apply to one epoch, and the planner keeps no other state. The resulting topology
 is the one that ``kvorum remove --lost`` proposes, so backups and older nodes know how to handle it.
@@ -27,8 +32,9 @@ import msgspec
 from kvorum.features.rebalancing.controller import RebalanceController
 from kvorum.features.rebalancing.disk_losses import DiskLosses, sharing_partitions
 from kvorum.features.rebalancing.primary_region_change import is_promoting
-from kvorum.features.rebalancing.transitions import successor_of
-from kvorum.model.cluster.regions import entries_of, holders
+from kvorum.features.rebalancing.transitions import gone_members, successor_of
+from kvorum.model.cluster.machines import failure_domains
+from kvorum.model.cluster.regions import entries_of, holders, view_of
 from kvorum.model.cluster.topology import Member, Topology
 from kvorum.protocol.core import Core
 from kvorum.protocol.peer_queries import NoResponse
@@ -40,20 +46,39 @@ from kvorum.wire.messages.membership_changes import ForgetQuery, ForgetResponse
 CHECK_INTERVAL_US: Final = 10_000_000
 
 
+def down_together(topology: Topology, member: int, down: Collection[int]) -> list[Member]:
+    """Return a member and the other nodes of its machine that are down, ordered by id."""
+    machine_of = failure_domains(topology.members)
+    return [
+        node
+        for node in sorted(topology.members, key=lambda node: node.id)
+        if machine_of[node.id] == machine_of.get(member)
+        and (node.id == member or (node.id in down and node.state != "lost"))
+    ]
+
+
 def topology_obstacle(topology: Topology, member: Member, down: Collection[int]) -> str:
     """Return why a member must not be forgotten while the members in ``down`` are down, or ""."""
     if member.region not in topology.regions:
         return f"its region is leaving, and may have unreplicated writes. {_remedy(member.name)}"
-    if also_down := [other for other in sharing_partitions(topology, member.id) if other in down]:
+    together = [node.id for node in down_together(topology, member.id, down)]
+    sharing = sharing_partitions(topology, member.id)
+    if also_down := [other for other in sharing if other in down and other not in together]:
         names = _names(topology, [member.id, *also_down])
         return f"{names} are down, and may have the only replicas of some writes. {_remedy(names)}"
-    others = [node for node in topology.staying if node.region == member.region and node != member]
+    region = view_of(topology, member.region)
+    others = [node for node in region.staying if node.id not in together]
     if len(others) < topology.n:
         return f"too few nodes remain for n={topology.n} replicas. Start it, or add a node"
+    if member.id not in gone_members(region, together, down):
+        return (
+            "no other machine or zone can take its replicas. Start it, or add a machine in its "
+            "place"
+        )
     entries = [
         entry for entry in entries_of(topology, member.region) if member.id in holders(entry)
     ]
-    if any(entry.owners == (member.id,) for entry in entries):
+    if any(all(owner in together for owner in entry.owners) for entry in entries):
         return f"it has the only replica of some partitions. {_remedy(member.name)}"
     if any(member.id in entry.owners or len(entry.owners) < topology.n for entry in entries):
         return "its replicas have not all been re-created yet"
@@ -101,6 +126,7 @@ class Forgetting:
         dead = controller.find_dead() if is_responsible else ()
         topology, previous = core.ring.topology, self._obstacles
         self._obstacles = {}
+        ready = []
         for member in topology.members:
             if member.id not in dead or member.state == "lost":
                 continue
@@ -109,19 +135,25 @@ class Forgetting:
             elif self._is_overdue(member.id) and controller.may_plan():
                 if member in previous:
                     self._obstacles[member] = previous[member]
-                self._ask(topology, member)
+                ready.append(member)
+        for member in ready:
+            group = down_together(topology, member.id, core.members.gone)
+            if member == group[0] and all(node in ready for node in group):
+                self._ask(topology, group, member)
 
-    def _ask(self, topology: Topology, member: Member) -> None:
+    def _ask(self, topology: Topology, group: list[Member], member: Member) -> None:
+        """Ask for the confirmations for one member of a group that is forgotten together."""
         core = self._core
         voters = [voter for voter in self._controller.voters if voter not in core.members.gone]
-        asked = sorted({*sharing_partitions(topology, member.id), *voters} - {core.me})
+        excused = {core.me, *[node.id for node in group]}
+        asked = sorted({*sharing_partitions(topology, member.id), *voters} - excused)
         if unknown := [node for node in asked if not core.peer_features.handles(node, ForgetQuery)]:
             self._connect(unknown)
             names = _names(topology, unknown)
             self._obstacles[member] = f"these nodes are not connected: {names}"
             return
         query = ForgetQuery(0, member.id, topology.epoch)
-        conclude = partial(self._conclude, member, query)
+        conclude = partial(self._conclude, group, member, query)
         core.queries.ask_all(dict.fromkeys(asked, query), ForgetResponse, conclude)
 
     def _connect(self, members: Iterable[int]) -> None:
@@ -132,7 +164,11 @@ class Forgetting:
                 link.request_connection()
 
     def _conclude(
-        self, member: Member, query: ForgetQuery, results: dict[int, ForgetResponse | NoResponse]
+        self,
+        group: list[Member],
+        member: Member,
+        query: ForgetQuery,
+        results: dict[int, ForgetResponse | NoResponse],
     ) -> None:
         core, voters = self._core, self._controller.voters
         topology = core.ring.topology
@@ -150,10 +186,16 @@ class Forgetting:
             self._obstacles[member] = "most voters have not seen it down for forget_after_s yet"
             return
         self._obstacles.pop(member, None)
-        lost = msgspec.structs.replace(member, state="lost")
-        members = [lost if other.id == member.id else other for other in topology.members]
+        if member != group[-1]:
+            self._ask(topology, group, group[group.index(member) + 1])
+            return
+        members = [
+            msgspec.structs.replace(node, state="lost") if node in group else node
+            for node in topology.members
+        ]
         FORGET_AFTER_S.note()
-        core.env.report("forgetting_member", member=member.id)
+        for node in group:
+            core.env.report("forgetting_member", member=node.id)
         self._controller.paxos.propose(
             successor_of(topology, core.me, members, absent=self._controller.find_dead())
         )
@@ -185,11 +227,12 @@ class Forgetting:
             )
         if not core.store.writable:
             yield "refuses writes"
+        together = {node.id for node in down_together(core.ring.topology, dead, core.members.gone)}
         for partition in core.partitions.held():
             if dead not in core.ring.holders(partition.number):
                 continue
-            # After a crash, an owner waits for all draining nodes, including the dead one.
-            lacks_writes = partition.role == ReplicaRole.OWNER and {*partition.awaited} - {dead}
+            # After a crash, an owner waits for all draining nodes, including the dead ones.
+            lacks_writes = partition.role == ReplicaRole.OWNER and {*partition.awaited} - together
             if lacks_writes or partition.state not in WRITABLE_STATES:
                 yield "is still catching up"
             if not core.hints.loaded or core.hints.keys_of(partition.number):

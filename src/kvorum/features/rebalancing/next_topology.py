@@ -20,17 +20,23 @@ when the other owners have reported that epoch as synced.
 from collections import OrderedDict
 from collections.abc import Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
 from kvorum.features.rebalancing.primary_region_change import is_promoting, next_step
-from kvorum.features.rebalancing.transitions import MoveTransitions, gone_members, successor_of
+from kvorum.features.rebalancing.transitions import (
+    MoveTransitions,
+    gone_members,
+    spread_voters,
+    successor_of,
+)
 from kvorum.model.cluster.member_status import MemberState
 from kvorum.model.cluster.regions import view_of
 from kvorum.model.cluster.topology import Member, PartitionEntry, Topology
 from kvorum.model.placement.legacy_fallbacks import entries_with_fallbacks
-from kvorum.model.placement.rebalance import PartitionPlacement, rebalance
+from kvorum.model.placement.machine_spread import is_spread_noted, plans_by_machine
+from kvorum.model.placement.rebalance import PartitionPlacement, on_separate_machines, rebalance
 from kvorum.model.placement.validate import PlanInvalid, check_plan
 from kvorum.overrides import override
 from kvorum.protocol.background_scheduler import Task, take_steps
@@ -51,17 +57,35 @@ VISIT_COST: Final = 4  # The cost of examining a partition, in units of backgrou
 CHANGE_COST: Final = 100
 
 
+class TargetInputs(NamedTuple):
+    """The facts whose change makes the planner compute new targets. See ``Targets``."""
+
+    members: tuple[Member, ...]
+    dead: tuple[int, ...]
+    full: tuple[int, ...]
+    down: tuple[int, ...]
+    is_spread_noted: bool
+
+
 class Targets:
     """The owners that each partition should finally have, given the live and dead members."""
 
     def __init__(
-        self, topology: Topology, dead: tuple[int, ...], full: tuple[int, ...] = ()
+        self,
+        topology: Topology,
+        dead: tuple[int, ...],
+        full: tuple[int, ...] = (),
+        down: tuple[int, ...] = (),
     ) -> None:
         """Compute the target owners. This reads only the arguments, so it can run in any thread.
 
-        ``full`` has the members that lack the disk space for further partitions.
+        ``full`` has the members that lack the disk space for further partitions, and ``down``
+        those that do not respond.
         """
-        self.inputs = (without_disks(topology), dead, full)
+        self.inputs = TargetInputs(
+            without_disks(topology), dead, full, down, is_spread_noted(topology)
+        )
+        self._by_machine = plans_by_machine(topology)
         self._full = full
         # Why the computed placement is invalid, or None if it is valid. No partitions are moved
         # while the placement is invalid.
@@ -94,9 +118,10 @@ class Targets:
             for entry in entries
         ]
         copies = [(*entry.owners, *entry.others, *entry.keepers) for entry in entries]
-        gone = gone_members(topology, dead)
-        placed = rebalance(topology.members, topology.n, present, gone, copies)
-        refused = check_plan(topology.members, topology.n, present, placed, gone)
+        gone = gone_members(topology, dead, self.inputs.down)
+        placed = rebalance(topology.members, topology.n, present, gone, copies, self._by_machine)
+        members = topology.members if self._by_machine else on_separate_machines(topology.members)
+        refused = check_plan(members, topology.n, present, placed, gone)
         self.refused = self.refused or refused
         return present if refused else placed
 
@@ -123,9 +148,8 @@ class Planner(Task):
         self._controller = planning
         self._changes_max = max(CHANGES_PER_EPOCH_MIN, core.ring.partitions >> CHANGES_SHIFT)
         self._targets: Targets | None = None
-        # The inputs of the placement computation that was started last: all members, and the ids of
-        # the dead and of the full ones.
-        self._wanted: tuple[tuple[Member, ...], tuple[int, ...], tuple[int, ...]] = ((), (), ())
+        # The inputs of the placement computation that was started last.
+        self._wanted: TargetInputs | None = None
         # The partitions that might not have their final owners yet. Each examined partition goes to
         # the end of the queue.
         self._queue: OrderedDict[int, None] = OrderedDict()
@@ -145,11 +169,7 @@ class Planner(Task):
     def is_done(self) -> bool:
         """Whether all partitions have reached their targets for the current members."""
         targets = self._targets
-        present = (
-            without_disks(self._core.ring.topology),
-            self._controller.find_dead(),
-            self._find_full(),
-        )
+        present = self._inputs(self._core.ring.topology, self._controller.find_dead())
         return targets is not None and targets.inputs == present and not self._queue
 
     def on_topology(self, changed: list[int]) -> None:
@@ -226,12 +246,19 @@ class Planner(Task):
 
     def _has_targets(self, topology: Topology, dead: tuple[int, ...]) -> bool:
         """Return whether the target placement is ready. If not, start computing the placement."""
-        full = self._find_full()
-        wanted = (without_disks(topology), dead, full)
+        wanted = self._inputs(topology, dead)
         if self._wanted != wanted:
             self._wanted = wanted
-            self._core.env.run_in_thread(partial(Targets, topology, dead, full), self._on_targets)
+            compute = partial(Targets, topology, dead, wanted.full, wanted.down)
+            self._core.env.run_in_thread(compute, self._on_targets)
         return self._targets is not None and self._targets.inputs == wanted
+
+    def _inputs(self, topology: Topology, dead: tuple[int, ...]) -> TargetInputs:
+        # A member that is merely down matters only if its zone or machine also has a dead one.
+        down = tuple(sorted(self._core.members.gone)) if dead else ()
+        return TargetInputs(
+            without_disks(topology), dead, self._find_full(), down, is_spread_noted(topology)
+        )
 
     def _find_full(self) -> tuple[int, ...]:
         reports = self._controller.reports
@@ -286,6 +313,8 @@ class Planner(Task):
         successor = successor_of(
             topology, core.me, self._with_disks(topology), tuple(entries), absent=dead
         )
+        voters = spread_voters(successor, self._controller.find_responding())
+        successor = msgspec.structs.replace(successor, voters=voters)
         has_same_members = (successor.members, successor.voters) == (
             topology.members,
             topology.voters,

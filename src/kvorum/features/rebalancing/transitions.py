@@ -30,6 +30,7 @@ from typing import Final
 import msgspec
 
 from kvorum.model.cluster.lost_regions import removals_after
+from kvorum.model.cluster.machines import failure_domains, zones_by_member
 from kvorum.model.cluster.regions import apply_region_changes, holders, primary_region_of
 from kvorum.model.cluster.topology import (
     TOPOLOGY_FORMAT,
@@ -49,6 +50,7 @@ from kvorum.model.cluster.topology import (
     with_remaining_skips,
 )
 from kvorum.model.placement.legacy_fallbacks import entries_with_fallbacks
+from kvorum.model.placement.machine_spread import keep_planning_by_machine
 from kvorum.model.placement.rebalance import PartitionPlacement
 
 # Number of members that vote on topology changes, in a cluster with at least three members. Smaller
@@ -275,21 +277,59 @@ def _same(some: tuple[int, ...], others: tuple[int, ...]) -> bool:
     return len(some) == len(others) and all(node in others for node in some)
 
 
-def gone_members(topology: Topology, dead: Collection[int]) -> list[int]:
+def gone_members(
+    topology: Topology, dead: Collection[int], down: Collection[int] = ()
+) -> list[int]:
     """Return the members that should store nothing: those leaving, lost, or replaced as dead.
 
     The result always leaves enough members to accept a put. A leaving member is omitted while too
     few of the other members are alive. A dead member is included only if another member can take
-    its place.
+    its place without reducing the number of machines or zones that a partition spans.
+
+    ``topology`` is the view of one region. ``down`` has the members that do not respond, but may
+    not count as dead yet.
     """
     staying = topology.staying
-    copies = min(topology.n, len(staying))
-    if sum(member.id not in dead for member in staying) < copies:
-        staying += [member for member in topology.members if member.state == "leaving"]
-        copies = min(topology.n, len(staying))
+    leaving = [member for member in topology.members if member.state == "leaving"]
+    machine_of = failure_domains(topology.members)
+    machines = {machine_of[member.id] for member in staying}
+    live_machines = {machine_of[member.id] for member in staying if member.id not in dead}
+    if sum(member.id not in dead for member in staying) < min(topology.n, len(staying)):
+        staying += leaving
+    elif len(live_machines) < min(topology.n, len(machines)):
+        staying += [member for member in leaving if machine_of[member.id] not in live_machines]
     staying.sort(key=lambda member: member.id in dead)
-    holding = staying[: max(copies, sum(member.id not in dead for member in staying))]
-    return [member.id for member in topology.members if member not in holding]
+    copies = min(topology.n, len(staying))
+    kept = max(copies, sum(member.id not in dead for member in staying))
+    holding = {member.id for member in staying[:kept]}
+    if len(staying) > kept:
+        holding.update(_awaited(topology, staying, zones_by_member(topology.members), dead, down))
+        if len(set(machine_of.values())) < len(machine_of):
+            holding.update(_awaited(topology, staying, machine_of, dead, down))
+    return [member.id for member in topology.members if member.id not in holding]
+
+
+def _awaited(
+    topology: Topology,
+    members: Sequence[Member],
+    domain_of: Mapping[int, int] | Mapping[int, str],
+    dead: Collection[int],
+    down: Collection[int],
+) -> list[int]:
+    """Return the owners in the dead machines or zones, if too few others could replace those.
+
+    The survivors would otherwise each store two replicas of a partition, and the next failure would
+    take its majority. The nodes of a domain reach ``replace_after_s`` at different times, so the
+    domain is dead as soon as one of them is dead and none responds.
+    """
+    domains = {domain_of[member.id] for member in members}
+    failed = {domain_of[member.id] for member in members if member.id in dead} - {
+        domain_of[member.id] for member in members if member.id not in (*dead, *down)
+    }
+    if not 0 < len(domains - failed) < min(topology.n, len(domains)):
+        return []
+    owners = {owner for entry in topology.partitions for owner in entry.owners}
+    return [one.id for one in members if domain_of[one.id] in failed and one.id in owners]
 
 
 def choose_voters(
@@ -302,6 +342,10 @@ def choose_voters(
     that are ``absent`` or that keep their data in memory are chosen only if there are no others. An
     in-memory voter loses its votes in a restart, and if that happened to a majority, the topology
     could never change again.
+
+    A vacancy is filled on a machine without a voter, and if possible in a zone without one. A
+    machine keeps its only voter while it is absent, unless a further machine can take over.
+    ``spread_voters`` corrects voters that are too close together.
 
     With two regions, all voters are in the primary region, so that neither a network partition nor
     one dead voter stops that region. With more regions, each voter is in a different region, and
@@ -325,7 +369,49 @@ def choose_voters(
     if len(firsts) >= VOTERS and home in firsts:
         first = firsts.pop(home).id
         return first, *sorted(member.id for member in list(firsts.values())[: VOTERS - 1])
-    return tuple(sorted(member.id for member in staying[:count]))
+    if not staying[0].disk:
+        # Every node derives the voters of an initial topology itself, so this rule can never
+        # change. These voters are replaced as soon as the disks are known.
+        return tuple(sorted(member.id for member in staying[:count]))
+    machine_of, zone_of = failure_domains(members), zones_by_member(members)
+    chosen: list[int] = []
+
+    def rank_beside_chosen(member: Member) -> tuple[bool, int, bool, bool, int, int]:
+        is_volatile, is_absent, is_new, number = rank(member)
+        if not is_absent and not is_new:
+            return is_volatile, 0, False, False, 0, number
+        on_machine = sum(machine_of[voter] == machine_of[number] for voter in chosen)
+        in_zone = sum(zone_of[voter] == zone_of[number] for voter in chosen)
+        return is_volatile, on_machine, is_absent, is_new, in_zone, number
+
+    for _ in range(count):
+        chosen.append(
+            min([one for one in staying if one.id not in chosen], key=rank_beside_chosen).id
+        )
+    return tuple(sorted(chosen))
+
+
+def spread_voters(topology: Topology, responding: Collection[int]) -> tuple[int, ...]:
+    """Return the voters after swaps that put them into more zones, or else on more machines.
+
+    Only ``responding`` members become voters, so that a swap never costs the majority.
+    """
+    voters, members = topology.voters, topology.members
+    regions = {member.region for member in members if member.id in voters}
+    if len(regions) != 1:
+        return voters
+    machine_of, zone_of = failure_domains(members), zones_by_member(members)
+
+    def spread(some: Sequence[int]) -> tuple[int, int]:
+        return len({zone_of[one] for one in some}), len({machine_of[one] for one in some})
+
+    for member in topology.staying:
+        has_disk = member.disk and not member.disk.startswith(VOLATILE)
+        if has_disk and member.region in regions and member.id in responding:
+            # Replace the highest id first, because the voter with the lowest id is the planner.
+            swaps = [(*_without(voters, (old,)), member.id) for old in reversed(voters)]
+            voters = tuple(sorted(max([voters, *swaps], key=spread)))
+    return voters
 
 
 def successor_of(
@@ -361,7 +447,7 @@ def successor_of(
         next_members = tuple(
             node for node in next_members if not node.state or _is_assigned(entries, node.id)
         )
-    return msgspec.structs.replace(
+    successor = msgspec.structs.replace(
         topology,
         epoch=topology.epoch + 1,
         planner=planner,
@@ -374,6 +460,7 @@ def successor_of(
         removals=removals,
         home_change=_promotion_after(topology, next_members, removals, home),
     )
+    return keep_planning_by_machine(topology, successor)
 
 
 def _primary_region_after(topology: Topology, members: Sequence[Member]) -> str:

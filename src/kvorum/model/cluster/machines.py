@@ -102,6 +102,15 @@ def failure_domains(members: "Iterable[Member]") -> dict[int, int]:
     return domains
 
 
+def zones_by_member(members: "Sequence[Member]") -> dict[int, str]:
+    """Return the zone in which each member counts, by member id.
+
+    A machine is in one place. If its nodes name different zones, its oldest node decides.
+    """
+    named = {member.id: member.zone for member in members}
+    return {member: named[first] for member, first in failure_domains(members).items()}
+
+
 def _normalized(host: str) -> str:
     return host.lower().removesuffix(".")
 

@@ -33,6 +33,7 @@ def with_note(before: Topology, after: Topology, wall: int) -> Topology:
     members = [member for member in after.members if member.region not in lost]
     changes = [removal_note(region) for region in lost]
     changes += _member_changes(before.members, members)
+    changes += [note.why for note in after.history[len(before.history) :]]
     if after.epoch > before.epoch + 1:
         changes.insert(0, RECOVERY)
     notes = before.history
@@ -42,6 +43,12 @@ def with_note(before: Topology, after: Topology, wall: int) -> Topology:
         extended = msgspec.structs.replace(notes[-1], last_epoch=after.epoch, until=wall)
         notes = (*notes[:-1], extended)
     return msgspec.structs.replace(after, history=notes[-NOTES_MAX:])
+
+
+def with_remark(successor: Topology, text: str) -> Topology:
+    """Return a proposed topology with a change that no comparison reveals, for ``with_note``."""
+    remark = EpochNote(successor.epoch, 0, "", text)
+    return msgspec.structs.replace(successor, history=(*successor.history, remark))
 
 
 def removal_note(region: str) -> str:

@@ -8,6 +8,10 @@ least represented in it, as in the ring walk of format 1 (``legacy_fallbacks.py`
 Replacing a fallback is cheap but not free, because the old fallback must hand over its hints. A
 first fallback is therefore replaced only if it would be overloaded after the loss of an owner or is
 in an overrepresented zone, and a better candidate exists.
+
+A put uses no fallback on the machine of another owner (``protocol/requests/replica_set.py``). If
+nodes share machines, the later fallbacks are therefore on the machines that are least represented
+in the list. With three machines, a partition thus has one fallback on each.
 """
 
 from bisect import bisect_right
@@ -29,6 +33,8 @@ _SAMPLE_SIZE: Final = 12
 class FallbackPlanner:
     """Chooses the fallback nodes for one plan. Members and zones are represented by indexes.
 
+    ``machine_of`` has a number that is equal for the members of one machine.
+
     ``fair`` has each member's fair share as a fixed-point number, and ``load`` has the number of
     replicas that it owns. ``lists`` has the current fallbacks of each partition, and is updated in
     place to ``wanted`` fallbacks each.
@@ -37,6 +43,7 @@ class FallbackPlanner:
     def __init__(
         self,
         zone_of: Sequence[int],
+        machine_of: Sequence[int],
         owners: Sequence[Sequence[int]],
         load: Sequence[int],
         fair: Sequence[int],
@@ -48,6 +55,10 @@ class FallbackPlanner:
         self._in_zone: list[list[int]] = [[] for _ in range(max(zone_of) + 1)]
         for member, zone in enumerate(zone_of):
             self._in_zone[zone].append(member)
+        self._machine_of = machine_of
+        self._on_machine: dict[int, list[int]] = {}
+        for member, machine in enumerate(machine_of):
+            self._on_machine.setdefault(machine, []).append(member)
         self._owners = owners
         self._load = load
         self._fair = fair
@@ -69,12 +80,49 @@ class FallbackPlanner:
         for partition, owners in enumerate(self._owners):
             self._complete(partition, owners)
             self._count(owners, self.lists[partition][0], 1)
+        are_machines_shared = len(self._on_machine) < self._members
         improved = True
         while improved:
             improved = False
             for partition, owners in enumerate(self._owners):
+                if are_machines_shared:
+                    self._spread_over_machines(partition, owners)
                 if self._improve(partition, owners):
                     improved = True
+
+    def _spread_over_machines(self, partition: int, owners: Sequence[int]) -> None:
+        """Replace each later fallback whose machine is not among the least represented ones."""
+        listed, machine_of = self.lists[partition], self._machine_of
+        spare = listed[1:]
+        for position in range(1, len(listed)):
+            chosen = [*owners, *listed[:position]]
+            machines = self._open_machines(chosen, listed[:position])
+            member = next((one for one in spare if machine_of[one] in machines), -1)
+            if member < 0:
+                members = [
+                    one for machine in machines for one in self._on_machine[machine]
+                    if one not in chosen
+                ]  # fmt: skip
+                closed = self._closed_zones(chosen)
+                members = [one for one in members if self._zone_of[one] not in closed] or members
+                member = members[hash_pair(partition, position) % len(members)]
+            else:
+                spare.remove(member)
+            listed[position] = member
+
+    def _open_machines(self, chosen: list[int], fallbacks: list[int]) -> list[int]:
+        """Return the machines with an unused member that have the fewest members in ``chosen``.
+
+        Among those, machines without a fallback node take precedence.
+        """
+        counts = dict.fromkeys(self._on_machine, 0)
+        for member in chosen:
+            counts[self._machine_of[member]] += 1
+        unused = [one for one, count in counts.items() if count < len(self._on_machine[one])]
+        least = min([counts[machine] for machine in unused])
+        machines = [machine for machine in unused if counts[machine] == least]
+        taken = [self._machine_of[member] for member in fallbacks]
+        return [machine for machine in machines if machine not in taken] or machines
 
     def _complete(self, partition: int, owners: Sequence[int]) -> None:
         """Remove a partition's owners from its fallback list, and adjust the list's length."""

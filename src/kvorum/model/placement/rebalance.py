@@ -3,7 +3,7 @@
 A plan follows these rules, in order of priority (``validate.py`` checks them):
 
 - Every partition has ``n`` owners, or all members if there are fewer than ``n``.
-- The owners of a partition are spread over as many zones as possible.
+- The owners of a partition are spread over as many zones as possible, and then machines.
 - Every member owns its fair share (``target_shares.py``), to within one replica.
 - If any one member is lost, the first fallbacks share its load fairly (``fallbacks.py``).
 - As few replicas as possible move.
@@ -21,6 +21,9 @@ from collections.abc import Collection, Iterable, Sequence
 from itertools import accumulate, chain
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from msgspec.structs import replace
+
+from kvorum.model.cluster.machines import failure_domains
 from kvorum.model.placement.fallbacks import FIXED_POINT_ONE, FallbackPlanner
 from kvorum.model.placement.target_shares import ZoneRule, fair_shares, hash_pair
 
@@ -48,15 +51,18 @@ def rebalance(
     present: Sequence[PartitionPlacement],
     gone: Collection[int] = (),
     copies: Sequence[Sequence[int]] = (),
+    by_machine: bool = True,
 ) -> list[PartitionPlacement]:
     """Return the next placement of every partition.
 
     Members in ``gone`` are leaving or lost, and get no partitions. For a moving partition,
     ``present`` must contain the destination of the move. ``copies`` may list, for each partition,
     other members that still have its data. They are preferred as new owners, because no data has to
-    be transferred to them.
+    be transferred to them. Without ``by_machine``, only the fallback nodes are spread over machines
+    (see ``machine_spread.py``).
     """
-    staying = _staying(members, gone)
+    machine_of = failure_domains(_staying(members, gone))
+    staying = _staying(members if by_machine else on_separate_machines(members), gone)
     assert staying, "a cluster cannot lose all its members"
     ids = [member.id for member in staying]
     index = {member: position for position, member in enumerate(ids)}
@@ -78,7 +84,13 @@ def rebalance(
     if fallback_count:
         fair = fair_shares(staying, n, len(present) * FIXED_POINT_ONE)
         FallbackPlanner(
-            planner.rule.zone_of, planner.owners, planner.targets, fair, lists, fallback_count
+            planner.rule.zone_of,
+            [machine_of[member] for member in ids],
+            planner.owners,
+            planner.targets,
+            fair,
+            lists,
+            fallback_count,
         ).choose()
     else:
         lists = [[] for _ in present]
@@ -89,6 +101,11 @@ def rebalance(
         )
         for member_list, fallbacks in zip(planner.owners, lists, strict=True)
     ]
+
+
+def on_separate_machines(members: "Sequence[Member]") -> "list[Member]":
+    """Return the members with a different host each, for a plan that disregards machines."""
+    return [replace(member, host=f"host-{member.id}") for member in members]
 
 
 def _balance_first_owners(placed: list[list[int]], replica_counts: list[int]) -> None:
@@ -296,18 +313,18 @@ class _OwnerPlanner:
         share without this partition. Only zones and members with large shares are checked, because
         those with small shares rarely get into this situation.
         """
-        closed = self.rule.closed(others)
+        closed, excluded = self.rule.closed(others), self.rule.excluded(others)
         for zone in self._large_zones:
             if self._zone_lacking[zone] >= remaining and zone not in closed:
                 for member in _rotated(
                     self._underfilled[zone], hash_pair(remaining, zone) % len(self.lacking)
                 ):
-                    if member not in others:
+                    if member not in excluded:
                         return member
         for member in self._large_members:
             if (
                 self.lacking[member] >= remaining
-                and member not in others
+                and member not in excluded
                 and self.rule.zone_of[member] not in closed
             ):
                 return member
@@ -361,7 +378,7 @@ class _OwnerPlanner:
         """
         zone_of, lacking, zone_lacking = self.rule.zone_of, self.lacking, self._zone_lacking
         must_stay_in_zone = source_zone >= 0 and zone_lacking[source_zone] >= 0
-        closed = self.rule.closed(others)
+        closed, excluded = self.rule.closed(others), self.rule.excluded(others)
 
         def is_open(zone: int) -> bool:
             return zone == source_zone or (
@@ -369,7 +386,7 @@ class _OwnerPlanner:
             )
 
         for member in self._copies[partition] if self._copies else ():
-            if lacking[member] > 0 and member not in others and is_open(zone_of[member]):
+            if lacking[member] > 0 and member not in excluded and is_open(zone_of[member]):
                 return member
         sampled = 0
         for attempt in range(_SAMPLE_ATTEMPTS):
@@ -377,20 +394,20 @@ class _OwnerPlanner:
             sampled = bisect_right(
                 self._cumulative_targets, hashed * self._cumulative_targets[-1] >> 32
             )
-            if lacking[sampled] > 0 and sampled not in others and is_open(zone_of[sampled]):
+            if lacking[sampled] > 0 and sampled not in excluded and is_open(zone_of[sampled]):
                 return sampled
         return self._next_underfilled(
-            sampled, others, list(filter(is_open, self._underfilled_zones))
+            sampled, excluded, list(filter(is_open, self._underfilled_zones))
         )
 
-    def _next_underfilled(self, start: int, others: list[int], zones: list[int]) -> int:
-        """Return the next member in ``zones`` that lacks replicas and is not in ``others``, or -1.
+    def _next_underfilled(self, start: int, excluded: list[int], zones: list[int]) -> int:
+        """Return the next member in ``zones`` that lacks replicas and is not ``excluded``, or -1.
 
         The search begins at the member ``start`` and wraps around.
         """
         for zone in _rotated(zones, self.rule.zone_of[start]):
             for member in _rotated(self._underfilled[zone], start):
-                if member not in others:
+                if member not in excluded:
                     return member
         return -1
 
@@ -399,12 +416,12 @@ class _OwnerPlanner:
 
         This is the last resort, so the member may already have its full share.
         """
-        closed = self.rule.closed(others)
+        closed, excluded = self.rule.closed(others), self.rule.excluded(others)
         return min(
             [
                 member
                 for member, zone in enumerate(self.rule.zone_of)
-                if zone not in closed and member not in others
+                if zone not in closed and member not in excluded
             ],
             key=lambda member: (-self.lacking[member], hash_pair(partition, member)),
         )
@@ -443,20 +460,20 @@ class _OwnerPlanner:
         for donor in queue:  # Breadth-first search: the queue grows during the iteration.
             for partition in self._owned[donor]:
                 others = [owner for owner in self.owners[partition] if owner != donor]
-                closed = self.rule.closed(others)
+                closed, excluded = self.rule.closed(others), self.rule.excluded(others)
                 zones = [zone for zone in self._underfilled_zones if zone not in closed]
-                receiver = self._next_underfilled(donor, others, zones)
+                receiver = self._next_underfilled(donor, excluded, zones)
                 if receiver >= 0:
                     predecessors[receiver] = (partition, donor)
                     self._apply_chain(predecessors, receiver)
                     return True
                 for zone in [zone for zone in unseen if zone not in closed]:
                     for member in [
-                        candidate for candidate in unseen[zone] if candidate not in others
+                        candidate for candidate in unseen[zone] if candidate not in excluded
                     ]:
                         predecessors[member] = (partition, donor)
                         queue.append(member)
-                    unseen[zone] = [candidate for candidate in unseen[zone] if candidate in others]
+                    unseen[zone] = [member for member in unseen[zone] if member in excluded]
                     if not unseen[zone]:
                         del unseen[zone]
         return False

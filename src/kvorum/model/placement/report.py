@@ -10,6 +10,7 @@ from typing import Final
 
 import msgspec
 
+from kvorum.model.cluster.machines import failure_domains
 from kvorum.model.cluster.topology import Member
 from kvorum.model.placement.fallbacks import FIXED_POINT_ONE
 from kvorum.model.placement.rebalance import PartitionPlacement
@@ -43,7 +44,8 @@ class PlacementReport(msgspec.Struct, frozen=True):
     # The member whose failure would unbalance the load most (see ``after_loss``), or 0 if no
     # failure affects the balance.
     worst_lost: int
-    zone_violations: int  # The number of partitions whose owners span fewer zones than they could.
+    # The number of partitions whose owners span fewer zones or machines than they could.
+    zone_violations: int
     replica_sets: int  # The number of distinct sets of owners.
 
 
@@ -153,14 +155,19 @@ def _worst_loss(
 ) -> tuple[float, int]:
     """Return the lowest efficiency after the loss of one member, and the id of that member.
 
-    The first fallback nodes are assumed to take over the lost member's load.
+    The member's load goes to the fallback nodes that puts would use (``ReplicaSet.fallbacks_for``).
     """
     if len(members) <= n:
         return 1.0, 0  # There are no fallback nodes, so no member's load changes.
     gained: dict[int, dict[int, int]] = {member.id: {} for member in members}
+    machine_of = failure_domains(members)
     for owners, fallbacks in placement:
+        used = [machine_of[owner] for owner in owners]
         for owner in owners:
-            gained[owner][fallbacks[0]] = gained[owner].get(fallbacks[0], 0) + 1
+            usable = [node for node in fallbacks if machine_of[node] == machine_of[owner]]
+            usable += [node for node in fallbacks if machine_of[node] not in used]
+            for node in usable[:1]:
+                gained[owner][node] = gained[owner].get(node, 0) + 1
     worst = 1.0
     worst_lost = 0
     for lost in members:

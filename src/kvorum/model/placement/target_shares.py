@@ -5,11 +5,16 @@ partition twice, and the owners of a partition are spread over as many zones as 
 rule applies level by level. No zone has two owners of a partition while a zone with a spare member
 has none, no zone has three while such a zone has one, and so on.
 
+Machines (``model/cluster/machines.py``) add a third rule: no machine has two owners of a partition
+while another has none. ``_zones_and_slots`` expresses it in terms of the first two.
+
 All arithmetic uses integers, so that every machine computes the same plan.
 """
 
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
+
+from kvorum.model.cluster.machines import failure_domains, zones_by_member
 
 if TYPE_CHECKING:
     from kvorum.model.cluster.topology import Member
@@ -25,9 +30,35 @@ class ZoneShare(NamedTuple):
     add up to less than ``n``, some zones provide ``high`` owners to make up the difference.
     """
 
-    members: list[int]  # Indexes into the list of members.
+    # Groups of members that may have only one owner of a partition among them. Most consist of a
+    # single member. Members are indexes into the list of members.
+    slots: list[list[int]]
     low: int
     high: int
+
+    @property
+    def members(self) -> list[int]:
+        return [member for slot in self.slots for member in slot]
+
+
+def _zones_and_slots(members: "Sequence[Member]", n: int) -> list[list[list[int]]]:
+    """Return the slots (see ``ZoneShare``) of each zone, with the zones sorted by name.
+
+    If the real zones cannot improve on a spread over machines, each machine counts as a zone. With
+    ``n`` or more zones, the owners are on different machines anyway. Only in the remaining case
+    does a zone have several owners that must be kept apart, so that each machine is one slot.
+    """
+    machine_of, zone_of = failure_domains(members), zones_by_member(members)
+    machines, zones = len(set(machine_of.values())), len(set(zone_of.values()))
+    is_shared = machines < len(members)
+    are_machines_zones = is_shared and (zones == 1 or machines <= n)
+    are_machines_slots = is_shared and not are_machines_zones and zones < n
+    by_zone: dict[tuple[str, int], dict[int, list[int]]] = {}
+    for index, member in enumerate(members):
+        machine = machine_of[member.id]
+        slots = by_zone.setdefault((zone_of[member.id], machine if are_machines_zones else 0), {})
+        slots.setdefault(machine if are_machines_slots else member.id, []).append(index)
+    return [list(by_zone[zone].values()) for zone in sorted(by_zone)]
 
 
 def share_zones(members: "Sequence[Member]", n: int) -> tuple[list[ZoneShare], int]:
@@ -36,22 +67,13 @@ def share_zones(members: "Sequence[Member]", n: int) -> tuple[list[ZoneShare], i
     Returns the zones sorted by name, and the number of owners that are still needed after each zone
     has provided its minimum (``low``).
     """
-    by_zone: dict[str, list[int]] = {}
-    for index, member in enumerate(members):
-        by_zone.setdefault(member.zone, []).append(index)
+    zones = _zones_and_slots(members, n)
     level = 0
-    while (
-        level < n
-        and sum(min(level + 1, len(zone_members)) for zone_members in by_zone.values()) <= n
-    ):
+    while level < n and sum(min(level + 1, len(slots)) for slots in zones) <= n:
         level += 1
-    lows = {zone: min(level, len(zone_members)) for zone, zone_members in by_zone.items()}
-    remainder = min(n, len(members)) - sum(lows.values())
+    remainder = min(n, len(members)) - sum(min(level, len(slots)) for slots in zones)
     most = level + 1 if remainder else level
-    shares = [
-        ZoneShare(by_zone[zone], lows[zone], min(most, len(by_zone[zone])))
-        for zone in sorted(by_zone)
-    ]
+    shares = [ZoneShare(slots, min(level, len(slots)), min(most, len(slots))) for slots in zones]
     return shares, remainder
 
 
@@ -72,12 +94,27 @@ class ZoneRule:
         # Whether there are at most ``n`` zones. If there are more, no zone ever has two owners of
         # the same partition.
         self._has_few_zones = len(shares) <= n
+        # The slot of each member that shares its slot with others.
+        self._shared_slots = {
+            member: slot for share in shares for slot in share.slots if slot[1:] for member in slot
+        }
+
+    def excluded(self, owners: list[int]) -> list[int]:
+        """Return the members that may not join ``owners``, whichever zones are open."""
+        if not self._shared_slots:
+            return owners
+        return [member for owner in owners for member in self._shared_slots.get(owner, (owner,))]
 
     def crowded(self, owners: Sequence[int]) -> list[int]:
         """Return the owners in overrepresented zones, at least one of which must be removed.
 
         The result is empty if the list can be completed without removing an owner.
         """
+        if self._shared_slots:
+            for owner in owners:
+                slot = self._shared_slots.get(owner, ())
+                if len(together := [other for other in owners if other in slot]) > 1:
+                    return together
         zone_of = self.zone_of
         zone_counts: dict[int, int] = {}
         for owner in owners:
@@ -124,12 +161,13 @@ def fair_shares(
     weights = [member.weight for member in members]
     shares, _ = share_zones(members, n)
     replicas = min(n, len(members)) * partitions
+    slot_weights = [[sum([weights[m] for m in slot]) for slot in share.slots] for share in shares]
 
     def filled_to(level: int) -> list[int]:
         """Return the load of each zone when every member holds ``level`` per unit of weight."""
         filled = []
-        for share in shares:
-            zone_load = sum(min(partitions * UNIT, level * weights[m]) for m in share.members)
+        for share, own_weights in zip(shares, slot_weights, strict=True):
+            zone_load = sum(min(partitions * UNIT, level * weight) for weight in own_weights)
             zone_load = max(zone_load, share.low * partitions * UNIT)
             filled.append(min(zone_load, share.high * partitions * UNIT))
         return filled
@@ -143,18 +181,24 @@ def fair_shares(
         by_zone, replicas, [share.high * partitions for share in shares], in_zones
     )
     targets = [0] * len(members)
-    for share, in_zone in zip(shares, zone_targets, strict=True):
-        own_weights = [weights[m] for m in share.members]
-        within = _share_within(own_weights, in_zone, partitions, [held[m] for m in share.members])
-        for member, target in zip(share.members, within, strict=True):
-            targets[member] = target
+    for share, own_weights, in_zone in zip(shares, slot_weights, zone_targets, strict=True):
+        in_slots = [sum([held[m] for m in slot]) for slot in share.slots]
+        slot_targets = _share_within(own_weights, in_zone, partitions, in_slots)
+        for slot, in_slot in zip(share.slots, slot_targets, strict=True):
+            within = _share_within(
+                [weights[m] for m in slot], in_slot, partitions, [held[m] for m in slot]
+            )
+            for member, target in zip(slot, within, strict=True):
+                targets[member] = target
     return targets
 
 
 def _share_within(
     weights: Sequence[int], replicas: int, partitions: int, held: Sequence[int]
 ) -> list[int]:
-    """Divide ``replicas`` among the members of one zone, and return their shares."""
+    """Divide ``replicas`` among the slots of a zone, or the members of a slot."""
+    if len(weights) == 1:
+        return [replicas]
     cap = partitions * UNIT
 
     def shares_at(level: int) -> list[int]:

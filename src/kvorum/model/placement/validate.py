@@ -42,7 +42,7 @@ def check_plan(
         )
         owners = [index[owner] for owner in after.owners if owner in index]
         if not error and rule.crowded(owners):
-            error = PlanInvalid("its owners span fewer zones than they could")
+            error = PlanInvalid("its owners span fewer zones or machines than they could")
         if error:
             return PlanInvalid(f"partition {partition}: {error}")
         for owner in owners:

@@ -18,13 +18,17 @@ once per put, so that no node is counted twice. Fallbacks are tried in list orde
 overdue ones come last. A fallback that has no space for one owner's hints is skipped, but may still
 be used for another owner. For a strict quorum, fallbacks are neither used nor counted.
 
+**Machines.** The acks must come from different machines, and no fallback is used on the machine of
+another owner. A cluster of three machines therefore behaves like one of three nodes if a machine
+fails.
+
 See sections 4.5 and 4.6 of the Dynamo paper.
 """
 
 from abc import abstractmethod
 from typing import TYPE_CHECKING, Any, Final
 
-from kvorum.model.quorum import moving_verdict, put_verdict
+from kvorum.model.quorum import ENOUGH, NEVER, moving_verdict, put_verdict
 from kvorum.model.records.merge import has_seen_write
 from kvorum.model.records.stored_record import record_of
 from kvorum.overrides import override
@@ -109,12 +113,13 @@ class PutFallbacks:
         done = self._replaced | ~self._replicas.write_mask
         if absent == owner and done & self._replicas.bits[owner]:
             return None
-        if self._local_hint_unassigned:
+        owner_bit = self._replicas.bits[owner]
+        if self._local_hint_unassigned and self._replicas.local_hint_replaces(owner_bit):
             self._local_hint_unassigned = False
-            self._replaced |= self._replicas.bits[owner]
+            self._replaced |= owner_bit
             return None
         chosen: RemoteReplica | None = None
-        for fallback in self._replicas.fallbacks:
+        for fallback in self._replicas.fallbacks_for(owner_bit):
             if self.assigned & fallback.bit:
                 continue
             if not self._replicas.accepts_hints(fallback, owner):
@@ -125,11 +130,11 @@ class PutFallbacks:
             elif chosen is None:
                 chosen = fallback
         if chosen is None:
-            self._replaced &= ~self._replicas.bits[owner]
+            self._replaced &= ~owner_bit
             return None
         self.assigned |= chosen.bit
         self.skipped &= ~chosen.bit
-        self._replaced |= self._replicas.bits[owner]
+        self._replaced |= owner_bit
         self.absent_owner[chosen.member] = owner
         return chosen
 
@@ -371,6 +376,16 @@ class PutReplication(ReplyHandler):
         # have refused the write, even after first acknowledging it. Disconnected owners are not
         # included, because they could reconnect before the deadline.
         no_disk = replicas.volatile | self.failed
+        verdict = self._node_verdict(pending, no_disk)
+        if verdict == NEVER or not replicas.machines:
+            return verdict
+        by_machine = replicas.machine_verdict(
+            self.acked, self.on_disk_mask, pending, no_disk, self.w, self.disk_needed
+        )
+        return verdict if by_machine == ENOUGH else by_machine
+
+    def _node_verdict(self, pending: int, no_disk: int) -> int:
+        replicas = self.replicas
         if not replicas.sets:
             return put_verdict(
                 self.acked, self.on_disk_mask, pending, no_disk, self.w, self.disk_needed

@@ -16,7 +16,9 @@ from struct import pack
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
+from kvorum.model.cluster.topology import PartitionEntry, Topology
 from kvorum.model.records.merge import encode, merge
 from kvorum.model.records.record import first_record
 from kvorum.model.records.stored_record import NO_LOCAL_DOT, encode_stored_record, record_of
@@ -40,7 +42,7 @@ from kvorum.wire.batch_client import (
     unpack_hint,
 )
 from tests.support.fakes.recording import Answer, OneNode, a_record
-from tests.support.members import with_entry
+from tests.support.members import next_epoch, some_members, some_topology, with_entry
 from tests.support.records import dot, seen_of_dots, value
 
 RECORDS = {
@@ -64,8 +66,8 @@ DURABILITY = {"none": 0, "one": 1, "quorum": 2, "all": 3}
 class Scene:
     """Runs a script against node a, and simulates the other four nodes."""
 
-    def __init__(self) -> None:
-        self.harness = OneNode(count=5).connect()
+    def __init__(self, topology: Topology | None = None) -> None:
+        self.harness = OneNode(count=5, topology=topology).connect()
         self.key = self.harness.owned_key()
         owners = [member for member in self.harness.owners_of(self.key) if member != 1]
         self.members = dict(
@@ -436,3 +438,58 @@ def test_large_put_skips_a_fallback_node_that_has_no_connection_for_large_record
     harness.answers(members["b"], OK, large=True)
     harness.answers(members["e"], OK, large=True)
     scene.play("stored a b e*")
+
+
+def scene_on(hosts: str, **assignment: tuple[int, ...]) -> Scene:
+    """Return a scene in which the nodes a to e are on the machines named by the letters."""
+    members = [
+        replace(member, host=host) for member, host in zip(some_members(5), hosts, strict=True)
+    ]
+    entry = PartitionEntry((1, 2, 3), fallbacks=(4, 5))
+    scene = Scene(replace(some_topology(5), members=tuple(members), partitions=(entry,) * 8))
+    if assignment:
+        topology = scene.harness.node.ring.topology
+        partition = scene.harness.partition_of(scene.key)
+        scene.harness.learn(with_entry(topology, partition, **assignment), teller=2)
+    return scene
+
+
+@pytest.mark.parametrize(
+    ("hosts", "script"),
+    [
+        # A machine that is cut off acknowledges nothing.
+        ("xyzxy", "without b c e; put; takes d; refused count only once; idle d"),
+        ("xyzxy", "put; lost b c e; idle d; pass 5100ms; unknown"),
+        ("xyzxy", "without b c e; put w=1; stored a"),
+        # No machine gets a second replica.
+        ("xyzxy", "without c; put; idle d e; ok b; stored a b"),
+        ("xyzxy", "without b c; put; idle d; hint e b; ok e; stored a e*"),
+        ("xyzwy", "without b c; put w=3; hint e b; hint d c; ok d; waits; ok e; stored a d* e*"),
+        ("xyzww", "without b c; put w=3; takes d; takes e; refused count only once"),
+        # Owners that share a machine.
+        ("xxyzz", "put; ok b; waits; ok c; stored a b c"),
+        ("xxyzz", "without c; put; ok b; waits; ok d; stored a b d*"),
+        ("xxyzz", "put sloppy=0; ok b; full c; unknown count only once"),
+        ("xxyzz", "put durability=all; ok b; ok c; disk a; disk b; waits; disk c; stored a b c"),
+        ("xxyzz", "put w=3; ok b; ok c; stored a b c"),
+        ("xxxyz", "put; ok b; stored a b"),
+        # In a cluster on one host, each node counts.
+        ("xxxxx", "without b c; put w=3; ok d; ok e; stored a d* e*"),
+    ],
+)
+def test_acks_of_one_machine_count_once(hosts: str, script: str) -> None:
+    scene_on(hosts).play(script)
+
+
+def test_future_owner_on_the_coordinators_machine_does_not_stand_in_for_another_machine() -> None:
+    scene = scene_on("xyzxy", next_owners=(4, 2, 3), fallbacks=(5,))
+    scene.play("put; silent b; silent c; takes d; waits; takes c; stored a c d")
+
+
+def test_machines_are_counted_again_after_a_node_has_changed_its_host() -> None:
+    scene = scene_on("xyzvw")
+    scene.play("put; ok b; stored a b; ok c")
+    topology = scene.harness.node.ring.topology
+    members = [replace(one, host="x") if one.id == 2 else one for one in topology.members]
+    scene.harness.learn(next_epoch(topology, members=tuple(members)), teller=3)
+    scene.play("put; takes b; waits; takes c; stored a b c")
