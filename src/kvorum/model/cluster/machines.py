@@ -12,12 +12,10 @@ text and never resolved, because every node must reach the same result.
 
 import re
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kvorum.model.cluster.host_checks import is_loopback
-
-if TYPE_CHECKING:
-    from kvorum.model.cluster.topology import Member
+from kvorum.model.cluster.member import Member
 
 # ``kvorum serve --name m1 --cores 2`` names its nodes m1-1 and m1-2.
 _NUMBERED_NAME: Final = re.compile(r"(.+)-[0-9]+")
@@ -30,15 +28,15 @@ class Machine(NamedTuple):
     # only one node, and otherwise the host. It is never the name of a node on another machine.
     name: str
     host: str
-    members: "tuple[Member, ...]"  # Ordered by id. Includes members that are leaving or lost.
+    members: tuple[Member, ...]  # Ordered by id. Includes members that are leaving or lost.
 
 
-def machine_key(member: "Member") -> str:
+def machine_key(member: Member) -> str:
     """Return a text that is equal for two members exactly if they are on the same machine."""
     return member.address if is_loopback(member.host) else _normalized(member.host)
 
 
-def machines_of(members: "Iterable[Member]") -> list[Machine]:
+def machines_of(members: Iterable[Member]) -> list[Machine]:
     """Return the machines of these members, ordered by their lowest member id.
 
     Pass all members of the topology, because a machine's name depends on the other names in use.
@@ -58,12 +56,12 @@ def machines_of(members: "Iterable[Member]") -> list[Machine]:
     return machines
 
 
-def machines_by_member(members: "Iterable[Member]") -> dict[int, Machine]:
+def machines_by_member(members: Iterable[Member]) -> dict[int, Machine]:
     """Return the machine of each member, by member id."""
     return {member.id: machine for machine in machines_of(members) for member in machine.members}
 
 
-def machine_named(members: "Sequence[Member]", name: str) -> Machine | None:
+def machine_named(members: Sequence[Member], name: str) -> Machine | None:
     """Return the machine that a user means by ``name``, or None.
 
     Besides ``Machine.name``, this accepts the machine's host, and "m1" for a machine whose only
@@ -84,7 +82,7 @@ def machine_named(members: "Sequence[Member]", name: str) -> Machine | None:
     return None
 
 
-def failure_domains(members: "Iterable[Member]") -> dict[int, int]:
+def failure_domains(members: Iterable[Member]) -> dict[int, int]:
     """Return, for each member id, a number that is equal for the members that count as one.
 
     These are the members of one machine in one region, and the number is their lowest id. In a
@@ -102,7 +100,7 @@ def failure_domains(members: "Iterable[Member]") -> dict[int, int]:
     return domains
 
 
-def zones_by_member(members: "Sequence[Member]") -> dict[int, str]:
+def zones_by_member(members: Sequence[Member]) -> dict[int, str]:
     """Return the zone in which each member counts, by member id.
 
     A machine is in one place. If its nodes name different zones, its oldest node decides.
@@ -115,14 +113,14 @@ def _normalized(host: str) -> str:
     return host.lower().removesuffix(".")
 
 
-def _grouped(members: "Iterable[Member]") -> "dict[str, list[Member]]":
+def _grouped(members: Iterable[Member]) -> dict[str, list[Member]]:
     groups: dict[str, list[Member]] = {}
     for member in sorted(members, key=lambda member: member.id):
         groups.setdefault(machine_key(member), []).append(member)
     return groups
 
 
-def _unambiguous_stems(groups: "dict[str, list[Member]]") -> dict[str, str]:
+def _unambiguous_stems(groups: dict[str, list[Member]]) -> dict[str, str]:
     """Return, by machine key, the name before the number that all nodes of a machine share.
 
     A stem is left out if it could mean something else: a node, a host, or nodes elsewhere, as with

@@ -35,12 +35,13 @@ from collections.abc import Sequence
 from functools import lru_cache
 from itertools import compress
 from operator import is_not
-from typing import Final, Literal
+from typing import Final
 
 import msgspec
 
 from kvorum.errors import SettingsInvalid
 from kvorum.model.cluster.host_checks import is_multicast
+from kvorum.model.cluster.member import Member as Member
 from kvorum.model.key_hashing import HASH_KEY_BYTES, MAX_PARTITIONS
 from kvorum.model.quorum import Durability
 
@@ -64,28 +65,6 @@ HOST_NAME: Final = re.compile(r"[A-Za-z0-9_.:%-]{1,255}")
 
 class TopologyInvalid(SettingsInvalid):
     """A topology or a member definition is invalid. The message gives the reason."""
-
-
-class Member(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A node's entry in the topology. Member ids are never reused, and names are for display."""
-
-    id: int
-    name: str
-    host: str
-    port: int
-    zone: str = ""
-    weight: int = 1  # The member's share of the data, relative to the other members.
-    # The hexadecimal id of the member's data directory, or empty if it is not known yet. The id has
-    # the prefix ``VOLATILE`` if the data is not stored on a disk.
-    disk: str = ""
-    # A "leaving" member is handing over its data. A "lost" member was declared permanently gone.
-    state: Literal["", "leaving", "lost"] = ""
-    region: str = ""  # Empty for the default region, which is displayed as "home".
-
-    @property
-    def address(self) -> str:
-        """The address as ``host:port``, with an IPv6 host in brackets."""
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
 
 class PartitionEntry(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -19,16 +19,14 @@ again after a completed plan changes nothing.
 from bisect import bisect_left, bisect_right
 from collections.abc import Collection, Iterable, Sequence
 from itertools import accumulate, chain
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from kvorum.model.cluster.machines import failure_domains
+from kvorum.model.cluster.member import Member
 from kvorum.model.placement.fallbacks import FIXED_POINT_ONE, FallbackPlanner
 from kvorum.model.placement.target_shares import ZoneRule, fair_shares, hash_pair
-
-if TYPE_CHECKING:
-    from kvorum.model.cluster.topology import Member
 
 LISTED_FALLBACKS: Final = 3  # The number of fallback nodes of each partition.
 # A member or zone counts as large if it owns more than 1/_LARGE_DIVISOR of the partitions.
@@ -46,7 +44,7 @@ class PartitionPlacement(NamedTuple):
 
 
 def rebalance(
-    members: "Sequence[Member]",
+    members: Sequence[Member],
     n: int,
     present: Sequence[PartitionPlacement],
     gone: Collection[int] = (),
@@ -103,7 +101,7 @@ def rebalance(
     ]
 
 
-def on_separate_machines(members: "Sequence[Member]") -> "list[Member]":
+def on_separate_machines(members: Sequence[Member]) -> list[Member]:
     """Return the members with a different host each, for a plan that disregards machines."""
     return [replace(member, host=f"host-{member.id}") for member in members]
 
@@ -138,9 +136,7 @@ def _balance_first_owners(placed: list[list[int]], replica_counts: list[int]) ->
                 changed = True
 
 
-def first_placement(
-    members: "Sequence[Member]", n: int, partitions: int
-) -> list[PartitionPlacement]:
+def first_placement(members: Sequence[Member], n: int, partitions: int) -> list[PartitionPlacement]:
     """Return the placement of the partitions of a new cluster.
 
     Every member is the first owner of its share of partitions, because most requests go to the
@@ -168,7 +164,7 @@ def first_placement(
 
 
 def least_moves(
-    members: "Sequence[Member]",
+    members: Sequence[Member],
     n: int,
     present: Sequence[PartitionPlacement],
     gone: Collection[int] = (),
@@ -189,7 +185,7 @@ def least_moves(
     )
 
 
-def _staying(members: "Sequence[Member]", gone: Collection[int]) -> "list[Member]":
+def _staying(members: Sequence[Member], gone: Collection[int]) -> list[Member]:
     """Return the members that are not in ``gone``, sorted by id."""
     return sorted(
         [member for member in members if member.id not in gone], key=lambda member: member.id
@@ -206,7 +202,7 @@ class _OwnerPlanner:
     """Reassigns owners until every member has its share. Members are represented by indexes."""
 
     def __init__(
-        self, members: "Sequence[Member]", n: int, owners: list[list[int]], copies: list[list[int]]
+        self, members: Sequence[Member], n: int, owners: list[list[int]], copies: list[list[int]]
     ) -> None:
         # The extra element, at index -1, counts the replicas of members that are leaving or lost.
         replica_counts = [0] * (len(members) + 1)

@@ -12,12 +12,10 @@ All arithmetic uses integers, so that every machine computes the same plan.
 """
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kvorum.model.cluster.machines import failure_domains, zones_by_member
-
-if TYPE_CHECKING:
-    from kvorum.model.cluster.topology import Member
+from kvorum.model.cluster.member import Member
 
 # Replica counts in this module are fixed-point numbers, in which this value stands for 1.
 UNIT: Final = 1 << 32
@@ -41,7 +39,7 @@ class ZoneShare(NamedTuple):
         return [member for slot in self.slots for member in slot]
 
 
-def _zones_and_slots(members: "Sequence[Member]", n: int) -> list[list[list[int]]]:
+def _zones_and_slots(members: Sequence[Member], n: int) -> list[list[list[int]]]:
     """Return the slots (see ``ZoneShare``) of each zone, with the zones sorted by name.
 
     If the real zones cannot improve on a spread over machines, each machine counts as a zone. With
@@ -61,7 +59,7 @@ def _zones_and_slots(members: "Sequence[Member]", n: int) -> list[list[list[int]
     return [list(by_zone[zone].values()) for zone in sorted(by_zone)]
 
 
-def share_zones(members: "Sequence[Member]", n: int) -> tuple[list[ZoneShare], int]:
+def share_zones(members: Sequence[Member], n: int) -> tuple[list[ZoneShare], int]:
     """Work out how many of a partition's ``n`` owners each zone must provide.
 
     Returns the zones sorted by name, and the number of owners that are still needed after each zone
@@ -83,7 +81,7 @@ class ZoneRule:
     Members and zones are represented by indexes.
     """
 
-    def __init__(self, members: "Sequence[Member]", n: int) -> None:
+    def __init__(self, members: Sequence[Member], n: int) -> None:
         shares, self._remainder = share_zones(members, n)
         self.zone_of = [0] * len(members)  # The zone of each member.
         for zone, share in enumerate(shares):
@@ -148,7 +146,7 @@ class ZoneRule:
 
 
 def fair_shares(
-    members: "Sequence[Member]", n: int, partitions: int, held: Sequence[int] = ()
+    members: Sequence[Member], n: int, partitions: int, held: Sequence[int] = ()
 ) -> list[int]:
     """Return how many replicas each member should hold.
 

@@ -454,30 +454,43 @@ def scene_on(hosts: str, **assignment: tuple[int, ...]) -> Scene:
     return scene
 
 
-@pytest.mark.parametrize(
-    ("hosts", "script"),
-    [
-        # A machine that is cut off acknowledges nothing.
-        ("xyzxy", "without b c e; put; takes d; refused count only once; idle d"),
-        ("xyzxy", "put; lost b c e; idle d; pass 5100ms; unknown"),
-        ("xyzxy", "without b c e; put w=1; stored a"),
-        # No machine gets a second replica.
-        ("xyzxy", "without c; put; idle d e; ok b; stored a b"),
-        ("xyzxy", "without b c; put; idle d; hint e b; ok e; stored a e*"),
-        ("xyzwy", "without b c; put w=3; hint e b; hint d c; ok d; waits; ok e; stored a d* e*"),
-        ("xyzww", "without b c; put w=3; takes d; takes e; refused count only once"),
-        # Owners that share a machine.
-        ("xxyzz", "put; ok b; waits; ok c; stored a b c"),
-        ("xxyzz", "without c; put; ok b; waits; ok d; stored a b d*"),
-        ("xxyzz", "put sloppy=0; ok b; full c; unknown count only once"),
-        ("xxyzz", "put durability=all; ok b; ok c; disk a; disk b; waits; disk c; stored a b c"),
-        ("xxyzz", "put w=3; ok b; ok c; stored a b c"),
-        ("xxxyz", "put; ok b; stored a b"),
-        # In a cluster on one host, each node counts.
-        ("xxxxx", "without b c; put w=3; ok d; ok e; stored a d* e*"),
-    ],
-)
-def test_acks_of_one_machine_count_once(hosts: str, script: str) -> None:
+# The first word has the machines of the nodes a to e.
+PUTS_ON_MACHINES = """
+a machine that is cut off refuses a put
+    xyzxy; without b c e; put; takes d; refused count only once; idle d
+a machine that is cut off during a put does not acknowledge it
+    xyzxy; put; lost b c e; idle d; pass 5100ms; unknown
+a put with w=1 needs only one machine
+    xyzxy; without b c e; put w=1; stored a
+no hint is stored beside another owner
+    xyzxy; without c; put; idle d e; ok b; stored a b
+a fallback node on an owner's machine replaces that owner
+    xyzxy; without b c; put; idle d; hint e b; ok e; stored a e*
+a further machine is left to the owner that has no fallback node of its own
+    xyzwy; without b c; put w=3; hint e b; hint d c; ok d; waits; ok e; stored a d* e*
+two fallback nodes on one machine count once
+    xyzww; without b c; put w=3; takes d; takes e; refused count only once
+two owners on one machine count once
+    xxyzz; put; ok b; waits; ok c; stored a b c
+a fallback node can be the second machine
+    xxyzz; without c; put; ok b; waits; ok d; stored a b d*
+the outcome is unknown if the only other machine refuses
+    xxyzz; put sloppy=0; ok b; full c; unknown count only once
+two disks of one machine count once
+    xxyzz; put durability=all; ok b; ok c; disk a; disk b; waits; disk c; stored a b c
+a put needs no more machines than its owners span
+    xxyzz; put w=3; ok b; ok c; stored a b c
+owners that are all on one machine need no other
+    xxxyz; put; ok b; stored a b
+each node counts in a cluster on one host
+    xxxxx; without b c; put w=3; ok d; ok e; stored a d* e*
+"""
+MACHINE_LINES = PUTS_ON_MACHINES.strip().splitlines()
+
+
+@pytest.mark.parametrize("row", MACHINE_LINES[1::2], ids=MACHINE_LINES[::2])
+def test_acks_of_one_machine_count_once(row: str) -> None:
+    hosts, script = row.strip().split("; ", 1)
     scene_on(hosts).play(script)
 
 
