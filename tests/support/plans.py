@@ -8,6 +8,7 @@ from kvorum.model.quorum import Durability
 from kvorum.simulator.plans.generate import CUTS, MILLISECOND, SEED_RANGE, draw_fault, draw_plan
 from kvorum.simulator.plans.generate_multi_region import REGION_DELAYS_MS, REGIONS, draw_regions
 from kvorum.simulator.plans.plan import SECOND, Distance, Plan, PlannedFault, PlannedWork, TablePlan
+from kvorum.simulator.workloads.dynamodb_calls import TABLES
 
 # The interval between a client's operations in plans with a steady workload.
 WORK_INTERVAL: Final = 25 * MILLISECOND
@@ -55,6 +56,48 @@ def draw_cuts(seed: int) -> Plan:
         faults.append(replace(fault, at=at))
         at += random.choice((fault.duration // 2, fault.duration + SECOND))
     plan.faults = tuple(faults)
+    return plan
+
+
+def draw_frozen_leader(seed: int) -> Plan:
+    """Generate a plan in which one busy node after another freezes or loses its network.
+
+    Even seeds use an atomic table, and odd seeds the DynamoDB API.
+    """
+    random = Random(f"{seed}/frozen leader")
+    plan = replace(
+        draw_cuts(seed),
+        members=random.choice((3, 3, 5)),
+        partitions=4,
+        duration=12 * SECOND,
+        points=(),
+        dynamodb=seed % 2 == 1,
+    )
+    if plan.dynamodb:
+        # A transaction is left out, because its locks outlast the freeze of its coordinator.
+        kinds, tables = ["get", "update", "replace", "job", "query", "batch_get"], list(TABLES)
+    else:
+        kinds, tables = ["get", "blind", "update"], ["seats"]
+        plan.tables += (TablePlan("seats", 2, 2, Durability.QUORUM, atomic=True),)
+    plan.faults = tuple(
+        PlannedFault(at, random.choice(("pause", "isolate")), node, duration=7 * SECOND // 2)
+        for at, node in zip(
+            (2 * SECOND, 8 * SECOND), random.sample(range(1, plan.members + 1), 2), strict=True
+        )
+    )
+    plan.keys = 40
+    plan.work = tuple(
+        PlannedWork(
+            fault.at + (key - plan.keys // 2) * WORK_INTERVAL,
+            random.randint(1, plan.clients),
+            random.choice(kinds),
+            random.choice(tables),
+            key,
+            random.randrange(SEED_RANGE),
+        )
+        for fault in plan.faults
+        for key in range(plan.keys)
+    )
     return plan
 
 

@@ -37,6 +37,10 @@ class Failure(Exception):
     """
 
     is_malformed = False
+    # For the refusal of a leader function: whether it holds for every attempt of the put, and
+    # whether an attempt that got no response may still be applied.
+    is_final = False
+    is_in_doubt = False
 
     def __init__(self, name: str, message: str, **fields: Any) -> None:
         super().__init__(name, message)

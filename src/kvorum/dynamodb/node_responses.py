@@ -3,8 +3,9 @@
 import msgspec
 
 from kvorum.dynamodb.errors import RESOURCE_NOT_FOUND, Failure, RateLimited
-from kvorum.errors import BAD_CONTEXT, CONFLICT, OVERLOADED, THROTTLED, UNKNOWN_TABLE
+from kvorum.errors import CONFLICT, OVERLOADED, THROTTLED, UNKNOWN_TABLE
 from kvorum.model.records.record import Value
+from kvorum.protocol.outcomes import asks_for_preparation
 from kvorum.wire.client_frames import (
     FAILURE_HEAD_BYTES,
     GET_OK_HEAD_BYTES,
@@ -23,12 +24,14 @@ def value_of(payload: bytes) -> bytes | None:
         value = Value(payload[GET_OK_HEAD_BYTES + 2 * replicas + context :])
         return None if value.tombstone else value.data
     text = payload[FAILURE_HEAD_BYTES:].partition(b"\0")[0]
+    if failure_code(payload) == CONFLICT or asks_for_preparation(payload):
+        # The function that the Raft leader ran on the item has rejected the request.
+        name, message, fields = msgspec.json.decode(text)
+        failure = Failure(name, message, **fields)
+        failure.is_final = failure_code(payload) == CONFLICT
+        failure.is_in_doubt = payload[0] != REFUSED
+        raise failure
     if payload[0] == REFUSED:
-        # These codes mean that the request was rejected by the function that the Raft leader ran on
-        # the item.
-        if failure_code(payload) in (CONFLICT, BAD_CONTEXT):
-            name, message, fields = msgspec.json.decode(text)
-            raise Failure(name, message, **fields)
         raise failure_for_code(failure_code(payload), text.decode("utf-8", "replace"))
     raise Failure("InternalServerError", text.decode("utf-8", "replace"))
 

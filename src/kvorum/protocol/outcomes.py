@@ -65,14 +65,23 @@ def allowing_for_write(frame: bytes) -> bytes:
     A refusal is converted to an unknown outcome. An unknown outcome loses its error code, because
     the code would tell the client that it can safely send the write as a new one. A conflict is
     returned unchanged, because the Raft leader makes the same decision for all attempts at one put.
-    An internal error keeps its code, which tells the client not to send the write again.
+    An internal error keeps its code, which tells the client not to send the write again. A request
+    for preparation keeps its code and text, so that the caller can still complete the write.
     """
     kind, code = frame[LENGTH_BYTES], frame[LENGTH_BYTES + CODE_OFFSET]
     if kind not in (REFUSED, UNKNOWN) or code == CONFLICT:
         return frame
+    if asks_for_preparation(frame[LENGTH_BYTES:]):
+        return frame[:LENGTH_BYTES] + bytes((UNKNOWN,)) + frame[LENGTH_BYTES + 1 :]
     text = frame[LENGTH_BYTES + FAILURE_HEAD_BYTES :].partition(b"\0")[0].decode("utf-8", "replace")
     number = u32(frame, LENGTH_BYTES + REQUEST_NUMBER_OFFSET)
     return unknown_frame(number, without_assurance(text), code if code == INTERNAL_ERROR else 0)
+
+
+def asks_for_preparation(failure: bytes) -> bool:
+    """Return whether a Raft leader wants the put again later, for example with index entries."""
+    # Text as a code: only the refusals of leader functions are JSON lists.
+    return failure.startswith(b"[", FAILURE_HEAD_BYTES) and failure[CODE_OFFSET] == BAD_CONTEXT
 
 
 def refuse(

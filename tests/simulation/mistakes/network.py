@@ -6,12 +6,13 @@
 from kvorum.durations import PEER_WAIT, WAITING_RETRY
 from kvorum.model.latency_estimator import LatencyEstimator
 from kvorum.protocol.connections.peer_connector import Connector
+from kvorum.protocol.requests import forward
 from kvorum.protocol.requests.quorum_read import QuorumRead
 from kvorum.storage.engine import EngineFull
 from kvorum.storage.write_buffer import WriteBuffer
 from kvorum.wire.batch_client import Link
 from tests.simulation.mistakes.core import Patch, caught_by
-from tests.support.plans import draw_cuts
+from tests.support.plans import draw_cuts, draw_frozen_leader
 
 
 @caught_by("not prompt", 6, draw_cuts)
@@ -37,6 +38,16 @@ def gives_up_on_a_peer_before_the_next_connection_attempt(patch: Patch) -> None:
 def keeps_stalled_connections(patch: Patch) -> None:
     """A stalled connection is kept, so requests wait for the kernel's slow retransmission."""
     patch.setattr(Link, "is_stalled", lambda link, now: False)
+
+
+@caught_by("not prompt", 3, draw_frozen_leader)
+def leaves_a_request_with_the_former_leader(patch: Patch) -> None:
+    patch.setattr(forward.Forwarder, "redirect", lambda forwarder, request, member: None)
+
+
+@caught_by("not prompt", 3, draw_frozen_leader)
+def waits_for_a_frozen_node_before_preparing_a_write(patch: Patch) -> None:
+    patch.setattr(forward, "asks_for_preparation", lambda failure: False)
 
 
 @caught_by("exception", draw=draw_cuts)

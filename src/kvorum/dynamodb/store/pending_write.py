@@ -56,8 +56,8 @@ class PendingWrite:
     """A write in progress. If ``lock`` is set, the write only locks the item for a transaction."""
 
     __slots__ = (
-        "_digest", "answer", "call", "claimed", "last_sent", "lock", "put_id", "token",
-        "wants_item", "write",
+        "_digest", "answer", "call", "claimed", "is_in_doubt", "last_sent", "lock", "put_id",
+        "token", "wants_item", "write",
     )  # fmt: skip
 
     def __init__(
@@ -71,6 +71,8 @@ class PendingWrite:
         self.lock = lock
         self.claimed: list[EntryKey] = []
         self.answer: bytes | Failure | None = None
+        # Whether an attempt that got no response, as from a frozen leader, may still be applied.
+        self.is_in_doubt = False
         # Whether the leader should include the current item when it asks for index entries.
         self.wants_item = False
         # The function and argument that were last sent to the leader.
@@ -82,6 +84,17 @@ class PendingWrite:
         """The name of the write's latest failure, or an empty string."""
         answer = self.answer
         return answer.name if isinstance(answer, Failure) else ""
+
+    def note_doubt(self, answer: bytes | Failure | None) -> None:
+        """Continue as a retry if ``answer`` says that another attempt may still be applied."""
+        if isinstance(answer, Failure) and answer.is_in_doubt:
+            self.is_in_doubt = self.call.is_retry = True
+
+    def allow_for_doubt(self) -> None:
+        """Turn a failure into a server error, unless it also rules out the attempt in doubt."""
+        answer = self.answer
+        if self.is_in_doubt and isinstance(answer, Failure) and not answer.is_final:
+            self.answer = Failure("InternalServerError", f"The write may be applied ({answer})")
 
     def use_description(self, table: DynamoTable) -> None:
         """Continue with a newer description of the table."""
@@ -165,7 +178,8 @@ class PendingWrite:
     def _claim(self, entries: list[EntryKey], expiry: int) -> list[NodeRequest]:
         call, requests = self.call, []
         if not self.claimed or not token_covers(self.token, expiry):
-            requests = [self.release(entry, self.token) for entry in self.claimed]
+            if not self.is_in_doubt:  # Otherwise, the attempt in doubt may rely on these claims.
+                requests = [self.release(entry, self.token) for entry in self.claimed]
             # The token is not derived from the put id, which all attempts of a call share. An
             # attempt that gives up would otherwise release the claims of one that succeeds.
             self.token = token_of(call.new_put_id(), expiry)

@@ -91,6 +91,8 @@ def write_all(call: ApiCall, writes: list[ItemWrite]) -> Steps[list[bytes | Fail
         for write in writes
     ]
     yield from run_writes(call, pending, ContentionWait(call))
+    for one in pending:
+        one.allow_for_doubt()
     release_after_response(call, pending)
     return [write.answer or b"{}" for write in pending]
 
@@ -98,10 +100,14 @@ def write_all(call: ApiCall, writes: list[ItemWrite]) -> Steps[list[bytes | Fail
 def write_one(call: ApiCall, write: ItemWrite) -> Steps[bytes]:
     """Run one write and return its response. Raises ``Failure`` if it fails."""
     pending = PendingWrite(call, write, call.next_put_id())
-    if write.function == UPDATE_ITEM and write.table.indexes:
-        yield from _run_in_queue(call, pending, ContentionWait(call))
-    else:
-        yield from run_writes(call, [pending], ContentionWait(call))
+    try:
+        if write.function == UPDATE_ITEM and write.table.indexes:
+            yield from _run_in_queue(call, pending, ContentionWait(call))
+        else:
+            yield from run_writes(call, [pending], ContentionWait(call))
+    except Failure as failure:
+        pending.answer = failure
+    pending.allow_for_doubt()
     if pending.write.table.indexes:
         release_after_response(call, [pending])
     answer = pending.answer
@@ -236,6 +242,7 @@ def _send(call: ApiCall, writes: list[PendingWrite]) -> Steps[None]:
         answers = yield from call.try_send_all([pending.frame for pending in writes])
         is_outdated = False
         for pending, answer in zip(writes, answers, strict=True):
+            pending.note_doubt(answer)
             if isinstance(answer, Failure) and answer.name == LONG_WORK:
                 answer = yield from call.run_exclusively(_run_long_write(call, pending))
             pending.answer = answer or b""
@@ -276,6 +283,7 @@ def _run_long_write(call: ApiCall, pending: PendingWrite) -> Steps[bytes | Failu
     outcome = NO_OUTCOME
     for _ in range(LONG_ROUNDS_MAX):
         (answer,) = yield from call.try_send_all([pending.request(STORE_OUTCOME, outcome)])
+        pending.note_doubt(answer)
         if not isinstance(answer, Failure) or answer.name != LONG_WORK:
             return answer
         work = partial(outcome_of, *pending.last_sent, answer.fields["Value"])

@@ -2,7 +2,8 @@
 
 The leader of the key's partition serves each request. Another owner forwards the request to the
 leader, and a node that is not an owner forwards it to an owner. An owner that has no contact with a
-leader starts an election, and holds the request until it wins or learns of another leader.
+leader starts an election, and holds the request until it wins or learns of another leader. While a
+leader's response is overdue, the owner keeps checking that leader, and turns to its successor.
 
 A put can safely be sent to several nodes in turn, because its log entry contains its put id. All
 owners remember these ids, so any leader recognizes a put that was already written, and rebuilds the
@@ -104,6 +105,7 @@ from kvorum.protocol.internal_errors import contain
 from kvorum.protocol.outcomes import allowing_for_write, count_response, refuse
 from kvorum.protocol.replicas.due_index import CONFIRM, EXPIRE, REAP, DueRow
 from kvorum.protocol.replicas.version_writer import NotWritten
+from kvorum.protocol.requests.forward import ForwardedRequest
 from kvorum.protocol.requests.validation import (
     FROM_THE_FUTURE,
     PUT_ID_REUSED,
@@ -209,6 +211,7 @@ class AtomicRequests(TableKind):
     __slots__ = (
         "_core",
         "_forwarder",
+        "_relayed",
         "_requests",
         "_retries",
         "_table",
@@ -241,6 +244,8 @@ class AtomicRequests(TableKind):
         self.feeds = ChangeFeeds(core, self.groups)
         # The requests that are waiting for a leader, by partition.
         self._waiting: dict[int, list[AtomicRequest]] = {}
+        # By partition: the requests that have waited, each with the leader that it then went to.
+        self._relayed: dict[int, dict[ForwardedRequest, int]] = {}
         # Requests that the leader did not accept, each with the time of its next attempt.
         self._retries: deque[tuple[int, AtomicRequest]] = deque()
         self._turns = KeyTurns()
@@ -410,7 +415,8 @@ class AtomicRequests(TableKind):
         # An owner can hold the request until a leader is elected, because owners take part in the
         # election and learn its result.
         is_owner = self.groups.primary_region.owns(request.partition)
-        self._forwarder.forward(
+        leader_id = order[0] if to_leader and len(order) == 1 else NO_LEADER_ID
+        forwarded = self._forwarder.forward(
             request.client,
             request.number,
             with_relay_flags(payload, to_leader),
@@ -419,6 +425,8 @@ class AtomicRequests(TableKind):
             request.started_at,
             request.on_leader_unavailable if is_owner else None,
         )
+        if leader_id != NO_LEADER_ID:
+            self._relayed.setdefault(request.partition, {})[forwarded] = leader_id
 
     def retry_later(self, request: AtomicRequest) -> None:
         """Route a request again after a pause, in which another owner may become the leader."""
@@ -430,7 +438,12 @@ class AtomicRequests(TableKind):
         self.elections.campaign_if_leaderless(log)
 
     def on_leader(self, log: RaftLog) -> None:
-        """Resume the requests that were waiting for a leader."""
+        """Resume the requests that were waiting for a leader, or for a former one's response."""
+        relayed = self._relayed.get(log.partition, {})
+        for forwarded, leader_id in list(relayed.items()):
+            if log.leader_id not in (leader_id, NO_LEADER_ID):
+                relayed[forwarded] = log.leader_id
+                self._forwarder.redirect(forwarded, log.leader_id)
         for request in self._waiting.pop(log.partition, ()):
             if log.partition in self.groups.leaders:
                 self.route(request)
@@ -877,8 +890,19 @@ class AtomicRequests(TableKind):
                 self.route(returned)
         for partition, waiting in list(self._waiting.items()):
             self._sweep_waiting(partition, waiting, limit)
+        for partition in list(self._relayed):
+            self._sweep_relayed(partition)
         busy = self.groups.resend()
         return busy or self.in_flight > 0
+
+    def _sweep_relayed(self, partition: int) -> None:
+        """Replace a leader that owes a response and has stopped sending heartbeats."""
+        groups, relayed = self.groups, self._relayed.pop(partition)
+        relayed = {one: leader_id for one, leader_id in relayed.items() if not one.is_finished}
+        if relayed and groups.primary_region.owns(partition):
+            self._relayed[partition] = relayed
+            if partition not in groups.leaders and any(one.overdue_responses for one in relayed):
+                self.elections.campaign_if_leaderless(groups.open(partition))
 
     def _sweep_waiting(self, partition: int, waiting: list[AtomicRequest], limit: int) -> None:
         """Fail requests that have waited too long for a leader; start an election for the rest."""

@@ -22,6 +22,10 @@ restored only after that time.
 A starting node that cannot reach all others may wait up to ``REAP_REPORT_WAIT`` for its replicas
 to be confirmed. Until then it entitles no client, and a put that it has received may wait there.
 
+Operations on atomic tables may take longer, because they may need an election. Their puts can be
+resent, and so have no excuse. A DynamoDB call may need an election in several partitions. Each of
+its attempts must end in time, and without a server error, while only one other node is unreachable.
+
 Only plans with ``prompt`` set are checked, because their disks, network and processes are fast.
 The limit applies to the default durations, and grows with scaled ones.
 """
@@ -43,6 +47,8 @@ if TYPE_CHECKING:
 # The time within which an operation must complete. It is long enough to try three unresponsive
 # nodes in a row.
 LIMIT_US: Final = 500_000
+ATOMIC_LIMIT_US: Final = 2 * LIMIT_US
+DYNAMODB_LIMIT_US: Final = 3 * LIMIT_US
 # Interval at which the checker samples which hosts can reach each other.
 SAMPLE_INTERVAL_US: Final = 5_000
 FAILURE_NOTICED_US: Final = SECOND  # Time within which all nodes notice a failure.
@@ -142,6 +148,24 @@ class LivenessChecker:
         self._check(operation)
         self._reported.pop(operation, None)
 
+    def _is_served_since(self, host: int, member: int, time: int) -> bool:
+        """Return whether a member was reachable, and all nodes but one have reached each other."""
+        machines = self._world.machines
+        lost = [(a, b) for a in machines for b in machines if self._reachable_since[a, b] > time]
+        return self._reachable_since.get((host, member), NEVER) <= time and any(
+            all(other in pair for pair in lost) for other in machines if other != member
+        )
+
+    def on_dynamodb_attempt(self, host: int, member: int, began: int, name: str, ok: bool) -> None:
+        """Check one attempt at a DynamoDB call. ``ok`` is False after a server error or timeout."""
+        took = self._world.schedule.now - began
+        is_late = took > self._world.plan.stretched(DYNAMODB_LIMIT_US)
+        if (is_late or not ok) and self._is_served_since(host, member, began - FAILURE_NOTICED_US):
+            self._world.fail(
+                f"not prompt: {name} has {'ended' if ok else 'failed'} on member {member} after "
+                f"{took // 1000} ms although a majority is reachable"
+            )
+
     def _went_to_recently_seen_node(self, client: "SimulatedClient", put: Put) -> bool:
         """Return whether the put went to an unreachable node that had responded shortly before."""
         contact = put.connection
@@ -169,7 +193,8 @@ class LivenessChecker:
                 f"although {needed} nodes have been reachable for {took // 1000} ms: "
                 f"{request.error}"
             )
-        is_in_doubt = isinstance(request, Put) and (
+        is_atomic = operation.table.atomic
+        is_in_doubt = (isinstance(request, Put) and not is_atomic) and (
             operation.started_at < max(since, self._failed_at + FAILURE_NOTICED_US)
             or self._went_to_recently_seen_node(operation.client, request)
         )
@@ -177,7 +202,9 @@ class LivenessChecker:
         if isinstance(request, Put) and request.connection is not None:
             began = max(began, self._waited_at.get(request.connection.member, 0))
         took = self._world.schedule.now - began
-        limit_us = self._world.plan.stretched(LIMIT_US) * max(needed - 1, 1)
+        limit_us = self._world.plan.stretched(
+            ATOMIC_LIMIT_US if is_atomic else LIMIT_US * max(needed - 1, 1)
+        )
         if took > limit_us and operation not in self._reported:
             if is_in_doubt:
                 self._world.exemptions.use(Exemption.WAITING_PUT.when(request.done))

@@ -75,10 +75,13 @@ class Sdk(CoroutineClient):
         request = ControlRequest(query, DynamoAnswer, target=target)
         request.repeatable = False
         request.timeout = self._attempt_timeout
+        began = self.now()
         try:
             answer = await self.run(request)
         except KvorumError as error:
+            self._check_promptness(query, target, began, False)
             return NO_RESPONSE, str(error)
+        self._check_promptness(query, target, began, answer.status < 500)
         document = msgspec.json.decode(answer.body)
         name = "" if answer.status == 200 else document["__type"].rpartition("#")[2]
         if name == "ResourceNotFoundException":
@@ -89,6 +92,11 @@ class Sdk(CoroutineClient):
             ):
                 name = "ServiceUnavailable"
         return name, document
+
+    def _check_promptness(self, query: DynamoQuery, target: int, began: int, ok: bool) -> None:
+        liveness = self._world.liveness
+        if liveness is not None and not self._world.healed:
+            liveness.on_dynamodb_attempt(self._io.host, target, began, query.operation, ok)
 
     async def create_table(self, name: str, types: dict[str, str], **options: Any) -> None:
         """Create a table with the partition key ``id``. ``types`` has its indexes' attributes."""

@@ -58,7 +58,7 @@ FORBIDDEN: Final[list[tuple[Obstacle, int]]] = [
     (Obstacle.STORAGE_FAULT, VOTE | CAMPAIGN | LEAD | WRITE),
     (Obstacle.SLOW_FLUSH, VOTE | CAMPAIGN | WRITE),
     (Obstacle.UNCONFIRMED_COPY, VOTE | CAMPAIGN | LEAD),
-    (Obstacle.UNREADABLE_LOG, VOTE | CAMPAIGN),
+    (Obstacle.UNREADABLE_LOG, VOTE | CAMPAIGN | LEAD),
     (Obstacle.CATCHING_UP, VOTE | CAMPAIGN | LEAD),
     (Obstacle.NO_MAJORITY, CAMPAIGN | WRITE),
     (Obstacle.DISK_EXHAUSTED, CAMPAIGN | LEAD | WRITE),
