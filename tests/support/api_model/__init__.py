@@ -1,0 +1,13 @@
+"""An executable model of the public API, and random programs that compare kvorum with it.
+
+``python -m tests.support.api_model --seeds 100`` runs them against the simulator's cluster.
+
+- ``model/`` says which results the manual allows. It knows only the calls, their results, and the
+  times at which faults were injected.
+- ``calls/`` has the steps of the programs. A step makes public calls and reports them to the model.
+- ``plans.py`` draws the program and the faults of a seed, and ``program.py`` performs its steps.
+- ``simulated.py`` provides the simulated cluster, with ``threads.py`` and ``clients.py``.
+
+To add a public call, write a step for it. ``tests/simulation/api/test_coverage.py`` fails until
+you do.
+"""

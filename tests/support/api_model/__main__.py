@@ -1,0 +1,68 @@
+"""``python -m tests.support.api_model``: run many seeds, or shrink and trace one."""
+
+import argparse
+import random
+import sys
+import time
+
+from kvorum.simulator.plans.plan_file import write_plan
+from kvorum.simulator.plans.shrink import Shrinker
+from kvorum.simulator.run import Totals, run_seeds
+from tests.support.api_model.plans import draw_program
+from tests.support.api_model.simulated import run_program, run_seed
+
+
+def show(text):
+    sys.stdout.write(f"{text}\n")
+    sys.stdout.flush()
+
+
+def run_one(seed, shrink, trace):
+    plan = draw_program(seed)
+    result = run_program(plan)
+    if shrink and result.failures:
+        shrinker = Shrinker(plan, result, show, run_program)
+        shrinker.shrink()
+        plan = shrinker.plan
+        show(write_plan(plan, []))
+    if shrink or trace:
+        result = run_program(plan, keep_trace=trace)
+    show("\n".join([result.text, result.plan, *result.failures]))
+    return bool(result.failures)
+
+
+def run_many(seeds, processes, failures_max):
+    totals, started_at = Totals(), time.monotonic()
+    for result in run_seeds(seeds, processes, run_seed):
+        totals.add(result)
+        if result.failures:
+            show(f"seed {result.seed}: {result.failures[0]}")
+        if len(totals.failed) == failures_max:
+            break
+    show(
+        f"{len(totals.failed)} of {totals.seeds} seeds from {seeds[0]} have failed: "
+        f"{totals.operations} steps, {totals.fault_count} faults, {totals.exemptions.total()} "
+        f"excused errors, {totals.virtual_hours:.2f} virtual hours in "
+        f"{time.monotonic() - started_at:.0f} s"
+    )
+    return bool(totals.failed)
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--seeds", type=int, default=100)
+    parser.add_argument("--from", dest="first", type=int, default=random.randrange(1 << 30))
+    parser.add_argument("--processes", type=int, default=1)
+    parser.add_argument("--failures", type=int, default=20, help="stop after this many")
+    parser.add_argument("--seed", type=int, help="run only this seed")
+    parser.add_argument("--shrink", action="store_true", help="with --seed: print a minimal plan")
+    parser.add_argument("--trace", action="store_true", help="with --seed: print all events")
+    options = parser.parse_args()
+    if options.seed is not None:
+        return run_one(options.seed, options.shrink, options.trace)
+    seeds = range(options.first, options.first + options.seeds)
+    return run_many(seeds, options.processes, options.failures)
+
+
+if __name__ == "__main__":
+    sys.exit(int(main()))

@@ -1,0 +1,194 @@
+"""The context of one step of a program: its client, its table and key, and its random choices."""
+
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime, timedelta
+from random import Random
+from typing import Any
+
+import kvorum
+from tests.support.api_model.model.atomic import AtomicRecord
+from tests.support.api_model.model.history import NEVER, SECOND, Call, Mismatch, Outcome
+from tests.support.api_model.model.tables import RECORD_KEYS, TableModel
+
+TTLS_SECONDS = (1, 3, 8, 3600)
+FIELD_PREFIX = "field é"
+
+
+class LiveTable(TableModel):
+    """A table's model, and what the program's threads share about the table."""
+
+    def __init__(self, plan, resolution, n, encodings):
+        has_quorum = plan.r + plan.w > n or resolution == "atomic"
+        super().__init__(plan.name, resolution, plan.ttl_seconds * SECOND, has_quorum)
+        self.plan = plan
+        self.encodings = encodings
+        # The first call of ``create_table`` that has succeeded.
+        self.creation = None
+        self.ids = set()
+        # Set when a drop begins. The results of calls on the table then mean nothing.
+        self.is_dropped = False
+        # Set while no new step may begin on the table.
+        self.is_reserved = False
+        # The steps that are running on the table.
+        self.steps = []
+        # The ``Read`` of each record that has returned last.
+        self.reads = {}
+        # The acknowledged writes of each record, as pairs of a call and a ``Stored``.
+        self.stored = {key: [] for key in RECORD_KEYS}
+        # The state of consumers and other long-lived parts of the program, by name.
+        self.parts = {}
+
+
+@dataclass(frozen=True)
+class Read:
+    call: Call
+    values: frozenset
+    context: Any
+
+
+@dataclass
+class Caller:
+    program: Any
+    client: Any
+    table: LiveTable
+    key: tuple[str, str]
+    random: Random
+    encoding: Any
+    # The writes that other threads of the client have just sent for the same record.
+    sent_before: list[Call] = field(default_factory=list)
+
+    def at(self, key):
+        return replace(self, key=key)
+
+    @property
+    def now(self):
+        return self.program.now()
+
+    @property
+    def record(self):
+        return self.table.records[self.key]
+
+    @property
+    def is_atomic(self):
+        return isinstance(self.record, AtomicRecord)
+
+    @property
+    def where(self):
+        """The arguments that select the record after its key."""
+        return {"sort_key": self.key[1]} if self.key[1] else {}
+
+    def chance(self, share):
+        return self.random.random() < share
+
+    def some_keys(self):
+        keys = self.program.keys
+        return self.random.sample(keys, self.random.randint(1, len(keys)))
+
+    def open(self, name=""):
+        """Return the table as ``client.table`` does, whatever its type."""
+        if self.table.resolution == "counter":
+            return self.client.table(name or self.table.name, values=kvorum.JSON)
+        return self.client.table(name or self.table.name, values=self.encoding.codec)
+
+    def open_elements(self, name=""):
+        name = name or self.table.name
+        if self.table.resolution == "counter":
+            return self.client.counters(name)
+        method = self.client.sets if self.table.resolution == "set" else self.client.maps
+        return method(name, values=self.encoding.codec)
+
+    def lifetime(self):
+        """Choose a time to live, often none. Return it in microseconds, and as arguments."""
+        if not self.chance(self.program.lifetime_share):
+            return 0, {}
+        seconds = self.random.choice(TTLS_SECONDS)
+        given = timedelta(seconds=seconds) if self.chance(0.3) else seconds
+        return seconds * SECOND, {"ttl_seconds": given}
+
+    # Recording calls.
+
+    def begin(self):
+        call = Call(self.now, follows=list(self.sent_before))
+        self.sent_before.append(call)
+        return call
+
+    def end(self, call, result):
+        """Record the result of a call, which may be an exception."""
+        outcome = Outcome.OK
+        if isinstance(result, Exception):
+            outcome = Outcome.REFUSED if isinstance(result, kvorum.Refused) else Outcome.UNKNOWN
+        self.program.note(f"{self.key}, called at {call.began}: {result!r}")
+        call.end(self.now, outcome, self.program.faults, self.table.has_quorum)
+        if isinstance(result, kvorum.Found) and self.table.has_quorum:
+            call.is_reliable = call.is_healthy or not (
+                result.fallback_read or result.may_miss_acknowledged
+            )
+        if isinstance(result, kvorum.Stored):
+            self.table.stored[self.key].append((call, result))
+            if self.table.has_quorum and not result.fallbacks_acked:
+                call.visible_at = call.ended
+
+    def run(self, call, function, /, *arguments, **options):
+        """Call a method of the client, and record how ``call`` ends."""
+        self.program.note(f"calls {getattr(function, '__name__', '')}{arguments} {options}")
+        try:
+            result = function(*arguments, **options)
+        except kvorum.KvorumError as error:
+            self.end(call, error)
+            raise
+        self.end(call, result)
+        return result
+
+    def read(self, function, /, *arguments, **options):
+        """Run a call that writes nothing. Return its ``Call`` and its result."""
+        call = Call(self.now)
+        return call, self.run(call, function, *arguments, **options)
+
+    @contextmanager
+    def expecting(self, error_class, what):
+        try:
+            yield
+        except error_class:
+            return
+        raise Mismatch(f"not refused: {what} has not raised {error_class.__name__}")
+
+    # Translating results.
+
+    def numbers(self, values):
+        numbers = [self.encoding.number_of(value) for value in values]
+        if len(set(numbers)) < len(numbers):
+            raise Mismatch(f"wrong value: {numbers} has a duplicate")
+        return frozenset(numbers)
+
+    def contents(self, plain):
+        """Translate the result of ``read()`` for a set, map or counter."""
+        if self.table.resolution == "counter":
+            return plain or 0
+        if self.table.resolution == "set":
+            return self.numbers(plain or ())
+        return {
+            int(name.removeprefix(FIELD_PREFIX)): self.encoding.number_of(value)
+            for name, value in (plain or {}).items()
+        }
+
+    def contents_of(self, found):
+        """Translate a ``Found`` of any type of table."""
+        if self.table.resolution == "set":
+            return frozenset(map(self.encoding.number_of, found.values))
+        if self.table.resolution in ("map", "counter"):
+            return self.contents(found.value)
+        return self.numbers(found.values)
+
+    def expiry_of(self, found):
+        if found.expires_at is None:
+            return NEVER
+        since_1970 = found.expires_at - datetime.fromtimestamp(0, UTC)
+        return since_1970 // timedelta(microseconds=1) - self.program.epoch_us
+
+    def check_found(self, call, found, is_single=False):
+        """Check the result of a read. ``is_single`` says that it was a get, and not a listing."""
+        contents = self.contents_of(found)
+        check = self.record.observe if is_single and self.is_atomic else self.record.check
+        check(call, contents, self.expiry_of(found))
+        return contents

@@ -1,0 +1,33 @@
+"""The steps that programs consist of. Each makes some public calls, and tells the model about them.
+
+A step is a function of a ``Caller``. It handles the errors that it expects, such as ``Conflict``.
+``program.py`` judges all other errors.
+"""
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+VALUES = ("siblings", "lww", "atomic")
+ELEMENTS = ("set", "map")
+CRDTS = (*ELEMENTS, "counter")
+NATIVE = (*VALUES, *CRDTS)
+
+
+class Step(NamedTuple):
+    run: Callable
+    # The types of table to which the step applies.
+    types: tuple[str, ...]
+    # The step's frequency relative to the others.
+    weight: float
+
+
+STEPS = {}
+
+
+def step(types, weight=1.0):
+    def register(function):
+        assert function.__name__ not in STEPS
+        STEPS[function.__name__] = Step(function, types, weight)
+        return function
+
+    return register

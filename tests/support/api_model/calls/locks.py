@@ -1,0 +1,88 @@
+"""Distributed locks: one holder at a time, increasing tokens, and a turn for every waiter."""
+
+from collections import Counter
+
+import kvorum
+from tests.support.api_model.calls import NATIVE, step
+from tests.support.api_model.model.history import SECOND, Mismatch
+
+# A looping worker may take the lock this often while another worker waits for it.
+OVERTAKES_MAX = 5
+LOOP_US = 10 * SECOND
+WAIT_SECONDS = 120
+
+
+class LockModel:
+    def __init__(self):
+        self.holders = []
+        self.token = 0
+        # For each waiting worker: when it began to wait, and how often each other one has won.
+        self.waiters = {}
+        # The time at which the last worker finished.
+        self.used_at = 0
+
+    def acquired(self, c, worker, lock):
+        if any(holder.is_held for holder in self.holders):
+            raise Mismatch("two holders: a lock was acquired while another worker holds it")
+        if lock.token <= self.token:
+            raise Mismatch(f"wrong token: {lock.token} follows {self.token}")
+        self.holders.append(lock)
+        self.token = lock.token
+        for since, overtakes in self.waiters.values():
+            overtakes[worker] += 1
+            if overtakes[worker] > OVERTAKES_MAX and c.program.is_healthy_since(since):
+                raise Mismatch(f"starved: a worker was overtaken {overtakes[worker]} times")
+
+
+@step(NATIVE, weight=0.7)
+def work_under_lock(c):
+    model = c.program.parts.setdefault("lock", LockModel())
+    ttl_seconds = c.random.choice((2, 30))
+    job_us = c.random.choice((0, 20_000, 300_000, 700_000, 3 * SECOND))
+    worker, end = object(), c.now + LOOP_US
+    for _ in range(c.random.choice((1, 1, 3, 15))):
+        if c.now < end:
+            lock = c.client.lock("job", ttl_seconds=ttl_seconds, timeout_seconds=WAIT_SECONDS)
+            _take_turn(c, model, worker, lock, job_us)
+
+
+def _take_turn(c, model, worker, lock, job_us):
+    began, is_blocking = c.now, c.chance(0.9)
+    was_free = not model.holders and not model.waiters and c.program.is_healthy_since(0)
+    model.waiters[worker] = began, Counter()
+    try:
+        is_acquired = lock.acquire(blocking=is_blocking)
+    except kvorum.LockTimeout:
+        if c.program.is_healthy_since(began):
+            raise
+        return
+    finally:
+        del model.waiters[worker]
+    if not is_acquired:
+        is_unused = not model.holders and not model.waiters and model.used_at < began - SECOND
+        if was_free and is_unused and c.program.is_healthy_since(0):
+            raise Mismatch("false conflict: a free lock was not acquired")
+        return
+    try:
+        model.acquired(c, worker, lock)
+        c.program.sleep(job_us)
+        if c.chance(0.2) and not (lock.locked() and lock.owned()):
+            raise kvorum.LockLost("locked() or owned() is false")
+        lock.check()
+    except kvorum.LockLost:
+        if c.program.is_healthy_since(began):
+            raise
+    finally:
+        _release(c, model, lock, began)
+
+
+def _release(c, model, lock, began):
+    if lock in model.holders:
+        model.holders.remove(lock)
+    model.used_at = c.now
+    try:
+        lock.release()
+    except kvorum.LockLost:
+        if c.program.is_healthy_since(began):
+            raise
+    model.used_at = c.now

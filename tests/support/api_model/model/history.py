@@ -1,0 +1,115 @@
+"""Calls as their callers saw them, and the periods in which faults were injected."""
+
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from typing import NamedTuple
+
+NEVER = 1 << 62
+SECOND = 1_000_000
+# A cluster must have recovered this long after the end of a fault, or the start of a move.
+RECOVERY_US = 15 * SECOND
+# "For 10 seconds after a crash, a node's timestamps can be up to that far ahead."
+CLOCK_LEAD_US = 10 * SECOND
+# With r + w <= n, "the get can miss the put for a short time, usually milliseconds".
+REPLICATION_US = SECOND
+
+
+class Mismatch(AssertionError):
+    """A result that the manual does not allow. The text begins with a checker and a colon."""
+
+
+class Outcome(Enum):
+    OK = auto()
+    REFUSED = auto()
+    # This includes a call that has not returned yet.
+    UNKNOWN = auto()
+
+
+class FaultPeriods:
+    """The periods from the start of each fault until the cluster must have recovered from it."""
+
+    def __init__(self, faults=()):
+        """``faults`` are pairs of a start and an end."""
+        self._periods = sorted((start, end + RECOVERY_US) for start, end in faults)
+
+    def is_healthy(self, since, until):
+        return not any(start <= until and since < end for start, end in self._periods)
+
+    def healthy_at(self, time):
+        """Return the first time, not before ``time``, at which the cluster must be healthy."""
+        for start, end in self._periods:
+            if start <= time < end:
+                time = end
+        return time
+
+
+@dataclass(eq=False)
+class Call:
+    """One call, or one item of a bulk call."""
+
+    began: int
+    ended: int = NEVER
+    outcome: Outcome = Outcome.UNKNOWN
+    # Whether the cluster was healthy throughout the call.
+    is_healthy: bool = False
+    # Whether the call must see every write that was visible when it began.
+    is_reliable: bool = False
+    # The time after which the call's write cannot begin to take effect.
+    over_at: int = NEVER
+    # The time from which reliable calls see the write, if it was applied at all.
+    visible_at: int = NEVER
+    # The writes that the same client has sent just before this one, without waiting for them.
+    follows: list["Call"] = field(default_factory=list)
+    # The writes whose context was passed as ``after=``.
+    after: list["Call"] = field(default_factory=list)
+
+    def end(self, now, outcome, faults, has_quorum=True):
+        """Record the result. ``has_quorum`` says whether the table has r + w > n."""
+        self.ended, self.outcome = now, outcome
+        self.is_healthy = self.is_reliable = faults.is_healthy(self.began, now)
+        self.over_at = faults.healthy_at(now) if outcome is Outcome.UNKNOWN else now
+        self.visible_at = faults.healthy_at(now) + (0 if has_quorum else REPLICATION_US)
+
+    def keeps_order_after(self, other):
+        """Return whether the calls were sent together, and must be applied in that order.
+
+        The order can change if a node refuses one of them, which needs a fault.
+        """
+        return other in self.follows and self.is_healthy and other.is_healthy
+
+    def sees(self, other):
+        """Return whether this call must see the write of another call, if that was applied."""
+        if other in self.after or self.keeps_order_after(other):
+            return True
+        return self.is_reliable and other.visible_at <= self.began
+
+    def may_see(self, other):
+        is_possible = other.outcome is not Outcome.REFUSED and other.began <= self.over_at
+        return is_possible and not other.keeps_order_after(self)
+
+
+class Expiry(NamedTuple):
+    """The bounds of an expiry time. ``NEVER`` stands for no expiry."""
+
+    earliest: int
+    latest: int
+
+    @classmethod
+    def after(cls, call, lifetimes):
+        """Return the expiry that a call sets with one of these lifetimes. 0 means none."""
+        lifetimes = [lifetime or NEVER for lifetime in lifetimes]
+        return cls(
+            min(call.began + min(lifetimes), NEVER), min(call.over_at + max(lifetimes), NEVER)
+        )
+
+    def either(self, other):
+        return Expiry(min(self.earliest, other.earliest), max(self.latest, other.latest))
+
+    def later(self, other):
+        return Expiry(max(self.earliest, other.earliest), max(self.latest, other.latest))
+
+    def allows(self, time):
+        return self.earliest <= time <= self.latest
+
+
+PERMANENT = Expiry(NEVER, NEVER)

@@ -1,0 +1,143 @@
+"""The writes of one value, element or field in a table that is not atomic.
+
+Such a table is not linearizable, so a read is judged by the writes that it must see and those that
+it may see. A value may be returned unless a write that the read must see has certainly replaced
+it. A value must be returned unless something may have replaced it, or it may have expired.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from tests.support.api_model.model.history import (
+    CLOCK_LEAD_US,
+    PERMANENT,
+    Call,
+    Expiry,
+    Outcome,
+)
+
+# In place of a context: the write replaces whatever its coordinator reads.
+CURRENT = object()
+
+
+@dataclass(eq=False)
+class Write:
+    call: Call
+    # None for a delete or a removal.
+    value: int | None
+    # The values that the write's context covers, or ``CURRENT``.
+    replaces: object = CURRENT
+    # A function, because the bounds are known only when the call has ended.
+    expiry: Callable[[], Expiry] = lambda: PERMANENT
+    # For a touch: the write whose value it stores again, if that value is still there.
+    original: "Write | None" = None
+    # Whether the write may be sent to a second node, which leaves a duplicate.
+    may_move: bool = False
+
+    @property
+    def is_applied(self):
+        return self.call.outcome is Outcome.OK and self.original is None
+
+    @property
+    def latest_timestamp(self):
+        return self.call.over_at + (0 if self.call.is_healthy else CLOCK_LEAD_US)
+
+
+class Register:
+    """With ``is_lww``, the write with the latest timestamp replaces all others."""
+
+    def __init__(self, is_lww=False):
+        self.is_lww = is_lww
+        self.writes = []
+        # Pairs of a write and the touch that has certainly given it another expiry.
+        self.touched = []
+
+    def _must_replace(self, later, write):
+        if (write, later) in self.touched:
+            return True
+        if later is write or not later.is_applied:
+            return False
+        if self.is_lww and later.value is not None and write.latest_timestamp <= later.call.began:
+            return True
+        if self.is_lww and later.call.keeps_order_after(write.call):
+            return True
+        if later.replaces is CURRENT:
+            return later.call.sees(write.call)
+        is_duplicated = write.may_move and not write.call.is_healthy
+        is_unique = sum(other.value == write.value for other in self.writes) == 1
+        return write.value in later.replaces and is_unique and not is_duplicated
+
+    def _may_replace(self, later, write):
+        if later is write or later.call.outcome is Outcome.REFUSED:
+            return False
+        if later.original is not None:
+            return later.original is write
+        if self.is_lww and not write.call.keeps_order_after(later.call):
+            return write.call.began <= later.latest_timestamp
+        if later.replaces is CURRENT:
+            return later.call.may_see(write.call)
+        return write.value in later.replaces
+
+    def candidates(self, read):
+        """Return the writes of the values that a read may return."""
+        return [write for write in self.writes if self._is_candidate(read, write)]
+
+    def _is_candidate(self, read, write):
+        return (
+            write.value is not None
+            and read.may_see(write.call)
+            and write.expiry().latest > read.began
+            and not any(
+                read.sees(later.call) and self._must_replace(later, write) for later in self.writes
+            )
+            and (write.original is None or self._is_candidate(write.call, write.original))
+        )
+
+    def _successors(self, read, write):
+        return [
+            later
+            for later in self.writes
+            if read.may_see(later.call) and self._may_replace(later, write)
+        ]
+
+    def _acknowledged(self, read):
+        return [
+            write
+            for write in self.writes
+            if write.value is not None and write.is_applied and read.sees(write.call)
+        ]
+
+    def _may_lead_to(self, read, write, is_end):
+        """Return whether a chain of replacements can lead from a write to one with ``is_end``."""
+        reached = [write]
+        for current in reached:
+            if is_end(current):
+                return True
+            reached += [one for one in self._successors(read, current) if one not in reached]
+        return False
+
+    def lost(self, read, values):
+        """Return the acknowledged values whose absence from a read's result has no explanation."""
+
+        def is_end(write):
+            if write.value is None or write.value in values:
+                return True
+            is_retouched = any(old is write and read.sees(new.call) for old, new in self.touched)
+            return write.expiry().earliest <= read.over_at and not is_retouched
+
+        return [
+            write.value
+            for write in self._acknowledged(read)
+            if not self._may_lead_to(read, write, is_end)
+        ]
+
+    def error(self, read, values):
+        """Return why a read cannot have returned these values, or an empty string."""
+        possible = {write.value for write in self.candidates(read)}
+        if extra := set(values) - possible:
+            return f"{sorted(extra)} cannot be there; only {sorted(possible)} can"
+        if self.is_lww and len(values) > 1:
+            return "a last-write-wins key has siblings"
+        if lost := self.lost(read, values):
+            return f"{lost} must be there, or a value that has replaced it"
+        return ""

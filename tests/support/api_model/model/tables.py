@@ -1,0 +1,82 @@
+"""A table from its creation until it is dropped: its records, and its default time to live."""
+
+from tests.support.api_model.model.atomic import AtomicRecord
+from tests.support.api_model.model.history import PERMANENT, Call, Expiry, Outcome
+from tests.support.api_model.model.records import CounterRecord, ElementRecord, ValueRecord
+from tests.support.api_model.model.register import Register, Write
+
+RECORD_TYPES = {
+    "siblings": lambda: ValueRecord(is_lww=False),
+    "lww": lambda: ValueRecord(is_lww=True),
+    "atomic": AtomicRecord,
+    "set": lambda: ElementRecord(is_map=False),
+    "map": lambda: ElementRecord(is_map=True),
+    "counter": CounterRecord,
+}
+# Pairs of a key and a sort key. Some keys are prefixes of others.
+RECORD_KEYS = (
+    ("a", ""),
+    ("r", "1"),
+    ("ab", ""),
+    ("r", ""),
+    ("r", "2/é"),
+    ("b/é ,", ""),
+    ("r", "3"),
+    ("12", ""),
+)
+
+
+class TableModel:
+    def __init__(self, name, resolution, ttl_us=0, has_quorum=True):
+        self.name = name
+        self.resolution = resolution
+        # Whether r + w > n.
+        self.has_quorum = has_quorum
+        self.records = {key: RECORD_TYPES[resolution]() for key in RECORD_KEYS}
+        # Whether any value may have been given a time to live.
+        self.may_have_lifetimes = False
+        self._default_ttl = Register(is_lww=True)
+        self.set_default_ttl(Call(0, 0, Outcome.OK, True, True, 0, 0), ttl_us)
+
+    def set_default_ttl(self, call, ttl_us):
+        self.may_have_lifetimes |= ttl_us > 0
+        self._default_ttl.writes.append(Write(call, ttl_us))
+
+    @property
+    def has_changed_settings(self):
+        return len(self._default_ttl.writes) > 1
+
+    def default_ttls(self, call):
+        """Return the default times to live that a call may meet. 0 stands for none."""
+        return {write.value for write in self._default_ttl.candidates(call)}
+
+    def expiry(self, call, ttl_us):
+        """Return a function for the expiry of a value that is written with this time to live."""
+        self.may_have_lifetimes |= ttl_us > 0
+        return lambda: Expiry.after(call, [ttl_us] if ttl_us else self.default_ttls(call))
+
+    def kept_expiry(self, call, old, ttl_us):
+        """Return the expiry after ``update(keep_ttl=True)``. ``old`` is None without a value."""
+        if old is None:
+            return self.expiry(call, ttl_us)()
+        fresh = self.expiry(call, 0)()
+        if old == PERMANENT:
+            return fresh
+        return old.either(fresh) if old.latest == PERMANENT.latest else old
+
+    def expiry_after_add(self, call, old, ttl_us):
+        """An ``add`` keeps the number's expiry, unless it is given a time to live."""
+        return self.expiry(call, ttl_us)() if old is None or ttl_us else old
+
+    def element_rule(self, call, ttl_us, is_touch=False, extend_only=False):
+        """Return how a change of a set or map sets its expiry; see ``ElementRecord.change``."""
+        requested = self.expiry(call, ttl_us)
+
+        def rule(old):
+            if old is None or is_touch or (ttl_us and not extend_only):
+                return requested()
+            lifetimes = [ttl_us] if ttl_us else self.default_ttls(call)
+            bounds = [old.later(Expiry.after(call, [ttl])) if ttl else old for ttl in lifetimes]
+            return Expiry(min(one.earliest for one in bounds), max(one.latest for one in bounds))
+
+        return rule

@@ -1,0 +1,128 @@
+"""Generates the plan of a seed: a cluster, a program for several clients, and faults.
+
+A seed enables a random subset of the steps and of the faults, so that each pair of them meets in
+some seeds without being crowded out by the others. The type of a table is its name without digits.
+"""
+
+from dataclasses import replace
+from importlib import import_module
+from random import Random
+
+from kvorum.model.quorum import Durability
+from kvorum.simulator.plans.generate import SEED_RANGE, draw_fault
+from kvorum.simulator.plans.plan import SECOND, Plan, PlannedWork, TablePlan
+from tests.support.api_model.calls import STEPS
+from tests.support.api_model.model.tables import RECORD_KEYS
+
+for _module in (
+    "keys",
+    "bulk",
+    "elements",
+    "listings",
+    "tables",
+    "locks",
+    "consumers",
+    "transfers",
+):
+    import_module(f"tests.support.api_model.calls.{_module}")
+
+TYPES = ("siblings", "lww", "lww", "atomic", "atomic", "set", "map", "counter")
+FAULT_FREE_SHARE = 0.5
+# None of these faults may lose data.
+FAULTS = (
+    "kill", "kill_all", "power_loss", "power_loss_of_all", "pause", "clean_restart", "cut_one_way",
+    "cut_pair", "isolate", "split", "bridge", "cut_client", "isolate_client", "isolate_client",
+    "reset_client", "slow_paths", "slow_disk", "stalls", "reset", "reset_node", "full_disk", "join",
+    "leave",
+)  # fmt: skip
+# Idle time costs as much as calls do, so most programs are short.
+DURATIONS_SECONDS = (*[1] * 4, *[5] * 6, *[20] * 6, 40, 40, 70, 200)
+BURSTS = (4, 8, 16, 24)
+
+
+def type_of(table_name):
+    return table_name.rstrip("0123456789")
+
+
+def draw_program(seed, types=TYPES, kinds=None):
+    """``types`` and ``kinds`` restrict the tables and the steps."""
+    random = Random(f"{seed}/program")
+    members = random.choice((3, 3, 3, 3, 3, 3, 4, 5, 1))
+    n = min(members, 3)
+    default = TablePlan("default", n // 2 + 1, n // 2 + 1, Durability.ONE)
+    tables = [
+        _draw_table(replace(default, name=f"{kind}{number}"), random)
+        for number, kind in enumerate(random.choices(types, k=random.choice((1, 1, 2, 3))))
+    ]
+    plan = Plan(
+        seed=seed,
+        members=members,
+        n=n,
+        partitions=random.choice((4, 8, 16)),
+        tables=(default, *tables),
+        delay=random.choice((100, 1_000, 3_000)),
+        jitter=random.choice((100, 1_000, 5_000)),
+        disk_delay=random.choice((200, 2_000, 10_000)),
+        clients=random.randint(2, 4),
+        keys=random.choice((1, 1, 2, 4, len(RECORD_KEYS))),
+        duration=random.choice(DURATIONS_SECONDS) * SECOND,
+        client_timeout=random.choice((2, 4, 10)) * SECOND,
+        only_given=random.random() < 0.3,
+        dynamodb="dynamodb" in map(type_of, (table.name for table in tables)),
+    )
+    plan.work = _draw_work(plan, random, kinds or list(STEPS))
+    if random.random() >= FAULT_FREE_SHARE:
+        plan.faults = _draw_faults(plan, random)
+    return plan
+
+
+def _draw_table(table, random):
+    if random.random() < 0.15:
+        table = replace(table, r=1, w=1)
+    if random.random() < 0.3 and type_of(table.name) != "counter":
+        table = replace(table, ttl_seconds=random.choice((2, 10, 30)))
+    return replace(table, sloppy=random.random() < 0.7)
+
+
+def _draw_work(plan, random, kinds):
+    """Generate bursts of steps, which are simultaneous, overlap, or follow closely."""
+    share = random.choice((0.15, 0.3, 0.6, 1.0))
+    # A step that a seed enables among few others can be frequent, however low its usual weight is.
+    weights = {
+        kind: random.choice((STEPS[kind].weight, STEPS[kind].weight, 2))
+        for kind in kinds
+        if random.random() < share or STEPS[kind].weight >= 4
+    }
+    round_trip = 2 * (plan.delay + plan.jitter) + plan.disk_delay
+    work = []
+    for _ in range(random.choice(BURSTS)):
+        at, spread = random.randrange(plan.duration), random.choice((1, 4, 40)) * round_trip
+        spread = random.choice((1, spread, spread))
+        table = random.choice(plan.tables[1:]).name
+        enabled = [kind for kind in weights if type_of(table) in STEPS[kind].types]
+        for kind in random.choices(
+            enabled, [weights[one] for one in enabled], k=random.randint(1, 6)
+        ):
+            client, key = random.randint(1, plan.clients), random.randrange(plan.keys)
+            dice = random.randrange(SEED_RANGE)
+            work.append(PlannedWork(at + random.randrange(spread), client, kind, table, key, dice))
+    return tuple(sorted(work, key=lambda step: step.at))
+
+
+def _draw_faults(plan, random):
+    """Generate faults. Most of them begin while a step is under way, and may hit its client."""
+    kinds = random.sample(FAULTS, random.choice((1, 1, 2, 3, 6)))
+    round_trip = 2 * (plan.delay + plan.jitter) + plan.disk_delay
+    timeouts = (plan.client_timeout, plan.config.peer_dead_timeout_ms * 1_000, SECOND // 2)
+    faults = []
+    for _ in range(random.choice((1, 2, 4, 6))):
+        fault, target = draw_fault(plan, random, random.choice(kinds)), random.choice(plan.work)
+        if random.random() < 0.8:
+            fault = replace(fault, at=target.at + random.randrange(2 * round_trip))
+        if fault.kind in ("isolate_client", "reset_client"):
+            fault = replace(fault, node=target.client)
+        if random.random() < 0.6:
+            factor = random.choice((0.5, 1, 1, 2)) * random.uniform(0.8, 1.3)
+            fault = replace(fault, duration=round(random.choice(timeouts) * factor))
+        faults.append(fault)
+    return tuple(sorted(faults, key=lambda fault: fault.at))

@@ -1,0 +1,193 @@
+"""A running program: its clients, its tables, and the steps that its threads perform.
+
+``Program`` does not know whether its cluster is simulated. A subclass provides the clock, the
+threads, the clients and the commands.
+"""
+
+from abc import ABC, abstractmethod
+from dataclasses import replace
+from random import Random
+
+import kvorum
+from tests.support.api_model.caller import Caller, LiveTable
+from tests.support.api_model.calls import NATIVE, STEPS
+from tests.support.api_model.calls.listings import list_records
+from tests.support.api_model.calls.tables import create_table
+from tests.support.api_model.encodings import ENCODINGS
+from tests.support.api_model.model.history import NEVER, REPLICATION_US, SECOND, Mismatch
+from tests.support.api_model.model.tables import RECORD_KEYS
+from tests.support.api_model.plans import type_of
+
+POLL_US = SECOND // 10
+# The steps that an undo runs in order to have something to revert.
+WRITES = ("set_value", "put", "delete", "update", "change", "add_to_counter", "clear")
+
+
+class CommandError(kvorum.KvorumError):
+    """A command has exited with an error."""
+
+
+# The errors that a fault can cause.
+UNAVAILABLE = (
+    kvorum.OutcomeUnknown,
+    kvorum.QuorumNotMet,
+    kvorum.NoNodeReachable,
+    kvorum.Overloaded,
+    CommandError,
+)
+
+
+class Program(ABC):
+    # The time since 1970 at which ``now()`` is 0.
+    epoch_us = 0
+
+    def __init__(self, plan, faults, folder):
+        self.plan, self.faults, self.folder = plan, faults, folder
+        self.n = plan.n
+        self.keys = RECORD_KEYS[: plan.keys]
+        self.lifetime_share = self.random_for("lifetimes").choice((0, 0, 0.2, 0.6))
+        self.clients = []
+        self.tables = {}
+        # The state that steps share across tables, by name.
+        self.parts = {}
+        self._last_number = 0
+        self._generation = 0
+        for table in plan.tables[1:]:
+            self._add_table(table)
+
+    @abstractmethod
+    def now(self): ...
+
+    @abstractmethod
+    def sleep(self, duration_us): ...
+
+    @abstractmethod
+    def together(self, functions):
+        """Run functions in threads that start in this order. Raise the first of their errors."""
+
+    @abstractmethod
+    def new_client(self): ...
+
+    @abstractmethod
+    def command(self, *words):
+        """Run ``kvorum`` with these arguments. Raises ``CommandError``."""
+
+    @abstractmethod
+    def fail(self, text): ...
+
+    @abstractmethod
+    def note(self, text): ...
+
+    @abstractmethod
+    def excuse_failed_request(self): ...
+
+    def random_for(self, name):
+        return Random(f"{self.plan.seed}/{name}")
+
+    def new_number(self):
+        self._last_number += 10_007
+        return self._last_number
+
+    def other_client(self, client):
+        return self.clients[(self.clients.index(client) + 1) % len(self.clients)]
+
+    def is_healthy_since(self, time):
+        return self.faults.is_healthy(time, self.now())
+
+    def is_healthy_until_end(self):
+        return self.faults.is_healthy(self.now(), NEVER)
+
+    def wait_until(self, condition):
+        while not condition():
+            self.sleep(POLL_US)
+
+    def wait_until_healthy(self):
+        self.sleep(self.faults.healthy_at(self.now()) - self.now())
+
+    def insist(self, function):
+        """Repeat a call for as long as faults make it fail."""
+        while True:
+            began = self.now()
+            try:
+                return function()
+            except UNAVAILABLE:
+                if self.is_healthy_since(began):
+                    raise
+                self.sleep(SECOND)
+
+    # Tables.
+
+    def _add_table(self, plan):
+        self._generation += 1
+        encodings = self.random_for(f"{plan.name}/{self._generation}").choice(ENCODINGS)
+        self.tables[plan.name] = LiveTable(plan, type_of(plan.name), self.n, encodings)
+
+    def replace_table(self, table):
+        """Let the next step on a dropped table create a new one."""
+        self._add_table(table.plan)
+
+    # Steps.
+
+    def perform(self, work):
+        table, random = self.tables[work.table], Random(work.dice)
+        if table.is_reserved:
+            return
+        client = self.clients[(work.client - 1) % len(self.clients)]
+        key, encoding = self.keys[work.key % len(self.keys)], random.choice(table.encodings)
+        caller = Caller(self, client, table, key, random, encoding)
+        self._judge(caller, f"client {work.client} {work.kind}", STEPS[work.kind].run)
+
+    def run_more_steps(self, c, count):
+        kinds = [kind for kind in WRITES if c.table.resolution in STEPS[kind].types]
+        for kind in c.random.choices(kinds, k=count):
+            STEPS[kind].run(replace(c, key=c.random.choice(self.keys), sent_before=[]))
+
+    def _judge(self, c, what, function):
+        """Run a step, and report the results and errors that the manual does not allow."""
+        table, began = c.table, self.now()
+        what = f"{what} {table.name} {c.key}"
+        self.note(f"{what} begins")
+        table.steps.append(c)
+        try:
+            if table.creation is None and table.resolution in NATIVE:
+                create_table(c)
+            if not table.is_reserved:
+                function(c)
+            self.note(f"{what} ends")
+        except Mismatch as error:
+            if not table.is_dropped:
+                self.fail(f"{error} [{what}, from {began}]")
+        except kvorum.KvorumError as error:
+            self.note(f"{what} raises {error!r}")
+            if not self._is_excused(error, table, began):
+                self.fail(f"unexpected error: {error!r} [{what}, from {began}]")
+        finally:
+            table.steps.remove(c)
+
+    def _is_excused(self, error, table, began):
+        if table.is_dropped and not isinstance(error, kvorum.InternalError):
+            return True
+        if self.is_healthy_since(began):
+            return False
+        # A fault can keep the news of a table from some nodes.
+        is_new = table.creation is None or table.creation.visible_at > began
+        is_unknown_yet = isinstance(error, kvorum.UnknownTable) and is_new
+        return (is_unknown_yet or isinstance(error, UNAVAILABLE)) and self.excuse_failed_request()
+
+    def finish(self):
+        """Read everything on the healthy cluster, and let all consumers catch up."""
+        self.wait_until_healthy()
+        self.sleep(REPLICATION_US)
+        self.together([lambda table=table: self._finish(table) for table in self.tables.values()])
+
+    def _finish(self, table):
+        if table.creation is None or table.is_dropped:
+            return
+        random = self.random_for(f"finish/{table.name}")
+        c = Caller(
+            self, random.choice(self.clients), table, self.keys[0], random, table.encodings[0]
+        )
+        if table.resolution in NATIVE:
+            self._judge(c, "finally, list", lambda c: list_records(c, prefix=""))
+        for name, part in list(table.parts.items()):
+            self._judge(c, f"finally, {name} of", part.finish)

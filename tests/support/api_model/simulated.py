@@ -1,0 +1,196 @@
+"""Runs a program against the simulator's cluster, while the plan's faults are injected."""
+
+import logging
+import os
+import traceback
+import warnings
+from contextlib import ExitStack
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from unittest.mock import patch
+
+from kvorum.cli.framework import common_options
+from kvorum.cli.undo import command as undo_command
+from kvorum.client.locks import renewal
+from kvorum.simulator.exemptions import Exemption
+from kvorum.simulator.faults.node_faults import inject_fault
+from kvorum.simulator.plans.generate import LONGEST_FAULT_US
+from kvorum.simulator.run import STARTUP_US, Result
+from kvorum.simulator.runtime.machine import EPOCH
+from kvorum.simulator.simulation import World
+from kvorum.simulator.trace import Trace
+from tests.support.api_model.clients import ThreadedClient
+from tests.support.api_model.model.history import SECOND, FaultPeriods
+from tests.support.api_model.plans import draw_program
+from tests.support.api_model.program import CommandError, Program
+from tests.support.api_model.threads import Lock, Threads
+from tests.support.command_line import kvorum
+
+# The clients connect in the second after the cluster's start, and then the program begins.
+BEGIN_US = STARTUP_US + SECOND // 2
+# Every step must end within this time after the last fault.
+STEP_TIMEOUT_US = 300 * SECOND
+
+
+def _period_of(fault):
+    # A fault of all nodes restarts each of them after a time of its own.
+    lasts = max(fault.duration, 2 * LONGEST_FAULT_US * fault.kind.endswith("all"))
+    return BEGIN_US + fault.at, BEGIN_US + fault.at + lasts
+
+
+class SimulatedProgram(Program):
+    epoch_us = EPOCH
+
+    def __init__(self, plan, folder, trace, until=""):
+        super().__init__(plan, FaultPeriods(map(_period_of, plan.faults)), folder)
+        self.world = World(plan, trace, until, is_judged=False)
+        self.threads = Threads(self.world.schedule, self._on_exception)
+        self._terminal = Lock(self.threads)
+
+    def now(self):
+        return self.world.schedule.now
+
+    def sleep(self, duration_us):
+        self.threads.sleep(duration_us)
+
+    def together(self, functions):
+        errors = []
+
+        def run(function):
+            try:
+                function()
+            except Exception as error:
+                errors.append(error)
+
+        for ended in [self.threads.start(partial(run, one), "together") for one in functions]:
+            ended.wait()
+        if errors:
+            raise min(errors, key=lambda error: not isinstance(error, AssertionError))
+
+    def new_client(self, only=0):
+        io = self.world.add_client(knows_all=True, only=only)
+        client = ThreadedClient(self.threads, io, self.plan.client_timeout)
+        self.insist(client.learn_topology)
+        return client
+
+    def command(self, *words):
+        # The output of commands is global, so only one runs at a time.
+        with self._terminal:
+            result = kvorum(*words)
+        self.note(f"kvorum {words[0]} exits with {result.code}")
+        if result.code:
+            raise CommandError(f"kvorum {words[0]} has exited with {result.code}: {result.err}")
+        return result
+
+    def fail(self, text):
+        self.world.fail(text)
+
+    def note(self, text):
+        # The text can contain memory addresses, so it stays out of the trace's hash.
+        trace = self.world.schedule.trace
+        if trace.keep:
+            trace.remark(self.now(), f"program: {text}")
+
+    def excuse_failed_request(self):
+        return self.world.exemptions.use(Exemption.FAILED_REQUEST)
+
+    def _on_exception(self):
+        if not self.world.failures:
+            self.fail(f"exception: {traceback.format_exc()}")
+
+    def _client_of_command(self, *addresses, **options):
+        io = self.world.add_client(knows_all=True)
+        client = ThreadedClient(self.threads, io, round(options["timeout_seconds"] * SECOND))
+        client.learn_topology()
+        return client
+
+    def patches(self):
+        """Give commands and leases the simulated network, clock and threads."""
+        start = datetime.fromtimestamp(EPOCH // SECOND, UTC)
+        return (
+            patch.object(common_options, "Client", self._client_of_command),
+            patch.object(
+                undo_command, "now_in_utc", lambda: start + timedelta(microseconds=self.now())
+            ),
+            patch.object(renewal, "threading", self.threads.as_module()),
+            patch.dict(os.environ, XDG_STATE_HOME=str(self.folder)),
+        )
+
+    def _connect(self):
+        members = list(self.world.machines)
+        for number in range(self.plan.clients):
+            only = members[number % len(members)] if self.plan.only_given else 0
+            self.clients.append(self.new_client(only))
+
+    def _start_step(self, work):
+        self.world.operations += 1
+        self.world.count(work.kind)
+        self.threads.start(partial(self.perform, work), f"{work.kind} on {work.table}")
+
+    def run(self):
+        """Run the program, and stop at the first failure."""
+        world, schedule, plan = self.world, self.world.schedule, self.plan
+        world.start()
+        schedule.at(STARTUP_US, self.threads.start, self._connect)
+        for work in plan.work:
+            schedule.at(BEGIN_US + work.at, self._start_step, work)
+        for fault in plan.faults:
+            schedule.at(BEGIN_US + fault.at, inject_fault, world, fault)
+        ends = [BEGIN_US + work.at for work in plan.work] + [
+            _period_of(one)[1] for one in plan.faults
+        ]
+        schedule.run_until(max(ends, default=BEGIN_US) + 1, lambda: bool(world.failures))
+        self._join_threads()
+        if not world.failures:
+            self.threads.start(self.finish, "the final reads")
+            self._join_threads()
+
+    def _join_threads(self):
+        world, running = self.world, self.threads.running
+        if running and not world.failures:
+            limit = self.now() + STEP_TIMEOUT_US
+            world.schedule.run_until(limit, lambda: not running or bool(world.failures))
+        if running and not world.failures:
+            self.fail(f"endless: {', '.join(running.values())} did not end")
+
+
+def run_program(plan, keep_trace=False, until=""):
+    """Run a plan, as ``kvorum.simulator.run.run_plan`` does for the other workloads."""
+    trace = Trace(keep_trace)
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(TemporaryDirectory(prefix="kvorum-api-model-")))
+        program = SimulatedProgram(plan, folder, trace)
+        for one in program.patches():
+            stack.enter_context(one)
+        # The model judges a listing by the faults that were injected, and not by its warnings.
+        stack.enter_context(warnings.catch_warnings(action="ignore"))
+        stack.enter_context(patch.object(logging.getLogger("kvorum"), "propagate", False))
+        stack.enter_context(
+            patch.object(logging.getLogger("kvorum"), "handlers", [logging.NullHandler()])
+        )
+        world = program.world
+        try:
+            program.run()
+        except Exception:
+            program.fail(f"exception: {traceback.format_exc()}")
+        failures, digest, text = list(world.failures), trace.digest, trace.text()
+        program.threads.kill_all()
+    return Result(
+        plan.seed,
+        failures,
+        digest,
+        plan.describe(),
+        text,
+        operations=world.operations,
+        events=world.schedule.events,
+        virtual_microseconds=world.schedule.now,
+        faults=world.faults,
+        counts=world.counts,
+        exemptions=world.exemptions.uses,
+    )
+
+
+def run_seed(seed):
+    return run_program(draw_program(seed))
