@@ -81,6 +81,7 @@ def migrate_engine(
 
     The disk needs enough space for the data in both engines. If the migration is interrupted, run
     the same command again to resume it, or start the node, which then uses its previous engine.
+    If root runs the command, it acts as the user who owns the data.
     """
     from kvorum.server.disk.engine_migration import (
         migrate,  # Imported here so that usage errors are reported quickly.

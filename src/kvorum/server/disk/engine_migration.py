@@ -10,9 +10,10 @@ both engines, an interrupted migration resumes after the last key in the new eng
 node has run in the meantime, and the migration starts over.
 """
 
+import os
 import shutil
-from collections.abc import Callable
-from contextlib import closing
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -67,7 +68,7 @@ def migrate(
         raise SettingsInvalid("the memory engine does not persist data: choose another engine")
     find_engine(target)
     try:
-        with closing(DiskFolder(str(data / STORE_FOLDER))) as files:
+        with _as_owner(data / STORE_FOLDER), closing(DiskFolder(str(data / STORE_FOLDER))) as files:
             files.lock()
             identity = read_identity(files)
             assert identity is not None
@@ -81,6 +82,22 @@ def migrate(
         raise cannot_use(data, error) from error
 
 
+@contextmanager
+def _as_owner(folder: Path) -> Iterator[None]:
+    """If this process is root, act as the owner of ``folder``, who must own the new files."""
+    owner, group = folder.stat(), os.getegid()
+    if os.geteuid() != 0 or owner.st_uid == 0:
+        yield
+        return
+    os.setegid(owner.st_gid)
+    os.seteuid(owner.st_uid)
+    try:
+        yield
+    finally:
+        os.seteuid(0)
+        os.setegid(group)
+
+
 def _copy_all(
     data: Path,
     source_name: str,
@@ -89,15 +106,25 @@ def _copy_all(
     on_progress: Callable[[int, int], None],
 ) -> MigrationResult:
     source_folder, target_folder = used_folder(data, source_name), engine_folder(data, target_name)
-    make_folder(str(target_folder))
     with (
         closing(open_engine(source_name, str(source_folder), config.engine_url)) as source,
-        closing(open_engine(target_name, str(target_folder), config.engine_url)) as target,
+        closing(_open_target(target_name, target_folder, config)) as target,
     ):
-        sync_directory(target_folder)
-        target.check_record(config.frame_bytes_max)
         copied, resumed = _copy(source, target, on_progress)
     return MigrationResult(source_name, copied, resumed)
+
+
+def _open_target(name: str, folder: Path, config: NodeConfig) -> Engine:
+    """Open the engine that receives the data. If it is unusable, leave no new files behind."""
+    with ExitStack() as undo:
+        if not folder.exists():
+            make_folder(str(folder))
+            undo.callback(shutil.rmtree, folder, ignore_errors=True)
+        engine = undo.enter_context(closing(open_engine(name, str(folder), config.engine_url)))
+        sync_directory(folder)
+        engine.check_record(config.frame_bytes_max)
+        undo.pop_all()
+    return engine
 
 
 def _copy(

@@ -1,18 +1,20 @@
 """Loading settings from files and the environment, and the errors for invalid settings."""
 
 import json
+import os
 from pathlib import Path
 
 import pytest
 
 from kvorum.cli.framework.common_options import connect_to
 from kvorum.cli.main import run
-from kvorum.cli.node.settings import read_config, read_topology
+from kvorum.cli.node.settings import read_config, read_topology, write_atomically
 from kvorum.config import MEANINGS, NodeConfig
 from kvorum.errors import SettingsInvalid
 from kvorum.model.cluster.topology import ENTROPY_BYTES, Member, encode_topology, make_topology
 from tests.support.fakes.fake_node import FakeNode
 from tests.support.mentions import assert_mentions
+from tests.support.requirements import requires
 
 
 def test_environment_overrides_settings_file(tmp_path: Path) -> None:
@@ -115,3 +117,15 @@ def test_error_for_an_unknown_engine_points_to_the_settings_file(name: str, tmp_
     file.write_text(f'engine = "{name}"\n')
     with pytest.raises(SettingsInvalid, match=f"node.toml: engine '{name}' is unknown; .* sqlite"):
         read_config(file, {})
+
+
+@requires("root")
+@pytest.mark.parametrize(("before", "after"), [(0o600, 0o600), (0o640, 0o640), (0o644, 0o600)])
+def test_file_that_root_replaces_stays_readable_for_the_service(before, after, tmp_path) -> None:
+    file = tmp_path / "cluster.pem"
+    file.touch()
+    file.chmod(before)
+    os.chown(file, 1234, 5678)
+    write_atomically(file, b"rotated")
+    status = file.stat()
+    assert (status.st_uid, status.st_gid, status.st_mode & 0o777) == (1234, 5678, after)

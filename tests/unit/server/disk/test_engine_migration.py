@@ -1,7 +1,9 @@
 """Tests for migrating a stopped node's data between engines, and for read-only inspection."""
 
+import os
 from collections.abc import Callable
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 
@@ -15,6 +17,7 @@ from kvorum.server.disk.engine_migration import migrate
 from kvorum.server.disk.inspect import inspect_data_dir
 from kvorum.storage.flush import drain
 from tests.support.members import some_topology
+from tests.support.requirements import requires
 
 TOPOLOGY = some_topology()
 CONFIG = NodeConfig()
@@ -127,3 +130,25 @@ def test_inspection_does_not_modify_any_file(tmp_path: Path, engine: str) -> Non
     assert inspected.last_position == len(RECORDS)
     assert inspected.moved_position == len(RECORDS) // 2 + 1
     assert not inspected.damaged
+
+
+@requires("root")
+def test_migration_by_root_leaves_all_files_to_the_user_of_the_node() -> None:
+    with TemporaryDirectory() as folder:  # Other users cannot enter pytest's directories.
+        data = Path(folder)
+        fill(data, "lmdb")
+        for path in (data, *data.rglob("*")):
+            os.chown(path, 1234, 5678)
+        migrate(data, "sqlite", CONFIG, ignore_progress)
+        assert (os.geteuid(), os.getegid()) == (0, os.getgid())
+        owners = {(path.stat().st_uid, path.stat().st_gid) for path in data.rglob("*")}
+        assert owners == {(1234, 5678)}
+        assert inspect_data_dir(data, CONFIG).identity.engine == "sqlite"
+
+
+def test_migration_to_an_unusable_engine_leaves_no_folder_behind(tmp_path: Path) -> None:
+    fill(tmp_path, "lmdb")
+    before = sorted(tmp_path.iterdir())
+    with pytest.raises(SettingsInvalid):
+        migrate(tmp_path, "mysql", CONFIG, ignore_progress)  # It lacks the setting engine_url.
+    assert sorted(tmp_path.iterdir()) == before
