@@ -1,5 +1,6 @@
 """Checks that a refused membership change is explained and leaves the cluster unchanged."""
 
+import shutil
 import time
 from pathlib import Path
 
@@ -15,9 +16,10 @@ JOIN = ["serve", "--name", "d", "--engine", "memory"]
 def assert_refused(cluster: RunningCluster, words: list[str], option: str = "--nodes") -> None:
     """Assert that a command fails without changing the topology or stopping a node."""
     with cluster.connect() as client:
-        before = client.learn_topology().epoch
+        # A new cluster raises its epoch by itself, but only changes of members enter the history.
+        before = [note.why for note in client.learn_topology().history]
         assert main.run([*words, option, ",".join(cluster.addresses)]) in (1, 2, 6)
-        assert client.learn_topology().epoch == before
+        assert [note.why for note in client.learn_topology().history] == before
     assert all(node.running for node in cluster.processes.values())
 
 
@@ -45,3 +47,36 @@ def test_node_with_large_clock_skew_cannot_join(
     stderr = " ".join(capsys.readouterr().err.split())
     assert "the clock of d is 3" in stderr
     assert "s ahead of that of" in stderr
+
+
+def test_copy_of_a_running_node_cannot_take_its_address(
+    on_disks: RunningCluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    clone = tmp_path / "clone"
+    shutil.copytree(on_disks.data_dir("c") / "store", clone / "store")
+    serve = ["serve", "--listen", f"127.0.0.1:{free_ports(1)[0]}", "--name"]
+    for words, expected in (
+        (["c", "--data", str(clone)], f"running at {on_disks.processes['c'].address}"),
+        (["b", "--data", str(clone)], "belongs to node c"),
+        (["c", "--data", str(on_disks.data_dir("c"))], "in use by another process"),
+    ):
+        assert_refused(on_disks, [*serve, *words], "--join")
+        assert expected in " ".join(capsys.readouterr().err.split())
+
+
+def test_stopped_node_keeps_its_address_if_it_cannot_start_at_the_new_one(
+    on_disks: RunningCluster, tmp_path: Path
+) -> None:
+    on_disks.processes["c"].stop()
+    shutil.copytree(on_disks.data_dir("c") / "engine", tmp_path / "engine")
+    serve = ["serve", "--listen", f"127.0.0.1:{free_ports(1)[0]}", "--join", on_disks.addresses[0]]
+    own = ["--name", "c", "--data", str(on_disks.data_dir("c"))]
+    with on_disks.connect("a") as client:
+        before = [member.address for member in client.learn_topology().members]
+        for words in (
+            [*own, "--engine", "sqlite"],
+            [*own, "--engine", "memory"],
+            ["--name", "d", "--data", str(tmp_path)],
+        ):
+            assert main.run([*serve, *words]) == 2
+            assert [member.address for member in client.learn_topology().members] == before

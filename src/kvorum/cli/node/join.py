@@ -3,9 +3,12 @@
 The node sends a join request to any member, and starts with the topology in the response. The
 topology is saved in the data directory, so that the next start does not depend on other nodes. A
 node that has data is already a member, and only announces its address if that has changed.
+
+Everything that can refuse the start is checked before the request that changes the topology.
 """
 
 import contextlib
+import os
 import shlex
 import time
 from collections.abc import Sequence
@@ -16,12 +19,21 @@ from kvorum.admin.rebalance_progress import planned_transfers, rough_duration_te
 from kvorum.backoff import Backoff
 from kvorum.cli.framework.common_options import CHANGE_TIMEOUT_SECONDS, connect_to
 from kvorum.cli.framework.output import out
+from kvorum.cli.node.machine_plan import number_of
 from kvorum.cli.node.settings import read_address, read_topology, write_atomically
+from kvorum.client.inspection_results import answers_in
 from kvorum.client.net.addresses import Address
 from kvorum.client.net.credentials import read_connection_config
 from kvorum.client.sync_client import Client
-from kvorum.errors import BadRequest, KvorumError, NodeTooOld, NoNodeReachable, SettingsInvalid
-from kvorum.model.cluster.host_checks import advertised_host_error
+from kvorum.errors import (
+    BadRequest,
+    KvorumError,
+    NodeTooOld,
+    NoNodeReachable,
+    QuorumNotMet,
+    SettingsInvalid,
+)
+from kvorum.model.cluster.host_checks import advertised_host_error, is_loopback
 from kvorum.model.cluster.regions import HOME, region_from_text, region_name
 from kvorum.model.cluster.topology import (
     MAX_MEMBER_ID,
@@ -32,7 +44,14 @@ from kvorum.model.cluster.topology import (
 )
 from kvorum.model.placement.report import uneven_zones_warning
 from kvorum.retry import retry_transient
-from kvorum.server.disk.datadir import STORE_FOLDER, TOPOLOGY_FILE, cannot_use, has_data
+from kvorum.server.disk.datadir import (
+    STORE_FOLDER,
+    TOPOLOGY_FILE,
+    cannot_use,
+    engine_folder,
+    has_data,
+)
+from kvorum.server.disk.engine_registry import BUILT_IN
 from kvorum.server.disk.filesystem import DiskFolder
 from kvorum.server.net.listen import check_reachable
 from kvorum.storage.engine import StorageError
@@ -72,8 +91,12 @@ def joined_topology(
     join_options: JoinOptions,
     data: Path | None,
     secure: Path | None,
+    machine: str = "",
 ) -> Topology:
-    """Return the topology to start with, joining the cluster first if that is necessary."""
+    """Return the topology to start with, joining the cluster first if that is necessary.
+
+    ``machine`` is the name of the machine if this is one of the nodes of ``--cores``.
+    """
     saved = data / TOPOLOGY_FILE if data is not None else None
     if saved is not None and saved.exists():
         topology = read_topology(saved)
@@ -89,6 +112,8 @@ def joined_topology(
         )
     _check_addresses(join, listen)
     owner = _identity_of(data) if data is not None else None
+    if data is not None:
+        _check_directory(data, name, owner)
 
     def enter() -> tuple[bytes, str]:
         file = str(secure or "")
@@ -102,7 +127,7 @@ def joined_topology(
         with client:
             if owner is not None:
                 return _announce_address(name, listen, owner, client)
-            return _join_as_new_member(name, listen, join_options, client)
+            return _join_as_new_member(name, listen, join_options, machine, client)
 
     def report_wait(error: KvorumError) -> None:
         reason = "no response yet" if isinstance(error, NoNodeReachable) else str(error)
@@ -131,6 +156,25 @@ def _no_cluster_message(data: Path | None) -> str:
         "Alternatively, use --join HOST:PORT with the address of any node in the cluster, and "
         "give this node's own address with --listen HOST:PORT"
     )
+
+
+def _check_directory(data: Path, name: str, owner: Identity | None) -> None:
+    """Refuse a data directory that the node could not use after it has changed the topology."""
+    if owner is not None and owner.name != name:
+        raise SettingsInvalid(
+            f"{data} belongs to node {owner.name}, not {name}. Use --name {owner.name}, or give "
+            "each node a directory of its own"
+        )
+    if not os.access(data, os.W_OK):
+        raise SettingsInvalid(f"the data directory {data} is not writable for this user")
+    if owner is None and not has_data(data):
+        for engine in BUILT_IN:
+            folder = engine_folder(data, engine)
+            if folder.is_dir() and any(map(Path.is_file, folder.iterdir())):
+                raise SettingsInvalid(
+                    f"{folder} has a node's records, but {data / STORE_FOLDER} is empty. Mount "
+                    "or put back that folder, or join with an empty data directory"
+                )
 
 
 def _check_addresses(join: str, listen: str) -> None:
@@ -206,11 +250,41 @@ def _similar_region(region: str, known: Sequence[str]) -> str:
     return next(iter(get_close_matches(region, others, 1, TYPO_CUTOFF)), "")
 
 
+def _beside_neighbors(
+    topology: Topology, host: str, machine: str, options: JoinOptions
+) -> JoinOptions:
+    """Return the options of a new node, completed from the other nodes of its machine.
+
+    In another zone than its neighbors, the node would get replicas that they already have.
+    """
+    neighbors = [member for member in topology.staying if member.host == host]
+    if not machine:
+        region = region_from_text(options.region) if options.region else None
+        zones = [other.zone for other in neighbors if region in (None, other.region)]
+        inherits = zones and not options.zone and not is_loopback(host)
+        return options._replace(zone=zones[0]) if inherits else options
+    for neighbor in neighbors:
+        if number_of(neighbor.name, machine):
+            is_weighted = options.weight != DEFAULT_JOIN_OPTIONS.weight
+            weight = options.weight if is_weighted else neighbor.weight
+            return JoinOptions(
+                neighbor.zone, weight, options.region or region_name(neighbor.region)
+            )
+    options = _beside_neighbors(topology, host, "", options)
+    # Among nodes without zones, a zone of its own would get a replica of every partition. Nodes on
+    # a loopback address need one, because their host does not show that they belong together.
+    if not options.zone and (is_loopback(host) or any(other.zone for other in topology.staying)):
+        return options._replace(zone=machine)
+    return options
+
+
 def _join_as_new_member(
-    name: str, listen: str, join_options: JoinOptions, client: Client
+    name: str, listen: str, join_options: JoinOptions, machine: str, client: Client
 ) -> tuple[bytes, str]:
     """Join the cluster, and return the encoded topology and a message about the data transfer."""
     before = client.learn_topology()
+    host = read_address("--listen", listen).host
+    join_options = _beside_neighbors(before, host, machine, join_options)
     region = _region_to_join(before, join_options.region)
     known = [region_name(existing) for existing in before.regions]
     _check_reachable(name, listen, before)
@@ -256,6 +330,28 @@ def _identity_of(data: Path) -> Identity | None:
         raise cannot_use(data, error) from error
 
 
+def _check_stopped(name: str, listen: str, client: Client) -> None:
+    """Refuse to take the address of a member that is running, as a cloned machine would."""
+    member = client.topology.named(name)
+    if member is None or Address(member.host, member.port) == read_address("--listen", listen):
+        return
+    answers = answers_in(client.statuses())
+    if name in answers:
+        # This is not ``InUse``, after which a service manager would retry until the original node
+        # is restarted, and then succeed.
+        raise BadRequest(
+            f"{name} is already running at {member.address}, so this data directory is a copy. "
+            "To move the node, stop it there first. To add a node, use another --name and an "
+            "empty data directory"
+        )
+    for answer in answers.values():
+        if any(peer.name == name and peer.connected and not peer.silent for peer in answer.peers):
+            # The caller retries, because the connection to a node that has just died times out.
+            raise QuorumNotMet(
+                f"{answer.name} is still connected to {name} at {member.address}; stop {name} there"
+            )
+
+
 def _announce_address(name: str, listen: str, owner: Identity, client: Client) -> tuple[bytes, str]:
     """Announce this node's new address, and return the updated topology and a message."""
     topology = client.learn_topology()
@@ -271,6 +367,7 @@ def _announce_address(name: str, listen: str, owner: Identity, client: Client) -
             "directory away, and join again as a new node"
         )
     _check_reachable(name, listen, topology)
+    _check_stopped(name, listen, client)
     epoch = client.change_member(name, "set", address=listen)
     backoff = Backoff()
     while (topology := client.learn_topology()).epoch < epoch:

@@ -43,7 +43,7 @@ def check_no_port_conflicts(listeners: Iterable[Listener]) -> None:
     checked: list[Listener] = []
     for listener in listeners:
         for other in checked:
-            if other.address.port == listener.address.port and _hosts_overlap(
+            if other.address.port == listener.address.port and hosts_overlap(
                 other.address, listener.address
             ):
                 raise SettingsInvalid(
@@ -52,7 +52,8 @@ def check_no_port_conflicts(listeners: Iterable[Listener]) -> None:
         checked.append(listener)
 
 
-def _hosts_overlap(first: Address, second: Address) -> bool:
+def hosts_overlap(first: Address, second: Address) -> bool:
+    """Return whether two listeners on these hosts cannot have the same port."""
     hosts = {
         "127.0.0.1" if address.host == "localhost" else address.host for address in (first, second)
     }

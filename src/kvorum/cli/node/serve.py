@@ -1,4 +1,4 @@
-"""``kvorum serve``: run one node of a cluster in this process."""
+"""``kvorum serve``: run one node of a cluster in this process, or all nodes of a machine."""
 
 import os
 import shlex
@@ -14,7 +14,8 @@ from kvorum.cli.node.join import (
     joined_topology,
     warn_of_ignored_join_options,
 )
-from kvorum.cli.node.multi_core import commands_of, run_nodes
+from kvorum.cli.node.machine_plan import MachineOptions, is_machine
+from kvorum.cli.node.multi_core import COMMAND_VARIABLE, run_machine
 from kvorum.cli.node.port_checks import Listener, check_no_port_conflicts
 from kvorum.cli.node.settings import (
     VARIABLE_PREFIX,
@@ -43,7 +44,7 @@ from kvorum.server.signals import Signals
 if TYPE_CHECKING:
     from kvorum.http.server import HttpServer
 
-Name = Annotated[str, "--name NAME", "The name of this node in the cluster."]
+Name = Annotated[str, "--name NAME", "The name of this node or machine in the cluster."]
 DataDirectory = Annotated[
     Path | None,
     "--data DIR",
@@ -67,10 +68,11 @@ ListenAddress = Annotated[
     "With --join: the address at which other nodes and clients can reach this node.",
 ]
 CoreCount = Annotated[
-    int,
+    int | None,
     "--cores N",
     "Use N CPU cores by running N nodes on this machine, all in the same zone. They are named "
-    "NAME-1, NAME-2 and so on, and use consecutive ports.",
+    "NAME-1, NAME-2 and so on, and use consecutive ports. Missing nodes join the cluster. The "
+    "default is the nodes that the machine already has, or one node.",
     {"min": 1, "max": 256},
 ]
 HttpAddress = Annotated[
@@ -131,8 +133,11 @@ Founding = Annotated[
     "data to recover.",
     {"hidden": True},
 ]
+MachineName = Annotated[
+    str, "--machine NAME", "Run as one of the nodes of this machine.", {"hidden": True}
+]
 ParentDescriptor = Annotated[
-    int, "--parent-fd N", "Stop when this file descriptor reaches end of file.", {"hidden": True}
+    int, "--parent-fd N", "Stop when this file descriptor becomes readable.", {"hidden": True}
 ]
 ReadyDescriptor = Annotated[
     int,
@@ -148,7 +153,7 @@ def serve(
     join: JoinAddresses = None,
     listen: ListenAddress = None,
     join_options: JoinOptions = DEFAULT_JOIN_OPTIONS,
-    cores: CoreCount = 1,
+    cores: CoreCount = None,
     data: DataDirectory = None,
     engine: EngineName = None,
     config: SettingsFile = None,
@@ -165,8 +170,9 @@ def serve(
     founding: Founding = False,
     parent_fd: ParentDescriptor = -1,
     ready_fd: ReadyDescriptor = -1,
+    machine: MachineName = "",
 ) -> int:
-    """Run one node, or join it to a cluster, until SIGTERM or Ctrl-C stops it cleanly.
+    """Run a node or machine, or join it to a cluster, until SIGTERM or Ctrl-C stops it cleanly.
 
     The node listens on its address in the topology. A node that already has data does not need
     --topology, because it continues with the newest topology that it has stored. Each setting can
@@ -184,18 +190,19 @@ def serve(
         "log_json": log_json,
         "cut_file": cut_file,
     }
-    if cores > 1:
-        shared = _to_options(
-            topology=topology, join=join, **join_options._replace(zone="")._asdict(), **common
-        )
-        return run_nodes(commands_of(name, cores, join_options.zone, data, shared, addresses))
     secured = _secure_options(secure, certificate, key, audit)
     with Signals(has_parent=parent_fd >= 0) as signals, _explain_already_running(data):
-        services = _services(addresses)
         settings = read_config(config)
-        is_volatile = data is None or (engine or settings.engine) == VOLATILE
+        chosen_engine = engine or settings.engine
+        is_volatile = data is None or chosen_engine == VOLATILE
         origin = _cluster_options(topology, join, join_options) if is_volatile else []
-        command = _restart_command(origin, addresses, name=name, data=data, **common)
+        command = _restart_command(origin, addresses, name=name, cores=cores, data=data, **common)
+        listed = read_topology(topology) if topology is not None else None
+        whole = MachineOptions(name, cores, data, topology, listed, join, chosen_engine, addresses)
+        if not machine and is_machine(whole):
+            shared = _to_options(machine=name, **join_options._asdict(), **common)
+            return run_machine(whole, shared, command, log_json)
+        services = _services(addresses)
         options = NodeOptions(
             name,
             data,
@@ -205,22 +212,38 @@ def serve(
             allow_insecure_network,
             secured,
             log_json,
-            command,
+            os.environ.get(COMMAND_VARIABLE, command) if machine else command,
             founding,
             cut_file,
             parent_fd,
             lambda: report_ready(ready_fd),
             extensions=[add_native_port],
+            machine=machine,
         )
-        document = read_topology(topology) if topology is not None else None
-        if document is None or (join and all(member.name != name for member in document.members)):
-            if "--listen" in addresses:
-                check_machine(options, addresses["--listen"])
-            document = joined_topology(name, join, listen, join_options, data, secure)
-        warn_of_ignored_join_options(document, name, join_options)
+        document = _starting_topology(options, listed, join, listen, join_options)
         _check_ports(document, name, services)
         return run_node(options, document, signals)
     return 0  # A signal stopped the node during startup.
+
+
+def _starting_topology(
+    options: NodeOptions,
+    topology: Topology | None,
+    join: str | None,
+    listen: str | None,
+    join_options: JoinOptions,
+) -> Topology:
+    """Return the topology from ``--topology`` or the data directory, or else join the cluster."""
+    name = options.name
+    if topology is None or (join and topology.named(name) is None):
+        if listen is not None:
+            check_machine(options, read_address("--listen", listen))
+        secure = options.secure.file if options.secure is not None else None
+        topology = joined_topology(
+            name, join, listen, join_options, options.data, secure, options.machine
+        )
+    warn_of_ignored_join_options(topology, name, join_options)
+    return topology
 
 
 def _secure_options(

@@ -187,6 +187,36 @@ def check_engine_options(data: Path | None, engine: str) -> None:
         find_engine(engine)
 
 
+def check_data_options(data: Path | None, engine: str) -> None:
+    """Raise what ``open_data`` would for a wrong engine or a directory that is in use.
+
+    This reads only, so a node can call it before it changes the cluster's topology.
+    """
+    check_engine_options(data, engine)
+    if data is None:
+        return
+    try:
+        if not has_data(data):
+            return
+        if engine == VOLATILE:
+            raise _ignored_data_error(data)
+        check_unlocked(data)
+        with (
+            contextlib.suppress(DirectoryDamaged),  # The node may be able to repair it.
+            contextlib.closing(DiskFolder(str(data / STORE_FOLDER))) as folder,
+        ):
+            _choose_engine(data, folder, engine, "")
+    except (StorageError, OSError) as error:
+        raise cannot_use(data, error) from error
+
+
+def _ignored_data_error(data: Path) -> SettingsInvalid:
+    return SettingsInvalid(
+        f"{data} contains a node's data, which --engine memory would neither read nor "
+        "update. Omit --engine to use this data, or omit --data to run in memory"
+    )
+
+
 def open_data(
     topology: Topology,
     member: Member,
@@ -203,10 +233,7 @@ def open_data(
     name = engine_name or config.engine
     if name == VOLATILE:
         if data is not None and has_data(data):
-            raise SettingsInvalid(
-                f"{data} contains a node's data, which --engine memory would neither read nor "
-                "update. Omit --engine to use this data, or omit --data to run in memory"
-            )
+            raise _ignored_data_error(data)
         memory = MemoryEngine()
         return OpenedData(_open(topology, member, None, memory, config), memory)
     check_engine_options(data, name)  # Validate the choice of engine before any files are created.
@@ -394,4 +421,9 @@ def _open(
 def cannot_use(data: Path, error: Exception) -> KvorumError:
     """Return ``NotNow`` if ``error`` is transient, and otherwise ``SettingsInvalid``."""
     text = f"the data directory {data} cannot be used: {error}"
+    if isinstance(error, PermissionError):
+        text += (
+            ". Run the command as the node's user. If another user, such as root, has run a node "
+            "in the directory, give the files back with `chown -R`"
+        )
     return NotNow(text) if is_transient_at_start(error) else SettingsInvalid(text)

@@ -6,6 +6,7 @@ import pytest
 
 from kvorum.cli.node.join import (
     JoinOptions,
+    _beside_neighbors,
     _region_to_join,
     _similar_region,
     joined_topology,
@@ -15,6 +16,7 @@ from kvorum.config import NodeConfig
 from kvorum.errors import BadRequest, SettingsInvalid
 from kvorum.model.cluster.topology import encode_topology
 from kvorum.server.disk.datadir import TOPOLOGY_FILE, open_data
+from tests.support.machine_topologies import machines_topology
 from tests.support.members import some_topology
 
 
@@ -83,3 +85,15 @@ def test_serve_warns_when_it_ignores_the_zone_of_an_existing_member(
     assert capsys.readouterr().err == ""
     warn_of_ignored_join_options(topology, "a", JoinOptions(zone="north", weight=2))
     assert "kvorum set-node a --zone north --weight 2" in capsys.readouterr().err
+
+
+def test_new_node_joins_the_zone_of_the_other_nodes_on_its_machine() -> None:
+    def zone(host: str, machine: str, typed: str = "", zones: bool = True) -> str:
+        topology = machines_topology(3, 2, ("north", "south", "west") if zones else ("",))
+        return _beside_neighbors(topology, host, machine, JoinOptions(zone=typed)).zone
+
+    assert zone("10.0.0.3", "m3") == zone("10.0.0.3", "m3", "north") == "west"
+    assert zone("10.0.0.3", "") == zone("10.0.0.3", "other") == "west"
+    assert zone("10.0.0.3", "", "north") == zone("10.0.0.4", "m4", "north") == "north"
+    assert zone("10.0.0.4", "m4") == "m4"
+    assert zone("10.0.0.4", "") == zone("10.0.0.4", "m4", zones=False) == ""

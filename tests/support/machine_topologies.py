@@ -1,0 +1,22 @@
+"""Builds topologies whose machines run several nodes."""
+
+from collections.abc import Sequence
+
+from kvorum.model.cluster.topology import Member, Topology, make_topology
+from tests.support.members import ENTROPY
+
+
+def machines_topology(machines: int, cores: int, zones: Sequence[str] = ()) -> Topology:
+    """Return a topology of m1-1, m1-2 and so on. By default, each machine is a zone."""
+    members = tuple(
+        Member(
+            machine * cores + core + 1,
+            f"m{machine + 1}-{core + 1}",
+            f"10.0.0.{machine + 1}",
+            7401 + core,
+            zones[machine % len(zones)] if zones else f"m{machine + 1}",
+        )
+        for machine in range(machines)
+        for core in range(cores)
+    )
+    return make_topology(members, 3, 16, ENTROPY)
