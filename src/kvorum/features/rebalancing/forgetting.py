@@ -194,8 +194,8 @@ class Forgetting:
             for node in topology.members
         ]
         FORGET_AFTER_S.note()
-        for node in group:
-            core.env.report("forgetting_member", member=node.id)
+        for forgotten in group:
+            core.env.report("forgetting_member", member=forgotten.id)
         self._controller.paxos.propose(
             successor_of(topology, core.me, members, absent=self._controller.find_dead())
         )

@@ -402,7 +402,7 @@ def spread_voters(topology: Topology, responding: Collection[int]) -> tuple[int,
         return voters
     machine_of, zone_of = failure_domains(members), zones_by_member(members)
 
-    def spread(some: Sequence[int]) -> tuple[int, int]:
+    def spread(some: tuple[int, ...]) -> tuple[int, int]:
         return len({zone_of[one] for one in some}), len({machine_of[one] for one in some})
 
     for member in topology.staying:
@@ -410,7 +410,8 @@ def spread_voters(topology: Topology, responding: Collection[int]) -> tuple[int,
         if has_disk and member.region in regions and member.id in responding:
             # Replace the highest id first, because the voter with the lowest id is the planner.
             swaps = [(*_without(voters, (old,)), member.id) for old in reversed(voters)]
-            voters = tuple(sorted(max([voters, *swaps], key=spread)))
+            best = max([voters, *swaps], key=spread)
+            voters = tuple(sorted(best))
     return voters
 
 
