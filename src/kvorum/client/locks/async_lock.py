@@ -78,6 +78,8 @@ class AsyncLock:
         # Gives this object to one thread or task, from the start of ``acquire`` to ``release``.
         # Otherwise a holder that has lost the lock would see and release its successor's lease.
         self._turn = threading.Lock()
+        # The callers that wait for ``_turn``, by process id, because a fork does not copy threads.
+        self._waiting: dict[int, list[object]] = {}
         # The process id, and the thread or task.
         self._turn_owner: tuple[int, object] | None = None
         # Exists from ``acquire`` to ``release``, and warns if this object is collected meanwhile.
@@ -153,12 +155,8 @@ class AsyncLock:
     async def _acquire(self, timeout_us: int | None) -> bool:
         runtime = self._runtime
         deadline = None if timeout_us is None else runtime.now() + timeout_us
-        while not self._turn.acquire(blocking=False):
-            if deadline is None:
-                self._refuse_deadlock()
-            elif runtime.now() >= deadline:
-                return False
-            await runtime.sleep(TURN_POLL_US)
+        if not await self._take_turn(deadline):
+            return False
         is_acquired = False
         try:
             self._turn_owner = (os.getpid(), AsyncRenewal.caller())
@@ -175,9 +173,30 @@ class AsyncLock:
                 self._end_turn()
         return is_acquired
 
+    async def _take_turn(self, deadline: int | None) -> bool:
+        """Wait for the threads or tasks that have asked for this object earlier."""
+        waiting = self._waiting.setdefault(os.getpid(), [])
+        ticket = object()
+        waiting.append(ticket)
+        try:
+            while waiting[0] is not ticket or not self._turn.acquire(blocking=False):
+                if deadline is None:
+                    self._refuse_deadlock()
+                elif self._runtime.now() >= deadline:
+                    return False
+                await self._runtime.sleep(TURN_POLL_US)
+            return True
+        finally:
+            waiting.remove(ticket)
+
     def _new_lease(self) -> AsyncLease:
         return AsyncLease(
-            self._runtime, self._table, self.name, self._ttl_us, on_lost=self._on_lost
+            self._runtime,
+            self._table,
+            self.name,
+            self._ttl_us,
+            on_lost=self._on_lost,
+            has_queue=True,
         )
 
     def _end_turn(self) -> None:

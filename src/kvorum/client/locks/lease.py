@@ -14,7 +14,7 @@ from kvorum.client.arguments import BYTES, PutOptions, absent_context
 from kvorum.client.locks.lease_record import LeaseRecord
 from kvorum.client.locks.renewal import Renewal
 from kvorum.client.ops import control_requests, requests
-from kvorum.client.results import Found, Stored
+from kvorum.client.results import Found, Stored, live_versions
 from kvorum.durations import LOCK_EXPIRY_MARGIN
 from kvorum.errors import (
     TRANSIENT_ERRORS,
@@ -27,6 +27,7 @@ from kvorum.errors import (
 )
 from kvorum.model.quorum import Resolution
 from kvorum.model.table_options import LONGEST_TTL_SECONDS, TableOptions
+from kvorum.wire.client_frames import ABSOLUTE_EXPIRY
 
 if TYPE_CHECKING:
     from kvorum.client.runtime.interface import Runtime
@@ -39,6 +40,11 @@ CLOCK_MARGIN_DIVISOR: Final = 10  # The holder does not rely on the last tenth o
 LEASE_PAUSE_MAX_US: Final = 200_000
 # Expiry does not wake a long poll at once, so a waiting process also reads the key this often.
 LONGEST_WAIT_US: Final = 1_000_000
+# Shorter waits are not queued, because a handover is slower than a holder that acquires again.
+QUEUE_AFTER_US: Final = 500_000
+QUEUE_PAUSE_US: Final = 10_000  # The first pause after a conflicting write of the queue.
+WAITERS_MAX: Final = 100
+HANDOVER_US: Final = 2 * LONGEST_WAIT_US  # How long the lease is reserved for the first waiter.
 RELEASE_TIMEOUT_US: Final = 3_000_000  # Kept short, so that an outage does not delay a shutdown.
 # A context becomes invalid if the table is dropped and another process creates it again.
 TABLE_DROPPED: Final = (UnknownTable, BadContext)
@@ -46,6 +52,10 @@ TABLE_DROPPED: Final = (UnknownTable, BadContext)
 ACQUIRE_RETRIES_ON: Final = (*TRANSIENT_ERRORS, *TABLE_DROPPED)
 
 logger: Final = logging.getLogger("kvorum.locks")
+
+
+def _record_in(found: Found[bytes]) -> LeaseRecord | None:
+    return LeaseRecord.decode(found.data[0]) if found else None
 
 
 class Lease:
@@ -64,7 +74,9 @@ class Lease:
         sort_key: str = "",
         description: str = "",
         on_lost: Callable[[], object] | None = None,
+        has_queue: bool = False,
     ) -> None:
+        """``has_queue`` is only for leases without a payload."""
         self.table = table
         self.key = key
         self.payload = b""  # After ``acquire``, the payload that the previous holder has left.
@@ -79,6 +91,9 @@ class Lease:
         self._holder = runtime.draw_id().hex()
         self._process = os.getpid()
         self._renewal = Renewal(runtime)
+        self._has_queue = has_queue
+        self._waiters: tuple[str, ...] = ()  # The other waiters in the record with ``_context``.
+        self._write_count = 0
         self._context = b""
         self._valid_until = 0
         self._is_released = False
@@ -123,10 +138,11 @@ class Lease:
     def _acquire_with_retries(self, timeout_us: int | None) -> bool:
         runtime = self._runtime
         deadline = None if timeout_us is None else runtime.now() + timeout_us
+        queue_at = runtime.now() + QUEUE_AFTER_US
         backoff = Backoff(longest_us=LEASE_PAUSE_MAX_US, random_below=runtime.random_below)
         while True:
             try:
-                return self._acquire(deadline)
+                return self._acquire(deadline, queue_at)
             except ACQUIRE_RETRIES_ON as error:
                 left = None if deadline is None else deadline - runtime.now()
                 if left is not None and left <= 0:
@@ -135,7 +151,7 @@ class Lease:
                     logger.warning("cannot acquire the lock %r, retrying: %s", self.key, error)
                 runtime.idle(backoff.next_pause_us(error, at_most_us=left))
 
-    def _acquire(self, deadline: int | None) -> bool:
+    def _acquire(self, deadline: int | None, queue_at: int) -> bool:
         runtime = self._runtime
         table = TableCalls(runtime, self.table, BYTES)
         try:
@@ -149,10 +165,12 @@ class Lease:
                 f"the table {self.table!r} cannot hold locks, because it is not atomic; use a "
                 'table that was created with resolution="atomic"'
             )
+        backoff = Backoff(QUEUE_PAUSE_US, LEASE_PAUSE_MAX_US, runtime.random_below)
         while True:
             payload = self._payload_if_free(found)
             if payload is not None:
                 self._context = found.context if found else absent_context(None)
+                self._waiters = self._other_waiters(found)
                 self._may_be_stored = True
                 try:
                     stored = self._renewal.shielded(partial(self._put, payload, runtime.timeout_us))
@@ -166,11 +184,53 @@ class Lease:
                 self._renewal.start(self._renew, self._time_to_renewal())
                 return True
             wait = LONGEST_WAIT_US if deadline is None else deadline - runtime.now()
+            until_queued = queue_at - runtime.now()
+            try:
+                if self._has_queue and until_queued <= 0 and self._queue(found, wait > 0):
+                    found = table.get(self.key, sort_key=self._sort_key)
+                    continue
+            except Conflict:
+                # Pause, so that many waiters cannot keep the holder from renewing its lease.
+                runtime.sleep(backoff.next_pause_us())
+                found = table.get(self.key, sort_key=self._sort_key)
+                continue
+            except TRANSIENT_ERRORS:
+                if wait > 0:
+                    raise
+                # The place in the queue remains, and delays the next holder by ``HANDOVER_US``.
             if wait <= 0:
                 return False
+            if self._has_queue and until_queued > 0:
+                wait = min(wait, until_queued)
             found = table.wait(
                 self.key, found, min(wait, LONGEST_WAIT_US) / 1_000_000, sort_key=self._sort_key
             )
+
+    def _queue(self, found: Found[bytes], is_waiting: bool) -> bool:
+        """Join or leave the queue in another holder's record. Return whether that needed a write.
+
+        Raises ``Conflict`` if the record has changed since it was found.
+        """
+        record = _record_in(found)
+        if record is None or is_waiting == (self._holder in record.waiters):
+            return False
+        waiters = self._other_waiters(found)
+        if is_waiting:
+            if not record.renewal or len(waiters) >= WAITERS_MAX:
+                return False
+            waiters = (*waiters, self._holder)
+            self._may_be_stored = True
+        # The record keeps its expiry, so that waiters do not prolong the lease of a dead holder.
+        options = PutOptions(retry=True, ttl=ABSOLUTE_EXPIRY + live_versions(found)[0].expiry)
+        value = record._replace(waiters=waiters).encode()
+        put = requests.make_put(self.table, self.key, value, found.context, self._sort_key, options)
+        put.timeout = min(RELEASE_TIMEOUT_US, self._runtime.timeout_us)
+        self._runtime.run(put)
+        return True
+
+    def _other_waiters(self, found: Found[bytes]) -> tuple[str, ...]:
+        record = _record_in(found)
+        return tuple(each for each in record.waiters if each != self._holder) if record else ()
 
     def _payload_if_free(self, found: Found[bytes]) -> bytes | None:
         """Return the payload to take over, or None if another process holds the lease."""
@@ -183,8 +243,9 @@ class Lease:
         if record.holder in ("", self._holder):
             return record.payload
         self.other_holder = record.description
+        version = (record.holder, record.renewal or found.context)
         unchanged_us = self._runtime.observed_leases.unchanged_for_us(
-            self.table, self.key, (record.holder, found.context), self._runtime.now()
+            self.table, self.key, version, self._runtime.now()
         )
         return record.payload if unchanged_us >= record.ttl_us else None
 
@@ -226,7 +287,11 @@ class Lease:
         raise self._lost_error() from last_error
 
     def _put(self, payload: bytes, timeout_us: int) -> Stored[bytes]:
-        record = LeaseRecord(self._holder, self._description, self._ttl_us, payload)
+        self._write_count += 1
+        renewal = self._write_count if self._has_queue else 0
+        record = LeaseRecord(
+            self._holder, self._description, self._ttl_us, payload, renewal, self._waiters
+        )
         expiry_us = min(self._ttl_us + LOCK_EXPIRY_MARGIN.us, LONGEST_TTL_SECONDS * 1_000_000)
         options = PutOptions(retry=True, ttl=0 if payload else expiry_us)
         put = requests.make_put(
@@ -241,12 +306,16 @@ class Lease:
         return stored
 
     def _adopt(self, found: Found[bytes]) -> bool:
-        """Continue from a write of this holder whose response was lost, if ``found`` is one."""
-        record = LeaseRecord.decode(found.data[0]) if found else None
+        """Continue from ``found`` if it names this holder.
+
+        A waiter has then changed the queue, or the response to a write of this holder was lost.
+        """
+        record = _record_in(found)
         if record is None or record.holder != self._holder:
             return False
         self._context = found.context
         self.payload = record.payload
+        self._waiters = self._other_waiters(found)
         return True
 
     def _time_to_renewal(self) -> int:
@@ -299,12 +368,18 @@ class Lease:
             raise
 
     def _abandon(self) -> None:
-        """Free the lease after an interrupted write, whose outcome only a read can reveal."""
-        get = requests.make_get(self.table, self.key, b"", None, None)
+        """Free the lease or leave its queue after an interruption. Only a read can tell which."""
+        get = requests.make_get(self.table, self.key, self._sort_key, None, None)
         get.timeout = min(RELEASE_TIMEOUT_US, self._runtime.timeout_us)
         try:
-            if self._adopt(self._runtime.run(get)):
-                self._clear()
+            found = self._runtime.run(get)
+            while not self._adopt(found):
+                try:
+                    self._queue(found, False)
+                    return
+                except Conflict as conflict:
+                    found = conflict.found
+            self._clear()
         except KvorumError as error:
             self._warn_not_released(error)
 
@@ -322,6 +397,14 @@ class Lease:
                 value = LeaseRecord("", "", 0, self.payload).encode()
                 request = requests.make_put(
                     self.table, self.key, value, self._context, self._sort_key, options
+                )
+            elif self._waiters:
+                first, others = self._waiters[0], self._waiters[1:]
+                value = LeaseRecord(first, "", HANDOVER_US, b"", 0, others).encode()
+                # If the waiter is gone, another one takes over before the queue expires.
+                expiring = PutOptions(retry=True, ttl=HANDOVER_US + 2 * LONGEST_WAIT_US)
+                request = requests.make_put(
+                    self.table, self.key, value, self._context, self._sort_key, expiring
                 )
             else:
                 request = requests.make_delete(

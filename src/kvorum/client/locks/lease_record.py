@@ -11,9 +11,21 @@ class LeaseRecord(NamedTuple):
     description: str  # Describes the holder to people, for example by host name and process id.
     ttl_us: int
     payload: bytes
+    # Counts the holder's writes, which tells them from those of waiters. It is 0 if the holder
+    # keeps no queue of waiters.
+    renewal: int = 0
+    waiters: tuple[str, ...] = ()  # The ids of the acquisitions to hand the lease to, in order.
 
     def encode(self) -> bytes:
-        header = {"holder": self.holder, "description": self.description, "ttl_us": self.ttl_us}
+        header: dict[str, object] = {
+            "holder": self.holder,
+            "description": self.description,
+            "ttl_us": self.ttl_us,
+        }
+        if self.renewal:
+            header["n"] = self.renewal
+        if self.waiters:
+            header["waiters"] = self.waiters
         return json.dumps(header, separators=(",", ":")).encode() + b"\n" + self.payload
 
     @classmethod
@@ -23,7 +35,12 @@ class LeaseRecord(NamedTuple):
         try:
             header = json.loads(line)
             return cls(
-                str(header["holder"]), str(header["description"]), int(header["ttl_us"]), payload
+                str(header["holder"]),
+                str(header["description"]),
+                int(header["ttl_us"]),
+                payload,
+                int(header.get("n", 0)),
+                tuple(map(str, header.get("waiters", ()))),
             )
         except (ValueError, TypeError, KeyError):
             return None

@@ -78,6 +78,8 @@ class Lock:
         # Gives this object to one thread or task, from the start of ``acquire`` to ``release``.
         # Otherwise a holder that has lost the lock would see and release its successor's lease.
         self._turn = threading.Lock()
+        # The callers that wait for ``_turn``, by process id, because a fork does not copy threads.
+        self._waiting: dict[int, list[object]] = {}
         # The process id, and the thread or task.
         self._turn_owner: tuple[int, object] | None = None
         # Exists from ``acquire`` to ``release``, and warns if this object is collected meanwhile.
@@ -151,12 +153,8 @@ class Lock:
     def _acquire(self, timeout_us: int | None) -> bool:
         runtime = self._runtime
         deadline = None if timeout_us is None else runtime.now() + timeout_us
-        while not self._turn.acquire(blocking=False):
-            if deadline is None:
-                self._refuse_deadlock()
-            elif runtime.now() >= deadline:
-                return False
-            runtime.sleep(TURN_POLL_US)
+        if not self._take_turn(deadline):
+            return False
         is_acquired = False
         try:
             self._turn_owner = (os.getpid(), Renewal.caller())
@@ -171,8 +169,31 @@ class Lock:
                 self._end_turn()
         return is_acquired
 
+    def _take_turn(self, deadline: int | None) -> bool:
+        """Wait for the threads or tasks that have asked for this object earlier."""
+        waiting = self._waiting.setdefault(os.getpid(), [])
+        ticket = object()
+        waiting.append(ticket)
+        try:
+            while waiting[0] is not ticket or not self._turn.acquire(blocking=False):
+                if deadline is None:
+                    self._refuse_deadlock()
+                elif self._runtime.now() >= deadline:
+                    return False
+                self._runtime.sleep(TURN_POLL_US)
+            return True
+        finally:
+            waiting.remove(ticket)
+
     def _new_lease(self) -> Lease:
-        return Lease(self._runtime, self._table, self.name, self._ttl_us, on_lost=self._on_lost)
+        return Lease(
+            self._runtime,
+            self._table,
+            self.name,
+            self._ttl_us,
+            on_lost=self._on_lost,
+            has_queue=True,
+        )
 
     def _end_turn(self) -> None:
         self._turn_owner = None

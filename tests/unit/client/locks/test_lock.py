@@ -11,6 +11,7 @@ import pytest
 
 import kvorum
 from kvorum.client.locks.lease import Lease
+from kvorum.client.locks.lease_record import LeaseRecord
 from kvorum.client.runtime.base import BaseRuntime
 from kvorum.model.tables import LEASES, LOCKS
 from kvorum.testing import Cluster
@@ -62,6 +63,89 @@ def test_threads_take_turns_with_increasing_tokens(cluster, client):
         thread.join()
     assert events == sorted(events)
     assert len(set(events)) == 4
+
+
+async def contend(new_lock, workers, waiters, job_seconds=0.3):
+    """Return how many turns looping workers take while each of some waiters waits for one."""
+    turns, is_over = 0, False
+
+    async def work(client):
+        nonlocal turns
+        while not is_over:
+            async with new_lock(client):
+                turns += 1
+                await client.runtime.sleep(round(job_seconds * SECOND))
+
+    async def wait(client):
+        await client.runtime.sleep(SECOND)
+        before, lock = turns, new_lock(client)
+        assert await lock.acquire(timeout=20)
+        waited = turns - before
+        await lock.release()
+        return waited
+
+    async with kvorum.aconnect() as one, kvorum.aconnect() as other:
+        tasks = [asyncio.create_task(work(one)) for _ in range(workers)]
+        try:
+            return await asyncio.gather(*[wait(other) for _ in range(waiters)])
+        finally:
+            is_over = True
+            await asyncio.gather(*tasks)
+
+
+@pytest.mark.parametrize(
+    ("workers", "waiters", "job_seconds", "turns_max"),
+    [(1, 1, 0.3, 3), (3, 3, 0.3, 5), (1, 1, 0.02, 50)],
+)
+def test_waiters_get_their_turns_beside_looping_holders(
+    cluster, workers, waiters, job_seconds, turns_max
+):
+    waits = asyncio.run(contend(lambda client: client.lock("job"), workers, waiters, job_seconds))
+    assert max(waits) <= turns_max
+
+
+def test_task_gets_its_turn_beside_a_looping_task_with_the_same_lock_object(cluster):
+    shared = {}
+    waits = asyncio.run(contend(lambda client: shared.setdefault(0, client.lock("job")), 1, 1))
+    assert max(waits) <= 1
+
+
+def test_waiter_that_gives_up_leaves_the_queue(cluster, client):
+    async def give_up():
+        async with kvorum.aconnect() as other:
+            waiter = asyncio.create_task(other.lock("job").acquire())
+            assert not await other.lock("job").acquire(timeout=2)
+            assert len(stored_lease(client).waiters) == 1
+            waiter.cancel()
+            await asyncio.gather(waiter, return_exceptions=True)
+
+    with client.lock("job"):
+        expires_at = client.table(LOCKS).get("job").expires_at
+        asyncio.run(give_up())
+        assert client.table(LOCKS).get("job").expires_at == expires_at
+    assert not client.lock("job").locked()
+
+
+def stored_lease(client):
+    return LeaseRecord.decode(client.table(LOCKS).get("job").value)
+
+
+def test_dead_waiter_delays_the_next_holder_only_briefly(cluster, client):
+    with client.lock("job"):
+        found = client.table(LOCKS).get("job")
+        queued = stored_lease(client)._replace(waiters=("dead",))
+        client.table(LOCKS).put("job", queued.encode(), context=found.context)
+    assert not client.lock("job").acquire(blocking=False)
+    with client.lock("job", timeout_seconds=4):
+        assert not stored_lease(client).waiters
+
+
+def test_joining_the_queue_does_not_delay_the_takeover_from_a_dead_holder(cluster, client):
+    client.create_table(LOCKS, resolution="atomic")
+    client.table(LOCKS).put("job", LeaseRecord("dead", "", 3 * SECOND, b"", 1).encode())
+    began = cluster.now
+    with client.lock("job"):
+        assert 3 * SECOND <= cluster.now - began < 3.9 * SECOND
 
 
 def test_holder_is_told_before_its_time_to_live_ends_in_an_outage(cluster, client):
