@@ -5,6 +5,9 @@ generates the blocking version in ``worker.py`` from this file.
 
 The lease only keeps a second worker from doing the same work. Correctness does not depend on its
 timing, because every batch is opened with a conditional put, which fails for a former holder.
+
+Two workers could take the lease from each other forever if one change outlasts it. A worker that
+has handled a slow change and lost the lease therefore asks for a longer one until that key is done.
 """
 
 from __future__ import annotations
@@ -45,6 +48,10 @@ if TYPE_CHECKING:
 
 BATCH_KEYS: Final = 256
 LEASE_US: Final = 30_000_000
+# For a slow change, the lease is this many times as long as the change took. It grows by at most
+# the second factor in one step, because the worker's machine may only have been suspended.
+SLOW_CHANGE_LEASE_FACTOR: Final = 3
+LEASE_GROWTH_MAX: Final = 4
 # Limits on the keys in the lease. They include keys whose reads or receipts keep failing.
 OPEN_KEYS_MAX: Final = 2 * CANDIDATES_MAX
 OPEN_BYTES_MAX: Final = 256 << 10
@@ -102,6 +109,10 @@ class AsyncWorker(Generic[V]):
         self._unchanged_since = 0  # When another worker's lease was first seen with ``_context``.
         self._renewed_at = 0  # When the last successful put of the lease was begun.
         self._receipt_deadline = 0
+        self._stored_duration = lease_us
+        # The key of a slow change that may have to be delivered again, and the lease that it needs.
+        self.slow_key: RecordKey | None = None
+        self._slow_lease_us = 0
         self._stored_keys = 0  # The number of keys in the stored lease.
         self._index = 0
         self._skip_before = 0
@@ -199,6 +210,14 @@ class AsyncWorker(Generic[V]):
                 digest = state_digest(change.found._versions)
                 self._confirmed[change.record_key] = digest, change.index
 
+    def note_duration(self, change: LatestChange[V], duration_us: int) -> None:
+        """Note how long the handling of a change took without a renewal of the lease."""
+        if duration_us > self._lease_us // 2:
+            self.slow_key = change.record_key
+            self._slow_lease_us = min(
+                SLOW_CHANGE_LEASE_FACTOR * duration_us, LEASE_GROWTH_MAX * self._stored_duration
+            )
+
     async def confirm(self, changes: Iterable[LatestChange[V]] = ()) -> bool:
         """Write the receipts of handled changes. Return False if the lease has been lost.
 
@@ -281,6 +300,8 @@ class AsyncWorker(Generic[V]):
                 "consumer has built from the table. Then start the consumer once with anew=True "
                 "(--anew) to receive all keys again"
             )
+        if self.slow_key not in lease.open_keys:
+            self.slow_key = None
         now = self.runtime.now()
         if found.context != self._context:
             self._context, self._unchanged_since = found.context, now
@@ -301,9 +322,9 @@ class AsyncWorker(Generic[V]):
         """Store the open keys and the index. Return False if another worker has taken the lease."""
         began_at, wall = self.runtime.lease_now(), self._wall()
         keys = [*self._unconfirmed, *self._confirmed]
-        lease = Lease(
-            holder, wall + self._lease_us, self._lease_us, self._index, keys, self._skip_before
-        )
+        is_slow = self.slow_key in self._unconfirmed
+        duration = self._slow_lease_us if is_slow else self._lease_us
+        lease = Lease(holder, wall + duration, duration, self._index, keys, self._skip_before)
         while True:
             try:
                 put = requests.make_lease_put(self._opened, lease, self._context)
@@ -324,7 +345,9 @@ class AsyncWorker(Generic[V]):
                 # An earlier put of this worker, whose outcome was unknown, has been applied.
                 self._context = conflict.found.context
         self._renewed_at, self._receipt_deadline = began_at, wall + RECEIPT_WINDOW_US
-        self._stored_keys = len(keys)
+        self._stored_keys, self._stored_duration = len(keys), duration
+        if not is_slow:
+            self.slow_key = None
         return True
 
     def _give_up_lease(self) -> None:

@@ -13,7 +13,7 @@ from kvorum.client.arguments import V
 from kvorum.client.feed_lifecycle import Lifecycle
 from kvorum.client.follow.results import LatestChange
 from kvorum.client.follow.worker import RETRYABLE, Worker, logger
-from kvorum.errors import KvorumError
+from kvorum.errors import KvorumError, LockLost
 from kvorum.overrides import override
 
 
@@ -37,6 +37,7 @@ class BatchReader(Generic[V]):
         self._process = os.getpid()
         self._batch: deque[LatestChange[V]] = deque()
         self._delivered: list[LatestChange[V]] = []  # The change that is being handled, if any.
+        self._delivered_at = 0
 
     @property
     def is_closed(self) -> bool:
@@ -58,6 +59,8 @@ class BatchReader(Generic[V]):
 
     def acknowledge(self) -> None:
         """Count the last delivered change as handled."""
+        for change in self._delivered:
+            self.worker.note_duration(change, self.runtime.lease_now() - self._delivered_at)
         self.worker.mark_handled(self._delivered)
         self._delivered = []
 
@@ -77,10 +80,29 @@ class BatchReader(Generic[V]):
             self._batch.clear()
         if not self._batch:
             self._batch.extend(worker.take(wait=self._timeout))
-        if self.is_closed or not self._batch:
+        if self.is_closed:
             return None
-        self._delivered = [self._batch.popleft()]
+        if not self._batch:
+            self._check_not_stuck()
+            return None
+        self._delivered, self._delivered_at = [self._batch.popleft()], self.runtime.lease_now()
         return self._delivered[0]
+
+    def _check_not_stuck(self) -> None:
+        """Raise ``LockLost`` at the timeout if the successor is still repeating a slow change.
+
+        Only this worker knows that the change needs a longer lease, so short runs would repeat it
+        forever.
+        """
+        worker = self.worker
+        if worker.slow_key is not None and not worker.is_active:
+            key = worker.slow_key[0].decode("utf-8", "backslashreplace")
+            raise LockLost(
+                f"another worker has taken over consumer {worker.name!r} of table "
+                f"{worker.table!r}, because handling the key {key!r} took longer than the lease. "
+                "That worker repeats the change, and may fail in the same way. Increase "
+                "lease_seconds"
+            )
 
     def save_or_warn(self) -> None:
         """Release the lease. A failure is only logged, because it only repeats changes."""

@@ -324,3 +324,50 @@ def test_asyncio_consumer_receives_a_write_while_it_waits(client: Client) -> Non
             return change.key, change.value
 
     assert asyncio.run(main()) == ("a", "1")
+
+
+async def work_slowly(delivered: list[str], slow_seconds: int, timeout_seconds: int) -> None:
+    """Run a worker with a lease of 2 seconds, for which the third key is slow."""
+    async with kvorum.aconnect() as client:
+        table = client.table("items", values=TEXT)
+        async with table.follow(
+            "copy", lease_seconds=2, timeout_seconds=timeout_seconds
+        ) as changes:
+            async for change in changes:
+                delivered.append(change.key)
+                assert len(delivered) < 40, "the workers repeat the same changes"
+                if change.key in delivered[2:3]:
+                    await client.runtime.sleep(slow_seconds * 1_000_000)
+
+
+def run_two_workers(client: Client, *arguments: Any) -> list[Any]:
+    async def run() -> list[Any]:
+        first = asyncio.create_task(work_slowly(*arguments))
+        return await asyncio.gather(first, work_slowly(*arguments), return_exceptions=True)
+
+    client.table("items", values=TEXT).set_many(dict.fromkeys("abcdef", "1"))
+    return asyncio.run(run())
+
+
+@pytest.mark.long
+def test_two_workers_get_past_a_change_that_outlasts_their_lease(client: Client) -> None:
+    delivered: list[str] = []
+    assert run_two_workers(client, delivered, 5, 10) == [None, None]
+    assert set(delivered) == set("abcdef")
+    assert drain(client.table("items")) == {}
+
+
+def test_worker_that_times_out_during_the_repetition_of_its_slow_change_raises(
+    cluster: Cluster, client: Client
+) -> None:
+    table = client.table("items", values=TEXT)
+    table.set_many({"a": "1", "b": "1"})
+    with table.follow("copy", lease_seconds=2, timeout_seconds=0) as slow:
+        key = next(slow).key
+        cluster.sleep(3)
+        with table.follow("copy", timeout_seconds=0) as successor:
+            assert next(successor).key == key
+            with pytest.raises(kvorum.LockLost, match="lease_seconds"):
+                next(slow)
+            assert len(list(successor)) == 1
+        assert list(slow) == []
