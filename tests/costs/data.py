@@ -1,9 +1,18 @@
 """The tables and records with which the cluster starts."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from itertools import islice
 from typing import Any, Final
+from unittest import mock
 
+from msgspec.structs import replace
+
+from kvorum.model.quorum import Resolution
+from kvorum.model.tables import TableSettings
+from kvorum.protocol.tables.table_service import Tables
 from kvorum.simulator.workloads.dynamodb_sdk import definitions, key_schema
+from kvorum.wire.messages import TableCreate
 from tests.costs.cluster import LONG_AFTERMATH_US, MeteredCluster
 
 VALUE: Final = b"v" * 200
@@ -55,6 +64,24 @@ def write_items(cluster: MeteredCluster, table: str, items: list[dict[str, Any]]
     while batch := list(islice(puts, 25)):
         response = cluster.dynamodb("BatchWriteItem", RequestItems={table: batch})
         assert not response["UnprocessedItems"]
+
+
+@contextmanager
+def seeded_table_ids() -> Iterator[None]:
+    """Give new tables, except atomic ones, ids that the simulator's seed determines.
+
+    A table's id decides where its keys are stored, which shifts many counts. With these ids, the
+    counts stay comparable with those of earlier releases, however nodes choose ids.
+    """
+    requested_table = Tables._requested_table
+
+    def with_seeded_id(tables: Tables, create: TableCreate) -> TableSettings:
+        table_id, settings = tables._shared.env.entropy(8), requested_table(tables, create)
+        is_derived = settings.resolution == Resolution.ATOMIC or create.id_from_name
+        return settings if is_derived else replace(settings, id=table_id)
+
+    with mock.patch.object(Tables, "_requested_table", with_seeded_id):
+        yield
 
 
 def load(cluster: MeteredCluster) -> None:

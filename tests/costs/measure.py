@@ -34,6 +34,7 @@ class _Run(NamedTuple):
     repetitions: int
 
 
+@data.seeded_table_ids()
 def measure(operations: list[Operation]) -> dict[str, Cost]:
     """Return the cost of one repetition of each operation."""
     cluster = MeteredCluster()

@@ -3,7 +3,7 @@
 ``TableSettings`` is the form that nodes store. ``table_options.py`` declares the options that
 users can choose.
 
-A table consists of a name, a random id that is hashed into every key, and versioned settings.
+A table consists of a name, an id that is hashed into every key, and versioned settings.
 Settings spread through handshakes and gossip, and a node adopts any newer version that it receives.
 The settings of one id form a register whose states are totally ordered. ``merge`` keeps the higher
 state, so it is commutative, associative and idempotent. States are compared by:
@@ -17,9 +17,10 @@ Each extra option (one that is not in ``BASIC_OPTIONS``) is a register of its ow
 higher version wins. A node stores and merges it without needing to know its meaning. Nodes of 0.2.0
 discard extra options, but their changes cannot reset one, because an absent option always loses.
 
-If both sides of a network partition create a table with the same name, both ids are kept, and are
-reported as a conflict until an operator drops one. The table ``default`` always exists and has a
-fixed id.
+Nodes derive the id from the name and the resolution, so that independent creations yield one table
+(``protocol/tables/table_service.py``). Several ids can still have one name, because the resolutions
+differ or an earlier release chose a random id. The lowest id is then in use, and the others are
+*hidden* until an operator drops them. The table ``default`` always exists and has a fixed id.
 """
 
 import re
@@ -63,6 +64,10 @@ OWN_TABLES: Final = {
 CREATED_ON_FIRST_USE: Final = (*OWN_TABLES, LEGACY_CONSUMERS)
 
 VERSION_BYTES: Final = 8
+# The version of a new table is this number minus the time of its creation in milliseconds. That is
+# lower than any timestamp in microseconds, so creating a table again on a node that has not heard
+# of it overrides neither an earlier creation nor a change of the settings.
+CREATION_VERSION_END: Final = 1 << 43
 
 TABLE_NAME: Final = re.compile(r"[A-Za-z0-9_.-]{1,128}")
 _OPTION_NAME: Final = re.compile(r"[a-z][a-z0-9_]{0,63}")
@@ -168,6 +173,16 @@ def new_table(
         elif option.is_inherited and resolution not in option.unsupported:
             implied[setting] = option_of(default, setting)
     return _without_resets(with_options(empty, {**implied, **options}, version))
+
+
+def creation_version(wall: int, member: int) -> tuple[int, int]:
+    """Return the version of a table that a member creates at the time ``wall``."""
+    return max(CREATION_VERSION_END - wall // 1000, 1), member
+
+
+def is_created_near(settings: TableSettings, wall: int, margin_us: int) -> bool:
+    """Return whether a table was created within ``margin_us`` of ``wall``, and is unchanged."""
+    return abs((CREATION_VERSION_END - settings.version[0]) * 1000 - wall) < margin_us
 
 
 def own_options(name: str) -> dict[str, OptionValue]:
@@ -325,6 +340,8 @@ class TableRegistry:
         # The ids of the live tables with each name, in ascending order. Several ids mean a name
         # conflict.
         self._by_name: dict[str, list[bytes]] = {}
+        # The ids of the live tables whose name refers to another table.
+        self.hidden_ids: dict[bytes, None] = {}
         self._version = 0  # The cached ``version``, or 0 if it must be recomputed.
         for settings in known:
             self.merge(settings)
@@ -356,6 +373,7 @@ class TableRegistry:
             ids = self._by_name.setdefault(settings.name, [])
             ids.append(settings.id)
             ids.sort()
+            self.hidden_ids.update(dict.fromkeys(ids[1:]))
         return True
 
     def _forget_name(self, settings: TableSettings) -> None:
@@ -367,7 +385,10 @@ class TableRegistry:
         self.timestamp_ordered_ids.pop(settings.id, None)
         ids = self._by_name[settings.name]
         ids.remove(settings.id)
-        if not ids:
+        self.hidden_ids.pop(settings.id, None)
+        if ids:
+            self.hidden_ids.pop(ids[0], None)
+        else:
             del self._by_name[settings.name]
 
     def by_id(self, table_id: bytes) -> TableSettings | None:

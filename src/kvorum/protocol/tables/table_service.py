@@ -5,6 +5,15 @@ Tables and users are kept in registries whose versions can be merged (``model/ta
 immediately, and gossip delivers it later to members that were unavailable. The client gets its
 response once the change is on this node's disk and every connected member has confirmed it, or
 after one second. The response lists the members that have not confirmed.
+
+**One name is one table.** Creation needs no quorum, so several nodes can create a name at once, or
+on both sides of a network partition. They all derive the same id from the name, the resolution and
+the number of such tables that were dropped before, and the earliest settings win. A member that
+confirms a creation also reports what it knows under that name. The client is then answered as if
+the winning table had already existed, so it gets an error if it asked for other settings.
+
+The resolution is part of the id, because one table cannot hold the records of two resolutions. The
+table that loses is dropped if it is still empty. Otherwise it is hidden (``hidden_tables.py``).
 """
 
 from collections.abc import Callable, Container, Iterator, Sequence
@@ -28,9 +37,11 @@ from kvorum.model.tables import (
     DEFAULT_TABLE,
     DEFAULT_TABLE_ID,
     TableSettings,
+    creation_version,
     difference,
     encode_settings,
     extra_options_of,
+    is_created_near,
     is_dynamodb_storage,
     is_internal,
     new_table,
@@ -76,6 +87,9 @@ INITIAL_SYNCS_MAX: Final = 3
 TABLES_MAX: Final = 10_000  # Maximum number of tables in a cluster. Dropped tables do not count.
 SETTINGS_BYTES_MAX: Final = 2048  # Limits unknown options, which a node cannot validate.
 RESERVED_PATH_SEGMENTS: Final = (".", "..")  # Names that cannot be used as a segment of a URL path.
+# Derived ids begin with these bytes. If a name has several tables, the lowest id is in use, so a
+# new table does not hide one that an earlier release has created or that a restore has filled.
+LATE_ID_PREFIX: Final = b"\xff\xff"
 ROWS_PER_READ: Final = 10_000  # Number of settings that are read at a time when a node starts.
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -88,16 +102,13 @@ class _PendingChange:
 
     def __init__(
         self,
-        client: ClientChannel,
         update: TablesUpdate,
-        respond: Callable[[list[int]], Message],
+        on_finished: Callable[[list[int]], None],
         waiting: dict[int, None],
     ) -> None:
-        self.client = client
         self.update = update  # The message that is sent to the other members.
-        # A function that builds the client's response, given the members that did not confirm the
-        # change in time.
-        self.respond = respond
+        # Responds to the client, given the members that did not confirm the change in time.
+        self.on_finished = on_finished
         self.waiting = waiting  # The members that have not confirmed yet.
         self.on_disk = False  # Whether the change is on this node's disk.
 
@@ -242,9 +253,19 @@ class Tables:
     def on_update(self, update: TablesUpdate) -> TablesUpdated:
         """Merge a member's update, and return the confirmation."""
         self.learn(update.tables, update.users)
-        if not update.wants_sizes:
-            return TablesUpdated(update.number)
-        return self.counting.report(update.number)
+        if update.wants_sizes:
+            return self.counting.report(update.number)
+        return TablesUpdated(update.number, rivals=self._rivals(update) if update.number else [])
+
+    def _rivals(self, update: TablesUpdate) -> list[TableSettings]:
+        """Return the settings known here that compete with those in a merged update."""
+        registry = self._registry
+        return [
+            known
+            for sent in update.tables
+            for known in dict.fromkeys((registry.by_id(sent.id), registry.by_name(sent.name)))
+            if known is not None and known != sent
+        ]
 
     def learn(self, tables: Sequence[TableSettings], users: Sequence[AclRegister] = ()) -> None:
         """Merge table settings and user records, and store and broadcast those that are new."""
@@ -279,6 +300,7 @@ class Tables:
         self, member: int, change: _PendingChange, result: TablesUpdated | NoResponse
     ) -> None:
         if isinstance(result, TablesUpdated):
+            self.learn(result.rivals)
             change.waiting.pop(member, None)
             self.finish_if_ready(change)
 
@@ -350,31 +372,21 @@ class Tables:
         Only the settings that the client specifies are compared. An operator may have changed the
         others, and that must not break an application that creates its tables at every start.
         """
-        default = self._registry.live(DEFAULT_TABLE_ID)
-        assert default is not None
-        table_id, version = self._shared.env.entropy(8), self.next_version(None)
-        try:
-            settings = new_table(default, create.name, table_id, create.options, version)
-        except ValueError as error:
-            raise BadRequest(str(error)) from None
-        if create.id_from_name:
-            self._refuse_if_restored(create.name)
-        if settings.resolution == Resolution.ATOMIC:
-            settings = self._as_atomic(settings, create)
-        elif create.id_from_name:
-            settings = msgspec.structs.replace(settings, id=self._id_from_name(create.name))
-        limits = self._new_limits(settings.id, create.limits)
+        settings = self._requested_table(create)
+        limits = [
+            msgspec.structs.replace(limit, version=settings.version)
+            for limit in self._new_limits(settings.id, create.limits)
+        ]
+        began_at = self._shared.env.wall
         current = self._registry.by_name(create.name)
         if current is not None:
-            differences = difference(current, settings, create.options)
-            differences = differences or self._limit_differences(current.id, create.limits)
-            if differences:
-                fixed = ", ".join(FIXED_AT_CREATION)
-                raise BadRequest(
-                    f"table {create.name!r} already exists with different settings (set_table() "
-                    f"or kvorum table set can change any except the {fixed}): {differences}"
-                )
-            client.send(encode(self.described(client, create.request, [current])))
+            if is_created_near(current, began_at, 2 * QUERY_TIMEOUT.us):
+                # The creation may be unfinished, and may still lose to one on another node.
+                on_finished = partial(self._conclude_creation, client, create, settings, began_at)
+                self._spread(client, [current], (), on_finished)
+            else:
+                self._check_equal(current, settings, create)
+                client.send(encode(self.described(client, create.request, [current])))
             return
         problem = _name_error(create.name) or own_table_error(settings)
         if problem := problem or self._resolution_error(settings.resolution):
@@ -393,7 +405,96 @@ class Tables:
             self.when_known(partial(self._create_late, client, create))
             return
         self._check_members_know(settings, create.options)
-        self._change(client, create.request, settings, limits)
+        self._check_change(settings)
+        self.adopt(settings)
+        self.learn([], limits)
+        on_finished = partial(self._on_created, client, create, settings, began_at)
+        self._spread(client, [settings], limits, on_finished)
+
+    def _requested_table(self, create: TableCreate) -> TableSettings:
+        """Return the settings that a request would give to a new table. Raises ``BadRequest``."""
+        shared = self._shared
+        default = self._registry.live(DEFAULT_TABLE_ID)
+        assert default is not None
+        version = creation_version(shared.env.wall, shared.me)
+        try:
+            settings = new_table(default, create.name, b"", create.options, version)
+        except ValueError as error:
+            raise BadRequest(str(error)) from None
+        if create.id_from_name:
+            self._refuse_if_restored(create.name)
+        if settings.resolution == Resolution.ATOMIC:
+            return self._as_atomic(settings, create)
+        table_id = (
+            self._id_from_name(create.name) if create.id_from_name else self._new_id(settings)
+        )
+        return msgspec.structs.replace(settings, id=table_id)
+
+    def _check_equal(self, held: TableSettings, wanted: TableSettings, create: TableCreate) -> None:
+        """Raise ``BadRequest`` if an existing table lacks a setting that a request specifies."""
+        differences = difference(held, wanted, create.options)
+        if differences := differences or self._limit_differences(held.id, create.limits):
+            fixed = ", ".join(FIXED_AT_CREATION)
+            raise BadRequest(
+                f"table {create.name!r} already exists with different settings (set_table() "
+                f"or kvorum table set can change any except the {fixed}): {differences}"
+            )
+
+    def _on_created(
+        self,
+        client: ClientChannel,
+        create: TableCreate,
+        created: TableSettings,
+        began_at: int,
+        unreached: list[int],
+    ) -> None:
+        """Withdraw a new table if it has lost its name and is certainly empty. Then respond."""
+        conclude = partial(self._conclude_creation, client, create, created, began_at, unreached)
+
+        def drop_if_empty() -> None:
+            is_empty = self.counting.sizes_of([created]) == [(created.id, 0, 0)]
+            if is_empty and not self.counting.is_estimate and self._is_hidden(created):
+                dropped, limits = self._dropped(created)
+                self.adopt(dropped)
+                self.learn([], limits)
+                end_request(client)
+                self._spread(client, [dropped], limits, lambda _: conclude())
+            else:
+                conclude()
+
+        # Records are counted in this region only.
+        if self._is_hidden(created) and len(self._shared.ring.topology.regions) == 1:
+            self.counting.count(drop_if_empty)
+        else:
+            conclude()
+
+    def _is_hidden(self, table: TableSettings) -> bool:
+        return table.id in self._registry.hidden_ids
+
+    def _conclude_creation(
+        self,
+        client: ClientChannel,
+        create: TableCreate,
+        wanted: TableSettings,
+        began_at: int,
+        unreached: list[int],
+    ) -> None:
+        """Respond with the table that has the name, now that the members have reported theirs."""
+        current, merged = self._registry.by_name(create.name), self._registry.by_id(wanted.id)
+        if current is None and (merged is None or merged.version[0] < began_at):
+            # This node had missed a drop, so the request has not created a table yet.
+            self._create_late(client, create)
+            return
+        # Otherwise, a missing table was dropped or renamed during this request.
+        table = current or wanted
+        try:
+            if current is not None:
+                self._check_equal(current, wanted, create)
+        except Refused as error:
+            end_request(client)
+            client.refuse(create.request, error)
+        else:
+            client.answer(encode(self.described(client, create.request, [table], unreached)))
 
     def _unreachable_primary(self) -> str | None:
         """Return the primary region's name if it is remote and unreachable."""
@@ -448,6 +549,12 @@ class Tables:
         for number in count():
             yield blake2b(name.encode(), digest_size=8, key=key, salt=b"%d" % number).digest()
 
+    def _new_id(self, settings: TableSettings) -> bytes:
+        """Return the id that every node gives to the next table of this name and resolution."""
+        derived = self._derived_ids(f"{settings.name}/{int(settings.resolution)}")
+        ids = (LATE_ID_PREFIX + table_id[len(LATE_ID_PREFIX) :] for table_id in derived)
+        return next(table_id for table_id in ids if self._registry.by_id(table_id) is None)
+
     def _id_from_name(self, name: str) -> bytes:
         """Return the first id derived from a name that no dropped or renamed table has."""
         return next(self.ids_from_name(name))
@@ -460,7 +567,7 @@ class Tables:
                 yield table_id
 
     def _create_late(self, client: ClientChannel, create: TableCreate) -> None:
-        """Handle a request to create a table that was delayed until the table list was fetched."""
+        """Handle an open request to create a table again, now that this node knows more tables."""
         end_request(client)
         if client.closed:
             return
@@ -553,6 +660,10 @@ class Tables:
         if current.name == DEFAULT_TABLE:
             text = f"the built-in table {DEFAULT_TABLE!r} cannot be dropped"
             raise BadRequest(text)
+        self._change(client, drop.request, *self._dropped(current))
+
+    def _dropped(self, current: TableSettings) -> tuple[TableSettings, list[AclRegister]]:
+        """Return the settings and rate limits that drop a table."""
         # Reset the conflict resolution mode, so that a dropped table needs no optional feature.
         settings = msgspec.structs.replace(
             current,
@@ -562,7 +673,7 @@ class Tables:
             extra=(),
         )
         limits = [(limit.tables, 0) for limit in self.limits_of([current])]
-        self._change(client, drop.request, settings, self._new_limits(current.id, limits))
+        return settings, self._new_limits(current.id, limits)
 
     def _new_limits(self, table_id: bytes, wanted: list[tuple[str, int]]) -> list[AclRegister]:
         """Return new versions of a table's rate limits.
@@ -599,6 +710,26 @@ class Tables:
         limits: Sequence[AclRegister] = (),
     ) -> None:
         """Validate and store new settings and limits, and send them to all members."""
+        self._check_change(settings)
+        current = self._registry.by_id(settings.id)
+        changed = [settings]
+        if (
+            limits
+            and current is not None
+            and current == msgspec.structs.replace(settings, version=current.version)
+        ):
+            # Only the rate limits change, so do not create a new version of the table's settings. A
+            # new version could overwrite other clients' concurrent changes to the settings.
+            settings, changed = current, []
+        else:
+            self.adopt(settings)
+        self.learn([], limits)
+        self.replicate(
+            client, changed, limits, partial(self.described, client, request, [settings])
+        )
+
+    def _check_change(self, settings: TableSettings) -> None:
+        """Raise ``Refused`` if settings are invalid, or cannot be stored now."""
         problem = settings_error(settings, self._shared.ring.n)
         current = self._registry.by_id(settings.id)
         wanted = settings.max_record_bytes
@@ -615,21 +746,6 @@ class Tables:
         if problem:
             raise problem
         self.check_writable()
-        changed = [settings]
-        if (
-            limits
-            and current is not None
-            and current == msgspec.structs.replace(settings, version=current.version)
-        ):
-            # Only the rate limits change, so do not create a new version of the table's settings. A
-            # new version could overwrite other clients' concurrent changes to the settings.
-            settings, changed = current, []
-        else:
-            self.adopt(settings)
-        self.learn([], limits)
-        self.replicate(
-            client, changed, limits, partial(self.described, client, request, [settings])
-        )
 
     def check_writable(self) -> None:
         """Raise ``Overloaded`` if the store currently refuses writes."""
@@ -647,9 +763,21 @@ class Tables:
 
         ``respond`` builds the response from the list of members that did not confirm.
         """
+        self._spread(
+            client, tables, users, lambda unreached: client.answer(encode(respond(unreached)))
+        )
+
+    def _spread(
+        self,
+        client: ClientChannel,
+        tables: list[TableSettings],
+        users: Sequence[AclRegister],
+        on_finished: Callable[[list[int]], None],
+    ) -> None:
+        """Send settings to all members. ``on_finished`` must end the client's request."""
         shared = self._shared
         update = TablesUpdate(0, tables, list(users))
-        change = _PendingChange(client, update, respond, dict.fromkeys(shared.peer_ids))
+        change = _PendingChange(update, on_finished, dict.fromkeys(shared.peer_ids))
         for member in change.waiting:
             self._send_change(member, change)
         self._changes[change] = None
@@ -687,7 +815,7 @@ class Tables:
         unreached = [
             member for member in change.waiting if self._shared.ring.member(member) is not None
         ]
-        change.client.answer(encode(change.respond(unreached)))
+        change.on_finished(unreached)
 
 
 def _read_space(store: Store, space: bytes) -> list[tuple[bytes, bytes]]:

@@ -43,11 +43,16 @@ class TablesUpdate(Message, tag=12):
 class TablesUpdated(Message, tag=13):
     """Confirms that a ``TablesUpdate`` and all earlier ones are merged and written to the WAL."""
 
+    tables_path = ("rivals",)
+
     number: int
     # The id, record count and size in bytes of each table in the sender's store. None if the sizes
     # were not requested or are unknown.
     sizes: list[tuple[bytes, int, int]] | None = None
     is_estimate: bool = False  # The sizes are estimates.
+    # What the sender knows instead of the settings in the update: other states of those tables, and
+    # other tables with their names.
+    rivals: list[TableSettings] = []
 
 
 class TableQuery(Message, tag=23):
@@ -128,7 +133,7 @@ class TableCreate(TableSpec, tag=26):
     limits: list[tuple[str, int]] = []
     # Settings that were added after the first release, by name.
     more: dict[str, OptionValue] = {}
-    # Derive the table's id from its name, so that creations on different nodes yield one table.
+    # Derive the table's id from its name alone, and refuse if that table has been renamed.
     id_from_name: bool = False
 
 

@@ -75,6 +75,7 @@ def test_newly_started_node_syncs_tables_before_it_creates_one() -> None:
     pulled = other.node.on_control(1, pull)
     assert isinstance(pulled, PushPullResponse)
     harness.node.on_control(2, pulled)
+    harness.advance(SECOND)  # The table is new, so the node waits for the members to confirm it.
     assert pending_response(harness).tables == [settings]
     assert harness.client.in_flight == 0
 

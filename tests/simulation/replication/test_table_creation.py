@@ -1,0 +1,151 @@
+"""One name is one table, however its creations overlap or miss each other."""
+
+import asyncio
+from contextlib import AsyncExitStack
+
+import pytest
+
+import kvorum
+from kvorum.model.quorum import Resolution
+from kvorum.model.tables import TableSettings
+from kvorum.testing import Cluster
+
+
+@pytest.fixture
+def cluster():
+    with Cluster() as cluster:
+        yield cluster
+
+
+def named(cluster, name="t"):
+    return [table for table in cluster.client().tables() if table.name == name]
+
+
+def create_at_once(cluster, name, options_by_client):
+    """Let clients of all nodes create a table and write their number. Return their outcomes."""
+
+    async def work(client, number, options):
+        created = await client.create_table(name, **options)
+        await client.table(name).put(str(number), b"x")
+        return created
+
+    async def run():
+        async with AsyncExitStack() as stack:
+            clients = [
+                await stack.enter_async_context(
+                    kvorum.aconnect(cluster.addresses[number % 3], only_given=True)
+                )
+                for number in range(len(options_by_client))
+            ]
+            calls = map(work, clients, range(len(clients)), options_by_client)
+            return await asyncio.gather(*calls, return_exceptions=True)
+
+    return asyncio.run(run())
+
+
+def test_concurrent_creations_yield_one_table_also_after_a_drop(cluster):
+    client, ids = cluster.client(), set()
+    for _ in range(3):
+        outcomes = create_at_once(cluster, "t", [{"resolution": "lww"}] * 6)
+        (table,) = named(cluster)
+        assert {outcome.table_id for outcome in outcomes} == {table.table_id}
+        assert sorted(client.table("t").keys()) == [b"%d" % number for number in range(6)]
+        client.table("t").put("only in this table", b"x")
+        client.drop_table("t")
+        ids.add(table.table_id)
+    assert len(ids) == 3
+
+
+@pytest.mark.parametrize(
+    "choices",
+    [
+        [{"resolution": resolution} for resolution in ("lww", "siblings", "atomic")],
+        [{"ttl_seconds": seconds} for seconds in (1000, 2000, 3000)],
+    ],
+    ids=["resolutions", "settings"],
+)
+def test_concurrent_creations_succeed_only_with_the_settings_that_win(cluster, choices):
+    for name in "tuvw":
+        wanted = [*choices, *reversed(choices)]
+        outcomes = create_at_once(cluster, name, wanted)
+        (table,) = named(cluster, name)
+        winners = [
+            n for n, options in enumerate(wanted) if options.items() <= table.options.items()
+        ]
+        assert len(winners) == 2
+        for number, outcome in enumerate(outcomes):
+            assert isinstance(outcome, kvorum.BadRequest) == (number not in winners)
+        assert sorted(cluster.client().table(name).keys()) == [b"%d" % n for n in winners]
+
+
+def test_both_sides_of_a_network_partition_create_one_table_and_changes_survive(cluster):
+    cluster.partition("ab", "c")
+    first, second = cluster.client("a"), cluster.client("c")
+    first.create_table("t", resolution="counter", w=1, limits={"requests": 100})
+    first.set_table("t", max_siblings=9, limits={"requests": 500})
+    first.counters("t")["k"].add(1)
+    second.create_table("t", resolution="counter", w=1, r=3, limits={"requests": 100})
+    second.counters("t")["k"].add(2)
+    cluster.heal()
+    (table,) = named(cluster)
+    assert (table.max_siblings, table.r, table.limits) == (9, 2, {"requests": 500})
+    assert second.counters("t")["k"].read() == 3
+
+
+def test_earlier_creation_keeps_its_settings(cluster):
+    cluster.partition("ab", "c")
+    cluster.client("a").create_table("t")
+    cluster.client("c").create_table("t", ttl_seconds=1)
+    cluster.heal()
+    assert [table.ttl_seconds for table in named(cluster)] == [0]
+
+
+@pytest.mark.parametrize("is_recreated", [False, True])
+def test_node_that_has_missed_a_drop_does_not_create_the_dropped_table(
+    cluster, is_recreated, monkeypatch
+):
+    admin = cluster.client()
+    with monkeypatch.context() as patch:
+        patch.setattr(cluster._world.process(3).node.tables, "learn", lambda *_: None)
+        with kvorum.connect(cluster.address("a"), only_given=True) as client:
+            dropped = client.create_table("t").table_id
+            client.drop_table("t")
+            if is_recreated:
+                client.create_table("t")
+        client = kvorum.connect(cluster.address("c"), only_given=True)
+    created = client.create_table("t").table_id
+    client.table("t").put("k", b"x")
+    assert [table.table_id for table in named(cluster)] == [created] != [dropped]
+    assert admin.table("t").get("k").value == b"x"
+
+
+def test_creation_that_misses_a_table_of_an_earlier_release_does_not_hide_it(cluster):
+    """That happens if nodes start on empty directories, and the application creates its tables."""
+    cluster.partition("ab", "c")
+    old = TableSettings("t", b"\xfe" * 8, 2, 2, Resolution.LWW, version=(1 << 50, 1))
+    for member in (1, 2):
+        cluster._world.process(member).node.tables.learn([old])
+    cluster.client("a").table("t").put("old", b"x")
+    cluster.client("c").create_table("t", resolution="lww")
+    cluster.heal()
+    assert list(cluster.client("c").table("t").keys()) == [b"old"]
+
+
+@pytest.mark.parametrize(
+    "read",
+    [
+        lambda table: table.get("k").values,
+        lambda table: tuple(record.value for record in table.range("k")),
+        lambda table: tuple(table.get(key).value for key in table.keys()),  # noqa: SIM118
+        lambda table: (table.put("other", b"x"), table.get("k").values)[1],
+    ],
+    ids=["get", "range", "keys", "put"],
+)
+def test_client_leaves_a_table_that_has_become_hidden(cluster, read):
+    worker = cluster.client()
+    worker.create_table("t", resolution="lww")
+    worker.table("t").put("k", b"hidden")
+    for process in cluster._world.running:
+        process.node.tables.learn([TableSettings("t", b"earlier!", 2, 2, Resolution.LWW)])
+    cluster.client().table("t").put("k", b"visible")
+    assert read(worker.table("t")) == (b"visible",)
