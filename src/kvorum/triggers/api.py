@@ -51,7 +51,8 @@ def run_trigger(
     - ``filters``: Lambda filter patterns, of which a record must match one to be delivered.
 
     An exception of the function is not raised here. It leads to retries and to a dead letter, which
-    the result counts. Raises ``TriggerFailed`` after 20 dead letters in a row.
+    the result counts. Raises ``TriggerFailed`` after 20 dead letters in a row, or if the call for
+    one change keeps outlasting the lease.
     """
     if not isinstance(table, Table | ElementTable):
         raise BadRequest(

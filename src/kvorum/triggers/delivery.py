@@ -4,29 +4,36 @@ After ``STREAK_MAX`` dead letters in a row the trigger fails, because the fault 
 the target. The count is stored, so that automatic restarts do not drain the table either.
 """
 
+from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
 from kvorum.backoff import FIRST_PAUSE_US, Backoff
-from kvorum.errors import Later, TriggerFailed
+from kvorum.errors import Later, LockLost, TriggerFailed
 from kvorum.triggers.dead_letters import DeadLetter
-from kvorum.triggers.event import Event
+from kvorum.triggers.event import Event, RecordKey
 from kvorum.triggers.log import logger
 from kvorum.triggers.pacing import Pacing
-from kvorum.triggers.sources.source import Source
+from kvorum.triggers.sources.source import LEASE_TTL_US, Source
 from kvorum.triggers.state.active_letters import ActiveLetters
 from kvorum.triggers.targets.target import PartialFailure, Rejected, Target, text_of
 
 QUICK_ATTEMPTS: Final = 5
 STREAK_MAX: Final = 20
+OVERRUNS_MAX: Final = 3  # How often the call for one change may outlast the lease.
 # A target belongs to someone else and may be down for hours, so its retries become rare.
 TARGET_PAUSE_MAX_US: Final = 30_000_000
 
 
 def new_backoff() -> Backoff:
     return Backoff(FIRST_PAUSE_US, TARGET_PAUSE_MAX_US)
+
+
+def _state_of(event: Event) -> tuple[RecordKey, int]:
+    """Identify a change across deliveries. Its index would not, in a table that is not atomic."""
+    return event.record_key, hash((event.values, event.stream_record))
 
 
 @dataclass
@@ -54,6 +61,8 @@ class Delivery:
         self._pacing = pacing
         # Whether a streak may be stored. This saves a request after each success.
         self._may_have_streak = True
+        # The first changes of the latest calls that have outlasted the lease.
+        self._overruns: deque[tuple[RecordKey, int]] = deque(maxlen=2 * OVERRUNS_MAX)
 
     def on_activated(self) -> None:
         """Forget what is known about the stored streak, which another process may have changed."""
@@ -81,8 +90,9 @@ class Delivery:
                 self._pacing.pause(requested)
             self._pacing.raise_if_stopped()
             self._source.check()
+            self._check_progress(events[0])
             try:
-                self._target.deliver(events)
+                self._deliver(events)
             except Later as later:
                 reason = str(later) or "the handler raised the exception Later to request a retry"
                 pause = backoff.next_pause_us(later.__cause__ or later)
@@ -98,6 +108,30 @@ class Delivery:
             if pause in (FIRST_PAUSE_US, TARGET_PAUSE_MAX_US):
                 logger.warning("the target is unavailable, so the trigger retries: %s", reason)
             self._pacing.pause(pause)
+
+    def _deliver(self, events: Sequence[Event]) -> None:
+        """Call the target, and count the call if it has outlasted the lease."""
+        now = self._source.client.runtime.lease_now
+        began_at = now()
+        try:
+            self._target.deliver(events)
+        finally:
+            if now() - began_at > LEASE_TTL_US // 2:
+                try:
+                    self._source.check()
+                except LockLost:
+                    self._overruns.append(_state_of(events[0]))
+
+    def _check_progress(self, event: Event) -> None:
+        """Raise ``TriggerFailed`` instead of repeating a call that keeps losing the lease."""
+        if self._overruns.count(_state_of(event)) >= OVERRUNS_MAX:
+            raise TriggerFailed(
+                f"the trigger has lost its lease {OVERRUNS_MAX} times during the call that begins "
+                f"with {event.describe()}, so it cannot record its progress. The lease cannot be "
+                "renewed while the cluster is unavailable, or while native code in the handler "
+                "keeps other threads from running. Move such code to a subprocess, and start the "
+                "trigger again"
+            )
 
     def _note_delivered(self, events: Sequence[Event]) -> None:
         self._pacing.despite_outages(partial(self._letters.note_delivered, events))

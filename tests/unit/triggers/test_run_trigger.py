@@ -7,6 +7,7 @@ import threading
 import pytest
 
 import kvorum
+from kvorum.client.locks.renewal import Renewal
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.model.tables import DEAD_LETTERS, LEASES
 from kvorum.model.trigger_state import state_key
@@ -196,6 +197,23 @@ def test_trigger_waits_out_an_outage_that_costs_it_its_lease(cluster, jobs, capl
     assert seen == [0, 1]
     assert caplog.text.count("the cluster is unavailable") == 1
     assert "lost its lease" in caplog.text
+
+
+@pytest.mark.long
+def test_handler_that_keeps_outlasting_the_lease_fails_the_trigger(cluster, jobs, monkeypatch):
+    calls = []
+
+    def handle(change):
+        calls.append(change.value)
+        assert len(calls) < 5, "the trigger repeats the change forever"
+        cluster.sleep(11)
+
+    # As if the handler ran native code that holds the interpreter's lock.
+    monkeypatch.setattr(Renewal, "start", lambda *arguments: None)
+    fill(jobs, 1)
+    with pytest.raises(kvorum.TriggerFailed, match="'job'"):
+        run(jobs, handle)
+    assert calls == [0, 0, 0]
 
 
 def test_handler_is_not_called_after_the_lease_was_lost(cluster, client, jobs):
