@@ -18,7 +18,7 @@ from kvorum.admin.consumer_status import (
     log_triggers,
 )
 from kvorum.admin.fault_tolerance import margin_of
-from kvorum.admin.json_views import duration_text, table_document
+from kvorum.admin.json_views import counted, duration_text, table_document
 from kvorum.admin.rebalance_progress import moves_of, moves_text
 from kvorum.admin.region_status import (
     connectivity_text,
@@ -54,6 +54,7 @@ from kvorum.counters import MEANINGS
 from kvorum.errors import TRANSIENT_ERRORS, KvorumError, SettingsInvalid
 from kvorum.model.cluster.regions import HOME, region_name
 from kvorum.model.cluster.topology import Topology
+from kvorum.model.placement.machine_spread import crowded_partitions, plans_by_machine
 from kvorum.wire.messages import UNEQUAL, StatusAnswer
 
 TABLES_SHOWN: Final = 5
@@ -165,6 +166,7 @@ def _show_status(nodes: str, counters: bool, members: bool) -> None:
     if margin.text:
         # The warning goes to standard error, so that piped output starts with the table of nodes.
         out.note(Styled(margin.text, YELLOW))
+    _show_crowding(topology)
     _show_regions(topology, statuses)
     cut_off = cut_off_peers(topology, statuses)
     problems = {
@@ -210,6 +212,16 @@ def _show_status(nodes: str, counters: bool, members: bool) -> None:
         _show_members(statuses)
     if counters:
         _show_counters(statuses)
+
+
+def _show_crowding(topology: Topology) -> None:
+    if not plans_by_machine(topology):
+        text = (
+            f"{counted(crowded_partitions(topology), 'partition')} with several replicas on one "
+            "machine: the loss of that machine can lose acknowledged writes or make keys "
+            "unavailable. Run `kvorum spread` to move the replicas apart."
+        )
+        out.note(Styled(text, YELLOW))
 
 
 def _show_capacity(topology: Topology, statuses: Statuses) -> None:
