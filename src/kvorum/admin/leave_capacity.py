@@ -5,6 +5,7 @@ therefore do not count as use, and a small cluster can shrink on a disk that is 
 """
 
 from collections import Counter
+from collections.abc import Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -22,9 +23,21 @@ from kvorum.wire.messages import StatusAnswer
 DISK_USE_MAX: Final = 0.7
 
 
-def check_disk_space(topology: Topology, statuses: Statuses, name: str) -> None:
-    """Raise ``BadRequest`` if the leave of ``name``, and those in progress, would fill a disk."""
-    use = disk_use_without(topology, statuses, name)
+def check_disk_space(
+    topology: Topology, statuses: Statuses, name: str, nodes: Sequence[str] = ()
+) -> None:
+    """Raise ``BadRequest`` if the leave of ``name``, and those in progress, would fill a disk.
+
+    If ``name`` stands for several nodes, ``nodes`` has their names.
+    """
+    members = tuple(
+        replace(member, state="leaving") if member.name in nodes else member
+        for member in topology.members
+    )
+    by_region = {one.region: one.name for one in members if one.name in (name, *nodes)}
+    use: dict[str, float] = {}
+    for node in by_region.values():
+        use |= disk_use_without(replace(topology, members=members), statuses, node)
     if full := [f"{node} to {share:.0%}" for node, share in use.items() if share > DISK_USE_MAX]:
         raise BadRequest(
             f"the other disks cannot hold the data of {name}: it would fill {', '.join(full)} "
