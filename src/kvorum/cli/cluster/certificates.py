@@ -57,7 +57,7 @@ def init(
 
 
 def node(
-    name: Annotated[str, "NAME", "The name of the node."],
+    name: Annotated[str, "NAME", "The name of the node or machine."],
     file: ClusterFile = CLUSTER_FILE,
     host: Annotated[
         list[str] | None,
@@ -77,6 +77,8 @@ def node(
     the master key with which the node verifies the credentials of all users. Replace the file
     before its certificate expires. The node's log and the metric kvorum_certificate_ends_seconds
     show the expiry time.
+
+    The file for a machine is valid for all of its nodes, which are NAME-1, NAME-2 and so on.
     """
     with _explain_missing_package():
         from kvorum.server.tls.certificates import node_file, read_cluster_file
@@ -85,7 +87,13 @@ def node(
         raise SettingsInvalid(f"{name!r} is not a valid node name")
     hosts = [_host_of(text) for text in host or ()]
     encoded = node_file(read_cluster_file(Path(file)), name, hosts, days)
-    write_atomically(Path(f"{name}.pem"), encoded)
+    target = Path(f"{name}.pem")
+    if target.exists() and target.samefile(file):
+        raise SettingsInvalid(
+            f"{target} is the cluster file, and replacing it would lose the CA's key. Run the "
+            "command in another directory"
+        )
+    write_atomically(target, encoded)
     out.json({"file": f"{name}.pem", "node": name, "days": days})
     out.line(f"{name}.pem: created for node {name}, valid for {days} day{'' if days == 1 else 's'}")
     if not hosts:

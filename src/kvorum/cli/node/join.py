@@ -19,7 +19,6 @@ from kvorum.admin.rebalance_progress import planned_transfers, rough_duration_te
 from kvorum.backoff import Backoff
 from kvorum.cli.framework.common_options import CHANGE_TIMEOUT_SECONDS, connect_to
 from kvorum.cli.framework.output import out
-from kvorum.cli.node.machine_plan import number_of
 from kvorum.cli.node.settings import read_address, read_topology, write_atomically
 from kvorum.client.inspection_results import answers_in
 from kvorum.client.net.addresses import Address
@@ -34,6 +33,7 @@ from kvorum.errors import (
     SettingsInvalid,
 )
 from kvorum.model.cluster.host_checks import advertised_host_error, is_loopback
+from kvorum.model.cluster.node_names import number_of
 from kvorum.model.cluster.regions import HOME, region_from_text, region_name
 from kvorum.model.cluster.topology import (
     MAX_MEMBER_ID,

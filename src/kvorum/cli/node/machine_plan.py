@@ -9,7 +9,6 @@ newest topology that any of its nodes has stored says which nodes are members. A
 member joins the cluster, unless its data directory shows that it was one and has left.
 """
 
-import re
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -21,6 +20,7 @@ from kvorum.client.net.addresses import Address
 from kvorum.errors import SettingsInvalid
 from kvorum.model.cluster.lost_regions import is_active, is_newer
 from kvorum.model.cluster.machines import machines_of
+from kvorum.model.cluster.node_names import number_of, numbered_name
 from kvorum.model.cluster.topology import Member, Topology
 from kvorum.server.disk.datadir import has_data
 from kvorum.server.disk.stored_node import stored_identity, stored_topologies
@@ -96,14 +96,6 @@ def plan_machine(options: MachineOptions) -> MachinePlan:
     )
 
 
-def number_of(node: str, machine: str) -> int:
-    """Return the position of a node on a machine, from 1, or 0 if its name does not fit."""
-    if node == machine:
-        return 1
-    match = re.fullmatch(rf"{re.escape(machine)}-([1-9][0-9]*)", node)
-    return int(match[1]) if match else 0
-
-
 def _find_folders(options: MachineOptions) -> dict[int, Path]:
     """Return the data directories that the machine's nodes have used, by node number."""
     data, name = options.data, options.name
@@ -174,7 +166,7 @@ class _Machine:
 
     def node_name(self, number: int) -> str:
         name = self._options.name
-        return name if number == 1 and self._began_as_one_node else f"{name}-{number}"
+        return name if number == 1 and self._began_as_one_node else numbered_name(name, number)
 
     def has_left(self, number: int) -> bool:
         """Return whether a data directory belongs to a former member of the cluster."""

@@ -6,7 +6,8 @@ do not need to list host names, sign requests or watch expiry dates, but anybody
 controls the cluster.
 
 A node can also run without the CA's key. It then needs its own certificate, from
-``kvorum secure node`` or from another CA, which must identify the member in the same way.
+``kvorum secure node`` or from another CA, which must identify the member in the same way. A
+certificate for a machine is valid for all of its nodes (``model/cluster/node_names.py``).
 """
 
 import contextlib
@@ -37,6 +38,7 @@ from kvorum.client.net.credentials import (
 )
 from kvorum.client.net.tls import NODE_URI
 from kvorum.errors import SettingsInvalid
+from kvorum.model.cluster.node_names import certifies
 from kvorum.server.tls.peer_trust import PeerTrust
 
 if TYPE_CHECKING:
@@ -212,10 +214,12 @@ def credentials_of(options: "SecureOptions", member: str, hosts: Iterable[str]) 
         ) from None
     if not is_pair:
         raise SettingsInvalid(f"{source}: the key does not match the certificate")
-    if NODE_URI + member not in uris:
+    names = [uri.removeprefix(NODE_URI) for uri in uris if uri.startswith(NODE_URI)]
+    if not any(certifies(name, member) for name in names):
         raise SettingsInvalid(
             f"{source}: the certificate is not for node {member}: it must have the URI "
-            f"{NODE_URI}{member} among its subject alternative names"
+            f"{NODE_URI}{member}, or that of the node's machine, among its subject alternative "
+            "names"
         )
     issued = IssuedCertificate("".join(map(pem_of, chain)).encode(), _pem_of(private))
     return Credentials(issued, _trust_in(text, file), ca, own.not_valid_after_utc, False)

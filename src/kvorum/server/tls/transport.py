@@ -16,6 +16,7 @@ from time import monotonic, monotonic_ns
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from kvorum.client.net.tls import PlaintextPeer, TlsFailed, TlsStream
+from kvorum.model.cluster.node_names import certifies
 from kvorum.overrides import override
 from kvorum.server.logging_setup import log_traceback
 from kvorum.server.net.connection import FrameConnection
@@ -393,7 +394,7 @@ class OutboundTls(TlsTransport):
         stream = self._stream
         try:
             plain = stream.receive(data)
-            if stream.is_open and stream.node != self._member:
+            if stream.is_open and not certifies(stream.node, self._member):
                 raise TlsFailed(
                     f"the peer's certificate is for {stream.node or 'no node'}, not {self._member}"
                 )

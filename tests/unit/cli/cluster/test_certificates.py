@@ -7,8 +7,15 @@ import pytest
 from cryptography import x509
 
 from kvorum.client.net.credentials import NODE, blocks_in, read_connection_config
+from kvorum.errors import SettingsInvalid
 from kvorum.model.users import key_of
-from kvorum.server.tls.certificates import LOCAL_HOSTS, read_cluster_file, read_foreign_file
+from kvorum.server.process import SecureOptions
+from kvorum.server.tls.certificates import (
+    LOCAL_HOSTS,
+    credentials_of,
+    read_cluster_file,
+    read_foreign_file,
+)
 from tests.support.command_line import kvorum
 
 
@@ -88,3 +95,26 @@ def test_file_for_an_external_ca_rotates_only_its_secret(tmp_path: Path, monkeyp
     assert both.secrets == new.secrets + old.secrets
     assert new.authorities == old.authorities
     assert [each.requires_proof for each in (old, both, new)] == [False, False, True]
+
+
+def test_file_for_a_machine_is_valid_for_its_nodes_and_no_others(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    assert kvorum("secure", "init").code == kvorum("secure", "node", "m2").code == 0
+    options = SecureOptions(tmp_path / "m2.pem")
+    for node in ("m2", "m2-1", "m2-64"):
+        assert not credentials_of(options, node, ()).is_own
+    for node in ("m3-1", "m21", "m2-a", "m2-1-1", "m"):
+        with pytest.raises(SettingsInvalid, match=f"not for node {node}:"):
+            credentials_of(options, node, ())
+
+
+def test_file_for_a_node_never_replaces_the_cluster_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    assert kvorum("secure", "init").code == 0
+    before = (tmp_path / "cluster.pem").read_bytes()
+    assert kvorum("secure", "node", "cluster").code == 2
+    assert (tmp_path / "cluster.pem").read_bytes() == before
