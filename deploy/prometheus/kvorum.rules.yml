@@ -3,8 +3,41 @@
 groups:
   - name: kvorum
     rules:
+      # Targets with the same host are one machine, except on a loopback address.
+      - record: kvorum:target_up
+        expr: >-
+          label_replace(label_replace(up{job="kvorum"}, "host", "$1", "instance", "(.*?)(?::[0-9]+)?"),
+          "host", "$1", "instance", "((?:127[.][0-9.]+|localhost|.::1.):[0-9]+)")
+
+      # The name and zone of each machine. A dead machine reports nothing, so it keeps the result of
+      # the previous evaluation. A machine that has never responded is named after its host.
+      - record: kvorum:machine_info
+        expr: >-
+          topk by (host) (1, group by (host, machine, zone)
+          (kvorum_node_info{machine!=""} * on (instance) group_left (host) kvorum:target_up))
+          or on (host) (kvorum:machine_info and on (host) kvorum:target_up)
+          or on (host) label_replace(group by (host) (kvorum:target_up), "machine", "$1", "host", "(.*)")
+
+      # The metric `up`, with the labels `machine` and `zone`. Multiplying a node's metric by it adds
+      # these labels to that metric.
+      - record: kvorum:up
+        expr: >-
+          max without (host)
+          (kvorum:target_up * on (host) group_left (machine, zone) kvorum:machine_info)
+
+      - alert: KvorumMachineDown
+        expr: count by (machine, zone) (kvorum:up == 0) > 1 unless on (machine) kvorum:up == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "All {{ $value }} nodes of machine {{ $labels.machine }} are unreachable"
+          action: "Check the machine and the log of its service, and restart it with the same data directory."
+          runbook: docs/operate/alerts.md#kvorummachinedown
+
       - alert: KvorumNodeDown
-        expr: up{job="kvorum"} == 0
+        expr: >-
+          kvorum:up == 0
+          unless on (machine) (count by (machine) (kvorum:up == 0) > 1 unless on (machine) kvorum:up == 1)
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -13,7 +46,10 @@ groups:
           runbook: docs/operate/alerts.md#kvorumnodedown
 
       - alert: KvorumTwoNodesDown
-        expr: count(up{job="kvorum"} == 0) > 1
+        # With three machines or more, the nodes of one machine share no partition.
+        expr: >-
+          count(kvorum:up == 0) > 1 and on ()
+          (count(group by (machine) (kvorum:up == 0)) > 1 or count(group by (machine) (kvorum:up)) < 3)
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -31,21 +67,28 @@ groups:
           runbook: docs/operate/alerts.md#kvorumtoofewnodes
 
       - alert: KvorumTakesNoWrites
-        expr: kvorum_writable == 0
+        expr: count by (machine, zone) ((kvorum_writable == 0) * on (instance) group_left (machine, zone) kvorum:up)
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} is refusing writes"
+          summary: "{{ $labels.machine }} is refusing writes"
           action: "Run kvorum status for the reason. Usually the disk is full or has failed, or the node's region was declared lost."
           runbook: docs/operate/alerts.md#kvorumtakesnowrites
 
       - alert: KvorumPeersApart
-        expr: kvorum_peer_connected == 0
+        # A machine with a node that is down already has an alert.
+        expr: >-
+          count by (machine, zone, peer_machine) ((
+          (kvorum_peer_connected == 0) * on (instance, peer) group_left (peer_machine)
+          label_replace(kvorum_peer_info, "peer_machine", "$1", "machine", "(.*)")
+          or on (instance, peer) label_replace(kvorum_peer_connected == 0, "peer_machine", "$1", "peer", "(.*)")
+          ) * on (instance) group_left (machine, zone) kvorum:up)
+          unless on (peer_machine) label_replace(kvorum:up == 0, "peer_machine", "$1", "machine", "(.*)")
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} is not connected to node {{ $labels.peer }}"
-          action: "If both nodes are running, check the network and the firewall between them."
+          summary: "{{ $labels.machine }} is not connected to {{ $labels.peer_machine }}"
+          action: "If both are running, check the network and the firewall between them."
           runbook: docs/operate/alerts.md#kvorumpeersapart
 
       - alert: KvorumAtomicTablesDegraded
@@ -129,14 +172,16 @@ groups:
 
       - alert: KvorumDiskFillsUp
         expr: >-
+          min by (machine, zone) ((
           predict_linear(kvorum_disk_available_bytes[6h], 24 * 3600) < 0
           or kvorum_disk_available_bytes < 2 * 1024 * 1024 * 1024
           or predict_linear(kvorum_disk_available_bytes[6h], 24 * 3600) < predict_linear(kvorum_disk_reserve_bytes[6h], 24 * 3600)
           or kvorum_disk_free_bytes < 1024 * 1024 * 1024
+          ) * on (instance) group_left (machine, zone) kvorum:up)
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "The disk of {{ $labels.instance }} will be full within a day or is nearly full"
+          summary: "The disk of {{ $labels.machine }} will be full within a day or is nearly full"
           action: "Add disk space or nodes, or drop unused tables. A node with a full disk refuses writes."
           runbook: docs/operate/alerts.md#kvorumdiskfillsup
 
@@ -186,29 +231,31 @@ groups:
           runbook: docs/operate/alerts.md#kvorumbackupmissing
 
       - alert: KvorumDiskHung
-        expr: kvorum_sync_hung_seconds > 0
+        expr: max by (machine, zone) ((kvorum_sync_hung_seconds > 0) * on (instance) group_left (machine, zone) kvorum:up)
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "The disk of {{ $labels.instance }} has finished no sync for {{ $value | humanizeDuration }}"
+          summary: "The disk of {{ $labels.machine }} has finished no sync for {{ $value | humanizeDuration }}"
           action: "Check the disk or volume. Do not restart other nodes until it works or the node has been replaced."
           runbook: docs/operate/alerts.md#kvorumdiskhung
 
       - alert: KvorumClockOff
-        expr: abs(kvorum_clock_offset_seconds) > 1
+        expr: max by (machine, zone) ((abs(kvorum_clock_offset_seconds) > 1) * on (instance) group_left (machine, zone) kvorum:up)
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The clock of {{ $labels.instance }} differs from those of the other nodes by {{ $value | humanizeDuration }}"
+          summary: "The clock of {{ $labels.machine }} differs from those of the other nodes by {{ $value | humanizeDuration }}"
           action: "Fix time synchronization on that machine. Beyond max_clock_skew_ms, the node refuses to coordinate writes that depend on the clock."
           runbook: docs/operate/alerts.md#kvorumclockoff
 
       - alert: KvorumCertificateExpires
-        expr: (kvorum_certificate_ends_seconds > 0) - time() < 14 * 24 * 3600
+        expr: >-
+          min by (machine, zone) (((kvorum_certificate_ends_seconds > 0) - time() < 14 * 24 * 3600)
+          * on (instance) group_left (machine, zone) kvorum:up)
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          summary: "The certificate of {{ $labels.machine }} expires in {{ $value | humanizeDuration }}"
           action: "Issue a new certificate and replace the node's file. The node loads it without a restart."
           runbook: docs/operate/alerts.md#kvorumcertificateexpires
 

@@ -36,7 +36,7 @@ def haproxy(program, cluster, folder, check_timeout="30s"):
     with create_server(("127.0.0.1", 0)) as listening:
         text = CONFIGURATION.read_text().replace("inter 2s", "inter 200ms")
         text = text.replace("10.0.0.100:7480", f"fd@{listening.fileno()}")
-        text = text[: text.index("    server a")] + f"    timeout check {check_timeout}\n"
+        text = text[: text.index("    server m1-1")] + f"    timeout check {check_timeout}\n"
         for name, node in cluster.processes.items():
             text += f"    server {name} {node.http} port {node.admin.port}\n"
         (folder / "haproxy.cfg").write_text(text)

@@ -58,8 +58,8 @@ def test_prometheus_scrapes_over_tls_and_raises_an_alert(tmp_path: Path) -> None
         subprocess.run(["sh", "-ec", script], cwd=tmp_path, env=environment, check=True)
         shutil.copy(FILES / "kvorum.rules.yml", tmp_path)
         settings = (FILES / "prometheus.yml").read_text().replace("15s", "2s")
-        for number, node in enumerate(cluster.processes.values(), 1):
-            settings = settings.replace(f"10.0.0.{number}:7490", str(node.admin))
+        targets = [str(node.admin) for node in cluster.processes.values()]
+        settings = f"{settings[: settings.index('- targets')]}- targets: {targets}\n"
         config = tmp_path / "prometheus.yml"
         config.write_text(settings)
         subprocess.run(["promtool", "check", "config", config], check=True)
@@ -76,21 +76,25 @@ def test_prometheus_scrapes_over_tls_and_raises_an_alert(tmp_path: Path) -> None
             data = api(address, "query?query=kvorum_node_info")
             return {series["metric"]["name"] for series in data["result"]} if data else set()
 
+        def machines() -> set[str]:
+            data = api(address, "query?query=kvorum:up")
+            return {series["metric"]["machine"] for series in data["result"]}
+
         def rules() -> list[Any]:
             return list(api(address, "rules")["groups"][0]["rules"])
 
         def summaries() -> set[str]:
-            return {alert["annotations"]["summary"] for rule in rules() for alert in rule["alerts"]}
+            alerts = [alert for rule in rules() for alert in rule.get("alerts", ())]
+            return {alert["annotations"]["summary"] for alert in alerts}
 
         with subprocess.Popen(command) as prometheus:
             try:
                 wait_until(lambda: scraped_nodes() == {"a", "b", "c"}, "nodes are not scraped")
+                wait_until(lambda: machines() == {"a", "b", "c"}, "machines are not recorded")
                 cluster.kill("c")
-                expected = {
-                    f"{cluster.processes['c'].admin} is unreachable",
-                    f"{cluster.processes['a'].admin} is not connected to node c",
-                }
-                wait_until(lambda: expected <= summaries(), "the alerts do not become pending")
+                expected = f"{cluster.processes['c'].admin} is unreachable"
+                wait_until(lambda: expected in summaries(), "the alert does not become pending")
+                assert machines() == {"a", "b", "c"}, "a dead machine keeps its name"
                 assert {rule["health"] for rule in rules()} == {"ok"}
             finally:
                 prometheus.terminate()

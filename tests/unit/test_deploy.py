@@ -28,10 +28,14 @@ EXTERNAL_METRICS = {"up", "process_cpu_seconds_total", "process_resident_memory_
 METRICS = {one.name: one for one in describe()}
 
 
-def alerts() -> list[dict[str, Any]]:
+def rules() -> list[dict[str, Any]]:
     return [
         rule for group in yaml.safe_load(RULES.read_text())["groups"] for rule in group["rules"]
     ]
+
+
+def alerts() -> list[dict[str, Any]]:
+    return [rule for rule in rules() if "alert" in rule]
 
 
 def expressions() -> Iterator[str]:
@@ -41,8 +45,8 @@ def expressions() -> Iterator[str]:
     for variable in DASHBOARD["templating"]["list"]:
         if variable["type"] == "query":
             yield variable["query"]["query"]
-    for alert in alerts():
-        yield alert["expr"]
+    for rule in rules():
+        yield rule["expr"]
     for page in sorted(OPERATE.parent.rglob("*.md")):
         for block in re.findall(r"```promql\n(.*?)\n *```", page.read_text(encoding="utf-8"), re.S):
             yield from (line.partition("#")[0].strip() for line in block.splitlines())
@@ -51,7 +55,9 @@ def expressions() -> Iterator[str]:
 @pytest.mark.parametrize("expression", list(expressions()))
 def test_monitoring_queries_use_existing_metrics_and_labels_correctly(expression: str) -> None:
     names = re.findall(r"\b(?:kvorum|process|python)_[a-z_]+|\bup\b", expression)
-    assert names
+    recorded = set(re.findall(r"kvorum:\w+", expression))
+    assert names or recorded
+    assert recorded <= {rule.get("record") for rule in rules()}
     assert expression.count("(") == expression.count(")")
     for name in names:
         if name in EXTERNAL_METRICS:
@@ -108,7 +114,7 @@ def test_promtool_accepts_the_alert_rules() -> None:
         ["promtool", "check", "rules", str(RULES)], capture_output=True, text=True, check=False
     )
     assert result.returncode == 0, result.stdout + result.stderr
-    assert f"{len(alerts())} rules found" in result.stdout
+    assert f"{len(rules())} rules found" in result.stdout
 
 
 @requires("systemd-analyze")

@@ -19,6 +19,8 @@ from kvorum.counters import DURATION_BOUNDS, MEANINGS, OperationCounts
 from kvorum.features.follow.feature import Consumers
 from kvorum.features.load.feature import LoadMonitor
 from kvorum.features.load.sizing import FULL, Sizing
+from kvorum.model.cluster.machines import machines_of
+from kvorum.model.cluster.regions import region_name
 from kvorum.model.tables import is_internal
 from kvorum.protocol.background_scheduler import FULL_SHARE
 from kvorum.protocol.inspection.status import summary_of
@@ -341,7 +343,24 @@ def _info(scrape: Scrape) -> Samples:
     version = status.software.removeprefix("kvorum ").partition(" (")[0]
     ids = status.cluster_id.hex(), status.store_id.hex()
     python = platform.python_version()
-    yield (str(status.member), status.name, *ids, status.engine, version, BUILD, python), 1
+    place = _places(scrape).get(status.name, ("", "", ""))  # A node that has left has no place.
+    yield (str(status.member), status.name, *ids, status.engine, version, BUILD, python, *place), 1
+
+
+def _places(scrape: Scrape) -> dict[str, tuple[str, str, str]]:
+    """Return the machine, zone and region of each member, by name."""
+    return {
+        member.name: (machine.name, member.zone, region_name(member.region))
+        for machine in machines_of(scrape.node.driver.node.ring.topology.members)
+        for member in machine.members
+    }
+
+
+def _peer_info(scrape: Scrape) -> Samples:
+    places = _places(scrape)
+    return (
+        ((peer.name, *places[peer.name]), 1) for peer in scrape.status.peers if peer.name in places
+    )
 
 
 def _used_operations(scrape: Scrape) -> Iterator[tuple[str, str, OperationCounts]]:
@@ -436,9 +455,28 @@ COMPUTED: Final = (
     MetricDefinition(
         "node_info",
         "gauge",
-        ("member", "name", "cluster", "store", "engine", "version", "build", "python"),
+        (
+            "member",
+            "name",
+            "cluster",
+            "store",
+            "engine",
+            "version",
+            "build",
+            "python",
+            "machine",
+            "zone",
+            "region",
+        ),
         "always 1; the labels describe the node",
         _info,
+    ),
+    MetricDefinition(
+        "peer_info",
+        "gauge",
+        ("peer", "machine", "zone", "region"),
+        "always 1; the labels say where the peer runs",
+        _peer_info,
     ),
     MetricDefinition(
         "request_duration_seconds",
