@@ -139,7 +139,8 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         ),
         "replace_after_s": (
             "Time that a node may be unreachable before its data is re-replicated to other "
-            "nodes. If 0, this never happens automatically."
+            "nodes. A whole machine or zone is replaced only if enough others remain. If 0, this "
+            "never happens automatically."
         ),
         "forget_after_s": (
             "Time after which an unreachable node is removed from the cluster, provided that its "
@@ -256,8 +257,9 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
             "feed consumer. If more keys change, the node finds them by scanning the partition."
         ),
         "disk_reserve_bytes": (
-            "Disk space that new data may not use. With 0, it follows from the size of the disk, "
-            "and includes the space for RocksDB's compactions."
+            "Disk space that new data may not use, for all nodes on a file system together. With "
+            "0, it follows from the size of the disk, and includes the space for RocksDB's "
+            "compactions."
         ),
         "flush_bytes": (
             "Amount of buffered writes that triggers a flush to the storage engine. The "

@@ -12,7 +12,9 @@ from collections.abc import Callable
 from typing import Final
 
 from kvorum.config import NodeConfig
+from kvorum.model.cluster.machines import failure_domains
 from kvorum.model.cluster.ring import Ring
+from kvorum.protocol.disk_sharing import DiskSharing
 from kvorum.protocol.environment import Environment
 from kvorum.protocol.peer_features import PeerFeatures
 from kvorum.storage.space import SpaceLevel, SpaceMeter
@@ -41,10 +43,14 @@ class DiskSpace:
         self._peer_features = peer_features
         self._notice_us = NOTICE_INTERVALS * config.probe_interval_ms * 1000
         self.meter = SpaceMeter(store.buffer, env.free_disk_space, config.disk_reserve_bytes)
+        self.sharing = DiskSharing(env, ring, me, self.meter, peer_features)
         self._data_bytes: Callable[[], int | None] = lambda: None
         # The level of each member whose disk is full. This node can be one of these members.
         self.full_members: dict[int, int] = {}
         self._valid_until: dict[int, int] = {}
+        # The members' machines, and the epoch of the topology from which they were computed.
+        self._machine_of: dict[int, int] = {}
+        self._machines_epoch = 0
 
     def start(self, data_bytes: Callable[[], int | None]) -> None:
         """Begin to measure. ``data_bytes`` returns the size of all records, if it is known."""
@@ -60,6 +66,7 @@ class DiskSpace:
 
     def on_probe_interval(self) -> None:
         self._measure()
+        self.sharing.on_probe_interval()
         if self.is_full:
             self._notify_peers()
         for member in [peer for peer, end in self._valid_until.items() if end <= self._env.now]:
@@ -141,12 +148,26 @@ class DiskSpace:
             and self._count_below(SpaceLevel.FULL, members) < quorum
         )
 
+    def lacks_machines(self, members: tuple[int, ...], owners: tuple[int, ...], w: int) -> bool:
+        """Return whether full disks leave too few machines for a put, each of which counts once."""
+        if not any(member in self.full_members for member in members):
+            return False
+        if self._machines_epoch != self._ring.epoch:
+            self._machines_epoch = self._ring.epoch
+            self._machine_of = failure_domains(self._ring.topology.members)
+        with_room = {self._machine_of[one] for one in self._below(SpaceLevel.FULL, members)}
+        return len(with_room) < min(w, len({self._machine_of[owner] for owner in owners}))
+
     def _count_below(self, level: int, members: tuple[int, ...]) -> int:
-        return sum(
-            self.full_members.get(member, 0) < level
+        return len(self._below(level, members))
+
+    def _below(self, level: int, members: tuple[int, ...]) -> list[int]:
+        return [
+            member
             for member in members
-            if member == self._me or self._env.reaches(member)
-        )
+            if self.full_members.get(member, 0) < level
+            and (member == self._me or self._env.reaches(member))
+        ]
 
     def refusal_text(self, members: tuple[int, ...] = ()) -> str:
         """Return the error for a write that these members, or else this node, have no room for."""

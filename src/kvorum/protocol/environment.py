@@ -326,6 +326,10 @@ class Environment(ABC):
         """Return the free bytes on the data directory's disk, or None if they are unknown."""
         return None
 
+    def file_system(self) -> str:
+        """Return an id of the data directory's file system on this host, or "" if it is unknown."""
+        return ""
+
     def resources(self) -> tuple[int, int]:
         """Return the process's memory use and the free disk space in bytes, or 0 where unknown."""
         return 0, self.free_disk_space() or 0

@@ -119,6 +119,13 @@ class ServerEnvironment(Environment):
         return None
 
     @override
+    def file_system(self) -> str:
+        if self._data_path:
+            with contextlib.suppress(OSError):
+                return str(os.stat(self._data_path).st_dev)
+        return ""
+
+    @override
     def resources(self) -> tuple[int, int]:
         return resident_memory_bytes(), self.free_disk_space() or 0
 

@@ -7,12 +7,16 @@ decides which writes may use it.
 The **room** is the space that new records could use once the write buffer has been flushed. Limits
 are shares of the **capacity**, which is the size of the store's files plus the free space. Other
 files do not count, so a small store works on a large disk that is nearly full.
+
+Stores on one file system (``neighbors``) divide its capacity and its reserve equally. Each first
+gets the free space that its compactions need, and then an equal part of the rest. They therefore
+fill up together, however their data is distributed, and accept as much data as a single store.
 """
 
 from collections.abc import Callable
 from enum import IntEnum
 from struct import Struct
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvorum.model.keyspace import KEY_PEAK
 from kvorum.storage.engine import EngineFailed, EngineStats
@@ -45,9 +49,21 @@ class SpaceLevel(IntEnum):
     CRITICAL = 3  # Half of the reserve is used, so other replicas may not add data either.
 
 
-def default_reserve(capacity: int) -> int:
-    small = max(min(SMALL_RESERVE_BYTES, capacity // 4), RESERVE_BYTES_MIN)
-    return min(max(capacity // RESERVE_DIVISOR, small), RESERVE_BYTES_MAX)
+class DiskUsage(NamedTuple):
+    """One store's use of a file system, in bytes."""
+
+    files: int  # The size of the engine's files, including temporary ones.
+    needed: int  # The size of its data, and the space that is reserved for its compactions.
+    claimed: int  # The part of the free space that its compactions may take.
+
+
+def default_reserve(capacity: int, stores: int = 1) -> int:
+    """Return the reserve of each of ``stores`` stores on a disk, which have ``capacity`` each."""
+    total = capacity * stores
+    small = min(SMALL_RESERVE_BYTES, total // 4)
+    shared = min(max(total // RESERVE_DIVISOR, small), RESERVE_BYTES_MAX) // stores
+    # Each store needs room for its own log and flushes, however many stores there are.
+    return max(shared, min(SMALL_RESERVE_BYTES, capacity // 8), RESERVE_BYTES_MIN)
 
 
 class SpaceMeter:
@@ -63,6 +79,7 @@ class SpaceMeter:
         self._freeze_bytes_max = buffer.freeze_bytes
         self._limit_bytes_max = buffer.limit_bytes
         self.level = SpaceLevel.AMPLE
+        self.neighbors: dict[int, DiskUsage] = {}  # The other stores on the disk, by member id.
         self.capacity = 0
         self.stored = 0  # The size of the engine and the write-ahead log.
         self.room = 0
@@ -93,6 +110,32 @@ class SpaceMeter:
             log.number != self._measured_segment or not 0 <= change < self.reserve // STEP_DIVISOR
         )
 
+    @property
+    def stores(self) -> int:
+        """The number of stores on the file system, including this one."""
+        return len(self.neighbors) + 1
+
+    @property
+    def usage(self) -> DiskUsage:
+        engine = self._engine
+        return DiskUsage(
+            engine.used_bytes + engine.temporary_bytes,
+            engine.used_bytes - engine.reusable_bytes + self.compaction_reserve,
+            max(self.compaction_reserve - engine.temporary_bytes, 0),
+        )
+
+    @property
+    def reserved_on_disk(self) -> int:
+        """The space that new data may not use, for all stores on the file system together."""
+        claimed = sum([neighbor.claimed for neighbor in self.neighbors.values()])
+        return self.reserve * self.stores + self.compaction_reserve + claimed
+
+    def _share_of(self, free: int) -> int:
+        """Return this store's part of the file system's free space."""
+        own = self.usage.claimed
+        claimed = own + sum([neighbor.claimed for neighbor in self.neighbors.values()])
+        return own + (free - claimed) // self.stores if free >= claimed else free * own // claimed
+
     def measure(self, data_bytes: int | None) -> None:
         """Update the level. ``data_bytes`` is the size of all records, or None if it is unknown."""
         buffer, log = self._buffer, self._buffer.log
@@ -106,23 +149,26 @@ class SpaceMeter:
         level = self._assess(log, free, data_bytes)
         # The statistics of some engines are expensive, so old ones may show that space is ample.
         if level != SpaceLevel.AMPLE or flushed_segments != self._flushed_segments:
-            self._read_engine(free + log.size_on_disk(), data_bytes)
+            self._read_engine(self._share_of(free) + log.size_on_disk(), data_bytes)
             if flushed_segments != self._flushed_segments:
                 self._flushed_segments = flushed_segments
                 self._used_before_flush = self._engine.used_bytes
             level = self._assess(log, free, data_bytes)
         self.level = level
         self._update_peak(data_bytes)
-        self._fit_buffer(free + log.size_on_disk() - log.retention.size)
-        log.retention.reserved_bytes = self.reserve + self.compaction_reserve
+        self._fit_buffer(self._share_of(free) + log.size_on_disk() - log.retention.size)
+        log.retention.reserved_bytes = self.reserved_on_disk
 
     def _assess(self, log: WriteAheadLog, free: int, data_bytes: int | None) -> SpaceLevel:
         engine, log_bytes = self._engine, log.size_on_disk()
-        outside = free + log_bytes + engine.temporary_bytes  # All space outside the engine's data.
-        self.stored = engine.used_bytes + log_bytes
-        self.capacity = engine.used_bytes + outside
-        reserve = self.reserve = self._fixed_reserve or default_reserve(self.capacity)
         self.compaction_reserve = 0 if self._fixed_reserve else engine.compaction_bytes
+        # All of this store's space outside the engine's data.
+        outside = self._share_of(free) + log_bytes + engine.temporary_bytes
+        self.stored = engine.used_bytes + log_bytes
+        files = self.usage.files + sum([neighbor.files for neighbor in self.neighbors.values()])
+        self.capacity = (files + free) // self.stores + log_bytes
+        fixed_reserve = -(-self._fixed_reserve // self.stores)
+        reserve = self.reserve = fixed_reserve or default_reserve(self.capacity, self.stores)
         inside = self._free_inside(data_bytes)
         self._fragmented = min(self._fragmented, inside) if outside < reserve else 0
         needed = self._buffer.bytes + self.compaction_reserve

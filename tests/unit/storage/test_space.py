@@ -152,3 +152,31 @@ def test_ballast_is_incompressible_where_fallocate_only_makes_a_sparse_file(tmp_
     monkeypatch.setattr(os, "posix_fallocate", like_zfs, raising=False)
     ballast.Ballast(tmp_path, Volume().meter)._resize(MB)
     assert len(zlib.compress((tmp_path / ballast.BALLAST_FILE).read_bytes())) >= MB
+
+
+def shared_levels(sizes, disk, compacts):
+    """Return the meters of stores with these sizes in MiB, which share a disk of that size."""
+    volumes = [Volume() for _ in sizes]
+    for _ in range(2):  # In the second round, each store knows the usage of the others.
+        for volume, used in zip(volumes, sizes, strict=True):
+            volume.level(used, disk - sum(sizes), compaction=used * compacts)
+        for volume in volumes:
+            others = [other.meter.usage for other in volumes if other is not volume]
+            volume.meter.neighbors = dict(enumerate(others))
+    return [volume.meter for volume in volumes]
+
+
+@pytest.mark.parametrize("parts", [(1, 1, 1, 1), (2, 1, 1, 0)], ids=["equal", "unequal"])
+@pytest.mark.parametrize(
+    ("used", "compacts"), [(8000, 0), (9200, 0), (9760, 0), (4000, 1), (4600, 1), (4900, 1)]
+)
+def test_stores_on_one_disk_fill_it_like_a_single_store(parts, used, compacts):
+    (single,) = shared_levels([used], 10_000, compacts)
+    meters = shared_levels([used * part // 4 for part in parts], 10_000, compacts)
+    assert {meter.level for meter in meters} == {single.level}
+    for total in (
+        sum(meter.capacity for meter in meters) / single.capacity,
+        sum(meter.reserve for meter in meters) / single.reserve,
+        meters[0].reserved_on_disk / single.reserved_on_disk,
+    ):
+        assert total == pytest.approx(1, abs=0.01)

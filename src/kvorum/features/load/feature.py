@@ -128,7 +128,10 @@ class LoadMonitor(Feature):
         )
 
     def _disk_use(self) -> int:
-        """Return the disk use. Other files do not count, because more nodes would not move them."""
+        """Return the disk use of all nodes on this node's file system.
+
+        Other files do not count, because more nodes would not move them.
+        """
         store = self._core.store
         if store.volatile:
             return 0
@@ -140,5 +143,10 @@ class LoadMonitor(Feature):
         if not free_bytes and not store.refusal:
             return 0  # The free space is unknown.
         data_bytes = engine.used_bytes - engine.reusable_bytes
-        needed = data_bytes + self._core.space.meter.compaction_reserve
-        return FULL * needed // max(engine.used_bytes + engine.temporary_bytes + free_bytes, 1)
+        meter = self._core.space.meter
+        needed = data_bytes + meter.compaction_reserve
+        files = engine.used_bytes + engine.temporary_bytes
+        for neighbor in meter.neighbors.values():
+            needed += neighbor.needed
+            files += neighbor.files
+        return FULL * needed // max(files + free_bytes, 1)

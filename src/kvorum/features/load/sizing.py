@@ -3,7 +3,8 @@
 The metric is a ratio of node counts and not of utilizations, because not every size is useful. With
 as many zones as replicas, each zone stores all data and receives all writes, so a fourth and a
 fifth node leave one zone as busy as before. An autoscaler that followed the mean utilization would
-stop at such a size, and one that followed the busiest zone would oscillate.
+stop at such a size, and one that followed the busiest zone would oscillate. The same holds for
+as many machines as replicas.
 
 Utilizations are in thousandths.
 """
@@ -12,6 +13,7 @@ from collections.abc import Collection, Mapping
 from enum import StrEnum
 from typing import Final, NamedTuple
 
+from kvorum.model.cluster.machines import failure_domains
 from kvorum.model.cluster.topology import Topology
 from kvorum.wire.messages import NodeLoad
 
@@ -67,8 +69,10 @@ def size_region(
     """
     nodes = sum(member.id not in down for member in view.members)
     known = [load for load in loads.values() if load is not None]
-    zones = {member.zone for member in view.members if member.id not in down}
-    step = view.n if len(zones) == view.n else 1
+    running = [member for member in view.members if member.id not in down]
+    zones = {member.zone for member in running}
+    machines = set(failure_domains(running).values())
+    step = view.n if len(zones) == view.n or len(machines) == view.n < nodes else 1
     if any(load.lacks_space for load in known):
         # Holding the size until the moves have finished would hold it forever.
         needed = _size_for(_disk_demand(nodes, known, view.n, step), FULL, step)

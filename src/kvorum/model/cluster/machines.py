@@ -36,6 +36,11 @@ def machine_key(member: Member) -> str:
     return member.address if is_loopback(member.host) else _normalized(member.host)
 
 
+def has_same_host(member: Member, other: Member) -> bool:
+    """Return whether two members have the same host, even if that is a loopback address."""
+    return _normalized(member.host) == _normalized(other.host)
+
+
 def machines_of(members: Iterable[Member]) -> list[Machine]:
     """Return the machines of these members, ordered by their lowest member id.
 

@@ -35,7 +35,7 @@ from kvorum.wire.messages.backup import BackupMessage
 from kvorum.wire.messages.backup_log import BackupLogMessage
 from kvorum.wire.messages.changes import ChangesAnswer, ChangesQuery, WaitAnswer, WaitQuery
 from kvorum.wire.messages.consumers import ConsumerMessage
-from kvorum.wire.messages.disk_space import SpaceNotice
+from kvorum.wire.messages.disk_space import DiskUsageNotice, SpaceNotice
 from kvorum.wire.messages.dynamodb import (
     DescriptionQuery,
     DescriptionResponse,
@@ -143,6 +143,7 @@ Control = (
     | LoadResponse
     | SlownessNotice
     | SpaceNotice
+    | DiskUsageNotice
     | OccupancyQuery
     | OccupancyResponse
     | HistoryQuery

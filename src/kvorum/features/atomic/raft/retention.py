@@ -56,6 +56,7 @@ class Retention:
         "_bytes",
         "_disk_limit",
         "_store",
+        "_stores",
         "_table_bytes",
         "_unopened",
         "bytes_max",
@@ -75,6 +76,7 @@ class Retention:
         if store.volatile:
             self.bytes_max = min(self.bytes_max, VOLATILE_RETAINED_BYTES_MAX)
         self._disk_limit = 0  # The highest limit that the disk has allowed since the start.
+        self._stores = 1  # The highest number of stores that have shared the disk.
         self._bytes = 0  # The sum of ``accounted_bytes`` over all logs.
         # The sums of ``accounted_table_bytes`` over all logs, by ``_share_key``.
         self._table_bytes: dict[bytes, int] = {}
@@ -84,12 +86,14 @@ class Retention:
         """The size of the old entries in all logs."""
         return self._bytes + sum(self._unopened.values())
 
-    def fit_disk(self, capacity: int) -> None:
+    def fit_disk(self, capacity: int, stores: int = 1) -> None:
         """Adapt the limit to the store's capacity, which is 0 if it is unknown.
 
-        The limit never falls while the node runs. Otherwise, another program that fills the disk
-        for a minute would cost consumers their changes.
+        The limit falls only when the number of ``stores`` that share the disk rises. Otherwise,
+        another program that fills the disk for a minute would cost consumers their changes.
         """
+        if stores > self._stores:
+            self._stores, self._disk_limit = stores, 0
         limit = min(
             max(capacity // DISK_DIVISOR, SMALL_DISK_BYTES_MIN), RETAINED_CHANGES_BYTES.value
         )

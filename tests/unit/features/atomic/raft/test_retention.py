@@ -455,3 +455,12 @@ def test_failed_read_of_spared_entries_is_retried(monkeypatch):
         patch.setattr(logs.store, "scan", Mock(side_effect=EngineFailed("offline")))
         assert logs.enforce(9)
     logs.check("A.a")
+
+
+def test_limit_falls_to_the_nodes_share_when_it_learns_that_its_disk_is_shared():
+    one = Retention(store_on(Disk(), DurableMemoryEngine()), unread_changes())
+    limits = []
+    for capacity, stores in ((1024 << 20, 1), (256 << 20, 4), (128 << 20, 4)):
+        one.fit_disk(capacity, stores)
+        limits.append(one.bytes_max >> 20)
+    assert limits == [256, 64, 64]
