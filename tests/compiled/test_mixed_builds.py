@@ -148,6 +148,7 @@ def administer(client, node):
     assert client.discard_aside(node, []) == 0
     client.clear_rollback(node)
     client.runtime.run(ControlRequest(BulkPut(0, b"", bytes(8), 1, []), BulkTaken, "default"))
+    client.spread_replicas()
     for refused in (
         lambda: client.change_user("shop", "add"),
         lambda: client.add_member("a", "127.0.0.1:1"),

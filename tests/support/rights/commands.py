@@ -129,6 +129,8 @@ _CASES = [
     # Without a warning to clear, this only reads the status.
     _command("clear-rollback", Need.MONITOR, "a"),
     _command("set-node", Need.CLUSTER, "a --zone {new}"),
+    # Without replicas to move, this only reads the status.
+    _command("spread", Need.MONITOR),
     _command("leave", Need.CLUSTER, "a", fails=True),
     _command("remove", Need.CLUSTER, "a --yes", **EARLY),
     _command("region promote", Need.CLUSTER, "west", **EARLY),

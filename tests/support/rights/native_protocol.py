@@ -11,7 +11,12 @@ from kvorum.wire.messages.changes import OLDEST, ChangesQuery, WaitQuery
 from kvorum.wire.messages.consumers import CandidatesQuery, ConsumerDrop, ConsumerList, ConsumerOpen
 from kvorum.wire.messages.hot_keys import TopQuery
 from kvorum.wire.messages.listing import KeysQuery
-from kvorum.wire.messages.membership_changes import JoinQuery, MemberChange, RecoverQuery
+from kvorum.wire.messages.membership_changes import (
+    JoinQuery,
+    MemberChange,
+    RecoverQuery,
+    SpreadQuery,
+)
 from kvorum.wire.messages.ranges import RangeQuery
 from kvorum.wire.messages.read_your_writes import AfterQuery
 from kvorum.wire.messages.record_pages import RecordPageQuery
@@ -141,6 +146,7 @@ CASES = {
     "FramesQuery": _message(Need.CLUSTER, FramesQuery(1, POSITION, POSITION)),
     "JoinQuery": _message(Need.CLUSTER, JoinQuery(1, "no name", "127.0.0.1", 1), fails=True),
     "MemberChange": _message(Need.CLUSTER, MemberChange(1, "a", "leave"), fails=True),
+    "SpreadQuery": _message(Need.CLUSTER, SpreadQuery(1)),
     "RecoverQuery": _message(Need.CLUSTER, RecoverQuery(1, []), fails=True),
     "UserList": _message(Need.CLUSTER, UserList(1)),
     "UserChange": _message(Need.CLUSTER, UserChange(1, "nobody", "set", [("none", 0)])),

@@ -14,7 +14,7 @@ FROM_CLIENTS = {
     "TopologyQuery", "TableQuery", "TableList", "TableCreate", "TableSet", "TableDrop",
     "OptionsRestore",
     "StatusQuery", "ExplainQuery", "KeysQuery", "TraceQuery", "LocalQuery",
-    "AsideQuery", "AsideDiscard", "JoinQuery", "MemberChange", "RecoverQuery",
+    "AsideQuery", "AsideDiscard", "JoinQuery", "MemberChange", "RecoverQuery", "SpreadQuery",
     "HashesQuery", "CopyQuery", "RangeQuery", "BulkPut", "UserList", "UserChange", "WaitQuery",
     "ActivityQuery", "TopQuery",
     "ChangesQuery", "AfterQuery", "ConsumerOpen", "ConsumerDrop", "ConsumerList", "CandidatesQuery",
@@ -43,7 +43,7 @@ FROM_MEMBERS = {
     "HistoryQuery", "HistoryResponse", "HistoryOffer", "HistoryOfferResponse",
     "StampQuery", "Stamp", "ForgetQuery", "ForgetResponse",
     "LoadQuery", "LoadResponse",
-    "SpaceNotice",
+    "SpaceNotice", "DiskUsageNotice",
     "SlownessNotice", "LagProbe", "LagReport", "LocalCandidatesQuery", "LocalCandidates",
     "ControlRefused",  # Received by a node that sent a request on behalf of one of its clients.
 }  # fmt: skip

@@ -251,6 +251,10 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
         "set-node": Command(
             "kvorum.cli.cluster.set_node:set_node", "Change the zone or the weight of a node."
         ),
+        "spread": Command(
+            "kvorum.cli.cluster.spread:spread",
+            "Move replicas that share a machine onto different machines.",
+        ),
         "topology": Command(
             "kvorum.cli.cluster.members:topology",
             "Show the cluster's nodes and voters, or recover from the loss of most voters.",

@@ -349,6 +349,13 @@ class StoreCalls(BaseClient):
             )
         )
 
+    def spread_replicas(self) -> int:
+        """Start moving replicas that share a machine apart, and return the topology's epoch.
+
+        The call does not wait for the moves. It changes nothing if no replicas need to move.
+        """
+        return (self.runtime.run(control_requests.make_spread_request())).epoch
+
     def recover_topology(
         self,
         without: Iterable[str] = (),

@@ -65,6 +65,7 @@ from kvorum.wire.messages.membership_changes import (
     MemberChange,
     MemberChanged,
     RecoverQuery,
+    SpreadQuery,
 )
 from kvorum.wire.messages.read_your_writes import AfterQuery
 from kvorum.wire.messages.rollbacks import RollbackClear, RollbackCleared
@@ -114,7 +115,7 @@ class ControlRequest(Request[Answer]):
         self.target = target
         self.hedge_delay_us = CONTROL_HEDGE_DELAY_US
         self.is_write = changes or isinstance(query, AsideDiscard | RollbackClear)
-        if isinstance(query, JoinQuery | MemberChange | RecoverQuery):
+        if isinstance(query, JoinQuery | MemberChange | RecoverQuery | SpreadQuery):
             self.hedge_delay_us = MEMBER_CHANGE_HEDGE.us
         elif isinstance(query, LogQuery | FramesQuery):
             # These wait for Raft or for the background budget. A repetition would only add load.
@@ -242,6 +243,10 @@ def make_member_change(
         0, name, action, at.host, at.port, zone, checked_weight, fewer_copies, of_region
     )
     return ControlRequest(change, MemberChanged)
+
+
+def make_spread_request() -> ControlRequest[MemberChanged]:
+    return ControlRequest(SpreadQuery(0), MemberChanged)
 
 
 def make_list_users() -> ControlRequest[UserAnswer]:

@@ -22,6 +22,7 @@ from kvorum.features.rebalancing.member_changes import (
     Recovery,
     RegionPromotion,
     RequestedChange,
+    SpreadChange,
     check_removal,
     check_replica_count,
 )
@@ -48,6 +49,7 @@ from kvorum.wire.messages.membership_changes import (
     MoveProgressQuery,
     MoveProgressReport,
     RecoverQuery,
+    SpreadQuery,
 )
 
 # Interval between checks for dead members that must be replaced.
@@ -324,7 +326,7 @@ class RebalanceController:
     # Changes that clients request.
 
     def on_request(
-        self, client: ClientChannel, message: JoinQuery | MemberChange | RecoverQuery
+        self, client: ClientChannel, message: JoinQuery | MemberChange | RecoverQuery | SpreadQuery
     ) -> None:
         """Handle a client's request for a membership change. Raises ``BadRequest``."""
         if isinstance(message, MemberChange) and self._is_vote_required(message.name):
@@ -343,6 +345,9 @@ class RebalanceController:
         if isinstance(message, JoinQuery):
             self._check_join(client, message)
             self._edits.append(JoinChange(client, message, now))
+        elif isinstance(message, SpreadQuery):
+            self._check_voters_can_spread()
+            self._edits.append(SpreadChange(client, message, now))
         elif message.action == "home":
             self._edits.append(RegionPromotion(client, message, now))
         else:
@@ -350,6 +355,24 @@ class RebalanceController:
         begin_request(client)
         self._try_edits()
         self.wake()
+
+    def _check_voters_can_spread(self) -> None:
+        """Raise ``BadRequest`` if a running voter would plan without regard to machines."""
+        core = self._core
+        # Compatibility with 1149973: as the planner, its nodes would never make the moves.
+        older = [
+            member.name
+            for member in core.ring.topology.members
+            if member.id in self.voters
+            and (link := core.env.links.get(member.id)) is not None
+            and link.connected
+            and not core.peer_features.handles(member.id, SpreadQuery)
+        ]
+        if older:
+            raise BadRequest(
+                f"the release on {', '.join(older)} cannot spread replicas over machines; upgrade "
+                "all nodes first"
+            )
 
     def _check_join(self, client: ClientChannel, message: JoinQuery) -> None:
         """Raise ``BadRequest`` if a joining node's release or clock is incompatible.

@@ -31,6 +31,7 @@ from kvorum.wire.messages.membership_changes import (
     MoveProgressQuery,
     MoveProgressReport,
     RecoverQuery,
+    SpreadQuery,
 )
 from kvorum.wire.messages.paxos import Accept, Accepted, Prepare, Promise
 
@@ -50,7 +51,7 @@ class Rebalancing(Feature):
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
         return {
             kind: RequestHandler(self._on_request, is_change=True)
-            for kind in (JoinQuery, MemberChange, RecoverQuery)
+            for kind in (JoinQuery, MemberChange, RecoverQuery, SpreadQuery)
         }
 
     @override

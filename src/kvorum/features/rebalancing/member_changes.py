@@ -23,7 +23,8 @@ from kvorum.model.cluster.topology import (
     check_topology,
     encode_topology,
 )
-from kvorum.model.cluster.topology_history import past_sizes
+from kvorum.model.cluster.topology_history import past_sizes, with_remark
+from kvorum.model.placement.machine_spread import SPREAD_NOTE, plans_by_machine
 from kvorum.overrides import override
 from kvorum.protocol.environment import ClientChannel, refused
 from kvorum.wire.codec import encode
@@ -33,9 +34,10 @@ from kvorum.wire.messages.membership_changes import (
     MemberChange,
     MemberChanged,
     RecoverQuery,
+    SpreadQuery,
 )
 
-W = TypeVar("W", bound=JoinQuery | MemberChange | RecoverQuery)
+W = TypeVar("W", bound=JoinQuery | MemberChange | RecoverQuery | SpreadQuery)
 
 
 class RequestedChange(ABC, Generic[W]):
@@ -320,6 +322,18 @@ class RegionPromotion(RequestedChange[MemberChange]):
             raise BadRequest(f"there is no region {self.request.name!r}; the regions are {regions}")
         is_home = region == primary_region_of(topology.members, topology.voters)
         return start_promotion(topology, planner, None if is_home else region)
+
+
+class SpreadChange(RequestedChange[SpreadQuery]):
+    """Allows the planner to move the owners that share a machine."""
+
+    @override
+    def is_applied(self, topology: Topology) -> bool:
+        return plans_by_machine(topology)
+
+    @override
+    def apply(self, topology: Topology, planner: int) -> Topology:
+        return with_remark(successor_of(topology, planner), SPREAD_NOTE)
 
 
 class Recovery(RequestedChange[RecoverQuery]):

@@ -20,10 +20,10 @@ from kvorum.model.cluster.topology_history import with_remark
 SPREAD_NOTE: Final = "replicas are spread over machines"
 
 
-def crowded_partitions(topology: Topology) -> int:
+def crowded_partitions(topology: Topology, with_moving: bool = False) -> int:
     """Return how many partitions have owners on fewer machines than they could, in all regions.
 
-    A moving partition is judged by its future owners.
+    A moving partition is judged by its future owners, or ``with_moving`` by its present ones.
     """
     machine_of = failure_domains(topology.members)
     if len(set(machine_of.values())) == len(machine_of):
@@ -32,7 +32,7 @@ def crowded_partitions(topology: Topology) -> int:
     for region in topology.regions:
         machines = len({machine_of[one.id] for one in topology.staying if one.region == region})
         for entry in entries_of(topology, region):
-            owners = entry.next_owners or entry.owners
+            owners = entry.owners if with_moving else entry.next_owners or entry.owners
             used = len({machine_of.get(owner, owner) for owner in owners})
             crowded += used < min(len(owners), machines)
     return crowded

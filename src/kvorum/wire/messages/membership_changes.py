@@ -81,6 +81,15 @@ class RecoverQuery(Message, tag=108):
     regions: list[str] = []  # The names of the regions that are lost with all their members.
 
 
+class SpreadQuery(Message, tag=750):
+    """Client to node: asks to move replicas that share a machine onto different machines.
+
+    The response is ``MemberChanged``. See ``model/placement/machine_spread.py``.
+    """
+
+    request: int
+
+
 class MemberChanged(Message, tag=107):
     """The response to ``MemberChange``, which confirms that the change has been agreed on."""
 
@@ -113,6 +122,7 @@ MembershipMessage = (
     | MemberChange
     | MemberChanged
     | RecoverQuery
+    | SpreadQuery
     | ForgetQuery
     | ForgetResponse
 )

@@ -43,7 +43,12 @@ from kvorum.wire.messages.consumers import CandidatesQuery, ConsumerDrop, Consum
 from kvorum.wire.messages.dynamodb import DynamoQuery
 from kvorum.wire.messages.hot_keys import TopQuery
 from kvorum.wire.messages.listing import KeysQuery
-from kvorum.wire.messages.membership_changes import JoinQuery, MemberChange, RecoverQuery
+from kvorum.wire.messages.membership_changes import (
+    JoinQuery,
+    MemberChange,
+    RecoverQuery,
+    SpreadQuery,
+)
 from kvorum.wire.messages.ranges import RangeQuery
 from kvorum.wire.messages.read_your_writes import AfterQuery
 from kvorum.wire.messages.record_pages import RecordPageQuery
@@ -117,6 +122,7 @@ REQUESTS_AND_USERS: list[tuple[Message, tuple[str, ...]]] = [
     (JoinQuery(1, "d", "127.0.0.1", 1), OWN),
     (MemberChange(1, "a", "leave"), OWN),
     (RecoverQuery(1, []), OWN),
+    (SpreadQuery(1), OWN),
     (UserList(1), OWN),
     (UserChange(1, "eve", "add"), OWN),
 ]
