@@ -9,6 +9,8 @@ from collections import Counter
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
+from msgspec import structs
+
 from kvorum.client.net.addresses import Address
 from kvorum.client.results import Found
 from kvorum.model.cluster.regions import entries_of
@@ -20,6 +22,7 @@ from kvorum.model.cluster.topology import (
     make_topology,
     topology_hash,
 )
+from kvorum.model.placement.rebalance import on_separate_machines
 from kvorum.simulator.checks.damage import find_remaining_damage
 from kvorum.simulator.checks.data_loss import DataLoss
 from kvorum.simulator.checks.expiry import ExpiryChecker
@@ -29,6 +32,7 @@ from kvorum.simulator.checks.invariants import InvariantChecker
 from kvorum.simulator.checks.lag import LagChecker
 from kvorum.simulator.checks.liveness import LivenessChecker
 from kvorum.simulator.checks.lost_regions import LostRegionChecker
+from kvorum.simulator.checks.machines import MachineChecker
 from kvorum.simulator.checks.rollbacks import RollbackChecker
 from kvorum.simulator.checks.wiped_region import WipedRegionChecker
 from kvorum.simulator.exemptions import Exemption, ExemptionLog
@@ -56,6 +60,8 @@ NAMES: Final[tuple[str, ...]] = (*LETTERS, *(f"n{number}" for number in range(27
 HOSTS: Final = {
     name: f"10.0.{number >> 8}.{number & 255}" for number, name in enumerate(NAMES, start=1)
 }
+NUMBERS: Final = {name: number for number, name in enumerate(NAMES, start=1)}
+PORT: Final = 7401
 # When nodes are started one after another, as an operator would start them, all of them start
 # within this time.
 MANUAL_START_SPREAD_US: Final = 500_000
@@ -70,14 +76,19 @@ class InvariantViolated(Exception):
     """Raised to end a run early when the checker named by ``until`` reports a failure."""
 
 
+def _address_of(plan: Plan, name: str) -> Address:
+    number = NUMBERS[name]
+    neighbors = plan.servers[: number - 1].count(plan.server_of(number))
+    return Address(HOSTS[NAMES[plan.server_of(number) - 1]], PORT + neighbors)
+
+
 def _members_of(plan: Plan) -> tuple[Member, ...]:
     """Return the initial members of the cluster."""
     return tuple(
         Member(
             number + 1,
             NAMES[number],
-            HOSTS[NAMES[number]],
-            7401,
+            *_address_of(plan, NAMES[number]),
             plan.zone_of(number + 1),
             region=plan.region_of(number + 1),
         )
@@ -116,8 +127,8 @@ class World:
         self.network = Network(self.schedule, plan)
         members = _members_of(plan)
         default = plan.tables[0]
-        self.founding = make_topology(
-            members,
+        founding = make_topology(
+            tuple(on_separate_machines(members)) if plan.placed_by_node else members,
             plan.n,
             plan.partitions,
             self.schedule.random_for("topology").randbytes(24),
@@ -125,6 +136,7 @@ class World:
             default.w,
             default.durability,
         )
+        self.founding = structs.replace(founding, members=members)
         self.topologies_seen = {topology_hash(self.founding): self.founding}  # By their hashes.
         # The first region's ring under the newest topology that any node has.
         self.ring = Ring(self.founding)
@@ -134,6 +146,7 @@ class World:
         self.checks = InvariantChecker(self, self.history)
         self.observer: SimulationObserver = self.history if is_judged else SimulationObserver()
         self.expiry = ExpiryChecker(self)
+        self.servers = MachineChecker(self)
         self.lost_regions = LostRegionChecker(self)
         self.wiped_regions = WipedRegionChecker(self)
         self._names = plan.members
@@ -209,14 +222,26 @@ class World:
 
     def address_of(self, name: str) -> Address:
         """Return the address of the member with this name."""
-        return Address(HOSTS[name], 7401)
+        return _address_of(self.plan, name)
+
+    def server_of(self, name: str) -> int:
+        """Return the number of the machine that a node shares with others (``Plan.servers``)."""
+        return self.plan.server_of(NUMBERS[name])
+
+    def zone_of(self, name: str) -> str:
+        return self.plan.zone_of(NUMBERS[name])
 
     def member_at(self, address: Address) -> int:
         """Return the id of the current or former member at an address, or 0 if there is none."""
         matches = [
-            machine for machine in self.all_machines.values() if HOSTS[machine.name] == address.host
+            machine for machine in self.all_machines.values() if self._listens_at(machine, address)
         ]
         return matches[0].member if matches else 0
+
+    def _listens_at(self, machine: Machine, address: Address) -> bool:
+        if self.plan.servers:
+            return self.address_of(machine.name) == address
+        return HOSTS[machine.name] == address.host
 
     def on_topology(self, machine: Machine, topology: Topology) -> None:
         """Record that a node has applied a topology, and track the newest topology.
@@ -252,6 +277,7 @@ class World:
                 for number, entry in enumerate(entries_of(topology, region)):
                     if entry.epoch > self.ring.epoch:
                         self._follow_entry(last.get(region), number, entry, topology.epoch)
+            self.servers.on_topology(topology)
             if self.plan.config.forget_after_s:
                 check_forgotten_members(self, self.ring.topology, topology)
             gives_up = topology.removals != self.ring.topology.removals

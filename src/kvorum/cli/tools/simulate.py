@@ -21,6 +21,7 @@ from kvorum.simulator.plans.generate_feeds import draw_feeds
 from kvorum.simulator.plans.generate_follow import draw_follow
 from kvorum.simulator.plans.generate_forgetting import draw_forgetting
 from kvorum.simulator.plans.generate_listings import draw_listings
+from kvorum.simulator.plans.generate_machines import draw_machines
 from kvorum.simulator.plans.generate_multi_region import draw_regions
 from kvorum.simulator.plans.generate_space import draw_space
 from kvorum.simulator.plans.plan import Plan
@@ -99,6 +100,9 @@ Forgetting = Annotated[
     "--forgetting",
     "Keep nodes down for so long that the cluster forgets them (see the setting forget_after_s).",
 ]
+Machines = Annotated[
+    bool, "--machines", "Run several nodes on each machine, and make them fail together."
+]
 Space = Annotated[bool, "--space", "Use small disks, which clients or repairs would fill."]
 Listings = Annotated[
     bool,
@@ -122,6 +126,7 @@ VARIANTS = {
     " --dynamodb": draw_dynamodb,
     " --feeds": draw_feeds,
     " --forgetting": draw_forgetting,
+    " --machines": draw_machines,
     " --space": draw_space,
     " --listings": draw_listings,
 }
@@ -193,6 +198,7 @@ def simulate(
     continuous: Continuous = False,
     dynamodb: DynamoDb = False,
     forgetting: Forgetting = False,
+    machines: Machines = False,
     space: Space = False,
     scale_durations: ScaleDurations = False,
 ) -> None:
@@ -210,6 +216,7 @@ def simulate(
             "--feeds": feeds,
             "--follow": follow,
             "--forgetting": forgetting,
+            "--machines": machines,
             "--space": space,
             "--listings": listings,
             "--regions": regions,

@@ -68,13 +68,18 @@ class DataLoss:
 
     def of_log(self, partition: int, key: bytes = b"", before: int = FOREVER) -> Exemption | None:
         """Return why a Raft group may have lost commits, or its record of ``key``, if it may."""
-        regions: list[str] = []
+        world = self._world
+        # The region of each damaged replica. A machine has only one replica at a time.
+        damaged: dict[int, str] = {}
         for machine in self._replicas(partition):
             damage = [one for one in machine.damage_to(key) if one.at < before]
             if any(one.is_image for one in damage):
                 return Exemption.ROLLED_BACK_VOTER
             if damage and not machine.is_declared_lost:
-                regions.append(machine.region)
+                is_spread = bool(world.plan.servers) and not world.plan.placed_by_node
+                place = world.server_of(machine.name) if is_spread else machine.member
+                damaged[place] = machine.region
+        regions = list(damaged.values())
         most = max(map(regions.count, regions), default=0)
         return Exemption.LOST_REPLICAS.when(most > self._world.plan.n // 2)
 

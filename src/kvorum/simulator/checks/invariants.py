@@ -72,6 +72,7 @@ Other modules check features that only some plans use:
 - Atomic tables: ``not atomic`` and ``split log`` (``workloads/atomic_table.py``), and ``feed``
   (``workloads/change_feed.py`` and ``feeds.py``).
 - Dead members: ``forgotten`` (``forgetting.py``).
+- Machines: ``machine lost``, ``one machine`` and ``crowded`` (``machines.py``).
 - Consumers: ``follow`` (``workloads/follow.py`` and ``lost_deliveries.py``).
 - Users: ``let in``, ``locked out``, ``impostor`` and ``users differ`` (``users.py``).
 - Reads: ``unseen`` (``read_your_writes.py``) and ``range differs`` (``ranges.py``).
@@ -332,6 +333,7 @@ class InvariantChecker:
             self._world.fail(f"hollow ack: {write.text} succeeded but was never stored")
             return
         history.acked.append(write)
+        self._world.servers.check_put(write, stored)
         self._history.order.on_acknowledged(write, stored)
         if history.lww:
             return
@@ -707,6 +709,8 @@ class InvariantChecker:
             for version in write.versions
             if reaped & version.bit or (record and self._history.covers(record, version))
         ]
+        if not covered:
+            self._world.servers.check_missing_write(write)
         for copy in write.copies:
             if (
                 copy.alive

@@ -5,7 +5,8 @@ never so many that a key loses the majority of its owners. All other members are
 to notice which members are unavailable. Then a new client, which knows all addresses, writes keys
 for which a put must succeed. These are the keys with enough available replicas for ``w`` and enough
 disks for their durability level. Owners always count as replicas, and fallback nodes count in a
-table with a sloppy quorum unless the plan restricts the space for hints.
+table with a sloppy quorum unless the plan restricts the space for hints. If nodes share
+machines, a whole machine is made unavailable, and each machine counts once.
 
 Like any client, the checker retries a put that is refused because of temporary overload. It also
 retries after a timeout if the plan's delays are long enough to cause one.
@@ -71,6 +72,9 @@ class WritabilityChecker:
         if spare < 1 or random.random() >= PARTIAL_HEAL_SHARE:
             return
         away = random.sample(machines, random.randint(1, spare))
+        if world.plan.servers:
+            server = world.server_of(away[0].name)
+            away = [machine for machine in machines if world.server_of(machine.name) == server]
         # A node with damaged files counts as down until it has been refilled.
         if damaged := [machine for machine in machines if machine.has_damaged_files]:
             away = damaged
@@ -175,7 +179,8 @@ class WritabilityChecker:
         bounds = world.plan.config
         if table.sloppy and bounds.hint_bytes_max == HINT_BYTES_MAX:
             missing = len(owners) - len(counting)
-            counting += [member for member in present if member not in owners][:missing]
+            substitutes = [member for member in present if member not in owners]
+            counting += self._on_further_machines(counting, substitutes)[:missing]
         other_owners = ring.others(partition)
         if other_owners and not table.sloppy:
             available = [replica for replica in other_owners if replica in present]
@@ -183,7 +188,23 @@ class WritabilityChecker:
                 # While the partition moves, a put needs a write quorum among both the old and the
                 # new owners.
                 return False
+        if world.plan.servers and not self._span_machines(counting, owners, table):
+            return False
         return self._are_enough(counting, table, len(owners))
+
+    def _on_further_machines(self, counting: list[int], substitutes: list[int]) -> list[int]:
+        """Return the substitutes that share no machine with each other or with ``counting``."""
+        if not self._world.plan.servers:
+            return substitutes
+        count, chosen = self._world.servers.count, list(counting)
+        for member in substitutes:
+            if count([*chosen, member]) > count(chosen):
+                chosen.append(member)
+        return chosen[len(counting) :]
+
+    def _span_machines(self, members: list[int], owners: tuple[int, ...], table: TablePlan) -> bool:
+        count = self._world.servers.count
+        return count(members) >= min(table.w, count(owners))
 
     def _exemption(self, ring: Ring, write: Write, gone: list[int]) -> Exemption | None:
         """Return why a put may fail although a write quorum is available, if it may."""

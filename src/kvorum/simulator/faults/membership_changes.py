@@ -116,6 +116,8 @@ def add_member(world: "World") -> str:
     def ask() -> ControlRequest[JoinAnswer]:
         address = world.address_of(name)
         zone, region = world.plan.zone_of(number + 1), world.plan.region_of(number + 1)
+        if world.plan.servers:
+            zone = world.zone_of(name)
         query = JoinQuery(0, name, address.host, address.port, zone, region=region)
         return ControlRequest(query, JoinAnswer)
 

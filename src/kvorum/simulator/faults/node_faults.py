@@ -17,6 +17,7 @@ from typing import Final
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.faults.clock_faults import CLOCK_FAULTS
 from kvorum.simulator.faults.damage_faults import DAMAGE_FAULTS
+from kvorum.simulator.faults.machine_faults import MACHINE_FAULTS
 from kvorum.simulator.faults.membership_changes import MEMBERSHIP_FAULTS
 from kvorum.simulator.faults.network_faults import NETWORK_FAULTS
 from kvorum.simulator.faults.region_faults import REGION_FAULTS
@@ -228,6 +229,7 @@ FAULTS: Final[dict[str, FaultFunction]] = {
     "pause": _single_node_fault(Machine.pause, Machine.resume),
     "clean_restart": _single_node_fault(Machine.stop, Machine.start),
     "clock_far_off": clock_step,  # The clock jumps by up to two hours.
+    **MACHINE_FAULTS,
 } | {
     disaster.__name__: disaster
     for disaster in (

@@ -92,6 +92,11 @@ class Plan:
     # The minimum network delay.
     delay: int = 1_000
     jitter: int = 0
+    # The number of each node's machine, for the initial members and then for the nodes that join.
+    # The nodes of a machine share a host and a zone. Each further node has a machine of its own.
+    servers: tuple[int, ...] = ()
+    # Whether the initial placement disregards machines, as that of release 0.4.0 did.
+    placed_by_node: bool = False
     # Members and clients are assigned to these zones round-robin. Empty if there are no zones.
     zones: tuple[str, ...] = ()
     # Additional delays between zones or regions. Pairs that are not listed have none.
@@ -150,7 +155,11 @@ class Plan:
 
     def zone_of(self, host: int) -> str:
         """Return the zone of a member or client host, or an empty string if there are no zones."""
-        return self.zones[(host - 1) % len(self.zones)] if self.zones else ""
+        return self.zones[(self.server_of(host) - 1) % len(self.zones)] if self.zones else ""
+
+    def server_of(self, node: int) -> int:
+        """Return the number of the machine of the node with this number."""
+        return self.servers[node - 1] if node <= len(self.servers) else node
 
     def region_of(self, host: int) -> str:
         """Return the region of a member or client host.
@@ -213,6 +222,8 @@ class Plan:
             + (f"; follows {' '.join(self.followed)}" if self.followed else "")
             + (f"; {len(self.backups)} backups" if self.backups else "")
             + ("; a continuous backup" if self.backup_service_starts else "")
+            + (f"; machines {' '.join(map(str, self.servers))}" if self.servers else "")
+            + ("; placed by node" if self.placed_by_node else "")
             + (f"; zones {' '.join(self.zones)}" if self.zones else "")
             + (f"; regions {' '.join(self.regions)}" if self.regions else "")
             + (f"; {len(self.durations)} scaled durations" if self.durations else "")

@@ -171,6 +171,10 @@ def _check(plan: Plan) -> None:
             )
         if distance.delay < 0:
             raise PlanInvalid("the delay of a distance must not be below 0")
+    if not all(1 <= server <= len(plan.servers) for server in plan.servers):
+        raise PlanInvalid("the numbers in servers must be between 1 and the length of that list")
+    if plan.servers and plan.regions:
+        raise PlanInvalid("servers cannot be combined with regions")
     if not set(plan.followed) <= set(names):
         raise PlanInvalid("followed must name tables of the plan")
     kinds = (*KINDS, *LISTING_KINDS, DROP)

@@ -1,0 +1,115 @@
+"""Checks that a machine with several nodes is no greater a risk than a single node.
+
+- ``machine lost``: an acknowledged write is missing, although only one machine has lost its disks
+  and three single nodes would have kept the write.
+- ``one machine``: the nodes that acknowledged a put are on too few machines.
+- ``crowded``: a partition's owners, or in the end the voters, share a machine needlessly.
+
+The expectations follow from the plan, the injected faults and the responses to clients. Only a
+cluster whose replicas an older release has placed is excused, as far as its owners are too close.
+"""
+
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING
+
+from kvorum.client.results import Stored
+from kvorum.features.rebalancing.transitions import VOTERS
+from kvorum.model.cluster.topology import Topology
+from kvorum.model.quorum import Durability
+from kvorum.simulator.checks.key_history import Write
+
+if TYPE_CHECKING:
+    from kvorum.simulator.simulation import World
+
+
+class MachineChecker:
+    """The checks of a plan with ``servers``. They do nothing for other plans."""
+
+    def __init__(self, world: "World") -> None:
+        self._world = world
+        self._must_be_spread = not world.plan.placed_by_node
+
+    def on_spread(self) -> None:
+        self._must_be_spread = True
+
+    def count(self, members: Iterable[int]) -> int:
+        """Return the number of machines on which these members run."""
+        return len({self._world.server_of(self._world.name_of(member)) for member in members})
+
+    def _available(self, topology: Topology) -> int:
+        return len({self._world.server_of(member.name) for member in topology.staying})
+
+    def _spanned(self, topology: Topology, members: Iterable[int]) -> int:
+        return len(
+            {self._world.server_of(one.name) for one in topology.members if one.id in members}
+        )
+
+    def _promised(self, key: bytes = b"") -> int:
+        """Return the number of machines that a key's owners have spanned at all times."""
+        world = self._world
+        topologies = world.topologies_seen.values()
+        if not world.plan.placed_by_node:
+            return min(world.plan.n, *map(self._available, topologies))
+        partition = world.ring.partition_of_engine_key(key)
+        return min(
+            self._spanned(topology, owners)
+            for topology in topologies
+            for owners in (
+                topology.partitions[partition].owners,
+                topology.partitions[partition].others,
+            )
+            if owners
+        )
+
+    def check_put(self, write: Write, stored: Stored) -> None:
+        if not self._world.plan.servers:
+            return
+        needed = min(write.w, self._promised(write.key))
+        disks = min(write.disks_of(write.w), needed)
+        on_disk = [ack.member for ack in stored.acks if ack.level == "disk"]
+        if self.count(ack.member for ack in stored.acks) < needed or self.count(on_disk) < disks:
+            self._world.fail(
+                f"one machine: {write.text} required {needed} machines and the disks of {disks}, "
+                f"but was acknowledged with {stored.acks}"
+            )
+
+    def check_missing_write(self, write: Write) -> None:
+        """Judge an acknowledged write that no owner has in the end."""
+        world = self._world
+        if not world.plan.servers or min(write.w, self._promised(write.key)) < 2:
+            return
+        nodes = world.all_machines.values()
+        # Without a second sync, a power failure on another machine may take the second replica.
+        is_synced_twice = write.disks_of(write.w) >= 2
+        failed = [
+            node.member
+            for node in nodes
+            if node.damage_to(write.key, write.sent_at)
+            or (not is_synced_twice and node.power_lost_at >= write.sent_at)
+        ]
+        if write.durability != Durability.NONE and self.count(failed) <= 1:
+            world.fail(f"machine lost: {write.text} is missing after the loss of one machine")
+
+    def on_topology(self, topology: Topology) -> None:
+        """Check that no failure or move ever puts two owners on one machine."""
+        if self._world.plan.servers and not self._world.plan.placed_by_node:
+            for text in self._crowded(topology, self._promised()):
+                self._world.fail(f"crowded: {text} in epoch {topology.epoch}")
+
+    def unspread(self) -> Iterator[str]:
+        """Describe what a healthy cluster must still move apart."""
+        world = self._world
+        topology = world.ring.topology
+        if not world.plan.servers or world.has_lost_topology:
+            return
+        machines = self._available(topology)
+        if self._must_be_spread:
+            yield from self._crowded(topology, machines)
+        if topology.voters and self._spanned(topology, topology.voters) < min(VOTERS, machines):
+            yield f"the voters {topology.voters} share a machine"
+
+    def _crowded(self, topology: Topology, machines: int) -> Iterator[str]:
+        for number, entry in enumerate(topology.partitions):
+            for owners in (entry.owners, entry.next_owners):
+                if self._spanned(topology, owners) < min(len(owners), machines):
+                    yield f"the owners {owners} of partition {number} share a machine"
