@@ -96,6 +96,20 @@ def _members_of(plan: Plan) -> tuple[Member, ...]:
     )
 
 
+def _initial_topology(plan: Plan, entropy: bytes) -> Topology:
+    members, default = _members_of(plan), plan.tables[0]
+    topology = make_topology(
+        tuple(on_separate_machines(members)) if plan.placed_by_node else members,
+        plan.n,
+        plan.partitions,
+        entropy,
+        default.r,
+        default.w,
+        default.durability,
+    )
+    return structs.replace(topology, members=members)
+
+
 class World:
     """One simulation: its cluster, clients and checkers."""
 
@@ -125,18 +139,7 @@ class World:
         # Whether the faults have been healed, after which no new faults are injected.
         self.healed = False
         self.network = Network(self.schedule, plan)
-        members = _members_of(plan)
-        default = plan.tables[0]
-        founding = make_topology(
-            tuple(on_separate_machines(members)) if plan.placed_by_node else members,
-            plan.n,
-            plan.partitions,
-            self.schedule.random_for("topology").randbytes(24),
-            default.r,
-            default.w,
-            default.durability,
-        )
-        self.founding = structs.replace(founding, members=members)
+        self.founding = _initial_topology(plan, self.schedule.random_for("topology").randbytes(24))
         self.topologies_seen = {topology_hash(self.founding): self.founding}  # By their hashes.
         # The first region's ring under the newest topology that any node has.
         self.ring = Ring(self.founding)
@@ -152,7 +155,7 @@ class World:
         self._names = plan.members
         # All machines by member id, including those that have left the cluster.
         self.all_machines: dict[int, Machine] = {}
-        for member in members:
+        for member in self.founding.members:
             self.all_machines[member.id] = Machine(
                 self, member.id, member.id in plan.volatile, self.founding
             )
