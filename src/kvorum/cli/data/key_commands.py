@@ -50,6 +50,7 @@ OptionalValue = Annotated[
     "VALUE",
     "The value, or '-' to read it from standard input. Put '--' before a value that begins with "
     "a dash.",
+    {"keeps_verbatim": True},
 ]
 Context = Annotated[
     str | None,

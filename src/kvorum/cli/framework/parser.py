@@ -48,6 +48,9 @@ class Parameter(NamedTuple):
     max: float | None = None
     variable: str = ""  # The environment variable that supplies the value if the option is absent.
     hidden: bool = False
+    # Whether the command receives a ``Verbatim`` for an argument after ``--``. All other parameters
+    # get a plain ``str``, because messages cannot contain its subclasses.
+    keeps_verbatim: bool = False
     # A validator that raises ValueError for invalid text.
     check: Callable[[str], None] | None = None
 
@@ -278,7 +281,7 @@ def _value(parameter: Parameter, name: str, text: str) -> Any:
         if parameter.choices and text not in parameter.choices:
             raise ValueError(f"must be {' or '.join(parameter.choices)}")
         if parameter.choices or parameter.type is str:
-            return text
+            return text if parameter.keeps_verbatim else str(text)
         return _number(parameter, text) if parameter.type in (int, float) else parameter.type(text)
     except ValueError as error:
         raise BadParameter(f"{name} {text!r}: {error}") from None
