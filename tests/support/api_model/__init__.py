@@ -7,6 +7,7 @@
 - ``calls/`` has the steps of the programs. A step makes public calls and reports them to the model.
 - ``plans.py`` draws the program and the faults of a seed, and ``program.py`` performs its steps.
 - ``simulated.py`` provides the simulated cluster, with ``threads.py`` and ``clients.py``.
+- ``real.py`` runs the same programs on a real node, also through ``interfaces/``.
 
 To add a public call, write a step for it. ``tests/simulation/api/test_coverage.py`` fails until
 you do.

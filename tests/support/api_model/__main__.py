@@ -4,12 +4,13 @@ import argparse
 import random
 import sys
 import time
+from functools import partial
 
 from kvorum.simulator.plans.plan_file import write_plan
 from kvorum.simulator.plans.shrink import Shrinker
 from kvorum.simulator.run import Totals, run_seeds
-from tests.support.api_model.plans import draw_program
-from tests.support.api_model.simulated import run_program, run_seed
+from tests.support.api_model.plans import TYPES, draw_program
+from tests.support.api_model.simulated import UNJUDGED, run_program, run_seed
 
 
 def show(text):
@@ -17,8 +18,7 @@ def show(text):
     sys.stdout.flush()
 
 
-def run_one(seed, shrink, trace):
-    plan = draw_program(seed)
+def run_one(plan, shrink, trace):
     result = run_program(plan)
     if shrink and result.failures:
         shrinker = Shrinker(plan, result, show, run_program)
@@ -31,9 +31,9 @@ def run_one(seed, shrink, trace):
     return bool(result.failures)
 
 
-def run_many(seeds, processes, failures_max):
+def run_many(run, seeds, processes, failures_max):
     totals, started_at = Totals(), time.monotonic()
-    for result in run_seeds(seeds, processes, run_seed):
+    for result in run_seeds(seeds, processes, run):
         totals.add(result)
         if result.failures:
             show(f"seed {result.seed}: {result.failures[0]}")
@@ -41,7 +41,8 @@ def run_many(seeds, processes, failures_max):
             break
     show(
         f"{len(totals.failed)} of {totals.seeds} seeds from {seeds[0]} have failed: "
-        f"{totals.operations} steps, {totals.fault_count} faults, {totals.exemptions.total()} "
+        f"{totals.operations} steps ({totals.counts[UNJUDGED]} not judged), "
+        f"{totals.fault_count} faults, {totals.exemptions.total()} "
         f"excused errors, {totals.virtual_hours:.2f} virtual hours in "
         f"{time.monotonic() - started_at:.0f} s"
     )
@@ -57,11 +58,14 @@ def main():
     parser.add_argument("--seed", type=int, help="run only this seed")
     parser.add_argument("--shrink", action="store_true", help="with --seed: print a minimal plan")
     parser.add_argument("--trace", action="store_true", help="with --seed: print all events")
+    parser.add_argument("--types", nargs="+", default=TYPES, help="use only these types of table")
     options = parser.parse_args()
     if options.seed is not None:
-        return run_one(options.seed, options.shrink, options.trace)
+        return run_one(draw_program(options.seed, options.types), options.shrink, options.trace)
     seeds = range(options.first, options.first + options.seeds)
-    return run_many(seeds, options.processes, options.failures)
+    return run_many(
+        partial(run_seed, types=options.types), seeds, options.processes, options.failures
+    )
 
 
 if __name__ == "__main__":

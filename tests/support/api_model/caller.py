@@ -19,7 +19,7 @@ class LiveTable(TableModel):
     """A table's model, and what the program's threads share about the table."""
 
     def __init__(self, plan, resolution, n, encodings):
-        has_quorum = plan.r + plan.w > n or resolution == "atomic"
+        has_quorum = plan.r + plan.w > n or resolution in ("atomic", "dynamodb")
         super().__init__(plan.name, resolution, plan.ttl_seconds * SECOND, has_quorum)
         self.plan = plan
         self.encodings = encodings
@@ -36,6 +36,10 @@ class LiveTable(TableModel):
         self.reads = {}
         # The acknowledged writes of each record, as pairs of a call and a ``Stored``.
         self.stored = {key: [] for key in RECORD_KEYS}
+        # For a DynamoDB table: the call, record and number of each put, and whether a transaction
+        # may have locked items.
+        self.numbers_written = []
+        self.has_transactions = False
         # The state of consumers and other long-lived parts of the program, by name.
         self.parts = {}
 
@@ -126,6 +130,7 @@ class Caller:
             )
         if isinstance(result, kvorum.Stored):
             self.table.stored[self.key].append((call, result))
+            call.index = result.index if self.is_atomic else 0
             if self.table.has_quorum and not result.fallbacks_acked:
                 call.visible_at = call.ended
 

@@ -5,28 +5,16 @@ some seeds without being crowded out by the others. The type of a table is its n
 """
 
 from dataclasses import replace
-from importlib import import_module
 from random import Random
 
 from kvorum.model.quorum import Durability
 from kvorum.simulator.plans.generate import SEED_RANGE, draw_fault
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedWork, TablePlan
-from tests.support.api_model.calls import STEPS
+from tests.support.api_model.calls.all_steps import STEPS
 from tests.support.api_model.model.tables import RECORD_KEYS
 
-for _module in (
-    "keys",
-    "bulk",
-    "elements",
-    "listings",
-    "tables",
-    "locks",
-    "consumers",
-    "transfers",
-):
-    import_module(f"tests.support.api_model.calls.{_module}")
-
-TYPES = ("siblings", "lww", "lww", "atomic", "atomic", "set", "map", "counter")
+NATIVE_TYPES = ("siblings", "lww", "lww", "atomic", "atomic", "set", "set", "map", "counter")
+TYPES = (*NATIVE_TYPES, "dynamodb", "dynamodb")
 FAULT_FREE_SHARE = 0.5
 # None of these faults may lose data.
 FAULTS = (
@@ -41,13 +29,13 @@ BURSTS = (4, 8, 16, 24)
 
 
 def type_of(table_name):
-    return table_name.rstrip("0123456789")
+    return table_name.partition("-")[0].rstrip("0123456789")
 
 
-def draw_program(seed, types=TYPES, kinds=None):
-    """``types`` and ``kinds`` restrict the tables and the steps."""
+def draw_program(seed, types=TYPES, kinds=None, members=0):
+    """``types`` and ``kinds`` restrict the tables and the steps, and ``members`` sets the size."""
     random = Random(f"{seed}/program")
-    members = random.choice((3, 3, 3, 3, 3, 3, 4, 5, 1))
+    members = members or random.choice((3, 3, 3, 3, 3, 3, 4, 5, 1))
     n = min(members, 3)
     default = TablePlan("default", n // 2 + 1, n // 2 + 1, Durability.ONE)
     tables = [
@@ -79,7 +67,7 @@ def draw_program(seed, types=TYPES, kinds=None):
 def _draw_table(table, random):
     if random.random() < 0.15:
         table = replace(table, r=1, w=1)
-    if random.random() < 0.3 and type_of(table.name) != "counter":
+    if random.random() < 0.3 and type_of(table.name) not in ("counter", "dynamodb"):
         table = replace(table, ttl_seconds=random.choice((2, 10, 30)))
     return replace(table, sloppy=random.random() < 0.7)
 

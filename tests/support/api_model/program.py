@@ -6,14 +6,18 @@ threads, the clients and the commands.
 
 from abc import ABC, abstractmethod
 from dataclasses import replace
+from functools import partial
 from random import Random
 
 import kvorum
 from tests.support.api_model.caller import Caller, LiveTable
-from tests.support.api_model.calls import NATIVE, STEPS
+from tests.support.api_model.calls import NATIVE
+from tests.support.api_model.calls.all_steps import STEPS
+from tests.support.api_model.calls.dynamodb import create_item_table, scan
 from tests.support.api_model.calls.listings import list_records
 from tests.support.api_model.calls.tables import create_table
 from tests.support.api_model.encodings import ENCODINGS
+from tests.support.api_model.model.atomic import SearchTooLong
 from tests.support.api_model.model.history import NEVER, REPLICATION_US, SECOND, Mismatch
 from tests.support.api_model.model.tables import RECORD_KEYS
 from tests.support.api_model.plans import type_of
@@ -50,6 +54,8 @@ class Program(ABC):
         self.tables = {}
         # The state that steps share across tables, by name.
         self.parts = {}
+        # The number of steps whose results the model was unable to judge.
+        self.unjudged = 0
         self._last_number = 0
         self._generation = 0
         for table in plan.tables[1:]:
@@ -149,14 +155,16 @@ class Program(ABC):
         self.note(f"{what} begins")
         table.steps.append(c)
         try:
-            if table.creation is None and table.resolution in NATIVE:
-                create_table(c)
+            if table.creation is None:
+                (create_table if table.resolution in NATIVE else create_item_table)(c)
             if not table.is_reserved:
                 function(c)
             self.note(f"{what} ends")
         except Mismatch as error:
             if not table.is_dropped:
                 self.fail(f"{error} [{what}, from {began}]")
+        except SearchTooLong:
+            self.unjudged += 1
         except kvorum.KvorumError as error:
             self.note(f"{what} raises {error!r}")
             if not self._is_excused(error, table, began):
@@ -177,7 +185,7 @@ class Program(ABC):
     def finish(self):
         """Read everything on the healthy cluster, and let all consumers catch up."""
         self.wait_until_healthy()
-        self.sleep(REPLICATION_US)
+        self.sleep(REPLICATION_US * any(not table.has_quorum for table in self.tables.values()))
         self.together([lambda table=table: self._finish(table) for table in self.tables.values()])
 
     def _finish(self, table):
@@ -187,7 +195,7 @@ class Program(ABC):
         c = Caller(
             self, random.choice(self.clients), table, self.keys[0], random, table.encodings[0]
         )
-        if table.resolution in NATIVE:
-            self._judge(c, "finally, list", lambda c: list_records(c, prefix=""))
+        is_native = table.resolution in NATIVE
+        self._judge(c, "finally, list", partial(list_records, prefix="") if is_native else scan)
         for name, part in list(table.parts.items()):
             self._judge(c, f"finally, {name} of", part.finish)

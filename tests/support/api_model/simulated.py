@@ -14,6 +14,7 @@ from unittest.mock import patch
 from kvorum.cli.framework import common_options
 from kvorum.cli.undo import command as undo_command
 from kvorum.client.locks import renewal
+from kvorum.errors import OutcomeUnknown, Overloaded, UnknownTable
 from kvorum.simulator.exemptions import Exemption
 from kvorum.simulator.faults.node_faults import inject_fault
 from kvorum.simulator.plans.generate import LONGEST_FAULT_US
@@ -21,9 +22,11 @@ from kvorum.simulator.run import STARTUP_US, Result
 from kvorum.simulator.runtime.machine import EPOCH
 from kvorum.simulator.simulation import World
 from kvorum.simulator.trace import Trace
+from kvorum.simulator.workloads.dynamodb_sdk import RETRIED, CallFailed, Sdk
+from tests.support.api_model.calls.dynamodb import Rejected
 from tests.support.api_model.clients import ThreadedClient
 from tests.support.api_model.model.history import SECOND, FaultPeriods
-from tests.support.api_model.plans import draw_program
+from tests.support.api_model.plans import TYPES, draw_program
 from tests.support.api_model.program import CommandError, Program
 from tests.support.api_model.threads import Lock, Threads
 from tests.support.command_line import kvorum
@@ -32,12 +35,21 @@ from tests.support.command_line import kvorum
 BEGIN_US = STARTUP_US + SECOND // 2
 # Every step must end within this time after the last fault.
 STEP_TIMEOUT_US = 300 * SECOND
+UNJUDGED = "unjudged steps"
 
 
 def _period_of(fault):
     # A fault of all nodes restarts each of them after a time of its own.
     lasts = max(fault.duration, 2 * LONGEST_FAULT_US * fault.kind.endswith("all"))
     return BEGIN_US + fault.at, BEGIN_US + fault.at + lasts
+
+
+def _error_of(failure):
+    if failure.is_uncertain:
+        return OutcomeUnknown(str(failure))
+    if failure.name == "ResourceNotFoundException":
+        return UnknownTable(str(failure))
+    return Overloaded(str(failure)) if failure.name in RETRIED else Rejected(*failure.args)
 
 
 class SimulatedProgram(Program):
@@ -83,6 +95,23 @@ class SimulatedProgram(Program):
         if result.code:
             raise CommandError(f"kvorum {words[0]} has exited with {result.code}: {result.err}")
         return result
+
+    def dynamodb(self, client, operation, **request):
+        """Call the DynamoDB API with the retries of an SDK, and translate its errors."""
+        sdk, outcome, wake = Sdk(self.world, client.io), [], self.threads.waker()
+
+        async def call():
+            try:
+                outcome.append(await sdk.call(operation, **request))
+            except CallFailed as failure:
+                outcome.append(_error_of(failure))
+            wake()
+
+        sdk.start(call())
+        self.threads.wait(lambda: outcome)
+        if isinstance(outcome[0], Exception):
+            raise outcome[0]
+        return outcome[0]
 
     def fail(self, text):
         self.world.fail(text)
@@ -176,6 +205,7 @@ def run_program(plan, keep_trace=False, until=""):
         except Exception:
             program.fail(f"exception: {traceback.format_exc()}")
         failures, digest, text = list(world.failures), trace.digest, trace.text()
+        world.counts[UNJUDGED] = program.unjudged
         program.threads.kill_all()
     return Result(
         plan.seed,
@@ -192,5 +222,5 @@ def run_program(plan, keep_trace=False, until=""):
     )
 
 
-def run_seed(seed):
-    return run_program(draw_program(seed))
+def run_seed(seed, types=TYPES):
+    return run_program(draw_program(seed, types))

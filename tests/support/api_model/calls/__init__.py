@@ -21,13 +21,13 @@ class Step(NamedTuple):
     weight: float
 
 
-STEPS = {}
+REGISTERED = {}
 
 
 def step(types, weight=1.0):
     def register(function):
-        assert function.__name__ not in STEPS
-        STEPS[function.__name__] = Step(function, types, weight)
+        assert function.__name__ not in REGISTERED
+        REGISTERED[function.__name__] = Step(function, types, weight)
         return function
 
     return register

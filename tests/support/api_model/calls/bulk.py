@@ -24,7 +24,7 @@ def get_many(c):
     results = c.open().get_many([_named(c, key) for key in wanted], return_exceptions=True)
     for key, found in zip(wanted, results, strict=True):
         c.end(call := Call(began), found)
-        if isinstance(found, kvorum.Found):
+        if not isinstance(found, kvorum.KvorumError):
             c.at(key).check_found(call, found, is_single=True)
     _raise_first(results)
 

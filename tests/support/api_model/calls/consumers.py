@@ -5,8 +5,10 @@ a read of every record. A feed must also have delivered every acknowledged write
 """
 
 from collections import Counter
+from contextlib import suppress
 from dataclasses import replace
 
+import kvorum
 from kvorum.triggers import DeadLetters, drop_trigger, run_trigger
 from tests.support.api_model.calls import CRDTS, NATIVE, step
 from tests.support.api_model.calls.listings import text_of
@@ -175,12 +177,14 @@ def follow(c):
     slow_key = random.choice((None, c.program.keys[0])) if copy.lease_seconds == 1 else None
     seconds = c.random.choice((0.3, 3))
     callers = [c, replace(c, client=c.program.other_client(c.client))][: c.random.randint(1, 2)]
-    c.program.together(
-        [
-            lambda one=one: _follow(one, copy, seconds, copy.lease_seconds, slow_key)
-            for one in callers
-        ]
-    )
+    # A worker may report that its timeout has passed while it was repeating the slow change.
+    with suppress(*[kvorum.LockLost] * bool(slow_key)):
+        c.program.together(
+            [
+                lambda one=one: _follow(one, copy, seconds, copy.lease_seconds, slow_key)
+                for one in callers
+            ]
+        )
 
 
 def _trigger(c, copy, failing_key=None):
@@ -220,7 +224,10 @@ def _trigger_to_the_end(c, copy):
 @step(NATIVE, weight=0.5)
 def trigger(c):
     """Run a trigger until it is idle. Sometimes its handler fails for one key."""
-    _trigger(c, _copy(c, "trigger", _trigger_to_the_end), c.key if c.chance(0.3) else None)
+    failing_key = c.key if c.chance(0.3) else None
+    # A trigger gives up after 20 dead letters in a row.
+    with suppress(*[kvorum.TriggerFailed] * bool(failing_key)):
+        _trigger(c, _copy(c, "trigger", _trigger_to_the_end), failing_key)
 
 
 @step(NATIVE, weight=0.2)

@@ -43,7 +43,7 @@ def read(c):
     if c.table.stored[c.key] and c.chance(0.3):
         write, stored = c.table.stored[c.key][-1]
         call.after.append(write)
-        options["after"] = stored.context
+        options["after"] = stored.context_text
     c.record.check(call, c.contents(c.run(call, _open(c).read, **options)))
 
 

@@ -28,7 +28,7 @@ def get(c):
         options["after"] = c.random.choice((stored.context, stored.context_text))
     found = c.run(call, c.open().get, c.key[0], **options)
     values = c.check_found(call, found, is_single=True)
-    c.table.reads[c.key] = Read(call, values, found.context)
+    c.table.reads[c.key] = Read(call, values, c.random.choice((found.context, found.context_text)))
     return found
 
 
@@ -173,6 +173,7 @@ def add(c):
     if not c.encoding.is_decimal:
         return set_value(c)
     call, amount, (ttl_us, lifetime) = c.begin(), c.random.randint(-999, 9_999), c.lifetime()
+    c.table.may_have_lifetimes |= ttl_us > 0
     least = c.program.new_number() // 2 if c.chance(0.3) else -NEVER
     bounds, totals = {"at_least": least} if least > -NEVER else {}, []
 

@@ -6,8 +6,10 @@ import kvorum
 from tests.support.api_model.calls import NATIVE, step
 from tests.support.api_model.model.history import SECOND, Mismatch
 
-# A looping worker may take the lock this often while another worker waits for it.
-OVERTAKES_MAX = 5
+# "Processes that have waited for half a second are queued, and get the lock in order."
+QUEUED_US = SECOND
+# A worker that was ahead in the queue, or was just acquiring the lock, can still come first.
+OVERTAKES_MAX = 2
 LOOP_US = 10 * SECOND
 WAIT_SECONDS = 120
 
@@ -29,7 +31,7 @@ class LockModel:
         self.holders.append(lock)
         self.token = lock.token
         for since, overtakes in self.waiters.values():
-            overtakes[worker] += 1
+            overtakes[worker] += c.now > since + QUEUED_US
             if overtakes[worker] > OVERTAKES_MAX and c.program.is_healthy_since(since):
                 raise Mismatch(f"starved: a worker was overtaken {overtakes[worker]} times")
 

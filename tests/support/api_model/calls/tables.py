@@ -1,5 +1,7 @@
 """Creating, changing, listing and dropping tables."""
 
+from contextlib import suppress
+
 import kvorum
 from tests.support.api_model.caller import TTLS_SECONDS
 from tests.support.api_model.calls import ELEMENTS, NATIVE, VALUES, step
@@ -58,31 +60,34 @@ def list_tables(c):
 
 @step(NATIVE, weight=0.2)
 def drop_table(c):
+    def drop():
+        c.client.drop_table(c.table.name)
+
+    def drop_if_present():
+        if any(description.name == c.table.name for description in c.client.tables()):
+            drop()
+
+    drop_and_replace(c, drop, drop_if_present)
+
+
+def drop_and_replace(c, drop, drop_if_present):
     """Drop a table while other steps use it. The next step creates it again, and finds it empty."""
     program, table = c.program, c.table
-
-    def drop():
-        try:
-            c.client.drop_table(table.name)
-        except kvorum.UnknownTable:
-            if not table.is_dropped or program.is_healthy_since(table.creation.began):
-                raise
-
     table.is_dropped = table.is_reserved = True
     is_alone = len(table.steps) == 1
-    program.insist(drop)
+    try:
+        program.insist(drop)
+    except kvorum.UnknownTable as error:
+        if program.is_healthy_since(table.creation.began):
+            program.fail(f"unexpected error: {error!r} from a drop")
     if not is_alone or not program.is_healthy_since(table.creation.began):
-        # A call of ``create_table`` that was under way may have created the table again.
+        # A creation that was under way may have created the table again.
         program.wait_until(lambda: len(table.steps) == 1)
         program.wait_until_healthy()
-        program.insist(lambda: _drop_if_present(c))
+        with suppress(kvorum.UnknownTable):
+            program.insist(drop_if_present)
         program.wait_until_healthy()
     program.replace_table(table)
-
-
-def _drop_if_present(c):
-    if any(description.name == c.table.name for description in c.client.tables()):
-        c.client.drop_table(c.table.name)
 
 
 @step(NATIVE, weight=0.1)

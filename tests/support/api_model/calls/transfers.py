@@ -27,7 +27,7 @@ def _read_all(c, name=""):
 @step(NATIVE, weight=0.7)
 def export_and_import(c):
     """Export a table now, and import the file into a table that has other contents."""
-    program, name = c.program, f"copy-{c.program.new_number()}"
+    program, name = c.program, f"{c.table.name}-copy{c.program.new_number()}"
     formats = ("jsonl", "jsonl.gz", *["csv"] * (c.table.resolution in VALUES))
     file = program.folder / f"{name}.{c.random.choice(formats)}"
     call, _ = c.read(program.command, "export", str(file), "--table", c.table.name)

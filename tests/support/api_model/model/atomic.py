@@ -18,6 +18,12 @@ from tests.support.api_model.model.history import (
     Outcome,
 )
 
+SEARCH_STEPS_MAX = 5_000
+
+
+class SearchTooLong(Exception):
+    """So many writes have an unknown outcome that the history could not be judged."""
+
 
 class State(NamedTuple):
     value: int | None = None
@@ -30,6 +36,8 @@ class Operation:
     description: str
     # Returns the state after the operation, or None if it cannot have happened in this state.
     apply: Callable[[State], State | None]
+    # Whether the operation does not depend on the state before it.
+    is_blind: bool = False
 
     @property
     def is_write(self):
@@ -47,17 +55,21 @@ class AtomicRecord:
     def __init__(self):
         self._operations = []
 
-    def add(self, call, description, apply):
-        self._operations.append(Operation(call, description, apply))
+    def add(self, call, description, apply, is_blind=False):
+        self._operations.append(Operation(call, description, apply, is_blind))
 
-    def write(self, call, value, expiry, condition=lambda value: True):
-        def state():
+    def write(self, call, value, expiry, condition=None):
+        """``condition`` is a predicate of the previous value."""
+
+        def apply(old):
+            if condition is not None and not condition(old.value):
+                return None
             return State() if value is None else State(value, expiry())
 
-        self.add(call, f"write {value}", lambda old: state() if condition(old.value) else None)
+        self.add(call, f"write {value}", apply, is_blind=condition is None)
 
-    def delete(self, call, condition=lambda value: True):
-        self.write(call, None, None, condition)
+    def delete(self, call):
+        self.write(call, None, None)
 
     def overwrite(self, call, contents, expiry):
         self.write(call, min(contents, default=None), expiry)
@@ -81,7 +93,7 @@ class AtomicRecord:
         self.add(call, f"read {sorted(values)}, expiring at {expires_at}", apply)
         try:
             self.verify()
-        except Mismatch:
+        except (Mismatch, SearchTooLong):
             self._operations.pop()
             raise
 
@@ -111,32 +123,60 @@ class AtomicRecord:
 
     def verify(self):
         operations = [one for one in self._operations if one.call.outcome is not Outcome.REFUSED]
-        first = (frozenset(operations), State())
-        pending, visited = [first], {first}
-        while pending:
-            left, state = pending.pop()
-            deadline = min((operation.deadline for operation in left), default=NEVER)
-            if deadline == NEVER:
-                return
-            for operation in operations:
-                if operation in left and _may_be_next(operation, left, deadline):
-                    for before in _with_expiry(state, operation.call.began, deadline):
-                        step = (left - {operation}, operation.apply(before))
-                        if step[1] is not None and step not in visited:
-                            visited.add(step)
-                            pending.append(step)
-        history = "; ".join(
-            f"{one.description} from {one.call.began} to {one.call.ended} ({one.call.outcome.name})"
-            for one in operations[-8:]
-        )
-        raise Mismatch(f"not linearizable: the history ends with {history}")
+        if not _has_order(operations):
+            history = "; ".join(
+                f"{one.description} from {one.call.began} to {one.call.ended} "
+                f"({one.call.outcome.name})"
+                for one in operations[-8:]
+            )
+            raise Mismatch(f"not linearizable: the history ends with {history}")
 
 
-def _may_be_next(operation, left, deadline):
-    call = operation.call
+def _has_order(operations):
+    """Search depth first, and try the operation that must end soonest first."""
+    required = sorted((one for one in operations if one.deadline < NEVER), key=_deadline_of)
+    optional = [one for one in operations if one.deadline == NEVER]
+    # For the remaining required operations and a state: the sets of optional operations that were
+    # used to get there. Having used more of them cannot help.
+    visited = {}
+    pending = [(tuple(required), frozenset(), State(), False)]
+    for _ in range(SEARCH_STEPS_MAX):
+        if not pending:
+            return False
+        left, used, state, follows_optional = pending.pop()
+        if not left:
+            return True
+        earlier = visited.setdefault((left, state), [])
+        if any(other <= used for other in earlier):
+            continue
+        earlier.append(used)
+        deadline = left[0].deadline
+        for one in reversed((*left, *optional)):
+            # An optional write is pointless if a blind write replaces it at once.
+            if one in used or (follows_optional and one.is_blind) or not _may_be_next(one, left):
+                continue
+            for before in _with_expiry(state, one.call.began, deadline):
+                if (after := one.apply(before)) is None:
+                    continue
+                if one.deadline == NEVER:
+                    pending.append((left, used | {one}, after, True))
+                else:
+                    pending.append((tuple(o for o in left if o is not one), used, after, False))
+    raise SearchTooLong
+
+
+def _deadline_of(operation):
+    return operation.deadline
+
+
+def _may_be_next(operation, left):
+    call, deadline = operation.call, left[0].deadline
     # A client starts its next call at the very time at which the previous one has ended.
-    is_in_time = call.began < deadline or operation.deadline == deadline
-    return is_in_time and not any(call.keeps_order_after(other.call) for other in left)
+    if call.began >= deadline != operation.deadline:
+        return False
+    return not any(
+        call.keeps_order_after(other.call) or 0 < other.call.index < call.index for other in left
+    )
 
 
 def _with_expiry(state, earliest, latest):

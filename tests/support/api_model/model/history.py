@@ -58,6 +58,8 @@ class Call:
     over_at: int = NEVER
     # The time from which reliable calls see the write, if it was applied at all.
     visible_at: int = NEVER
+    # In an atomic table: the response's ``index``, which increases with each write of the key.
+    index: int = 0
     # The writes that the same client has sent just before this one, without waiting for them.
     follows: list["Call"] = field(default_factory=list)
     # The writes whose context was passed as ``after=``.
@@ -109,7 +111,8 @@ class Expiry(NamedTuple):
         return Expiry(max(self.earliest, other.earliest), max(self.latest, other.latest))
 
     def allows(self, time):
-        return self.earliest <= time <= self.latest
+        # The command line shows only milliseconds.
+        return self.earliest - SECOND // 1_000 <= time <= self.latest
 
 
 PERMANENT = Expiry(NEVER, NEVER)

@@ -1,7 +1,9 @@
 """A table from its creation until it is dropped: its records, and its default time to live."""
 
+from functools import cache, reduce
+
 from tests.support.api_model.model.atomic import AtomicRecord
-from tests.support.api_model.model.history import PERMANENT, Call, Expiry, Outcome
+from tests.support.api_model.model.history import NEVER, Call, Expiry, Outcome
 from tests.support.api_model.model.records import CounterRecord, ElementRecord, ValueRecord
 from tests.support.api_model.model.register import Register, Write
 
@@ -9,6 +11,7 @@ RECORD_TYPES = {
     "siblings": lambda: ValueRecord(is_lww=False),
     "lww": lambda: ValueRecord(is_lww=True),
     "atomic": AtomicRecord,
+    "dynamodb": AtomicRecord,
     "set": lambda: ElementRecord(is_map=False),
     "map": lambda: ElementRecord(is_map=True),
     "counter": CounterRecord,
@@ -53,20 +56,22 @@ class TableModel:
     def expiry(self, call, ttl_us):
         """Return a function for the expiry of a value that is written with this time to live."""
         self.may_have_lifetimes |= ttl_us > 0
-        return lambda: Expiry.after(call, [ttl_us] if ttl_us else self.default_ttls(call))
+
+        @cache
+        def bounds(ended):
+            return Expiry.after(call, [ttl_us] if ttl_us else self.default_ttls(call))
+
+        return lambda: bounds(call.ended if call.ended < NEVER else -len(self._default_ttl.writes))
 
     def kept_expiry(self, call, old, ttl_us):
         """Return the expiry after ``update(keep_ttl=True)``. ``old`` is None without a value."""
-        if old is None:
-            return self.expiry(call, ttl_us)()
-        fresh = self.expiry(call, 0)()
-        if old == PERMANENT:
-            return fresh
-        return old.either(fresh) if old.latest == PERMANENT.latest else old
+        return self.expiry(call, ttl_us)() if old is None else old
 
     def expiry_after_add(self, call, old, ttl_us):
-        """An ``add`` keeps the number's expiry, unless it is given a time to live."""
-        return self.expiry(call, ttl_us)() if old is None or ttl_us else old
+        """An ``add`` keeps the number's expiry, unless it or the table has a time to live."""
+        lifetimes = [ttl_us] if ttl_us else self.default_ttls(call)
+        bounds = [Expiry.after(call, [ttl]) if ttl or old is None else old for ttl in lifetimes]
+        return reduce(Expiry.either, bounds)
 
     def element_rule(self, call, ttl_us, is_touch=False, extend_only=False):
         """Return how a change of a set or map sets its expiry; see ``ElementRecord.change``."""
@@ -77,6 +82,6 @@ class TableModel:
                 return requested()
             lifetimes = [ttl_us] if ttl_us else self.default_ttls(call)
             bounds = [old.later(Expiry.after(call, [ttl])) if ttl else old for ttl in lifetimes]
-            return Expiry(min(one.earliest for one in bounds), max(one.latest for one in bounds))
+            return reduce(Expiry.either, bounds)
 
         return rule
