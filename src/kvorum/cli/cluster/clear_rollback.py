@@ -1,8 +1,11 @@
 """``kvorum clear-rollback``: accept a node's disk after it was rolled back or copied."""
 
-from kvorum.cli.cluster.members import MemberName
+from typing import Annotated
+
 from kvorum.cli.framework.common_options import DEFAULT_NODES, Nodes, Yes, connect_to
 from kvorum.cli.framework.output import out, require_consent
+
+MemberName = Annotated[str, "NAME", "The name of the node."]
 
 
 def clear_rollback(name: MemberName, yes: Yes = False, nodes: Nodes = DEFAULT_NODES) -> None:

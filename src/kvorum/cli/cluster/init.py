@@ -9,7 +9,7 @@ import msgspec
 
 from kvorum.admin.json_views import text_document
 from kvorum.admin.rebalance_progress import evaluate_topology
-from kvorum.cli.framework.member_argument import member_from_text
+from kvorum.cli.framework.member_argument import members_from_texts
 from kvorum.cli.framework.output import out
 from kvorum.cli.node.settings import write_new
 from kvorum.errors import SettingsInvalid
@@ -19,7 +19,6 @@ from kvorum.model.cluster.topology import (
     DEFAULT_N,
     DEFAULT_PARTITIONS,
     ENTROPY_BYTES,
-    Member,
     Topology,
     durability_from_text,
     encode_topology,
@@ -35,8 +34,9 @@ def init(
     file: Annotated[Path, "FILE", "The topology file to write."],
     node: Annotated[
         list[str],
-        "--node NAME=HOST:PORT[,region=R][,zone=Z][,weight=N]",
-        "A node of the cluster. Repeat the option for each node.",
+        "--node, --machine NAME=HOST:PORT[,cores=N][,region=R][,zone=Z][,weight=N]",
+        "A node or machine of the cluster. Repeat the option for each. With cores=N, the machine "
+        "runs the nodes NAME-1 to NAME-N on consecutive ports.",
     ],
     n: Annotated[
         int,
@@ -81,8 +81,8 @@ def init(
     Start every node with a copy of this file. Each run of this command defines a different cluster,
     and nodes refuse to open data directories that belong to another cluster.
     """
-    members = tuple(member_from_text(text, index) for index, text in enumerate(node, 1))
-    _check_regions(node, members)
+    members = members_from_texts(node, 1)
+    _check_regions(node)
     for option, quorum in (("--r", r), ("--w", w)):
         if quorum is not None and not 1 <= quorum <= n:
             raise SettingsInvalid(
@@ -110,15 +110,13 @@ def init(
     show(file, topology, evaluate_topology(topology))
 
 
-def _check_regions(node: Sequence[str], members: Sequence[Member]) -> None:
+def _check_regions(node: Sequence[str]) -> None:
     """Require that either all nodes or none of them specify a region.
 
     Otherwise a node whose region was forgotten would end up in the default region, ``home``.
     """
-    without = [
-        member.name for text, member in zip(node, members, strict=True) if ",region=" not in text
-    ]
-    if without and len(without) < len(members):
+    without = [text.partition("=")[0] for text in node if ",region=" not in text]
+    if without and len(without) < len(node):
         raise SettingsInvalid(
             f"node {without[0]} has no region, but other nodes have one. Give a region to all "
             "nodes or to none"

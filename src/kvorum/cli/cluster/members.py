@@ -3,7 +3,7 @@
 import json
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -23,8 +23,15 @@ from kvorum.admin.rebalance_progress import (
     seconds_to_move,
     transfers_by_member,
 )
+from kvorum.cli.cluster.member_selection import kind_of, members_named
 from kvorum.cli.cluster.node_statuses import statuses_of
 from kvorum.cli.cluster.primary_region_progress import promotion_progress_text
+from kvorum.cli.cluster.removal_checks import (
+    check_removal,
+    machine_shortage,
+    refuse_leave,
+    with_state,
+)
 from kvorum.cli.cluster.remove_region import Incomplete, declare_lost_and_report
 from kvorum.cli.framework.common_options import (
     CHANGE_TIMEOUT_SECONDS,
@@ -34,11 +41,12 @@ from kvorum.cli.framework.common_options import (
     connect_to,
 )
 from kvorum.cli.framework.error_handling import using
-from kvorum.cli.framework.member_argument import member_from_text
+from kvorum.cli.framework.member_argument import members_from_texts
 from kvorum.cli.framework.output import YELLOW, Styled, out, require_consent, size_text
-from kvorum.client.inspection_results import Statuses
+from kvorum.client.arguments import MemberAction
+from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.client.sync_client import Client
-from kvorum.errors import BadRequest, KvorumError, SettingsInvalid
+from kvorum.errors import BadRequest, SettingsInvalid
 from kvorum.features.rebalancing.primary_region_change import is_promoting
 from kvorum.features.rebalancing.transitions import choose_voters, next_member_id
 from kvorum.model.cluster.regions import (
@@ -48,8 +56,9 @@ from kvorum.model.cluster.regions import (
     region_name,
     views_of,
 )
-from kvorum.model.cluster.topology import VOLATILE, Member, Topology, encode_topology
+from kvorum.model.cluster.topology import Member, Topology, encode_topology
 from kvorum.model.cluster.topology_history import is_step, last_state
+from kvorum.model.placement.machine_spread import plans_by_machine
 from kvorum.model.placement.rebalance import rebalance
 from kvorum.model.placement.report import (
     PlacementReport,
@@ -63,19 +72,18 @@ POLL_INTERVAL_SECONDS: Final = 1.0
 # The interval between progress lines when standard error is not a terminal.
 PROGRESS_LINE_INTERVAL_SECONDS: Final = 10.0
 
-MemberName = Annotated[str, "NAME", "The name of the node."]
 FewerCopies = Annotated[
     bool,
     "--fewer-copies",
     (
-        "Proceed even if fewer nodes than the replication factor would remain, or if the "
-        "remaining nodes keep their data only in memory."
+        "Proceed even if fewer nodes or machines than the replication factor would remain, or if "
+        "the remaining nodes keep their data only in memory."
     ),
 ]
 
 
 def leave(
-    name: Annotated[str | None, "NAME", "The name of the node."] = None,
+    names: Annotated[list[str] | None, "NAME...", "The names of nodes or machines."] = None,
     region: Annotated[
         str, "--region NAME", "Remove all nodes of this region, and the region itself."
     ] = "",
@@ -93,44 +101,58 @@ def leave(
     ] = False,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
-    """Remove a running node or region from the cluster, without losing data.
+    """Remove a running node, machine or region from the cluster, without losing data.
 
-    The node keeps serving requests until it has handed over all of its replicas, and then exits.
+    Each node keeps serving requests until it has handed over all of its replicas, and then exits.
     Ctrl-C stops this command but not the removal. To cancel the removal, use --undo.
     """
-    if bool(name) == bool(region):
+    names = [name for name in names or () if name or not region]
+    if bool(names) == bool(region) or not all(names):
         raise SettingsInvalid("specify either a node name or --region NAME")
-    target, kind = (region, "region") if region else (name or "", "node")
+    target = region or " ".join(names)
     with connect_to(nodes, timeout_seconds=CHANGE_TIMEOUT_SECONDS) as client:
+        topology = client.learn_topology()
         if region:
-            refuse_region_leave(client.learn_topology(), region, undo)
+            kind, members, changed = "region", _members_in(topology, region), [region]
+            refuse_region_leave(topology, region, undo)
         else:
-            topology = client.learn_topology()
-            refuse_leave(topology, target, undo, fewer_copies)
-            if not undo and not ignore_disk_space:
-                check_disk_space(topology, statuses_of(client), target)
+            members = members_named(topology, names)
+            kind = kind_of(topology, names)
+            pending = refuse_leave(topology, members, target, undo, fewer_copies)
+            changed = [member.name for member in pending]
             if not undo:
-                _warn_of_too_few_nodes(client, target)
-        epoch = client.change_member(
-            target, "stay" if undo else "leave", fewer_copies=fewer_copies, of_region=bool(region)
+                if not ignore_disk_space:
+                    check_disk_space(topology, statuses_of(client), target, changed)
+                _warn_of_too_few_nodes(client, topology, pending, target)
+        action: MemberAction = "stay" if undo else "leave"
+        epoch = max(
+            client.change_member(name, action, fewer_copies=fewer_copies, of_region=bool(region))
+            for name in changed
         )
         if not undo and not no_wait:
-            watch_leave(client, target, kind, epoch)
-        out.json({kind: target, "epoch": epoch, "leaves": not undo})
-        if undo:
-            out.line(f"{target} stays in the cluster")
-        elif no_wait:
-            out.line(f"{target} is leaving; `kvorum status` shows the progress")
-        else:
-            out.line(f"{target} has left the cluster and handed over all of its data")
+            leaving = [member.name for member in members if member.state != "lost"]
+            watch_leave(client, target, kind, epoch, leaving)
+        affected = [member.name for member in members]
+        out.json({kind: target, "nodes": affected, "epoch": epoch, "leaves": not undo})
+        for name in names or [region]:
+            if undo:
+                out.line(f"{name} stays in the cluster")
+            elif no_wait:
+                out.line(f"{name} is leaving; `kvorum status` shows the progress")
+            else:
+                out.line(f"{name} has left the cluster and handed over all of its data")
 
 
-def watch_leave(client: Client, name: str, kind: str, epoch: int) -> None:
-    """Show progress until the node or region (as ``kind`` says) has left the cluster.
+def watch_leave(
+    client: Client, name: str, kind: str, epoch: int, nodes: Sequence[str] = ()
+) -> None:
+    """Show progress until the node, machine or region (as ``kind`` says) has left the cluster.
 
-    ``epoch`` is that of the topology in which it began to leave.
+    ``epoch`` is that of the topology in which it began to leave. ``nodes`` has a machine's nodes.
     """
-    names = [member.name for member in _members_named(client.topology, name, kind)]
+    names = list(nodes) or [name]
+    if kind == "region":
+        names = [member.name for member in _members_in(client.topology, name)]
     undo = f"kvorum leave {'--region ' if kind == 'region' else ''}{name} --undo"
     out.note(
         f"{name} is leaving: {moves_ahead(client)}. Ctrl-C stops this command but not the "
@@ -162,16 +184,13 @@ def have_left(topology: Topology, names: list[str], epoch: int) -> bool:
     return not any(map(topology.named, names))
 
 
-def _members_named(topology: Topology, name: str, kind: str) -> list[Member]:
-    """Return the node with this name, or all nodes of this region, depending on ``kind``."""
-    if kind == "node":
-        return [member for member in topology.members if member.name == name]
-    return [member for member in topology.members if member.region == region_from_text(name)]
+def _members_in(topology: Topology, region: str) -> list[Member]:
+    return [member for member in topology.members if member.region == region_from_text(region)]
 
 
 def refuse_region_leave(topology: Topology, region: str, undo: bool) -> None:
     """Raise if the region cannot leave. With ``undo``, raise if the region is not leaving."""
-    members = _members_named(topology, region, "region")
+    members = _members_in(topology, region)
     known = dict.fromkeys(region_name(member.region) for member in topology.members)
     if not members:
         raise BadRequest(f"there is no region {region}; the regions are {', '.join(known)}")
@@ -185,32 +204,6 @@ def refuse_region_leave(topology: Topology, region: str, undo: bool) -> None:
         )
     if not undo and len(topology.regions) == 1:
         raise BadRequest(f"{region} is the last region, so it cannot leave")
-
-
-def refuse_leave(topology: Topology, name: str, undo: bool, fewer_copies: bool) -> None:
-    """Raise if the node cannot leave. With ``undo``, raise if the node is not leaving.
-
-    Unless ``fewer_copies`` is set, the last node with persistent storage cannot leave.
-    """
-    states = {member.name: member.state for member in topology.members}
-    if name not in states:
-        raise BadRequest(f"there is no node {name!r}; the nodes are {', '.join(states)}")
-    if undo and not states[name]:
-        raise BadRequest(f"{name} is not leaving")
-    if not undo and states[name] == "leaving":
-        raise BadRequest(
-            f"{name} is already leaving. `kvorum status` shows the progress, and `kvorum leave "
-            f"{name} --undo` cancels the removal"
-        )
-    disks = {member.name: member.disk for member in topology.staying}
-    disk = disks.pop(name, "")
-    leaves_memory = disks and all(other.startswith(VOLATILE) for other in disks.values())
-    if leaves_memory and disk and disk[0] != VOLATILE and not undo and not fewer_copies:
-        raise BadRequest(
-            f"the remaining nodes keep their data only in memory, so the data of {name} would be "
-            "lost when they stop. Add a node with a disk first, or accept the risk with "
-            "--fewer-copies"
-        )
 
 
 def moves_ahead(client: Client) -> str:
@@ -252,7 +245,7 @@ def watch_moves(
 
 
 def remove(
-    name: Annotated[str, "NAME", "The name of the dead node."] = "",
+    name: Annotated[str, "NAME", "The name of the dead node or machine."] = "",
     region: Annotated[
         str, "--region REGION", "Declare this whole region lost, instead of one node."
     ] = "",
@@ -267,7 +260,7 @@ def remove(
     yes: Yes = False,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
-    """Force-remove a dead node or region. Data that was stored only there is lost.
+    """Force-remove a dead node, machine or region. Data stored only there is lost.
 
     If the node can still start, use 'kvorum leave' instead, which loses nothing. After the removal,
     the remaining nodes re-create the missing replicas and no longer wait for the removed node.
@@ -294,43 +287,50 @@ def remove(
             f"remove {name} --lost`"
         )
     with connect_to(nodes) as client:
-        _refuse_running_node(client, name)
-        _warn_of_too_few_nodes(client, name)
-        epoch = client.change_member(name, "lose", fewer_copies=fewer_copies)
-    out.json({"node": name, "epoch": epoch})
+        topology = client.learn_topology()
+        members = members_named(topology, [name])
+        _refuse_running_nodes(client, members, name)
+        check_removal(topology, members, name, "lose", fewer_copies)
+        _warn_of_too_few_nodes(client, topology, members, name)
+        names = [member.name for member in members]
+        epoch = max(client.change_member(node, "lose", fewer_copies=fewer_copies) for node in names)
+    out.json({kind_of(topology, [name]): name, "nodes": names, "epoch": epoch})
     out.line(f"{name} was declared lost; the remaining nodes are re-creating its replicas")
 
 
-def _warn_of_too_few_nodes(client: Client, name: str) -> None:
-    """Warn if removing the node leaves fewer nodes than the replication factor needs."""
-    margin = margin_without(client.learn_topology(), client.tables(), name)
+def _warn_of_too_few_nodes(
+    client: Client, topology: Topology, members: Sequence[Member], label: str
+) -> None:
+    """Warn if fewer nodes or machines remain than the replication factor needs."""
+    *others, last = members
+    margin = margin_without(with_state(topology, others, "leaving"), client.tables(), last.name)
     if margin.lacking:
-        out.note(Styled(f"Without {name}: {margin.text}", YELLOW))
+        out.note(Styled(f"Without {label}: {margin.text}", YELLOW))
+    elif shortage := machine_shortage(topology, members):
+        out.note(Styled(f"Without {label}, {shortage}. Add a machine.", YELLOW))
 
 
-def _refuse_running_node(client: Client, name: str) -> None:
+def _refuse_running_nodes(client: Client, members: Sequence[Member], label: str) -> None:
     """Refuse to force-remove a responding node, because ``kvorum leave`` would keep its data."""
-    try:
-        client.status(name)
-    except BadRequest:
-        raise
-    except KvorumError:
-        return
-    raise BadRequest(
-        f"{name} is still running. Use `kvorum leave {name}`, which removes it without losing data"
-    )
+    answers = answers_in(client.statuses())
+    for member in members:
+        if member.name in answers:
+            raise BadRequest(
+                f"{member.name} is still running. Use `kvorum leave {label}`, which removes it "
+                "without losing data"
+            )
 
 
 def plan(
     gone: Annotated[
         list[str] | None,
         "--leave NAME",
-        "Preview the effect of removing this node. Can be repeated.",
+        "Preview the effect of removing this node or machine. Can be repeated.",
     ] = None,
     new: Annotated[
         list[str] | None,
-        "--join NAME=HOST:PORT[,region=R][,zone=Z][,weight=N]",
-        "Preview the effect of adding this node. Can be repeated.",
+        "--join NAME=HOST:PORT[,cores=N][,region=R][,zone=Z][,weight=N]",
+        "Preview the effect of adding this node or machine. Can be repeated.",
     ] = None,
     zone: Annotated[
         str,
@@ -346,9 +346,9 @@ def plan(
     members = _members_after(topology, gone or [], new or [], zone)
     moves: dict[int, int] = {}
     reports: list[PlacementReport] = []
-    copies = 0
+    copies, by_machine = 0, plans_by_machine(topology)
     for view in views_of(_with_members(topology, members)):
-        planned = rebalance(view.members, view.n, present_placement(view))
+        planned = rebalance(view.members, view.n, present_placement(view), by_machine=by_machine)
         moves |= transfers_by_member(view, planned)
         copies += sum(len(placed.owners) for placed in planned)
         replication_factor = max(len(placed.owners) for placed in planned)
@@ -407,14 +407,10 @@ def _members_after(
     topology: Topology, gone: list[str], new: list[str], zone: str
 ) -> tuple[Member, ...]:
     """Return the members that remain after ``gone`` have left and ``new`` have joined."""
-    known = [member.name for member in topology.members]
-    for name in gone:
-        if name not in known:
-            raise BadRequest(f"there is no node {name!r}; the nodes are {', '.join(known)}")
-    first = next_member_id(topology)
+    leaving = members_named(topology, gone)
     with_zone = [text if ",zone=" in text or not zone else f"{text},zone={zone}" for text in new]
-    joining = [member_from_text(text, first + index) for index, text in enumerate(with_zone)]
-    staying = [member for member in topology.staying if member.name not in gone]
+    joining = members_from_texts(with_zone, next_member_id(topology))
+    staying = [member for member in topology.staying if member not in leaving]
     if not staying and not joining:
         raise BadRequest("no node would be left in the cluster")
     return (*staying, *joining)
@@ -437,7 +433,9 @@ def topology(
         str | None, "REGION", "For the action 'home': the new primary region."
     ] = None,
     without: Annotated[
-        str, "--without NAME,...", "For the action 'recover': declare these nodes permanently lost."
+        str,
+        "--without NAME,...",
+        "For the action 'recover': declare these nodes or machines permanently lost.",
     ] = "",
     without_region: Annotated[
         str,
@@ -481,7 +479,8 @@ def topology(
             declare_lost_and_report(client, regions, yes, incomplete)
             return
         if action == "recover":
-            lost = [name for name in without.split(",") if name]
+            typed = [name for name in without.split(",") if name]
+            lost = [member.name for member in members_named(client.learn_topology(), typed)]
             require_consent(
                 "Some voters (the nodes that agree on membership changes) may be unreachable. "
                 "Topology changes that only the unreachable voters know about will be lost. "

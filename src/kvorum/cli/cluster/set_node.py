@@ -1,8 +1,8 @@
-"""``kvorum set-node``: change the zone or the weight of a member."""
+"""``kvorum set-node``: change the zone or the weight of a node, or of a machine's nodes."""
 
 from typing import Annotated
 
-from kvorum.cli.cluster.members import MemberName
+from kvorum.cli.cluster.member_selection import kind_of, members_named
 from kvorum.cli.framework.common_options import (
     CHANGE_TIMEOUT_SECONDS,
     DEFAULT_NODES,
@@ -14,7 +14,7 @@ from kvorum.errors import SettingsInvalid
 
 
 def set_node(
-    name: MemberName,
+    name: Annotated[str, "NAME", "The name of the node or machine."],
     zone: Annotated[
         str | None,
         "--zone ZONE",
@@ -28,13 +28,18 @@ def set_node(
     ] = None,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
-    """Change the zone or the weight of a node.
+    """Change the zone or the weight of a node, or of all nodes of a machine.
 
     The cluster then rebalances its replicas in the background. kvorum status shows the progress.
     """
     if zone is None and weight is None:
         raise SettingsInvalid("nothing to change: give --zone, --weight or both")
     with connect_to(nodes, timeout_seconds=CHANGE_TIMEOUT_SECONDS) as client:
-        epoch = client.change_member(name, "set", zone=zone, weight=weight)
-    out.json({"node": name, "epoch": epoch})
-    out.line(f"ok: changed node {name}. If replicas must move, `kvorum status` shows the progress.")
+        topology = client.learn_topology()
+        names = [member.name for member in members_named(topology, [name])]
+        epoch = max(client.change_member(node, "set", zone=zone, weight=weight) for node in names)
+    kind = kind_of(topology, [name])
+    out.json({kind: name, "nodes": names, "epoch": epoch})
+    out.line(
+        f"ok: changed {kind} {name}. If replicas must move, `kvorum status` shows the progress."
+    )

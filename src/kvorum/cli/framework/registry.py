@@ -201,7 +201,7 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
         ),
         "serve": Command(
             "kvorum.cli.node.serve:serve",
-            "Run one node, or join it to a cluster, until SIGTERM or Ctrl-C stops it cleanly.",
+            "Run a node or machine, or join it to a cluster, until SIGTERM or Ctrl-C stops it.",
             needs_posix=True,
         ),
         "compile": Command(
@@ -242,14 +242,15 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
         ),
         "leave": Command(
             "kvorum.cli.cluster.members:leave",
-            "Remove a running node or region from the cluster, without losing data.",
+            "Remove a running node, machine or region from the cluster, without losing data.",
         ),
         "remove": Command(
             "kvorum.cli.cluster.members:remove",
-            "Force-remove a dead node or region. Data that was stored only there is lost.",
+            "Force-remove a dead node, machine or region. Data stored only there is lost.",
         ),
         "set-node": Command(
-            "kvorum.cli.cluster.set_node:set_node", "Change the zone or the weight of a node."
+            "kvorum.cli.cluster.set_node:set_node",
+            "Change the zone or the weight of a node, or of all nodes of a machine.",
         ),
         "spread": Command(
             "kvorum.cli.cluster.spread:spread",

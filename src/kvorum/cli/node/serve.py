@@ -172,7 +172,7 @@ def serve(
     ready_fd: ReadyDescriptor = -1,
     machine: MachineName = "",
 ) -> int:
-    """Run a node or machine, or join it to a cluster, until SIGTERM or Ctrl-C stops it cleanly.
+    """Run a node or machine, or join it to a cluster, until SIGTERM or Ctrl-C stops it.
 
     The node listens on its address in the topology. A node that already has data does not need
     --topology, because it continues with the newest topology that it has stored. Each setting can

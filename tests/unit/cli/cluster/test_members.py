@@ -6,7 +6,8 @@ from unittest.mock import create_autospec
 import pytest
 from msgspec.structs import replace
 
-from kvorum.cli.cluster.members import leave, refuse_leave, watch_leave
+from kvorum.cli.cluster.members import leave, watch_leave
+from kvorum.cli.cluster.removal_checks import refuse_leave
 from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest
 from kvorum.model.cluster.topology import Topology
@@ -16,7 +17,7 @@ from tests.support.members import some_topology
 
 
 def on_disks(*disks: str) -> Topology:
-    topology = some_topology(len(disks))
+    topology = some_topology(len(disks), n=1)
     members = [
         replace(member, disk=disk) for member, disk in zip(topology.members, disks, strict=True)
     ]
@@ -25,13 +26,14 @@ def on_disks(*disks: str) -> Topology:
 
 def test_removing_the_last_durable_node_requires_the_fewer_copies_flag() -> None:
     topology = on_disks("12ab", "~34cd", "~56ef")
-    name, other = topology.members[0].name, topology.members[1].name
+    first, other = topology.members[:1], topology.members[1:2]
     with pytest.raises(BadRequest, match=r"only in memory.*--fewer-copies"):
-        refuse_leave(topology, name, undo=False, fewer_copies=False)
-    refuse_leave(topology, name, undo=False, fewer_copies=True)
-    refuse_leave(topology, other, undo=False, fewer_copies=False)
+        refuse_leave(topology, first, "a", undo=False, fewer_copies=False)
+    refuse_leave(topology, first, "a", undo=False, fewer_copies=True)
+    refuse_leave(topology, other, "b", undo=False, fewer_copies=False)
     for disks in (("12ab", "34cd", "~56ef"), ("~12ab", "~34cd"), ("", "")):
-        refuse_leave(on_disks(*disks), name, undo=False, fewer_copies=False)
+        topology = on_disks(*disks)
+        refuse_leave(topology, topology.members[:1], "a", undo=False, fewer_copies=False)
 
 
 def test_leave_that_would_fill_the_other_disks_needs_a_flag(
@@ -40,11 +42,12 @@ def test_leave_that_would_fill_the_other_disks_needs_a_flag(
     client = create_autospec(Client)
     client.learn_topology.return_value = topology = some_topology(4)
     client.statuses.return_value = statuses_with(topology, 60, 40)
+    client.change_member.return_value = 2
     monkeypatch.setattr(f"{leave.__module__}.connect_to", lambda *_, **__: nullcontext(client))
     with pytest.raises(BadRequest, match="--ignore-disk-space"):
-        leave("d", no_wait=True)
+        leave(["d"], no_wait=True)
     client.change_member.assert_not_called()
-    leave("d", no_wait=True, ignore_disk_space=True)
+    leave(["d"], no_wait=True, ignore_disk_space=True)
     client.change_member.assert_called_once()
 
 
