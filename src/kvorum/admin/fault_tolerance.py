@@ -2,19 +2,21 @@
 
 A table is available while enough owners of each partition respond. An atomic table needs a
 majority. Other tables need the larger of ``r`` and ``w``, and with a sloppy quorum, fallback nodes
-count toward that number.
+count toward that number. The acknowledgments of a write must come from different machines, and if
+a machine has several nodes, the next failure is assumed to take all of them.
 """
 
 from collections import Counter
-from collections.abc import Container, Iterable
+from collections.abc import Container, Iterable, Sequence
 from typing import Final
 
 import msgspec
 
 from kvorum.admin.json_views import counted
 from kvorum.client.inspection_results import TableDescription
+from kvorum.model.cluster.machines import failure_domains
 from kvorum.model.cluster.regions import primary_region_of, region_name, views_of
-from kvorum.model.cluster.topology import Topology
+from kvorum.model.cluster.topology import Member, Topology
 from kvorum.model.dynamodb_names import public_names
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import TableSettings
@@ -93,10 +95,11 @@ def _margin_within(
             writes = "some writes" if nodes else "writes"
             current_impact = f"{writes} are refused, but reads {reads}continue"
         return Margin(f"{current_impact[0].upper()}{current_impact[1:]}.", lacking)
-    next_impact = _impact_text(tables, copies, owners - 1, nodes - 1, everywhere)
-    is_degraded = nodes < len(members)
+    next_impact = _impact_text(tables, *_counts_without_a_machine(topology, up), everywhere)
+    is_degraded = any(member.id not in up for member in members)
     parts = ["All tables remain available."] if is_degraded and not has_outage else []
-    next_node = "one more node" if lacking or is_degraded else "one node"
+    unit = "machine" if len(set(failure_domains(members).values())) < len(members) else "node"
+    next_node = f"one more {unit}" if lacking or is_degraded else f"one {unit}"
     if len(members) == 1:
         next_node = "the node"
     if lacking:
@@ -110,7 +113,7 @@ def _margin_within(
         parts.append(f"{shortage}{risk} Add {missing_nodes}.")
     elif next_impact:
         parts.append(f"If {next_node} fails, {next_impact}.")
-    elif nodes == len(members):
+    elif not is_degraded:
         parts.append(_zones_text(topology, tables, copies))
     return Margin(" ".join(filter(None, parts)), lacking)
 
@@ -124,7 +127,7 @@ def _available_counts(region: Topology, up: Container[int]) -> tuple[int, int, i
     """Return the three numbers that decide which quorums a region can reach.
 
     They are the number of replicas per partition, the number of available owners of the worst
-    partition, and the number of available nodes.
+    partition, and the number of available nodes that can count toward one quorum.
 
     While a partition moves, a write needs a quorum of its old owners and one of its new owners. If
     these sets differ in size, the counts are adjusted by the difference between their majorities.
@@ -136,7 +139,35 @@ def _available_counts(region: Topology, up: Container[int]) -> tuple[int, int, i
         [sum(owner in up for owner in placement) for placement in placements]
         + [sum(node in up for node in nodes) - len(nodes) // 2 + copies // 2 for nodes in others]
     )
-    return copies, owners, sum(member.id in up for member in region.members)
+    machine_of = failure_domains(region.members)
+    return (
+        copies,
+        owners,
+        _quorum_nodes(machine_of, [one for one in machine_of if one in up], copies),
+    )
+
+
+def _quorum_nodes(machine_of: dict[int, int], up: Sequence[int], copies: int) -> int:
+    """Return how many of the available nodes can count toward the quorum of a write.
+
+    Two nodes of one machine count separately only if there are fewer machines than replicas, and
+    every machine takes part.
+    """
+    available, machines = len({machine_of[node] for node in up}), len(set(machine_of.values()))
+    return len(up) if available == machines < copies else available
+
+
+def _counts_without_a_machine(region: Topology, up: Container[int]) -> tuple[int, int, int]:
+    """Return the ``_available_counts`` after the worst failure of one more machine."""
+    copies, owners, nodes = _available_counts(region, up)
+    machine_of = failure_domains(region.members)
+    if len(set(machine_of.values())) == len(machine_of):
+        return copies, owners - 1, nodes - 1
+    owners -= 1
+    for placement in dict.fromkeys(entry.owners for entry in region.partitions):
+        machines = [machine_of[owner] for owner in placement if owner in up]
+        owners = min(owners, len(machines) - max(map(machines.count, machines), default=0))
+    return copies, owners, len({machine_of[node] for node in machine_of if node in up}) - 1
 
 
 def _lacking_quorum(tables: Tables, copies: int, owners: int, nodes: int) -> list[str]:
@@ -167,9 +198,29 @@ def impact_of_one_failure(topology: Topology, tables: Tables) -> dict[str, str]:
     impacts = {}
     for region, view in zip(topology.regions, views_of(topology), strict=True):
         served = [table for table in tables if region == primary or not is_atomic(table)]
-        copies, nodes = min(len(entry.owners) for entry in view.partitions), len(view.members)
-        impacts[region] = _impact_text(served, copies, copies - 1, nodes - 1, nodes <= copies)
+        copies, machine_of = (
+            min(len(e.owners) for e in view.partitions),
+            failure_domains(view.members),
+        )
+        # The worst case is a node that has its machine to itself.
+        sizes = Counter(machine_of.values())
+        up = sorted(machine_of, key=lambda node: sizes[machine_of[node]])[1:]
+        nodes = _quorum_nodes(machine_of, up, copies)
+        impacts[region] = _impact_text(served, copies, copies - 1, nodes, len(machine_of) <= copies)
     return impacts
+
+
+def impact_of_stopping(topology: Topology, tables: Tables, members: Sequence[Member]) -> str:
+    """Return which requests fail while these members are down and all others are up, or ""."""
+    tables = list(tables)
+    primary = primary_region_of(topology.members, topology.voters)
+    up = {member.id for member in topology.members} - {member.id for member in members}
+    for region, view in zip(topology.regions, views_of(topology), strict=True):
+        if any(member.region == region for member in members):
+            served = [table for table in tables if region == primary or not is_atomic(table)]
+            if impact := _impact_text(served, *_available_counts(view, up), everywhere=False):
+                return impact
+    return ""
 
 
 def margin_without(topology: Topology, tables: Tables, name: str) -> Margin:
@@ -221,11 +272,13 @@ def _zones_text(
     zones = Counter(member.zone for member in topology.staying)
     if not 1 < len(zones) < copies:
         return ""
-    zone, nodes = zones.most_common(1)[0]
+    [(zone, _)] = zones.most_common(1)
     # The number of owners that remain if the zone with the most replicas fails, given that replicas
     # are spread evenly over the zones.
     owners = copies - -(-copies // len(zones))
-    impact = _impact_text(tables, copies, owners, len(topology.staying) - nodes, everywhere=False)
+    others = [member.id for member in topology.staying if member.zone != zone]
+    nodes = _quorum_nodes(failure_domains(topology.members), others, copies)
+    impact = _impact_text(tables, copies, owners, nodes, everywhere=False)
     if not impact:
         return ""
     failed = f"zone {zone}" if zone else "one zone"

@@ -5,8 +5,16 @@ from typing import Any
 import msgspec
 import pytest
 
-from kvorum.admin.fault_tolerance import Margin, margin_of, margin_without
+from kvorum.admin.fault_tolerance import (
+    Margin,
+    impact_of_one_failure,
+    impact_of_stopping,
+    margin_of,
+    margin_without,
+    tables_without_quorum,
+)
 from kvorum.client.inspection_results import TableDescription
+from tests.support.machine_topologies import machines_topology
 from tests.support.members import some_topology
 from tests.support.mentions import assert_mentions
 
@@ -85,3 +93,32 @@ def test_fault_tolerance_is_predicted_before_a_node_is_removed() -> None:
     text = margin_without(some_topology(3), [PLAIN], "c").text
     assert_mentions(text, "2 replicas", "3", "one more node", "nothing")
     assert margin_without(some_topology(4), [PLAIN], "c") == Margin("", 0)
+
+
+@pytest.mark.parametrize(
+    ("machines", "up", "unavailable"),
+    [
+        (3, 12, []),
+        (3, 11, []),
+        (3, 8, ["all"]),
+        (3, 4, ["default", "all", "seats"]),
+        (2, 8, []),
+        (2, 4, ["default", "all", "seats"]),
+        (4, 12, []),
+    ],
+)
+def test_fallback_nodes_of_one_machine_count_once(machines, up, unavailable) -> None:
+    tables = [PLAIN, table("all", w=3), ATOMIC, LOOSE]
+    topology = machines_topology(machines, 4)
+    assert tables_without_quorum(topology, tables, range(1, up + 1)) == unavailable
+
+
+def test_next_failure_is_that_of_a_whole_machine() -> None:
+    three, two = machines_topology(3, 4), machines_topology(2, 4)
+    assert margin_of(three, [PLAIN, ATOMIC], range(1, 13)).text == ""
+    assert_mentions(margin_of(three, [PLAIN], range(1, 9)).text, "remain available", "machine")
+    assert_mentions(margin_of(three, [PLAIN, ATOMIC], range(1, 12)).text, "machine", "seats")
+    assert_mentions(margin_of(two, [PLAIN], range(1, 9)).text, "one machine", "cannot")
+    assert impact_of_one_failure(two, [PLAIN, ATOMIC]) == {"": ""}
+    assert impact_of_stopping(three, [PLAIN, ATOMIC], three.members[:4]) == ""
+    assert impact_of_stopping(two, [PLAIN], two.members[:4])
