@@ -25,6 +25,7 @@ from kvorum.admin.status import (
 from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.errors import KvorumError
 from kvorum.http.openapi_schemas import No, Yes, either
+from kvorum.model.cluster.machines import machines_by_member
 from kvorum.model.cluster.regions import region_name
 from kvorum.model.cluster.topology import Topology
 from kvorum.server.environment import Event
@@ -51,6 +52,7 @@ class Place(msgspec.Struct, forbid_unknown_fields=True):
     zone: str
     region: str
     state: str
+    machine: str  # The name of the machine, which is the node's own if it runs there alone.
 
 
 class Ring(msgspec.Struct, forbid_unknown_fields=True):
@@ -145,6 +147,7 @@ class Overview(msgspec.Struct, forbid_unknown_fields=True):
 
 def topology_document(topology: Topology) -> Ring:
     """Return the JSON view of the members and the partition owners."""
+    machines = machines_by_member(topology.members)
     return Ring(
         topology.cluster_id.hex(),
         topology.epoch,
@@ -157,6 +160,7 @@ def topology_document(topology: Topology) -> Ring:
                 member.zone,
                 region_name(member.region),
                 member.state,
+                machines[member.id].name,
             )
             for member in topology.members
         ],

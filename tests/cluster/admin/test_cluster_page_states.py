@@ -162,3 +162,38 @@ def test_error_in_the_page_is_not_reported_as_an_unreachable_node(
     fake.overview_changes = {"outages": None}
     page.wait_for_text("#poll-error", "This page failed to display the cluster")
     assert any("TypeError" in message for message in page.console_messages())
+
+
+def test_dead_machine_is_one_finding_and_one_action(fake: FakeCluster) -> None:
+    for index, name in enumerate(fake._names):
+        machine, core = divmod(index, 4)
+        fake.places[name] = {
+            "machine": f"m{machine + 1}",
+            "zone": ("north", "south", "west")[machine],
+            "address": f"10.0.0.{machine + 1}:{7401 + core}",
+        }
+    fake._owners = [[1 + n % 4, 5 + n // 4 % 4, 9 + n // 16 % 4] for n in range(1024)]
+    down = {"answers": False, "state": "no answer", "problems": ["unreachable"], "command": "run"}
+
+    def fail(*names: str) -> None:
+        nodes = {name: down if name in names else fake._node(name) for name in fake._names}
+        fake.overview_changes = {"nodes": nodes}
+
+    with serve_admin_page(fake) as url, open_browser(1280, 1300) as page:
+        page.get(url)
+        page.wait_for_text("#headline", "12 nodes on 3 machines")
+        page.wait_for_text("#nodes", "node-12")
+        assert page.texts("#nodes .group")[2] == "Zone west, machine m3"
+        fail(*fake._names[8:])
+        page.wait_for_text("#headline", "Machine m3 is unreachable.")
+        page.wait_for_text("#partitions", "1,024")
+        assert page.texts("#actions h3") == ["Machine m3 is unreachable"]
+        assert page.texts("#actions code") == [
+            "run",
+            "kvorum remove m3 --lost --nodes 10.0.0.1:7401",
+        ]
+        assert page.texts("#partitions th") == ["m3"]
+        page.save_screenshot("dead-machine")
+        fail("node-1", *fake._names[8:])
+        page.wait_for_text("#headline", "Machine m3 is unreachable. Node node-1 is unreachable.")
+        assert page.console_messages() == []

@@ -37,6 +37,7 @@ class FakeCluster:
     def __init__(self, nodes: int, *, unstable: bool = False) -> None:
         self.polls = 0
         self.overview_changes: Json = {}
+        self.places: dict[str, Json] = {}  # Changes to the topology's members, by name.
         self.consumers: list[Json] = []
         self.failures_per_poll = 0
         self._unstable = unstable
@@ -73,7 +74,9 @@ class FakeCluster:
                 "zone": f"z{number % 3}",
                 "region": "home",
                 "state": "",
+                "machine": name,
             }
+            | self.places.get(name, {})
             for number, name in enumerate(self._names, 1)
         ]
         return {

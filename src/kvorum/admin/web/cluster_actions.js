@@ -8,15 +8,19 @@ const NODE_ACTIONS_MAX = 5;
 function suggestedActions() {
   const { members } = state.topology;
   const regions = unreachableRegions();
-  const affected = members.filter(member => needsAttention(statusOf(member)) && !regions.has(member.region));
-  affected.sort((first, second) => urgency(statusOf(second)) - urgency(statusOf(first)));
+  const troubled = members.filter(member => needsAttention(statusOf(member)) && !regions.has(member.region));
+  const states = new Set(troubled.map(member => statusOf(member).state));
+  // A machine is represented by its most urgent node.
+  troubled.sort((first, second) => urgency(statusOf(second)) - urgency(statusOf(first)));
+  const affected = [...states].flatMap(nodeState => inState(troubled, nodeState));
+  affected.sort((first, second) => urgency(statusOf(second.member)) - urgency(statusOf(first.member)));
   // Commands name a node that responds, so that they work without any configuration.
   const contact = members.find(member => statusOf(member).answers);
   const nodesFlag = contact ? ` --nodes ${contact.address}` : "";
 
   const actions = [...regions].map(region => unreachableRegionAction(region, nodesFlag));
   actions.push(...disconnectedRegionPairs().map(pair => networkPartitionAction(pair, nodesFlag)));
-  actions.push(...affected.slice(0, NODE_ACTIONS_MAX).map(member => nodeAction(member, nodesFlag)));
+  actions.push(...affected.slice(0, NODE_ACTIONS_MAX).map(item => nodeAction(item, nodesFlag)));
   if (affected.length > NODE_ACTIONS_MAX) {
     actions.push({
       title: `${plural(affected.length - NODE_ACTIONS_MAX, "more node needs", "more nodes need")} attention`,
@@ -35,10 +39,9 @@ function urgency(node) {
   return node.rollback_detected || node.records_aside || node.counters.quarantined ? 1 : 0;
 }
 
-function nodeAction(member, nodesFlag) {
+function nodeAction({ noun, name, member }, nodesFlag) {
   const node = statusOf(member);
-  const { name, address } = member;
-  const title = `Node ${name} is ${NODE_STATES[node.state].label}`;
+  const title = `${noun} ${name} is ${NODE_STATES[node.state].label}`;
   if (node.answers) {
     const commands = [["Show the details:", `kvorum status${nodesFlag}`]];
     if (node.records_aside) {
@@ -46,7 +49,12 @@ function nodeAction(member, nodesFlag) {
     }
     return { title, explanation: node.faults.join("; "), commands };
   }
-  const host = address.replace(/:\d+$/, "");
+  const host = member.address.replace(/:\d+$/, "");
+  if (noun === "Node" && member.machine !== name) {
+    // Its parent process restarts it, so the node either hangs or cannot start.
+    const explanation = `${withPeriod(node.problems.join("; "))} Look for ${name} in the log of its service on ${host}.`;
+    return { title, explanation, commands: [["Show the details:", `kvorum status${nodesFlag}`]] };
+  }
   const restart = node.command
     ? [`Restart it on ${host}:`, node.command]
     : [`Restart it on ${host}, with its data directory and options:`, `kvorum serve --name ${name} --data DIR`];

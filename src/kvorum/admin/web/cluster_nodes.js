@@ -38,13 +38,19 @@ function describeRegion(region, ringSize) {
 }
 
 /* Returns the members as a sorted list of { title, members }, with one group for each zone of each
-   region. The title is empty if the cluster has neither regions nor zones. */
+   region, and within it for each machine that has several nodes. The title is empty if the cluster has
+   none of these. */
 function groupByLocation(members) {
   const hasZones = members.some(member => member.zone);
   const groups = new Map();
   for (const member of members) {
     const zone = member.zone ? `zone ${member.zone}` : "no zone";
-    const parts = [hasRegions() && `region ${member.region}`, hasZones && zone].filter(Boolean);
+    const isShared = member.machine !== member.name;
+    const parts = [
+      hasRegions() && `region ${member.region}`,
+      hasZones && !(isShared && member.zone === member.machine) && zone,
+      isShared && `machine ${member.machine}`,
+    ].filter(Boolean);
     const title = parts.join(", ").replace(/^./, first => first.toUpperCase());
     if (!groups.has(title)) groups.set(title, []);
     groups.get(title).push(member);
@@ -175,15 +181,16 @@ async function renderNodes() {
   }
 }
 
-/* Lists the partitions that have unavailable replicas, grouped by the nodes that are missing. */
+/* Lists the partitions that have unavailable replicas, grouped by the missing nodes and machines. */
 function renderPartitions() {
-  const unavailable = new Map(
-    state.topology.members.filter(member => !statusOf(member).writable).map(member => [member.id, member.name]));
+  const members = state.topology.members.filter(member => !statusOf(member).writable);
+  const merged = new Set(mergeMachines(members).map(item => item.name));
+  const unavailable = new Map(members.map(({ id, name, machine }) => [id, merged.has(machine) ? machine : name]));
   const groups = new Map();
   for (const [partition, owners] of reachablePartitions()) {
     const missing = owners.filter(owner => unavailable.has(owner)).map(owner => unavailable.get(owner));
     if (!missing.length) continue;
-    const names = missing.sort(compareNames).join(", ");
+    const names = [...new Set(missing)].sort(compareNames).join(", ");
     if (!groups.has(names)) groups.set(names, { names, replicasLeft: owners.length - missing.length, partitions: [] });
     groups.get(names).partitions.push(partition);
   }

@@ -34,6 +34,24 @@ const statusOf = member => state.overview.nodes[member.name] ?? { answers: false
 const needsAttention = node => ["warn", "bad"].includes(NODE_STATES[node.state].severity);
 const hasRegions = () => state.overview.regions.length > 0;
 
+/* Returns the members as a list of { noun, name, member }. If all nodes of a machine are among them,
+   they are one item, whose `member` is the first of these nodes. */
+function mergeMachines(members) {
+  const missing = new Map();
+  for (const { machine } of state.topology.members) missing.set(machine, (missing.get(machine) ?? 0) + 1);
+  for (const { machine } of members) missing.set(machine, missing.get(machine) - 1);
+  const items = new Map();
+  for (const member of members) {
+    const isWhole = member.machine !== member.name && !missing.get(member.machine);
+    const name = isWhole ? member.machine : member.name;
+    if (!items.has(name)) items.set(name, { noun: isWhole ? "Machine" : "Node", name, member });
+  }
+  return [...items.values()];
+}
+
+/* The members in one state, with the nodes of a machine merged if all of them are in that state. */
+const inState = (members, nodeState) => mergeMachines(members.filter(member => statusOf(member).state === nodeState));
+
 /* The names of the regions in which no node responds. Such a region may be running normally behind
    a network partition, so the page does not report its nodes and replicas as failed. */
 function unreachableRegions() {

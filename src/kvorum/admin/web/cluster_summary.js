@@ -24,8 +24,11 @@ function checkNodes() {
   const members = state.topology.members.filter(member => !regions.has(member.region));
   const findings = regions.size ? [finding("warn", `${subject("Region", [...regions])} unreachable.`)] : [];
   for (const nodeState of ["no answer", "takes no writes", "has trouble"]) {
-    const names = members.filter(member => statusOf(member).state === nodeState).map(member => member.name);
-    if (names.length) findings.push(finding("warn", `${subject("Node", names)} ${NODE_STATES[nodeState].label}.`));
+    const items = inState(members, nodeState);
+    for (const noun of ["Machine", "Node"]) {
+      const names = items.filter(item => item.noun === noun).map(item => item.name);
+      if (names.length) findings.push(finding("warn", `${subject(noun, names)} ${NODE_STATES[nodeState].label}.`));
+    }
   }
   return findings;
 }
@@ -35,6 +38,8 @@ function describeNodesUp() {
   const { members } = state.topology;
   const up = members.filter(member => statusOf(member).answers).length;
   if (up < members.length) return `${up} of ${members.length} nodes are up.`;
+  const machines = new Set(members.map(member => member.machine)).size;
+  if (machines < up) return `All ${up} nodes on ${plural(machines, "machine")} are up.`;
   return up === 1 ? "The node is up." : `All ${up} nodes are up.`;
 }
 
