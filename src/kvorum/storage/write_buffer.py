@@ -698,7 +698,8 @@ class WriteBuffer:
     def on_engine_error(self, error: Exception, key: bytes = SPACE_HINTS) -> None:
         """Report an error of the engine if it proves damage. A failed read began at ``key``."""
         if isinstance(error, EngineDamaged) and not self.engine.away:
-            self.has_unreadable_records |= key < SPACE_HINTS
+            if key < SPACE_HINTS and not self.has_unreadable_records:
+                self.has_unreadable_records, self.damage = True, ""  # This is reported anew.
             self.report_damage(str(error))
 
     def has_log_from(self, key: bytes) -> bool:

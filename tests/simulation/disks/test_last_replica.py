@@ -106,7 +106,7 @@ def test_node_keeps_its_files_during_the_slow_refill_of_the_other_owner(monkeypa
         assert lab.client.status("b").partitions_behind
         assert lab.refilled() == []
         cluster.sleep(90)
-        assert lab.refilled() == (["a"] if damage == "unreadable change" else [])
+        assert lab.refilled() == ["a"]
         table = lab.client.table("default")
         readable = [key for key in values if lab.key("default", key.encode()) != record]
         assert all(table.get(key, r=2).value == values[key] for key in readable)

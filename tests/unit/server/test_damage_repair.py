@@ -4,11 +4,13 @@ import os
 import shutil
 import sys
 from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 
 from kvorum.config import NodeConfig
 from kvorum.errors import KvorumError, SettingsInvalid
+from kvorum.protocol.health.repair import RepairState
 from kvorum.protocol.health.survey import Verdict
 from kvorum.server import damage_repair
 from kvorum.server.damage_repair import DamageRepair
@@ -31,7 +33,7 @@ class Directory:
         self.repair = DamageRepair(path, self.topology, 1, NodeConfig())
 
     def open(self, engine="", member=0):
-        own, tolerates = self.topology.members[member], self.repair.tolerated is not None
+        own, tolerates = self.topology.members[member], self.repair.tolerates_damage
         return open_data(self.topology, own, self.path, engine, NodeConfig(), tolerates)
 
     def fill(self, engine="lmdb"):
@@ -85,7 +87,7 @@ def test_directory_that_lacks_a_file_is_set_aside_and_keeps_its_engine(directory
     max(directory.path.glob(pattern)).unlink()
     directory.prepare()
     assert directory.contents() == (engine, None)
-    assert directory.repair.read_report().stage is RepairStage.REFILLING
+    assert directory.repair.stored_report().stage is RepairStage.REFILLING
     assert list(directory.path.glob("store/damaged/*/synced"))
 
 
@@ -133,7 +135,8 @@ def test_node_runs_on_files_that_it_can_open_also_after_a_restart(directory, is_
         max(directory.path.glob("store/log-*")).unlink()
     for _ in range(2):
         directory.prepare()
-        assert directory.repair.is_postponed
+        assert directory.repair.state is RepairState.VERIFYING
+        assert not directory.repair.is_at_limit
         assert directory.contents() == ("lmdb", b"value")
 
 
@@ -152,10 +155,10 @@ def test_files_on_which_the_node_cannot_be_constructed_are_replaced(directory, m
     with closing(DiskFolder(str(directory.path / "store"))) as folder:
         write_damage_report(folder, DamageReport().found("wrong", 1, "lmdb"))
     directory.prepare()
-    monkeypatch.setattr(damage_repair, "_close_files_on_exec", lambda: None)
-    monkeypatch.setattr(os, "execv", lambda *_: sys.exit())
+    monkeypatch.setattr(damage_repair, "_execute_again", lambda was_ready: sys.exit())
+    create = Mock(side_effect=EngineDamaged("block checksum mismatch"))
     with pytest.raises(SystemExit):
-        directory.repair.give_up_files(EngineDamaged("block checksum mismatch"))
+        directory.repair.start_node(Mock(volatile=False), Mock(), directory.topology, create)
     directory.prepare()
     assert directory.contents() == ("lmdb", None)
 
@@ -165,8 +168,9 @@ def test_unreadable_files_outlast_their_refill_and_later_ones(directory):
     directory.lose_engine()
     directory.prepare(Verdict.REPLACE)
     assert directory.contents() == ("lmdb", None)
-    assert not directory.repair.is_postponed
-    damaged_files.delete_set_aside([directory.path / "engine", directory.path / "store"])
+    assert directory.repair.state is RepairState.REFILLING
+    refilled = Mock(partitions_behind=0, partitions_not_ready=0, logs_behind=0, peers=[Mock()])
+    directory.repair.advance_refill(lambda: refilled)()
     assert [file.stat().st_size for file in directory.path.glob("*/unreadable/*/data.mdb")] == [100]
 
 
@@ -190,7 +194,7 @@ def test_node_at_its_limit_of_refills_runs_on_its_files_or_refuses_to_start(dire
     directory.fill()
     directory.cut_log()
     directory.prepare()
-    assert not directory.repair.is_postponed
+    assert directory.repair.is_at_limit
     assert directory.contents() == ("lmdb", b"value")
     directory.lose_engine()
     with pytest.raises(SettingsInvalid, match="refills_per_day_max"):
@@ -207,16 +211,21 @@ def test_damaged_files_are_deleted_first_if_the_disk_has_no_room_for_both(direct
     assert directory.contents() == ("lmdb", None)
 
 
-def test_interrupted_move_is_finished_without_asking_again(directory, monkeypatch):
-    def move_engine_only(folders, label, archives):
-        damaged_files.set_aside(folders[:1], label)
-        raise OSError("interrupted")
+@pytest.mark.parametrize("moves", range(5))
+def test_interrupted_move_is_finished_without_asking_again(directory, monkeypatch, moves):
+    move, allowed = damaged_files.DamagedFiles.move, iter(range(moves))
+
+    def move_some(*arguments):
+        if next(allowed, None) is None:
+            raise OSError("interrupted")
+        move(*arguments)
 
     directory.fill()
     directory.lose_engine()
     with monkeypatch.context() as patch:
-        patch.setattr(damage_repair, "set_aside", move_engine_only)
+        patch.setattr(damaged_files.DamagedFiles, "move", move_some)
         with pytest.raises(KvorumError):
             directory.prepare()
     directory.prepare(Verdict.REPLACE)
     assert directory.contents() == ("lmdb", None)
+    assert not list(directory.path.glob("*/unreadable"))

@@ -6,7 +6,6 @@ them, starting at a time when all of them accept writes.
 """
 
 from kvorum.protocol.core import Core
-from kvorum.protocol.health.survey import RefillSurvey
 
 
 class Handover:
@@ -21,11 +20,6 @@ class Handover:
         self._was_finished = False
         # A description of the data that keeps the handover from finishing, or an empty string.
         self.obstacle = ""
-
-    def survey(self) -> RefillSurvey:
-        """Return the survey that decides when this node refills itself."""
-        core = self._core
-        return RefillSurvey(core.ring.topology, core.me, core.refills.report.reason, self)
 
     @property
     def can_serve(self) -> bool:

@@ -1,16 +1,4 @@
-"""The reaction to damaged files: the node hands over its data, and then refills itself.
-
-A corrupt value under an intact key is repaired in place (``protocol/replicas/scrub.py``). After any
-other damage, it is unknown what else the files lack or contain, so the node proceeds as follows:
-
-1. It records the damage (``storage/damage_report.py``), and ends as if it had crashed. Nothing that
-   it has computed from the damaged read is logged or sent.
-2. It starts again, verifies all its records (``protocol/health/store_check.py``), and serves them
-   for as long as necessary. It never waits for another node in order to serve.
-3. It asks the other owners whether they are complete. Once they all are, it runs anti-entropy with
-   each of them, because it may have the only replica of a write (``protocol/health/handover.py``).
-4. It stops cleanly, sets its files aside, and starts like a node with a new disk, which neither
-   votes nor counts toward read quorums until it has caught up. It then deletes the old files.
+"""The survey in which a damaged node asks whether it may give up its files (``repair.py``).
 
 If several owners are damaged, they refill one at a time, in the order of their ids.
 

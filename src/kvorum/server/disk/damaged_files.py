@@ -1,50 +1,59 @@
-"""Sets the damaged files of a data directory aside, and deletes them after the refill.
-
-The files move into a subfolder of their own folder, because the store and the engine can be on
-different disks, and because the node may not be allowed to write anywhere else.
-"""
+"""The file operations with which a node repairs its directory (``protocol/health/repair.py``)."""
 
 import os
 import shutil
-from collections.abc import Sequence
+from contextlib import closing
 from pathlib import Path
 from typing import Final
 
 from kvorum.operating_system import free_disk_bytes, sync_directory
+from kvorum.protocol.health.repair import ASIDE_FOLDER
 from kvorum.server.disk.ballast import BALLAST_FILE
-from kvorum.server.disk.filesystem import LOCK_FILE, make_folder
-from kvorum.storage.damage_report import DAMAGE_FILE
+from kvorum.server.disk.datadir import STORE_FOLDER, engine_folder
+from kvorum.server.disk.engine_registry import find_engine
+from kvorum.server.disk.filesystem import LOCK_FILE, DiskFolder, make_folder
 
-ASIDE_FOLDER: Final = "damaged"
-ARCHIVE_FOLDER: Final = "unreadable"  # For the files that only an administrator may delete.
 # The newest topology, which tells a node whose engine is unreadable whom to ask for a refill.
 MEMBERS_FILE: Final = "members.json"
-_STAYING: Final = (LOCK_FILE, BALLAST_FILE, DAMAGE_FILE, MEMBERS_FILE)
+_STAYING: Final = (LOCK_FILE, BALLAST_FILE, MEMBERS_FILE)
 # A refill needs up to this many times the size of the old files, because it also fills the
 # write-ahead log and must leave room for compaction and for the reserve (``storage/space.py``).
 ROOM_FACTOR: Final = 3
 
 
-def set_aside(folders: Sequence[Path], label: str, archives: bool = False) -> None:
-    """Move the files of some folders aside. This can be repeated after a crash."""
-    for folder in filter(Path.is_dir, folders):
-        target = folder / (ARCHIVE_FOLDER if archives else ASIDE_FOLDER) / label
-        make_folder(str(target))
-        for file in sorted(folder.iterdir()):
-            if not file.is_dir() and file.name not in _STAYING:
-                os.replace(file, target / file.name)
-        sync_directory(str(target))
-        sync_directory(str(folder))
+class DamagedFiles:
+    """Implements ``RepairFiles`` for a data directory."""
 
+    def __init__(self, data: Path) -> None:
+        self._data = data
 
-def has_room_for_refill(folders: Sequence[Path]) -> bool:
-    """Return whether the disks can hold new files beside those that were set aside."""
-    aside = [folder / ASIDE_FOLDER for folder in folders if folder.is_dir()]
-    size = sum(file.lstat().st_blocks * 512 for folder in aside for file in folder.rglob("*"))
-    return all(free_disk_bytes(str(folder.parent)) >= ROOM_FACTOR * size for folder in aside)
+    def store(self) -> "closing[DiskFolder]":
+        return closing(DiskFolder(str(self._data / STORE_FOLDER)))
 
+    def has_files(self, engine: str) -> bool:
+        return bool(find_engine(engine).capabilities.file)
 
-def delete_set_aside(folders: Sequence[Path]) -> None:
-    for folder in folders:
-        if (folder / ASIDE_FOLDER).exists():
-            shutil.rmtree(folder / ASIDE_FOLDER)
+    def folders(self, engine: str) -> list[str]:
+        folders = (engine_folder(self._data, engine), self._data / STORE_FOLDER)
+        return [str(folder) for folder in folders if folder.is_dir()]
+
+    def names(self, folder: str) -> list[str]:
+        files = sorted(Path(folder).iterdir())
+        return [file.name for file in files if not file.is_dir() and file.name not in _STAYING]
+
+    def move(self, folder: str, name: str, subfolder: str) -> None:
+        make_folder(str(Path(folder, subfolder)))
+        os.replace(Path(folder, name), Path(folder, subfolder, name))
+
+    def sync(self, folder: str, subfolder: str) -> None:
+        for path in filter(Path.is_dir, (Path(folder, subfolder), Path(folder))):
+            sync_directory(str(path))
+
+    def has_room(self, folders: list[str]) -> bool:
+        files = [file for folder in folders for file in Path(folder, ASIDE_FOLDER).rglob("*")]
+        size = sum(file.lstat().st_blocks * 512 for file in files)
+        return all(free_disk_bytes(folder) >= ROOM_FACTOR * size for folder in folders)
+
+    def delete(self, folder: str, subfolder: str) -> None:
+        if Path(folder, subfolder).exists():
+            shutil.rmtree(Path(folder, subfolder))

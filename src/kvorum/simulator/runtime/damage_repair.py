@@ -1,16 +1,21 @@
-"""Carries out the repair of a simulated machine's damaged files.
+"""Runs the repair of a simulated machine's damaged files (``protocol/health/repair.py``).
 
-The real survey and responses decide (``protocol/health/survey.py``). This module takes the place
-of the sockets and of moving the files. A question reaches a member whose path is not blocked.
+This module takes the place of the files, the sockets and the restarts. The engine counts as one
+file. A question of the survey reaches a member whose path is not blocked.
 """
 
+from collections.abc import Callable
+from contextlib import nullcontext
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from kvorum.durations import REFILL_SURVEY_INTERVAL
-from kvorum.protocol.health.handover import Handover
+from kvorum.protocol.health.repair import ARCHIVE_FOLDER, Repair, RepairState
 from kvorum.protocol.health.survey import RefillSurvey, Verdict
+from kvorum.protocol.inspection.status import summary_of
 from kvorum.simulator.exemptions import Exemption
-from kvorum.storage.damage_report import DamageReport, RepairStage
+from kvorum.simulator.runtime.disk import Disk
+from kvorum.storage.damage_report import DamageReport
 from kvorum.wire.messages import RefillResponse
 
 if TYPE_CHECKING:
@@ -18,104 +23,172 @@ if TYPE_CHECKING:
     from kvorum.simulator.runtime.process import Process
 
 RESTART_US: Final = 200_000  # How long a node that restarts itself is down.
+ENGINE: Final = "engine"
 
 
-class SimulatedRepair:
-    """The state of one machine's repair, which outlives its processes."""
+class SimulatedFiles:
+    """Implements ``RepairFiles`` for a machine."""
 
     def __init__(self, machine: "Machine") -> None:
         self._machine = machine
-        self.report = DamageReport()
-        # The survey of a node that cannot use its files, while it waits for the other owners.
-        self.survey: RefillSurvey | None = None
-        self._asked_at = -REFILL_SURVEY_INTERVAL.us
-        self._handover: Handover | None = None  # Set while the node stops in order to refill.
-        self._verdict = Verdict.WAIT
 
-    def on_found(self, reason: str) -> None:
+    def store(self) -> "nullcontext[Disk]":
+        return nullcontext(self._machine.disk)
+
+    def has_files(self, engine: str) -> bool:
+        return True
+
+    def folders(self, engine: str) -> list[str]:
+        return [ENGINE, "store"]
+
+    def names(self, folder: str) -> list[str]:
+        return [ENGINE] if folder == ENGINE else self._machine.disk.names()
+
+    def move(self, folder: str, name: str, subfolder: str) -> None:
+        machine = self._machine
+        if folder != ENGINE:
+            machine.disk.rename(name, f"{subfolder}/{name}")
+            return
+        machine.note("sets its files aside")
+        if subfolder.startswith(ARCHIVE_FOLDER):
+            machine.note("archives its files")
+        machine.world.count("refills")
+        machine.lose_data()
+
+    def sync(self, folder: str, subfolder: str) -> None:
+        self._machine.disk.sync_folder()
+
+    def has_room(self, folders: list[str]) -> bool:
+        return self._machine.disk.free_space() > 0
+
+    def delete(self, folder: str, subfolder: str) -> None:
+        for name in self._machine.disk.names_in(subfolder) if folder != ENGINE else ():
+            self._machine.disk.remove(name)
+
+
+class SimulatedRepair:
+    """Drives the ``Repair`` of a machine's current process, or of its next one."""
+
+    def __init__(self, machine: "Machine") -> None:
+        self._machine = machine
+        self.files = SimulatedFiles(machine)
+        self.reset()
+
+    def reset(self) -> None:
+        """Forget the state of a process that has ended."""
+        machine = self._machine
+        self.current = Repair(
+            self.files,
+            machine.member,
+            machine.world.plan.config.refills_per_day_max,
+            lambda: machine.wall() // 1_000_000,
+            lambda event, **detail: machine.note(f"{event} {detail}"),
+        )
+
+    @property
+    def report(self) -> DamageReport:
+        return self.current.report if self._machine.process else self.current.stored_report()
+
+    def may_start(self) -> bool:
+        """Return whether to open the files now. If not, the repair starts the node later."""
+        if self.current.state is RepairState.WAITING:
+            return False
+        report = self.report
+        is_refused = report.is_unusable or (
+            report.is_in_place and not self.current.tolerates_damage
+        )
+        if is_refused:
+            self._run(self._on_refused, report.reason)
+        return not is_refused
+
+    def on_failed_start(self, reason: str, has_opened: bool) -> None:
+        self._note_damage(reason)
+        self._run(self._on_refused, reason, has_opened)
+
+    def _on_refused(self, reason: str, has_opened: bool = False) -> bool:
+        repair, topology = self.current, self._machine.newest_topology
+        if has_opened and repair.on_unreadable_state(topology):
+            return True
+        repair.on_failed_start(reason, ENGINE, topology)
+        if repair.state is RepairState.WAITING:
+            self._tick(repair)
+        elif repair.state is RepairState.GIVEN_UP:
+            self._call_operator()
+        else:
+            self._machine.start()
+        return False
+
+    def attach(self, process: "Process") -> None:
+        self.current.attach(process.node)
+        if self.current.tolerates_damage:
+            self._machine.note("keeps its damaged files")
+        self._tick(self.current)
+
+    def on_damage(self, reason: str, was_misled: bool) -> None:
+        self._note_damage(reason)
+        self._run(self.current.on_damage, reason, ENGINE, self._machine.newest_topology, was_misled)
+
+    def on_drained(self) -> None:
+        self._run(self.current.on_drained)
+
+    def _note_damage(self, reason: str) -> None:
         machine = self._machine
         machine.note(f"finds damage: {reason}")
         if not machine.has_damaged_files:
             machine.world.fail(f"false damage: {machine.name} has intact files, but {reason}")
-        if self.report.is_in_place:
-            self.report = self.report.found_again()
-        else:
-            self.report = self.report.found(reason, machine.wall() // 1_000_000, "memory")
 
-    def may_start(self) -> bool:
-        """Return whether there are usable files, which may be new. If not, ask again later."""
-        machine, world = self._machine, self._machine.world
-        if self.report.stage is RepairStage.CONFIRMED:
-            machine.note("sets its files aside")
-            if self.report.archives:
-                machine.note("archives its files")
-            world.count("refills")
-            machine.wipe()
-            return True
-        if not self.report.is_unusable:
-            return True
-        if world.schedule.now < self._asked_at + REFILL_SURVEY_INTERVAL.us:
-            return False
-        if self.survey is None:
-            self.survey = RefillSurvey(machine.newest_topology, machine.member, self.report.reason)
-        verdict = self._run_round(self.survey)
-        if verdict is not Verdict.WAIT:
-            self.report = self.report.confirmed(0, verdict is Verdict.REPLACE)
-            return self.may_start()
-        if self.survey.needs_operator:
-            self._call_operator()
-            return True
-        self._asked_at = world.schedule.now
-        world.schedule.after(REFILL_SURVEY_INTERVAL.us, self._ask_again)
-        return False
+    def _run(self, step: Callable[..., bool | None], *arguments: object) -> None:
+        """Run a step of the repair, and restart the process if the step fails or asks for it."""
+        try:
+            if not step(*arguments):
+                return
+        except OSError as error:
+            self._machine.note(f"cannot repair its files: {error}")
+        self.restart()
 
-    def _ask_again(self) -> None:
-        if self._machine.repair is self:
-            self._machine.start()
+    def restart(self) -> None:
+        self._machine.world.schedule.after(RESTART_US, self._machine.start)
+        self._machine.kill()
 
-    def hand_over(self, process: "Process") -> None:
-        """Stop a process that runs on damaged files, once the other owners do not need them."""
-        self._machine.note("keeps its damaged files")
-        handover = Handover(process.node)
-        self._machine.world.schedule.after(0, self._ask, process, handover, handover.survey())
+    def _tick(self, repair: Repair) -> None:
+        machine = self._machine
+        if repair is not self.current or repair.state is RepairState.INTACT:
+            return
+        machine.world.schedule.after(REFILL_SURVEY_INTERVAL.us, self._tick, repair)
+        if machine.process is None:
+            self._run(self._ask)
+        elif not machine.paused:
+            machine.process.defer(partial(self._advance, machine.process))
 
-    def _ask(self, process: "Process", handover: Handover, survey: RefillSurvey) -> None:
-        def judge() -> None:
-            verdict = self._run_round(survey)
-            if verdict is not Verdict.WAIT and process.stopping is None:
-                self._verdict, self._handover = verdict, handover
-                self._machine.world.schedule.after(0, self._machine.stop)
+    def _advance(self, process: "Process") -> None:
+        if job := self.current.advance_refill(partial(summary_of, process.node)):
+            job()
+        if process.stopping is None:
+            self._ask()
+        if self.current.state is RepairState.STOPPING:
+            process.schedule.after(0, self._machine.stop)
 
-        if process.alive and process.stopping is None:
-            if not self._machine.paused:
-                process.defer(judge)
-            again = self._machine.world.schedule.after
-            again(REFILL_SURVEY_INTERVAL.us, self._ask, process, handover, survey)
-
-    def on_drained(self) -> None:
-        """Decide on the refill after a stopping node has responded to its last request."""
-        handover, archives = self._handover, self._verdict is Verdict.REPLACE
-        if handover is not None and (archives or handover.is_finished()):
-            self.report = self.report.confirmed(0, archives)
-
-    def on_process_ended(self) -> None:
-        """Start a node again that has stopped for its refill."""
-        if self._handover is not None:
-            self._handover = None
-            self._machine.world.schedule.after(RESTART_US, self._machine.start)
-
-    def _run_round(self, survey: RefillSurvey) -> Verdict:
+    def _ask(self) -> None:
+        """Run one round of the survey, if there is a survey."""
+        machine, survey = self._machine, self.current.survey
+        if survey is None:
+            return
         responses = {member.id: self._response(survey, member.id) for member in survey.members}
-        return survey.verdict({member: one for member, one in responses.items() if one})
+        verdict = survey.verdict({member: one for member, one in responses.items() if one})
+        if verdict is not Verdict.WAIT:
+            self.current.on_verdict(verdict)
+            machine.start()
+        elif survey.needs_operator and machine.process is None:
+            self._call_operator()
 
     def _response(self, survey: RefillSurvey, member: int) -> RefillResponse | None:
         me, world = self._machine.member, self._machine.world
         peer, path = world.all_machines.get(member), world.network.path
         if peer is None or peer.paused or path(me, member).cuts or path(member, me).cuts:
             return None
-        question = survey.question(member)
+        question, theirs = survey.question(member), peer.repair.current.survey
         if peer.process is None:
-            return peer.repair.survey.respond(question) if peer.repair.survey else None
+            return theirs.respond(question) if theirs else None
         response = peer.process.node.handshakes.on_hello(question)
         peer.process.wake(world.schedule.now)  # The response can have caused a write.
         return response if isinstance(response, RefillResponse) else None
@@ -125,5 +198,6 @@ class SimulatedRepair:
         machine, world = self._machine, self._machine.world
         machine.note("gets a new disk")
         if not world.exemptions.use(Exemption.REPLACED_BY_OPERATOR.when(not world.plan.inside)):
-            world.fail(f"no refill: {machine.name} needs an operator: {self.report.reason}")
+            world.fail(f"no refill: {machine.name} needs an operator: {self.current.report.reason}")
         machine.wipe()
+        machine.start()

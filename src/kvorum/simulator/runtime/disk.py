@@ -197,7 +197,10 @@ class Disk(FileSystem):
 
     @override
     def names(self) -> list[str]:
-        return sorted(self._names)
+        return sorted(name for name in self._names if "/" not in name)
+
+    def names_in(self, subfolder: str) -> list[str]:
+        return sorted(name for name in self._names if name.startswith(subfolder + "/"))
 
     @override
     def rename(self, name: str, target: str) -> None:

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.key_hashing import SPACE_RECORDS
-from kvorum.protocol.health.store_check import check_store
 from kvorum.protocol.replicas.catch_up import mark_first_store
 from kvorum.protocol.replicas.record_summary import update_summary
 from kvorum.protocol.topology.sync import newest_topology
@@ -205,7 +204,7 @@ class Machine:
                 limit_bytes=plan.limit_bytes,
                 faults=self.faults,
                 update_summary=update_summary if keeps_summary else None,
-                tolerates_damage=self.repair.report.is_in_place,
+                tolerates_damage=self.repair.current.tolerates_damage,
             )
         except OSError as error:
             self.note(f"cannot start: {error}")
@@ -214,7 +213,7 @@ class Machine:
             return
         except StorageError as error:
             if is_damage(error):
-                self._on_damaged_start(error)
+                self.repair.on_failed_start(str(error), has_opened=False)
                 return
             world.fail(f"no start: {self.name}: {error}")
             self.should_run = False
@@ -237,19 +236,12 @@ class Machine:
         try:
             self.process = process = Process(self, store, plan.config)
         except EngineDamaged as error:
-            self._on_damaged_start(error)
+            self.repair.on_failed_start(str(error), has_opened=True)
             return
-        process.node.refills.begin(self.repair.report)
-        if self.repair.report.is_in_place:
-            check_store(process.node)
-            if isinstance(self.engine, SimulatedEngine):
-                self.engine.forget_hidden_rows(store.buffer.overrides)
-            self.repair.hand_over(process)
+        self.repair.attach(process)
+        if self.repair.report.is_in_place and isinstance(self.engine, SimulatedEngine):
+            self.engine.forget_hidden_rows(store.buffer.overrides)
         process.begin()
-
-    def _on_damaged_start(self, error: StorageError) -> None:
-        self.repair.on_found(str(error))
-        self.start()
 
     def kill(self) -> None:
         """Kill the process. Everything that it has written to its files is kept."""
@@ -275,6 +267,7 @@ class Machine:
         self.world.observer.on_death(self, power)
         if power:
             self.power_lost_at = self.world.schedule.now
+        self.repair.reset()
         if process is None:
             return
         self.note("loses power" if power else "is killed")
@@ -284,7 +277,6 @@ class Machine:
         self.process = None
 
     def _note_stop(self, process: Process) -> None:
-        self.repair.on_process_ended()
         self.world.exemptions.use(Exemption.RESTARTED_BY_OPERATOR.when(bool(process.store.failed)))
         if self.volatile:
             self.damage.append(Damage(self.world.schedule.now))
@@ -305,6 +297,7 @@ class Machine:
         self.stopped_at = self.world.schedule.now
         self.world.observer.on_death(self, False)
         self.process = None
+        self.repair.reset()
         if self.has_left:
             self.world.depart(self)
         return clean
@@ -326,11 +319,14 @@ class Machine:
 
     def wipe(self) -> None:
         """Replace the disk with an empty one. The node must be down."""
-        assert self.process is None
         self.disk = Disk(capacity=self.disk.capacity)
-        self.has_damaged_files = False
-        self.repair = SimulatedRepair(self)
-        self.may_lack_synced_writes = False
+        self.repair.reset()
+        self.lose_data()
+
+    def lose_data(self) -> None:
+        """Give the machine an empty engine, and tell the checkers that all its data is gone."""
+        assert self.process is None
+        self.has_damaged_files = self.may_lack_synced_writes = False
         self.engine = SimulatedEngine(self)
         self._destroyed()
 
@@ -358,7 +354,7 @@ class Machine:
         self.disk = snapshot.disk
         self.may_lack_synced_writes = True
         self.has_damaged_files = snapshot.is_damaged
-        self.repair = SimulatedRepair(self)
+        self.repair.reset()
         self.disk.free_bytes = UNLIMITED_BYTES
         self.engine = SimulatedEngine(self)
         self.engine.commit([], [], sorted(snapshot.records.items()))

@@ -27,7 +27,6 @@ from kvorum.protocol.connections.authorization import Access
 from kvorum.protocol.connections.inbound import STOPPED, CleanShutdown, InboundSessions
 from kvorum.protocol.connections.session import RefusedWrites
 from kvorum.protocol.environment import Environment
-from kvorum.protocol.health.survey import is_only_owner
 from kvorum.protocol.node import Node
 from kvorum.protocol.topology.sync import newest_topology
 from kvorum.simulator.exemptions import Exemption
@@ -38,7 +37,6 @@ from kvorum.simulator.runtime.connections import (
     SimulatedOutboundConnection,
     SimulatedPeers,
 )
-from kvorum.simulator.runtime.damage_repair import RESTART_US
 from kvorum.simulator.runtime.disk import SyncSnapshot
 from kvorum.simulator.runtime.engine import SimulatedEngine
 from kvorum.simulator.runtime.network import End
@@ -175,6 +173,8 @@ class Process:
         self._gather = machine.world.plan.gather
         self._started_at = self.schedule.now - machine.random.randrange(1, 1 << 32)
         self.topology: Topology = newest_topology(store, machine.topology)
+        self._damage: list[str] = []  # What the store has reported in the current iteration.
+        store.buffer.on_damage = self._damage.append
         self.world.observer.watch(self)
         self.env = SimulatedEnvironment(self)
         self.node: Node = Node(
@@ -221,8 +221,8 @@ class Process:
 
     def may_misread(self, key: bytes) -> bool:
         """Return whether a damaged engine may have misled this iteration about a key."""
-        engine = self.machine.engine
-        if self._has_new_damage:
+        engine, buffer = self.machine.engine, self.store.buffer
+        if buffer.was_misled if self.machine.repair.current.tolerates_damage else buffer.damage:
             return True
         return key in self.unchecked_writes or (
             isinstance(engine, SimulatedEngine)
@@ -407,31 +407,19 @@ class Process:
         self.close_after_turn.clear()
         self.keep_disk_busy()
 
-    @property
-    def _has_new_damage(self) -> bool:
-        buffer = self.store.buffer
-        return buffer.was_misled if self.machine.repair.report.is_in_place else bool(buffer.damage)
-
     def _stop_if_damaged(self) -> None:
-        """End the process before any effect of this iteration, if its store has reported damage."""
-        machine = self.machine
-        if not self._has_new_damage:
-            return
-        is_alone = is_only_owner(self.node.ring.topology, machine.member)
-        if is_alone and machine.repair.report.is_in_place:
-            return
-        machine.repair.on_found(self.store.buffer.damage)
-        self.node.refills.report = machine.repair.report
-        if not is_alone:
-            if self.stopping is None:
-                self.schedule.after(RESTART_US, machine.start)
-            self._die()
+        """End the process before any effect of this iteration, if the repair asks for that."""
+        if self._damage and self.alive:
+            self.machine.repair.on_damage(self._damage[-1], self.store.buffer.was_misled)
+            self._damage.clear()
+        if not self.alive:
+            raise ProcessDied
 
     def _on_engine_damaged(self) -> None:
         """Handle an error that has aborted some work. A real node would have stopped before."""
-        self.machine.repair.on_found("a block of the engine has a wrong checksum")
-        self.schedule.after(RESTART_US, self.machine.start)
-        self.machine.kill()
+        self.machine.repair.on_damage("a block of the engine has a wrong checksum", True)
+        if self.alive:
+            self.machine.repair.restart()
 
     def _die(self) -> None:
         self.machine.kill()
@@ -518,6 +506,7 @@ class Process:
         pause = self.stopping.advance_stop()
         if pause == STOPPED:
             self.machine.repair.on_drained()
+            self._stop_if_damaged()
             self._after(0, self.machine.stop_clean)
         else:
             self._after(pause, self._stop_on)
