@@ -64,6 +64,15 @@ def test_timeout_needs_another_complete_replica_of_each_partition(
     assert verdict_after_the_timeout(topology, node, (INTACT, first), (INTACT, third)) is verdict
 
 
+def test_bitmap_applies_to_the_partitions_of_a_later_region():
+    topology = Cluster(regions=("eu", "us"))._world.founding
+    complete = ALL[: topology.ring_size // 8]
+    response = RefillResponse(INTACT, "is busy", False, encode_topology(topology), complete)
+    survey = RefillSurvey(topology, 4, "a bad block")
+    verdicts = [survey.verdict({5: response}) for _ in range(ROUNDS_BEFORE_REPLACING + 1)]
+    assert verdicts[-1] is Verdict.REPLACE
+
+
 def test_two_damaged_nodes_do_not_rely_on_each_other(topology):
     damaged, empty, node = (ROLE_DAMAGED, ALL), (INTACT, NONE), StuckNode(True)
     assert verdict_after_the_timeout(topology, node, damaged, empty) is Verdict.WAIT

@@ -177,8 +177,12 @@ class RefillSurvey:
 
     def _has_sources(self, responses: dict[int, RefillResponse]) -> bool:
         """Return whether each partition of this node has a complete replica on these members."""
+        size = self.topology.ring_size  # The entries are listed region by region.
         return all(
-            any(_has_replica(responses[one], number) for one in entry.owners if one in responses)
+            any(
+                _has_replica(responses[one], number % size)
+                for one in {*entry.owners} & {*responses}
+            )
             for number, entry in enumerate(self.topology.partitions)
             if stores_records(entry, self._me)
         )
