@@ -466,7 +466,8 @@ class History(OutcomeObserver):
     def _replaced_row(self, process: "Process", key: bytes) -> bytes | None:
         """Return the row that a write replaces. An unreadable row is lost, like a corrupt one."""
         old = process.stored(key)
-        if old and key in process.store.buffer.quarantined():
+        is_struck = process.machine.has_damaged(key, key + b"\0")
+        if old and is_struck and key in process.store.buffer.quarantined():
             process.machine.note_lost_record(key)
             return None
         return old

@@ -1,6 +1,5 @@
 """The storage engine of a simulated machine, and the ways in which it can fail or lie."""
 
-from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from kvorum.model.keyspace import BEYOND_HINTS, SPACE_LOG, SPACE_RECORDS
@@ -21,6 +20,7 @@ class SimulatedEngine(DurableMemoryEngine):
         self.full = False
         # What reads return instead of the truth in ``records``, until the key is written again.
         self.wrong_rows: dict[bytes, bytes | None] = {}
+        self._formerly_wrong: dict[bytes, bytes | None] = {}
         self.unreadable: Ranges = []
         # The previous value of each key, if the plan has a fault that brings such values back.
         self.replaced_rows: dict[bytes, bytes] = {}
@@ -30,15 +30,20 @@ class SimulatedEngine(DurableMemoryEngine):
     def is_damaged(self) -> bool:
         return bool(self.wrong_rows or self.unreadable)
 
-    def forget_hidden_rows(self, is_replaced: Callable[[bytes], bool]) -> None:
-        """Remove the hidden rows that the node has replaced or dropped since they were hidden.
+    def has_damaged(self, lo: bytes, hi: bytes) -> bool:
+        """Return whether a fault has ever struck a row with ``lo <= key < hi``."""
+        is_wrong = any(lo <= key < hi for key in (*self.wrong_rows, *self._formerly_wrong))
+        return is_wrong or any(max(lo, low) < min(hi, high) for low, high in self.unreadable)
+
+    def forget_hidden_rows(self) -> None:
+        """Make the loss of the hidden rows final, because the node has had its chance to see it.
 
         A flush drops only the rows that a scan finds, so such a row would otherwise stay in
         ``records``, where the checkers would take it for a row that the node still has.
         """
-        keys = [key for key, row in self.wrong_rows.items() if row is None and is_replaced(key)]
+        keys = [key for key, row in self.wrong_rows.items() if row is None]
         for key in keys:
-            del self.wrong_rows[key]
+            self._formerly_wrong[key] = self.wrong_rows.pop(key)
         super().commit([], keys, [])
 
     @override
@@ -93,7 +98,8 @@ class SimulatedEngine(DurableMemoryEngine):
         if self._keeps_replaced or self.wrong_rows:
             dropped = [key for lo, hi in drops for key in self.wrong_rows if lo <= key < hi]
             for key in (*dropped, *deletes, *dict(puts)):
-                self.wrong_rows.pop(key, None)
+                if key in self.wrong_rows:
+                    self._formerly_wrong[key] = self.wrong_rows.pop(key)
                 if key in self.records:
                     self.replaced_rows[key] = self.records[key]
         disk = self._machine.disk

@@ -122,6 +122,9 @@ class Machine:
     def returns_old_rows(self) -> bool:
         return isinstance(self.engine, SimulatedEngine) and any(self.engine.wrong_rows.values())
 
+    def has_damaged(self, lo: bytes, hi: bytes) -> bool:
+        return isinstance(self.engine, SimulatedEngine) and self.engine.has_damaged(lo, hi)
+
     @property
     def newest_topology(self) -> Topology:
         return self._applied_topologies[-1][1] if self._applied_topologies else self.topology
@@ -240,7 +243,7 @@ class Machine:
             return
         self.repair.attach(process)
         if self.repair.report.is_in_place and isinstance(self.engine, SimulatedEngine):
-            self.engine.forget_hidden_rows(store.buffer.overrides)
+            self.engine.forget_hidden_rows()
         process.begin()
 
     def kill(self) -> None:
