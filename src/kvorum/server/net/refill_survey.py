@@ -13,8 +13,9 @@ from typing import TYPE_CHECKING, Final
 
 from kvorum.client.net.tls import node_of
 from kvorum.durations import REFILL_SURVEY_INTERVAL
+from kvorum.model.cluster.node_names import certifies
 from kvorum.model.cluster.topology import Member
-from kvorum.protocol.health.survey import INTACT, RefillSurvey, Verdict
+from kvorum.protocol.health.survey import RefillSurvey, Verdict
 from kvorum.server.tls.peer_trust import PROOF_BYTES, PROOF_PROTOCOL
 from kvorum.wire.codec import MessageInvalid, decode_hello, decode_reply, encode
 from kvorum.wire.framing import HANDSHAKE_BYTES_MAX, FrameInvalid, FrameReader
@@ -90,16 +91,16 @@ async def _exchange(
 ) -> Reject:
     reader, writer = await asyncio.open_connection(member.host, member.port, ssl=context)
     with closing(writer):
-        if context is not None and node_of(writer.get_extra_info("peercert")) != member.name:
+        certificate = writer.get_extra_info("peercert")
+        if context is not None and not certifies(node_of(certificate), member.name):
             return Reject("certificate", "has the certificate of another node")
         await _authenticate(reader, writer, security)
         writer.write(encode(survey.question(member.id)))
         reply = decode_reply(await _read_frame(reader, RESPONSE_BYTES_MAX))
     if isinstance(reply, RefillResponse):
         return reply
-    # Compatibility with 2fed12b: its nodes reject the role, and cannot vouch for their data.
-    if not isinstance(reply, Reject) or reply.code == "role":
-        return RefillResponse(INTACT, "runs a release that cannot confirm its data", False, b"")
+    if not isinstance(reply, Reject):
+        return Reject("", "has sent an unexpected response")
     return Reject(reply.code, f"rejects this node: {reply.text}")
 
 
