@@ -6,6 +6,7 @@ from time import monotonic, sleep, time
 from typing import Annotated, Final
 
 from msgspec import to_builtins
+from msgspec.structs import replace
 
 from kvorum.admin.availability import atomic_outages
 from kvorum.admin.backup_status import Restorable, restorable_of
@@ -18,6 +19,7 @@ from kvorum.admin.consumer_status import (
     log_triggers,
 )
 from kvorum.admin.fault_tolerance import margin_of
+from kvorum.admin.hidden_tables import hidden_tables
 from kvorum.admin.json_views import counted, duration_text, table_document
 from kvorum.admin.rebalance_progress import moves_of, moves_text
 from kvorum.admin.region_status import (
@@ -134,7 +136,11 @@ def _check_once(nodes: str) -> RestartCheck:
         with connect_to(nodes) as client:
             statuses = statuses_of(client)
             topology = client.topology
-            return check_restart(topology, statuses, client.tables())
+            tables = client.tables()
+            result = check_restart(topology, statuses, tables)
+            # A restart does not affect hidden tables, so they must not hold up an upgrade.
+            warnings = [table.warning for table in hidden_tables(tables)]
+            return replace(result, notes=result.notes + warnings)
     except TRANSIENT_ERRORS as error:
         return RestartCheck(False, [f"the state of the cluster is unknown: {error}"])
 
@@ -155,10 +161,12 @@ def _show_status(nodes: str, counters: bool, members: bool) -> None:
         bool(outages),
         readable_members(statuses),
     )
+    hidden = hidden_tables(tables)
     extra_fields = {
         "tables": documents,
         "margin": to_builtins(margin),
         "outages": outages,
+        "hidden_tables": to_builtins(hidden),
         "consumers": None if isinstance(consumers, KvorumError) else to_builtins(consumers),
     }
     out.json(to_builtins(status_document(topology, statuses)) | extra_fields)
@@ -167,6 +175,8 @@ def _show_status(nodes: str, counters: bool, members: bool) -> None:
         # The warning goes to standard error, so that piped output starts with the table of nodes.
         out.note(Styled(margin.text, YELLOW))
     _show_crowding(topology)
+    for table in hidden:
+        out.note(Styled(table.warning, YELLOW))
     _show_regions(topology, statuses)
     cut_off = cut_off_peers(topology, statuses)
     problems = {

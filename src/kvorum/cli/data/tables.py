@@ -2,6 +2,7 @@
 
 from typing import Annotated
 
+from kvorum.admin.hidden_tables import hidden_tables
 from kvorum.admin.json_views import member_name, table_document
 from kvorum.cli.data import dynamodb_tables
 from kvorum.cli.framework.common_options import (
@@ -153,12 +154,14 @@ def drop(
 
 
 def _show(client: Client, *tables: TableDescription) -> None:
-    """Show all tables of one name. Each side of a network partition may have created one."""
+    """Show all tables of one name, and say which of them are hidden."""
     topology = client.topology
     documents = [table_document(table, topology) for table in tables]
     out.json(documents[0] if len(documents) == 1 else documents)
     for table in tables:
         _show_one(table, topology)
+    for hidden in hidden_tables(tables):
+        out.note(hidden.warning)
 
 
 def _option_row(name: str, value: OptionValue) -> list[str]:
@@ -195,10 +198,5 @@ def _show_one(table: TableDescription, topology: Topology) -> None:
             ["id", table.table_id.hex()],
         ],
     )
-    if table.conflict:
-        out.note(
-            "another table has the same name. Drop one of the two with `kvorum table drop NAME "
-            "--id HEX`"
-        )
     if unreached:
         out.note(f"not yet applied on: {unreached}")
