@@ -6,17 +6,19 @@ an outage.
 """
 
 import dataclasses
-from collections.abc import Container, Sequence
+from collections.abc import Container, Iterable, Sequence
 
 import msgspec
 
+from kvorum.admin.abilities import forbids, restrictions_of
 from kvorum.admin.fault_tolerance import Tables, is_atomic, tables_without_quorum
-from kvorum.admin.region_status import has_complete_replica, has_partition, is_fenced
+from kvorum.admin.region_status import is_fenced
 from kvorum.client.inspection_results import Statuses, TableDescription, answers_in
 from kvorum.model.cluster.regions import entries_of, primary_region_of, region_name, views_of
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.dynamodb_names import public_names
 from kvorum.model.tables import TableSettings
+from kvorum.protocol.health.conditions import LEAD, MAJORITY, REPORTED, SYNC, VOTE, WRITE
 from kvorum.wire.messages import StatusAnswer
 
 
@@ -32,8 +34,8 @@ def unavailable_tables(
     atomic = [table.name for table in tables if is_atomic(table)]
     others = [table for table in tables if not is_atomic(table)]
     answers = answers_in(statuses)
-    atomic_outage_in = _atomic_outages_by_region(topology, statuses) if atomic else {}
-    hung = {answer.member for answer in answers.values() if answer.sync_hung}
+    atomic_outage_in = _atomic_outages_by_region(topology, statuses, WRITE) if atomic else {}
+    hung = {answer.member for answer in answers.values() if restrictions_of(answer, SYNC)}
     unavailable = {}
     for region, view in zip(topology.regions, views_of(topology), strict=True):
         if not any(member.name in answers for member in view.members):
@@ -63,7 +65,10 @@ def atomic_outages(topology: Topology, statuses: Statuses, tables: Tables) -> li
     return list(_atomic_outages_by_region(topology, statuses).values())
 
 
-def _atomic_outages_by_region(topology: Topology, statuses: Statuses) -> dict[str, str]:
+def _atomic_outages_by_region(
+    topology: Topology, statuses: Statuses, needed: int = 0
+) -> dict[str, str]:
+    """``needed`` has further actions that an owner must be able to do, in order to count."""
     primary = primary_region_of(topology.members, topology.voters)
     answers = answers_in(statuses)
     by_region: dict[str, list[StatusAnswer]] = {region: [] for region in topology.regions}
@@ -73,7 +78,7 @@ def _atomic_outages_by_region(topology: Topology, statuses: Statuses) -> dict[st
 
     outages = {}
     for region, reports in by_region.items():
-        outage = _outage_seen_by(topology, primary, reports, answers) if reports else ""
+        outage = _outage_seen_by(topology, primary, reports, answers, needed) if reports else ""
         if not outage:
             continue
         where = f" in region {region_name(region)}" if len(by_region) > 1 else ""
@@ -86,36 +91,29 @@ def _outage_seen_by(
     primary: str,
     reports: list[StatusAnswer],
     answers: dict[str, StatusAnswer],
+    needed: int,
 ) -> str:
     """Describe the outage of atomic tables in one region, or return "" if there is none.
 
     ``reports`` are the statuses of the region's nodes that responded. An owner counts as available
-    if it responded, or if a responding node can reach it. An owner that reports that it cannot
-    write never counts.
+    if it responded, or if a responding node can reach it.
     """
     if all(map(is_fenced, reports)):
         return ", because it was declared lost and is fenced. Use the nodes of a surviving region"
     reached = {report.member for report in reports}
     for report in reports:
         reached.update(peer.member for peer in report.peers if peer.connected and not peer.silent)
-    available = reached - {
-        answer.member
-        for answer in answers.values()
-        if not (answer.writable or answer.uses_reserve) or answer.sync_hung
-    }
-
+    voters = _Voters(reached, answers.values(), needed)
     entries = entries_of(topology, primary)
-    by_member = {answer.member: answer for answer in answers.values()}
-    # A node that damage has cost Raft state votes again only after it has heard from a leader.
-    forgetful = {one.member for one in answers.values() if one.damage_found and one.logs_behind}
     without_majority = 0
     awaited: set[int] = set()  # The nodes without which a move cannot commit any write.
     for number, entry in enumerate(entries):
-        if not _can_elect(number, entry.owners, available, by_member, forgetful):
+        available = voters.able(VOTE | SYNC, number, entry.others)
+        if not voters.can_elect(number, entry.owners):
             without_majority += 1
-        elif entry.others and 2 * len(available.intersection(entry.others)) <= len(entry.others):
+        elif entry.others and 2 * len(available) <= len(entry.others):
             without_majority += 1
-            awaited.update(set(entry.others) - available)
+            awaited.update(set(entry.others) - set(available))
     if not without_majority:
         return ""
     if not any(member.region == primary and member.id in reached for member in topology.members):
@@ -138,27 +136,25 @@ def _outage_seen_by(
     return outage
 
 
-def _can_elect(
-    partition: int,
-    owners: Sequence[int],
-    available: set[int],
-    statuses: dict[int, StatusAnswer],
-    forgetful: set[int],
-) -> bool:
-    """Return whether the available owners of a partition can elect a Raft leader.
+class _Voters:
+    """Counts what the reachable members can do. A member without a status counts as able."""
 
-    An owner that has lost its data does not count toward a majority until it has caught up with all
-    other owners and with a leader. If all owners are available, they can always elect one.
-    """
-    voting = [
-        owner
-        for owner in available.intersection(owners) - forgetful
-        if owner not in statuses or _may_vote(statuses[owner], partition)
-    ]
-    return available.issuperset(owners) or 2 * len(voting) > len(owners)
+    def __init__(self, reached: set[int], answers: Iterable[StatusAnswer], needed: int) -> None:
+        self._reached = reached
+        self._needed = needed
+        self._restrictions = {one.member: restrictions_of(one, REPORTED) for one in answers}
 
+    def able(self, actions: int, partition: int, members: Sequence[int]) -> list[int]:
+        return [
+            member
+            for member in members
+            if member in self._reached
+            and not forbids(self._restrictions.get(member, ()), actions | self._needed, partition)
+        ]
 
-def _may_vote(answer: StatusAnswer, partition: int) -> bool:
-    # A node that omits the list of its complete replicas is not catching up.
-    is_complete = not answer.whole or has_complete_replica(answer, partition)
-    return is_complete and not has_partition(answer.non_voting, partition)
+    def can_elect(self, partition: int, owners: Sequence[int]) -> bool:
+        """Return whether some owner can get the votes of a majority, or those of all owners."""
+        return bool(self.able(LEAD, partition, owners)) and (
+            2 * len(self.able(MAJORITY, partition, owners)) > len(owners)
+            or len(self.able(VOTE | SYNC, partition, owners)) == len(owners)
+        )

@@ -49,6 +49,7 @@ from kvorum.http.query_string import int_parameter
 from kvorum.model.dynamodb_names import PREFIX
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import DEFAULT_TABLE, LEASES
+from kvorum.protocol.health.conditions import WRITE, Condition
 from kvorum.protocol.inspection.status import summary_of
 from kvorum.protocol.internal_errors import report_error
 from kvorum.server.process import RunningNode
@@ -93,13 +94,13 @@ class Api:
         self._node.readiness_checked_at = self._node.driver.env.now
         if self._node.stopping:
             return "the node is stopping"
-        status = summary_of(self._node.driver.node)
         node = self._node.driver.node
         region = tuple(member.id for member in node.ring.view.members)
         # If most nodes are full, they must stay in the load balancer for reads and deletes.
-        is_needed = status.uses_reserve and node.space.lacks_quorum(region, len(region) // 2 + 1)
-        if not status.writable and not is_needed:
-            return f"the node refuses writes: {status.unwritable_reason}"
+        is_needed = node.space.lacks_quorum(region, len(region) // 2 + 1)
+        if node.conditions.find(WRITE, excused=Condition.DISK_FULL if is_needed else None):
+            return f"the node refuses writes: {node.conditions.reason()}"
+        status = summary_of(node)
         if status.peers and not any(peer.connected for peer in status.peers):
             return "the node is not connected to any other node"
         return ""

@@ -11,16 +11,16 @@ from typing import Final
 
 import msgspec
 
+from kvorum.admin.abilities import restrictions_of
 from kvorum.admin.fault_tolerance import Tables, impact_of_one_failure
 from kvorum.admin.json_views import counted, duration_text
-from kvorum.admin.rebalance_progress import moves_of, partitions_catching_up
+from kvorum.admin.rebalance_progress import moves_of
 from kvorum.admin.region_status import STARTUP_GRACE_US
 from kvorum.admin.replication_lag import lag_into
 from kvorum.admin.status import (
     certificate_text,
     damage_text,
     error_text,
-    hung_disk_text,
     raft_problem_text,
     resync_text,
     rollback_text,
@@ -29,7 +29,8 @@ from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.errors import KvorumError
 from kvorum.model.cluster.regions import region_name, views_of
 from kvorum.model.cluster.topology import Topology
-from kvorum.wire.messages import LAG_UNKNOWN, DamageStatus, StatusAnswer
+from kvorum.protocol.health.conditions import MAJORITY, READ_QUORUM, REPORTED
+from kvorum.wire.messages import LAG_UNKNOWN, StatusAnswer
 
 # The highest replication lag at which a restart counts as safe. After each restart the lag grows
 # until anti-entropy has compared the regions, and that comparison needs all nodes. Without this
@@ -49,28 +50,19 @@ def check_restart(topology: Topology, statuses: Statuses, tables: Tables) -> Res
     """Return whether any one node can be restarted now."""
     answers = answers_in(statuses)
     unreachable = [name for name in statuses if name not in answers]
-    # Compatibility with 2fed12b: a damaged node that is running refills itself only after such
-    # nodes have been upgraded, so it must not hold up their restarts.
-    has_old_nodes = any(status.software.startswith("kvorum 0.2.") for status in answers.values())
-
-    def blocks_restart(damage: DamageStatus) -> bool:
-        return damage.is_unrepaired and not (has_old_nodes and damage.stage == "found")
-
     reasons = []
     for name, status in statuses.items():
         if isinstance(status, KvorumError):
             reasons.append(f"node {name} is {error_text(status)}")
         else:
             obstacles = [
-                *_node_obstacles(topology, status),
-                *(damage_text(status, one) for one in status.damage if blocks_restart(one)),
+                *_node_obstacles(topology, status, REPORTED),
+                *(damage_text(status, one) for one in status.damage if one.is_unrepaired),
                 *_epoch_obstacles(topology, status),
                 *_peer_obstacles(status, unreachable),
             ]
             if status.certificate_problem:
                 obstacles.append(certificate_text(status))
-            if status.uses_reserve:
-                obstacles.append(f"refuses writes: {status.unwritable_reason}")
             reasons += [f"node {name} {obstacle}" for obstacle in obstacles]
     reasons += _topology_obstacles(topology, statuses)
     reasons += _redundancy_obstacles(topology, tables)
@@ -80,12 +72,6 @@ def check_restart(topology: Topology, statuses: Statuses, tables: Tables) -> Res
         f"node {name} {rollback_text(status)}"
         for name, status in answers.items()
         if status.rollback_detected
-    ]
-    notes += [
-        f"node {name} {damage_text(status, damage)}"
-        for name, status in answers.items()
-        for damage in status.damage
-        if damage.is_unrepaired and not blocks_restart(damage)
     ]
     notes += _cluster_file_notes(answers)
     return RestartCheck(not reasons, reasons, notes)
@@ -107,7 +93,8 @@ def temporary_obstacles(topology: Topology, statuses: Statuses) -> list[str]:
         if member.id in replicas and member.name not in answers
     ]
     for name, status in answers.items():
-        obstacles = [*_node_obstacles(topology, status), *_peer_obstacles(status, unreachable)]
+        obstacles = list(_node_obstacles(topology, status, READ_QUORUM | MAJORITY))
+        obstacles += _peer_obstacles(status, unreachable)
         reasons += [f"node {name} {obstacle}" for obstacle in obstacles]
     return reasons
 
@@ -133,20 +120,19 @@ def _epoch_obstacles(topology: Topology, status: StatusAnswer) -> Iterator[str]:
         )
 
 
-def _node_obstacles(topology: Topology, status: StatusAnswer) -> Iterator[str]:
-    if not status.writable and not status.uses_reserve:
-        yield f"refuses writes: {status.unwritable_reason}"
-    if status.sync_hung:
-        yield hung_disk_text(status)
+def _node_obstacles(topology: Topology, status: StatusAnswer, actions: int) -> Iterator[str]:
+    """Yield the restrictions of a node that forbid one of the actions, and its unfinished work."""
+    explained = 0  # One reason is enough for each partition.
+    for restriction in restrictions_of(status, actions):
+        partitions = int.from_bytes(restriction.partitions, "little")
+        if not partitions or partitions & ~explained:
+            yield restriction.text
+        explained |= partitions
     yield from (damage_text(status, one) for one in status.damage if one.stage == "refilling")
     if status.uptime < STARTUP_GRACE_US and len(topology.regions) > 1:
         # A node that has just started finds out about writes that it has missed in other regions
         # only after it has heard from them. For its own region, see ``_peer_obstacles``.
         yield f"started less than {duration_text(STARTUP_GRACE_US)} ago"
-    if status.partitions_not_ready:
-        yield f"does not serve {counted(status.partitions_not_ready, 'partition')} yet"
-    if incomplete := partitions_catching_up(status):
-        yield f"is catching up in {counted(incomplete, 'partition')}"
     if status.logs_behind:
         yield raft_problem_text(status)
     if status.leaves_stale:

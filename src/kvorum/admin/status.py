@@ -7,6 +7,7 @@ from typing import Annotated, Any, Final, Literal
 
 import msgspec
 
+from kvorum.admin.abilities import restrictions_of
 from kvorum.admin.backup_status import Restorable, restorable_of
 from kvorum.admin.capacity import Capacity, capacities_of
 from kvorum.admin.json_views import counted, duration_text
@@ -21,7 +22,6 @@ from kvorum.admin.region_status import (
     STARTUP_GRACE_US,
     Region,
     cut_off_peers,
-    is_fenced,
     regions_of,
 )
 from kvorum.client.inspection_results import Statuses, answers_in
@@ -31,6 +31,7 @@ from kvorum.model.cluster.member_status import MemberState
 from kvorum.model.cluster.regions import entries_of
 from kvorum.model.cluster.topology import Member, Topology
 from kvorum.model.merkle import LEAVES
+from kvorum.protocol.health.conditions import READ, SYNC, WRITE
 from kvorum.wire.messages import (
     LAG_UNKNOWN,
     UNEQUAL,
@@ -53,6 +54,7 @@ NOT_SHOWN: Final = (
     "whole",
     "load",
     "non_voting",
+    "restrictions",
 )
 
 
@@ -63,12 +65,7 @@ def coverage_of(topology: Topology, statuses: Statuses) -> list[int]:
     owners available. A region in which no node responds is ignored, because it may still be working
     behind a network partition.
     """
-    answers = answers_in(statuses)
-    up = {
-        member.id: None
-        for member in topology.members
-        if member.name in answers and answers[member.name].writable
-    }
+    up = set(_members_that_can(WRITE, statuses))
     unreachable = unresponsive_regions(topology, statuses)
     entries_by_region = [
         entries_of(topology, region) for region in topology.regions if region not in unreachable
@@ -119,7 +116,10 @@ def faults_of(answer: StatusAnswer | KvorumError, absent: Container[str] = ()) -
             "its disk or delete data"
         )
     if answer.sync_hung:
-        faults.append(hung_disk_text(answer))
+        faults.append(
+            f"has a disk that hangs: no sync has finished for {duration_text(answer.sync_hung)}, "
+            "so its writes are not durable; check the disk"
+        )
     if answer.certificate_problem:
         faults.append(certificate_text(answer))
     faults += [damage_text(answer, damage) for damage in answer.damage]
@@ -186,13 +186,6 @@ def damage_text(answer: StatusAnswer, damage: DamageStatus) -> str:
     return (
         f"found at {found:%Y-%m-%d %H:%M} UTC that its files were damaged ({damage.reason}); "
         f"{outcome}; check its disk"
-    )
-
-
-def hung_disk_text(answer: StatusAnswer) -> str:
-    return (
-        f"has a disk that hangs: no sync has finished for {duration_text(answer.sync_hung)}, so "
-        "its writes are not durable; check the disk"
     )
 
 
@@ -332,19 +325,18 @@ def absent_members(topology: Topology, statuses: Statuses) -> list[str]:
 
 def available_members(topology: Topology, statuses: Statuses) -> list[int]:
     """Return the ids of the members that respond, accept writes, and can sync them."""
-    states = states_of(topology, statuses)
-    hung = [name for name, answer in answers_in(statuses).items() if answer.sync_hung]
-    return [
-        member.id
-        for member in topology.members
-        if states.get(member.name) not in ("no answer", "takes no writes")
-        and member.name not in hung
-    ]
+    able = _members_that_can(WRITE | SYNC, statuses)
+    return [member.id for member in topology.members if member.id in able]
 
 
 def readable_members(statuses: Statuses) -> list[int]:
     """Return the ids of the members that serve reads, even if they refuse writes."""
-    return [answer.member for answer in answers_in(statuses).values() if not is_fenced(answer)]
+    return _members_that_can(READ, statuses)
+
+
+def _members_that_can(actions: int, statuses: Statuses) -> list[int]:
+    answers = answers_in(statuses).values()
+    return [answer.member for answer in answers if not restrictions_of(answer, actions)]
 
 
 def _state(answer: StatusAnswer | KvorumError, absent: list[str], is_new: bool) -> NodeState:

@@ -35,7 +35,7 @@ COMPILED: Final = {
     "features/atomic": "feature key_turns leader_scan log_survey mutations owner_quorum relay_flags"
     " description_fences dynamodb_storage replica_reads requests",
     "features/atomic/raft": "append_entries apply cross_checks elections entry follower groups"
-    " leader log obstacles open_checks primary_region retention upkeep",
+    " leader log open_checks primary_region retention upkeep",
     "features/ranges": "range_read",
     "http": "connection exchange request_parser",
     "model": "binary key_hashing latency_estimator merkle quorum request_settings token_bucket",
@@ -45,6 +45,7 @@ COMPILED: Final = {
     "protocol": "clock_monitor core disk_space durability_queue environment feature node outcomes"
     " peer_features request_handlers shared_state timers",
     "protocol/connections": "fair_queue inbound outbound peer_connector session",
+    "protocol/health": "conditions detection",
     "protocol/replicas": "dead_ranges due_index merge_remote reap_generations record_sender"
     " record_store read_checks scanner table_scanner table_positions table_stats version_writer",
     "protocol/requests": "admission call_limit cross_region_read cross_region_write"

@@ -9,12 +9,14 @@ from enum import Enum, auto
 from http import HTTPStatus
 from typing import Final
 
+from kvorum.admin.abilities import restrictions_of
 from kvorum.admin.restart_check import temporary_obstacles
 from kvorum.client.inspection_results import Statuses, answers_in
 from kvorum.kubernetes.api import Api, ApiError, is_deleted
 from kvorum.kubernetes.lease import Lease
 from kvorum.kubernetes.stateful_set import StatefulSet
 from kvorum.model.cluster.topology import Topology
+from kvorum.protocol.health.conditions import MAJORITY
 
 # The responses after a pod was deleted by force, or its service account was uninstalled.
 REMOVED: Final = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND)
@@ -100,9 +102,9 @@ def request_restart(
     # remains on a failed machine would block all restarts.
     if holder != name and holder in answers:
         return [f"node {holder} is stopping"]
-    is_broken = name in answers and (
-        not (answers[name].writable or answers[name].uses_reserve) or answers[name].sync_hung > 0
-    )
+    # A node that counts toward no majority at all gains nothing by waiting.
+    restrictions = restrictions_of(answers[name], MAJORITY) if name in answers else []
+    is_broken = any(not restriction.partitions for restriction in restrictions)
     can_wait = len(topology.members) >= MEMBERS_MIN and not is_broken
     if not is_cut_off(name, statuses):
         obstacles = temporary_obstacles(topology, statuses)

@@ -6,7 +6,7 @@ import pytest
 
 from kvorum import KvorumError
 from kvorum.config import NodeConfig
-from kvorum.features.atomic.raft import obstacles
+from kvorum.protocol.health.conditions import LEAD, Condition
 from kvorum.simulator.faults.membership_changes import add_member
 from kvorum.simulator.plans.plan import Plan
 from kvorum.testing import Cluster, cluster
@@ -81,9 +81,8 @@ def test_requests_do_not_wait_for_a_node_that_refills(size: int, has_leaders: bo
 
 @pytest.mark.pure
 def test_requests_wait_if_a_node_that_refills_holds_them(monkeypatch: pytest.MonkeyPatch) -> None:
-    forbidden = dict(obstacles.FORBIDDEN)
-    forbidden[obstacles.Obstacle.CATCHING_UP] &= ~obstacles.LEAD
-    monkeypatch.setattr(obstacles, "FORBIDDEN", list(forbidden.items()))
+    forbids, text = Condition.REFILLING.value
+    monkeypatch.setattr(Condition.REFILLING, "_value_", (forbids & ~LEAD, text))
     assert slowest_request_during_a_refill_ms(3, True) > 1000
 
 

@@ -12,7 +12,8 @@ from kvorum.errors import KvorumError, NoNodeReachable
 from kvorum.model.cluster.topology import HomeChange, Topology
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import TableSettings
-from kvorum.wire.messages import LAG_UNKNOWN, PeerStatus, RegionStatus, StatusAnswer
+from kvorum.protocol.health.conditions import VOTE
+from kvorum.wire.messages import LAG_UNKNOWN, PeerStatus, RegionStatus, Restriction, StatusAnswer
 from tests.support.fakes.recording import OneNode
 from tests.support.members import some_topology
 from tests.support.mentions import assert_mentions
@@ -35,6 +36,7 @@ def healthy(topology: Topology, **changes_of_a: Any) -> dict[str, StatusAnswer |
             uptime=60_000_000,
             topology_epoch=topology.epoch,
             partitions_behind=0,
+            restrictions=[],
             peers=[
                 PeerStatus(peer.id, peer.name, True, False, 0, 0, 0, "alive")
                 for peer in topology.members
@@ -56,6 +58,11 @@ def reasons(topology: Topology, statuses: Statuses, *tables: TableSettings) -> l
     return result.reasons
 
 
+def older(**changes: Any) -> dict[str, Any]:
+    """Return changes to the status of a node that reports no restrictions."""
+    return {"restrictions": None, "whole": b"", **changes}
+
+
 def peer_b(**changes: Any) -> dict[str, Any]:
     return {"peers": [replace(PeerStatus(2, "b", True, False, 0, 0, 0, "alive"), **changes)]}
 
@@ -68,10 +75,13 @@ def test_restart_is_safe_in_a_healthy_cluster(topology: Topology) -> None:
 @pytest.mark.parametrize(
     ("changes", "expected"),
     [
-        ({"writable": False, "unwritable_reason": "disk full"}, "refuses writes: disk full"),
+        ({"restrictions": [Restriction("new", VOTE, b"", "is tired")]}, "is tired"),
+        (older(writable=False, unwritable_reason="disk full"), "refuses writes: disk full"),
+        (older(sync_hung=6_000_000), "has a disk that hangs"),
+        (older(copy_awaits=["b"]), "cannot vote .* is a copy"),
         ({"topology_epoch": 9}, "uses version 9 of the cluster topology"),
-        ({"partitions_not_ready": 1}, "does not serve 1 partition yet"),
-        ({"partitions_behind": 2}, "is catching up in 2 partitions"),
+        (older(partitions_not_ready=1), "does not serve 1 partition yet"),
+        (older(partitions_behind=2), "is catching up in 2 partitions"),
         ({"logs_behind": 2}, "cannot vote .* 2 Raft groups"),
         ({"leaves_stale": 1}, "is rebuilding its Merkle trees"),
         (peer_b(connected=False, belief="dead"), "cannot reach b"),

@@ -6,6 +6,7 @@ from msgspec.structs import replace
 from kvorum.errors import NoNodeReachable
 from kvorum.kubernetes.api import ApiError
 from kvorum.kubernetes.stop_gate import Termination, request_restart, termination_of
+from kvorum.protocol.health.conditions import Condition, restriction_of
 from kvorum.wire.messages import PeerStatus
 from tests.support.fakes.kubernetes_api import FakeApi
 from tests.support.fakes.recording import OneNode
@@ -15,6 +16,8 @@ from tests.support.members import some_members, some_topology
 MEMBERS = tuple(replace(member, name=f"db-{member.id - 1}") for member in some_members(4))
 TOPOLOGY = replace(some_topology(3), members=MEMBERS)
 MOVING = replace(TOPOLOGY, partitions=(replace(TOPOLOGY.partitions[0], next_owners=(1, 2, 4)),))
+BEHIND = restriction_of(Condition.CATCHING_UP, "", 3, b"\x07")
+FAULT = restriction_of(Condition.STORAGE_FAULT, "the disk has failed", 1, b"")
 
 
 @pytest.fixture
@@ -29,9 +32,7 @@ def api() -> FakeApi:
 
 
 def survey(topology=TOPOLOGY, down="", **changes_of_first):
-    status = replace(
-        OneNode().connect().node.status(0), uptime=10**8, partitions_behind=0, peers=[]
-    )
+    status = replace(OneNode().connect().node.status(0), uptime=10**8, restrictions=[], peers=[])
     statuses = {member.name: status for member in topology.members}
     statuses["db-0"] = replace(status, **changes_of_first)
     return lambda: (topology, statuses | ({down: NoNodeReachable("refused")} if down else {}))
@@ -39,7 +40,7 @@ def survey(topology=TOPOLOGY, down="", **changes_of_first):
 
 def test_pod_waits_for_a_replica_that_is_down_or_catching_up(api: FakeApi) -> None:
     assert "db-0" in request_restart(api, "db-2", survey(down="db-0"))[0]
-    assert "db-0" in request_restart(api, "db-2", survey(partitions_behind=3))[0]
+    assert "db-0" in request_restart(api, "db-2", survey(restrictions=[BEHIND]))[0]
     assert "db-3" in request_restart(api, "db-2", survey(MOVING, down="db-3"))[0]
 
 
@@ -49,8 +50,8 @@ def test_pod_does_not_wait_for_moves_or_a_replaced_member(api: FakeApi) -> None:
 
 
 def test_node_that_refuses_writes_stops_before_the_others(api: FakeApi) -> None:
-    assert request_restart(api, "db-2", survey(writable=False))
-    assert not request_restart(api, "db-0", survey(writable=False))
+    assert request_restart(api, "db-2", survey(restrictions=[FAULT]))
+    assert not request_restart(api, "db-0", survey(restrictions=[FAULT]))
 
 
 def test_next_pod_waits_until_the_previous_one_is_replaced(api: FakeApi) -> None:

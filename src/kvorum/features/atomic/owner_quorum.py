@@ -92,7 +92,6 @@ class OwnerQuorum:
         core = self._core
         return (
             epoch == core.ring.topology.epoch
-            and core.fencing.by is None
             and core.registry.live(table_id) is not None
             and self._groups.may_report_to(member)
         )

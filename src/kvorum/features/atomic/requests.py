@@ -71,7 +71,6 @@ from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.leader import PendingRequest, RaftLeader
 from kvorum.features.atomic.raft.leadership_transfer import LeadershipTransfer
 from kvorum.features.atomic.raft.log import NO_LEADER_ID, RaftLog
-from kvorum.features.atomic.raft.obstacles import WRITE, Obstacles
 from kvorum.features.atomic.raft.primary_region import PrimaryRegion
 from kvorum.features.atomic.relay_flags import is_relayed, with_relay_flags
 from kvorum.model.binary import write_u64_be
@@ -101,6 +100,7 @@ from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel, begin_request, record_latency
 from kvorum.protocol.feature import PendingWrites, TableKind
+from kvorum.protocol.health.conditions import APPEND
 from kvorum.protocol.internal_errors import contain
 from kvorum.protocol.outcomes import allowing_for_write, count_response, refuse
 from kvorum.protocol.replicas.due_index import CONFIRM, EXPIRE, REAP, DueRow
@@ -224,7 +224,6 @@ class AtomicRequests(TableKind):
         "fences",
         "groups",
         "in_flight",
-        "obstacles",
         "transfer",
     )  # fmt: skip
 
@@ -238,9 +237,8 @@ class AtomicRequests(TableKind):
         self._requests = core.requests
         self._table = core.registry.live
         self.groups = groups = RaftGroups(core)
-        self.obstacles = obstacles = Obstacles(core, groups)
-        self.elections = Elections(core, groups, obstacles, self.on_leader, self.on_leader_known_to)
-        self.transfer = LeadershipTransfer(core, groups, obstacles, self.elections)
+        self.elections = Elections(core, groups, self.on_leader, self.on_leader_known_to)
+        self.transfer = LeadershipTransfer(core, groups, self.elections)
         self.feeds = ChangeFeeds(core, self.groups)
         # The requests that are waiting for a leader, by partition.
         self._waiting: dict[int, list[AtomicRequest]] = {}
@@ -370,7 +368,7 @@ class AtomicRequests(TableKind):
             )
             if leader_id not in (NO_LEADER_ID, groups.me) and not is_relayed(request.payload):
                 self._forward(request, True, [groups.me, leader_id])
-            elif self.obstacles.must_hand_over(partition):
+            elif groups.must_hand_over(partition):
                 self.elections.appoint_successor(log)
                 self._hand_over(request)
             else:
@@ -716,7 +714,7 @@ class AtomicRequests(TableKind):
         if table is None:
             raise NotWritten(BAD_REQUEST, "the table has been dropped")
         self._core.space.refresh()
-        if self.obstacles.find(WRITE, request.partition) is not None:
+        if self._core.conditions.find(APPEND, request.partition) is not None:
             # Step down, so that another owner with free disk space and a reachable majority can
             # take over. This node starts no election until it has both again.
             self.groups.step_down(leader.log)
@@ -912,7 +910,7 @@ class AtomicRequests(TableKind):
             return
         # The waiting requests must be routed again, because the partition has moved away, this
         # region has just become the primary region, or this node's disk has failed.
-        if not primary_region.owns(partition) or self.obstacles.must_hand_over(partition):
+        if not primary_region.owns(partition) or self.groups.must_hand_over(partition):
             for request in self._waiting.pop(partition):
                 self.route(request)
             return

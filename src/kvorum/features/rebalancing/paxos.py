@@ -29,6 +29,7 @@ from kvorum.model.cluster.topology import (
 from kvorum.model.cluster.topology_history import with_note
 from kvorum.model.keyspace import KEY_VOTE
 from kvorum.protocol.core import Core
+from kvorum.protocol.health.conditions import CHOOSE_TOPOLOGY
 from kvorum.protocol.replicas.partition_state import is_agreed
 from kvorum.protocol.timers import Timer
 from kvorum.protocol.topology.diff import apply_change, make_change
@@ -207,9 +208,7 @@ class TopologyPaxos:
             and not (self._is_forked and core.ring.topology.previous)
             and (core.env.now >= self._votes_from or self._has_heard_all)
             and (is_agreed(core.ring.topology) or self._has_heard_regions)
-            and core.store.writable
-            # A damaged node may have lost a topology that only an unreachable owner still has.
-            and not (core.refills.has_lost_state and core.catch_up.count)
+            and core.conditions.find(CHOOSE_TOPOLOGY) is None
         )
 
     @property

@@ -5,8 +5,9 @@ from kvorum.model.cluster.member_status import MemberState
 from kvorum.model.cluster.topology import (
     encode_topology,
 )
-from kvorum.model.keyspace import KEY_DISK_PROBE, SPACE_LOG
+from kvorum.model.keyspace import KEY_DISK_PROBE
 from kvorum.protocol.core import Core
+from kvorum.protocol.health.conditions import VOUCH
 from kvorum.protocol.health.survey import INTACT, stores_records
 from kvorum.storage.damage_report import DamageReport, RepairStage
 from kvorum.wire.messages import ROLE_DAMAGED, DamageStatus, Hello, RefillResponse, StatusAnswer
@@ -37,12 +38,9 @@ class Refills:
         store = self._core.store
         return self.report.is_in_place and (store.has_lost_writes or bool(store.wrong_rows))
 
-    def lacks_records(self, partition: int) -> bool:
-        """Return whether damage has cost this node records that it has not fetched again yet.
-
-        It must not lead the partition then, because a leader has the last word on disputed reads.
-        """
-        return self.report.is_in_place and not self._core.partitions.get(partition).complete
+    def has_all_votes(self, partition: int) -> bool:
+        """Return whether the disk cannot have lost a Raft log of which it has no trace."""
+        return self._core.partitions.get(partition).complete or partition in self.lost_only_records
 
     def begin(self, report: DamageReport) -> None:
         """Take over the report of a repair that was unfinished when the node started."""
@@ -57,19 +55,13 @@ class Refills:
                 core.env.report("peer_damaged", member=member, reason=hello.damage)
             self._peers[member] = (core.env.now, hello.damage)
         shared = [
-            core.partitions.get(number)
+            number
             for number in core.ring.partitions_of(core.me)
             if stores_records(core.ring.entries[number], member)
         ]
         problem = ""
-        if self.report.is_in_place and any(partition.awaited for partition in shared):
-            problem = "has damaged files too"
-        elif not all(partition.complete for partition in shared):
-            problem = "has not received all of its data yet"
-        elif shared and core.store.buffer.has_storage_fault:
-            problem = f"refuses writes: {core.store.refusal}"
-        elif any(key.startswith(SPACE_LOG) for key in core.store.buffer.quarantined()):
-            problem = "has corrupt changes that it may need from this node"
+        if shared and (restrictions := core.conditions.restrictions(VOUCH, shared)):
+            problem = restrictions[0].text
         elif shared and not hello.damage and self._has_found_corruption(member):
             problem = "has just found corrupt records that it may need from this node"
         elif shared and not hello.damage and not self._has_synced_for(member):

@@ -116,6 +116,15 @@ class NodeLoad(msgspec.Struct, frozen=True, array_like=True):
     lacks_space: bool = False  # Partitions that are moving to the node wait for disk space.
 
 
+class Restriction(msgspec.Struct, gc=False):
+    """A condition that limits what a node can do (``protocol/health/conditions.py``)."""
+
+    condition: str
+    forbids: int  # A bit mask of actions.
+    partitions: bytes  # A bitmap of the affected partitions, or empty for the whole node.
+    text: str  # A description that follows the node's name.
+
+
 class ReachedLimit(msgspec.Struct, gc=False):
     """A limit that all clients of a node share, and the user or address that held most of it."""
 
@@ -288,3 +297,5 @@ class StatusAnswer(Message, tag=30):
     # A bitmap of the partitions in which this node cannot vote until it has heard from a Raft
     # leader. It is empty if there are none.
     non_voting: bytes = b""
+    # What the node cannot do in the partitions that it owns. Older nodes omit the field.
+    restrictions: list[Restriction] | None = None

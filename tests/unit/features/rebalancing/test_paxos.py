@@ -33,7 +33,6 @@ class FakeStore:
     """A fake store whose writes become durable only when ``sync`` is called."""
 
     volatile = False
-    writable = True
     clean_start = False
 
     def __init__(self, data: str, draw: Callable[[], int]) -> None:
@@ -77,7 +76,7 @@ class FakeNode:
         self.timers = Timers(self.env)
         self.topology_sync: Any = SimpleNamespace(epochs={}, spread=self._on_chosen)
         self.peer_ids: list[int] = []
-        self.refills: Any = SimpleNamespace(has_lost_state=False)
+        self.conditions: Any = SimpleNamespace(find=lambda actions: None)
         document = store.get(KEY_TOPOLOGY)
         self.ring = Ring(decode_topology(document) if document else world.founding)
         self.paxos = TopologyPaxos(self)

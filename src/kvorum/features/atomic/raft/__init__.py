@@ -14,7 +14,7 @@ Paper                              Code
 Roles and terms (5.1)              ``log.py``: ``Role``, ``RaftLog.enter_term``, ``next_term``
 State on all servers (figure 2)    ``log.py``: ``RaftLog``; ``entry.py`` encodes an entry
 State on leaders (figure 2)        ``leader.py``: ``RaftLeader``, ``FollowerProgress``
-Starting an election (5.2)         ``elections.py``: ``Elections.campaign``; ``obstacles.py``
+Starting an election (5.2)         ``elections.py``: ``Elections.campaign``
 RequestVote, sender (5.2)          ``leader.py``: ``RaftLeader.campaign``, ``record_vote``
 RequestVote, receiver (5.2)        ``elections.py``: ``Elections._on_request_vote``
 AppendEntries, sender (5.3)        ``leader.py``: ``RaftLeader.send_entries``
@@ -116,7 +116,7 @@ is b's term with the counter 2, and ``#3`` is the third entry of the log. For th
 
 14. **A leader with a failing disk gives up its term.** In the paper, a server either works or
     stops. Here, a node whose disk hangs, is full or has a corrupt record remains reachable. It
-    therefore appoints a successor and does not campaign (``obstacles.py``). A node
+    therefore appoints a successor and does not campaign (``health/conditions.py``). A node
     whose disk is nearly exhausted also refuses entries, if the others have a majority without it.
     Traces: ``leader_disk_hangs``, ``all_disks_hang``, ``leader_disk_is_full``,
     ``leader_finds_corrupt_record``, ``corrupt_record_awaits_repair``.

@@ -1,7 +1,7 @@
 """Leader elections (sections 5.2 and 5.4.1): when this node campaigns, and for whom it votes.
 
-``leader.py`` counts the votes, and ``obstacles.py`` lists the conditions under which this node
-stays out of an election.
+``leader.py`` counts the votes, and ``protocol/health/conditions.py`` lists the conditions under
+which this node stays out of an election.
 
 **Disruptive candidates.** An owner that is in contact with a leader rejects other candidates, so
 that one broken connection does not make two owners depose each other in turn. Idle leaders send no
@@ -26,8 +26,8 @@ from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.hung_disks import HungDisks
 from kvorum.features.atomic.raft.leader import RaftLeader
 from kvorum.features.atomic.raft.log import NEVER, NO_LEADER_ID, RaftLog, Role, leader_of_term
-from kvorum.features.atomic.raft.obstacles import CAMPAIGN, VOTE, Obstacle, Obstacles
 from kvorum.protocol.core import Core
+from kvorum.protocol.health.conditions import CAMPAIGN, FIRST_VOTE, Condition
 from kvorum.wire.batch_client import RESPONSIVE
 from kvorum.wire.messages.raft import RaftWakeUp, RequestVote, RequestVoteResponse
 
@@ -68,15 +68,14 @@ class Elections:
     """This node's part in the elections of all Raft groups."""
 
     __slots__ = (
-        "_core", "_election_timeout_us", "_elections", "_env", "_groups", "_obstacles",
-        "_on_leader", "_on_leader_known_to", "_random", "hung_disks",
+        "_core", "_election_timeout_us", "_elections", "_env", "_groups", "_on_leader",
+        "_on_leader_known_to", "_random", "hung_disks",
     )  # fmt: skip
 
     def __init__(
         self,
         core: Core,
         groups: RaftGroups,
-        obstacles: Obstacles,
         on_leader: Callable[[RaftLog], None],
         on_leader_known_to: Callable[[RaftLog, int], None],
     ) -> None:
@@ -88,7 +87,6 @@ class Elections:
         self._core = core
         self._env = core.env
         self._groups = groups
-        self._obstacles = obstacles
         self._on_leader = on_leader
         self._on_leader_known_to = on_leader_known_to
         self._random = core.env.random_of("atomic")
@@ -114,9 +112,11 @@ class Elections:
         """
         partition = log.partition
         election = self._election_of(partition)
-        excused = Obstacle.LOST_RECORDS if is_needed else None
-        if self._env.now < election.not_before or self._obstacles.find(
-            CAMPAIGN, partition, log, excused
+        excused = Condition.LOST_RECORDS if is_needed else None
+        if (
+            self._env.now < election.not_before
+            or not self._groups.primary_region.owns(partition)
+            or self._core.conditions.find(CAMPAIGN, partition, excused)
         ):
             return
         self._groups.step_down(log)
@@ -160,7 +160,7 @@ class Elections:
     def _on_elected(self, log: RaftLog) -> None:
         """Resume the waiting requests after this node has won an election."""
         self._election_of(log.partition).reset()
-        if self._core.refills.lacks_records(log.partition):
+        if self._core.conditions.has(Condition.LOST_RECORDS, log.partition):
             # This node serves nothing, and leads only until a follower has its entries.
             self._groups.leaders.pop(log.partition, None)
         else:
@@ -274,14 +274,13 @@ class Elections:
         if (
             request.epoch != groups.epoch_of(partition)
             or not groups.has_handshake(member)
-            or self._obstacles.find(VOTE, partition)
+            or not groups.primary_region.owns(partition)
         ):
             return
-        log = groups.open(partition)
-        # A replica that is catching up abstains only from a log's first election, because the new
-        # leader would take its vote as a sign that data was lost. The candidate will try again.
-        excused = Obstacle.CATCHING_UP if request.last_index else None
-        if self._obstacles.find(VOTE, partition, log, excused):
+        log = groups.open_to_vote(partition)
+        if log is None or (
+            not request.last_index and groups.conditions.find(FIRST_VOTE, partition)
+        ):
             return
         leader_id = self._active_leader(log)
         if leader_id not in (NO_LEADER_ID, member, request.transferred_by):

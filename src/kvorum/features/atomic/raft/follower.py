@@ -41,10 +41,8 @@ class RaftFollower:
         term, prev_index, prev_term, commit_index, min_match_index, flags, entries = (
             decode_append_entries(body)
         )
-        if not groups.has_handshake(leader_of_term(term)) or groups.awaits_witness(partition):
-            return LATER, b""
-        log = groups.open(partition)
-        if not log.is_readable:
+        log = groups.open_to_vote(partition) if groups.has_handshake(leader_of_term(term)) else None
+        if log is None:
             return LATER, b""
         if term < log.term:
             return _rejection(STALE_TERM, log, 0)

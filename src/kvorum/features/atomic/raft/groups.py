@@ -47,6 +47,7 @@ from kvorum.features.atomic.raft.unread_changes import UnreadChanges
 from kvorum.model.keyspace import SPACE_RAFT_STATE
 from kvorum.model.wrong_leaf import WrongLeaf
 from kvorum.protocol.core import Core
+from kvorum.protocol.health.conditions import LEAD, MAJORITY, REPORT, VOTE, Condition, Conditions
 from kvorum.protocol.replicas.partition_state import ReplicaRole
 from kvorum.storage.prefetch import Wait
 from kvorum.wire.batch_client import OVERDUE
@@ -63,9 +64,9 @@ class RaftGroups:
 
     __slots__ = (
         "_core", "_known_terms", "_remote_logs", "_reported_terms", "_started_at",
-        "_stored_states", "active_leaders", "active_logs", "cross_checks", "env", "leaders", "logs",
-        "me", "primary_region", "replica_sets", "retention", "ring", "state_machine",
-        "when_durable",
+        "_stored_states", "active_leaders", "active_logs", "conditions", "cross_checks", "env",
+        "leaders", "logs", "me", "primary_region", "replica_sets", "retention", "ring",
+        "state_machine", "when_durable",
     )  # fmt: skip
 
     def __init__(self, core: Core) -> None:
@@ -107,6 +108,11 @@ class RaftGroups:
             self.retention.add_unopened(partition, state)
             if stored_history(state).joined_at:
                 self.active_logs[partition] = None
+        self.conditions: Conditions = core.conditions
+        self.conditions.detect(Condition.UNREADABLE_LOG, self._is_unreadable)
+        self.conditions.detect(Condition.REFILLING, self._is_refilling)
+        self.conditions.detect(Condition.NON_VOTING, self._is_non_voting)
+        self.conditions.detect(Condition.NO_MAJORITY, self._lacks_majority)
 
     @property
     def partitions(self) -> list[int]:
@@ -152,12 +158,16 @@ class RaftGroups:
         elif not log.is_readable:
             log.load_entries()
         if log.is_uninitialized:
-            log.is_voting = self.primary_region.is_here and (
-                core.partitions.get(partition).complete
-                or partition in core.refills.lost_only_records
-            )
+            log.is_voting = self.primary_region.is_here and core.refills.has_all_votes(partition)
         self.active_logs[partition] = None
         return log
+
+    def open_to_vote(self, partition: int) -> RaftLog | None:
+        """Return a partition's log, or None if this node may not vote or accept entries."""
+        if partition not in self.logs and self.conditions.find(VOTE, partition) is not None:
+            return None
+        log = self.open(partition)
+        return log if self.conditions.find(VOTE, partition) is None else None
 
     def prefetch(self, partition: int, wait: Wait | None) -> bool:
         """Return whether ``open`` can do without the disk. If not, threads read the log."""
@@ -197,7 +207,7 @@ class RaftGroups:
     def may_report_to(self, member: int) -> bool:
         """Return whether a member may count this node toward the majority of a read."""
         return (
-            self._core.store.writable
+            self.conditions.find(REPORT) is None
             and not self.primary_region.is_moving
             and (member == self.me or self.has_handshake(member))
         )
@@ -221,12 +231,13 @@ class RaftGroups:
         return logs
 
     def _is_reliable(self, partition: int, log: RaftLog | None, behind: list[int]) -> bool:
+        """For speed, test the partition's conditions that forbid ``REPORT`` directly."""
         if not (
             0 <= partition < self.ring.partitions
             and self.primary_region.owns(partition)
             and not behind[partition]
             and self.ring.is_settled(partition)
-            and not self.awaits_witness(partition)
+            and not (self._core.store.is_copy and self.conditions.find(REPORT, partition))
         ):
             return False
         if log is None:
@@ -270,10 +281,35 @@ class RaftGroups:
         """
         return member in self._core.peer_features.volatile
 
-    def awaits_witness(self, partition: int) -> bool:
-        """Return whether an owner has yet to confirm that a copied data directory is current."""
-        awaited = self._core.rollbacks.awaited
-        return len(awaited) > 0 and any(owner in awaited for owner in self.ring.owners(partition))
+    def _is_unreadable(self, partition: int) -> bool:
+        log = self.logs.get(partition)
+        return log is not None and not log.is_readable
+
+    def _is_non_voting(self, partition: int) -> bool:
+        log = self.logs.get(partition)
+        if log is not None and not log.is_uninitialized:
+            return not log.is_voting
+        if partition in self._stored_states:
+            return not is_stored_as_voting(self._stored_states[partition])
+        return self.primary_region.is_here and not self._core.refills.has_all_votes(partition)
+
+    def _is_refilling(self, partition: int) -> bool:
+        return self._core.partitions.behind[partition] != 0 and self._is_non_voting(partition)
+
+    def _lacks_majority(self, partition: int) -> bool:
+        return self.primary_region.missing_majority(partition) is not None
+
+    def must_hand_over(self, partition: int) -> bool:
+        """Return whether requests should go to the other owners, because this node cannot lead.
+
+        Such a node cannot campaign and may reject AppendEntries, so it would not learn of a leader
+        by waiting.
+        """
+        return (
+            self.conditions.find(LEAD, partition) is not None
+            and len(self.ring.owners(partition)) > 1
+            and not self._lacks_majority(partition)
+        )
 
     def is_future_owner(self, partition: int, member: int) -> bool:
         """Return whether the partition is moving to a member that is not an owner yet."""
@@ -332,10 +368,10 @@ class RaftGroups:
             copying = {log.partition for log in self.logs.values() if log.awaits_history}
             return sum(not self.is_ready(partition) or partition in copying for partition in owned)
         return sum(
-            not log.is_voting
-            or log.awaits_history
-            or self.primary_region.missing_majority(partition) is not None
-            for partition, log in self.logs.items()
+            self.conditions.find(MAJORITY, partition) is not None
+            or self._lacks_majority(partition)
+            or (partition in self.logs and self.logs[partition].awaits_history)
+            for partition in self._known_terms
             if self.ring.is_owner(self.me, partition)
         )
 

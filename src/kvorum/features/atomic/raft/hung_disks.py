@@ -13,6 +13,7 @@ from typing import Final
 
 from kvorum.model.keyspace import KEY_DISK_PROBE
 from kvorum.protocol.core import Core
+from kvorum.protocol.health.conditions import SYNC
 from kvorum.wire.messages.raft import DiskProbe, DiskProbeResponse
 
 VALID_INTERVALS: Final = 2  # A probe or a response counts for this many probe intervals.
@@ -32,7 +33,7 @@ class HungDisks:
 
     @property
     def is_own_hung(self) -> bool:
-        return self._core.sync_watch.hung_us > 0
+        return self._core.conditions.find(SYNC) is not None
 
     def works(self, member: int) -> bool:
         """Return whether a member has just finished a sync that this node has asked for."""

@@ -14,26 +14,30 @@ from kvorum.features.atomic.raft.elections import Elections
 from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.leader import RaftLeader
 from kvorum.features.atomic.raft.log import RaftLog
-from kvorum.features.atomic.raft.obstacles import CORRUPT_PAUSE_US, Obstacles
 from kvorum.protocol.core import Core
+from kvorum.protocol.health.conditions import Condition
 from kvorum.wire.messages.raft import RaftWakeUp
 
 # How many leaderships a slow node hands over in one probe interval.
 URGENT_TRANSFERS_MAX: Final = 32
+# A node with a corrupt record leaves the leadership to others until the record is repaired, but at
+# most this long, and only once in the following interval. The others may have corrupt records too.
+CORRUPT_PAUSE_US: Final = 3_000_000
+CORRUPT_PAUSE_INTERVAL_US: Final = 60_000_000
 
 
 class LeadershipTransfer:
     """Decides which of its leaderships this node gives up, and to whom."""
 
-    def __init__(
-        self, core: Core, groups: RaftGroups, obstacles: Obstacles, elections: Elections
-    ) -> None:
+    def __init__(self, core: Core, groups: RaftGroups, elections: Elections) -> None:
         self._core = core
         self._env = core.env
         self._groups = groups
-        self._obstacles = obstacles
         self._elections = elections
         self._hung_disks = elections.hung_disks
+        # When a corrupt record last made this node give up each partition's leadership.
+        self._corrupt_since: dict[int, int] = {}
+        core.conditions.detect(Condition.CORRUPT_RECORD, self._awaits_repair)
 
     def on_probe_interval(self) -> None:
         """Hand one leadership to its preferred leader, or many if this node is slow."""
@@ -93,13 +97,18 @@ class LeadershipTransfer:
                 groups.step_down(leader.log)
                 self._env.send(owner, RaftWakeUp(partition))
                 return
-        if not self._core.refills.lacks_records(partition):
+        if not self._core.conditions.has(Condition.LOST_RECORDS, partition):
             groups.step_down(leader.log)
 
     def on_corrupt_record(self, log: RaftLog) -> bool:
         """Step down if another owner is likely to serve the record. Return whether that is so."""
         core, partition = self._core, log.partition
-        if not self._obstacles.note_corrupt_record(partition):
+        since = self._corrupt_since.get(partition)
+        if since is not None and core.env.now - since < CORRUPT_PAUSE_INTERVAL_US:
+            return False
+        self._corrupt_since[partition] = core.env.now
+        if not self._groups.must_hand_over(partition):
+            del self._corrupt_since[partition]
             return False
         # The replicas would compare as equal while the Merkle tree includes the corrupt record.
         core.scrub.check_quarantine()
@@ -110,3 +119,9 @@ class LeadershipTransfer:
                 session.timer.start_within(0)
         self._groups.step_down(log)
         return True
+
+    def _awaits_repair(self, partition: int) -> bool:
+        core, since = self._core, self._corrupt_since.get(partition)
+        if since is None or core.env.now - since >= CORRUPT_PAUSE_US:
+            return False
+        return core.store.buffer.holds_damaged(*core.ring.partition_range(partition))

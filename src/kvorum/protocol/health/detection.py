@@ -1,0 +1,49 @@
+"""Detects the conditions of ``conditions.py``, except those that belong to a feature."""
+
+from kvorum.model.keyspace import SPACE_LOG
+from kvorum.protocol.core import Core
+from kvorum.protocol.health.conditions import Condition, Conditions
+from kvorum.protocol.replicas.partition_state import NOT_READY
+
+
+def conditions_of(core: Core) -> Conditions:
+    """Return the conditions of a node. They may be asked only once all components exist."""
+    partitions, buffer, space = core.partitions, core.store.buffer, core.space
+
+    def refusal() -> str:
+        fault = core.fencing.reason or (buffer.has_storage_fault and buffer.refusal)
+        return str(fault or (space.refusal_text() if space.is_full else buffer.refusal or ""))
+
+    def awaits_witness(number: int) -> bool:
+        awaited = core.rollbacks.awaited
+        return len(awaited) > 0 and any(owner in awaited for owner in core.ring.owners(number))
+
+    def is_damaged() -> bool:
+        return core.refills.report.is_in_place
+
+    def has_corrupt_change(_: int) -> bool:
+        return any(key.startswith(SPACE_LOG) for key in buffer.quarantined())
+
+    conditions = Conditions(partitions.bitmap, refusal)
+    for condition, applies in {
+        Condition.FENCED: lambda _: core.fencing.by is not None,
+        Condition.STORAGE_FAULT: lambda _: buffer.has_storage_fault,
+        Condition.DISK_FULL: lambda _: space.is_full,
+        Condition.SLOW_FLUSH: lambda _: not (core.store.writable or buffer.has_storage_fault),
+        Condition.HUNG_DISK: lambda _: core.sync_watch.hung_us > 0,
+        Condition.CORRUPT_CHANGE: has_corrupt_change,
+        Condition.LOST_STATE: lambda _: core.refills.has_lost_state and core.catch_up.count > 0,
+        Condition.CLOCK_IN_DOUBT: lambda _: core.clocks.is_waiting,
+    }.items():
+        conditions.detect(condition, applies, of_node=True)
+    for condition, applies in {
+        Condition.UNVERIFIED: lambda number: partitions.current[number] == NOT_READY,
+        Condition.CATCHING_UP: lambda number: partitions.behind[number] != 0,
+        Condition.DAMAGED_AND_BEHIND: lambda number: is_damaged() and partitions.behind[number] > 0,
+        Condition.INCOMPLETE: lambda number: not partitions.get(number).complete,
+        Condition.LOST_RECORDS: lambda number: is_damaged() and not partitions.get(number).complete,
+        Condition.UNCONFIRMED_COPY: awaits_witness,
+        Condition.DISK_EXHAUSTED: space.sits_out,
+    }.items():
+        conditions.detect(condition, applies)
+    return conditions

@@ -1,0 +1,62 @@
+"""Only ``protocol/health/`` decides what an unfit replica may do.
+
+Other code asks ``core.conditions``, or counts the restrictions in a status.
+"""
+
+import ast
+from pathlib import Path
+
+import pytest
+
+SOURCE = Path(__file__).resolve().parent.parent.parent / "src" / "kvorum"
+# These packages define the flags, or judge the nodes from outside.
+EXEMPT = ("protocol/health/", "storage/", "simulator/")
+# Each flag, with the other modules that may read it. They only display it, unless noted otherwise.
+READERS = {
+    # The state of a node.
+    "has_storage_fault": (),
+    "has_lost_state": (),
+    "lost_only_records": (),
+    "hung_us": ("protocol/inspection/status.py",),
+    "rollbacks.awaited": ("protocol/inspection/status.py",),
+    "is_in_place": ("server/",),  # It opens the files accordingly.
+    # For speed, these two test a condition directly.
+    "sits_out": ("protocol/requests/replica_handler.py",),
+    "is_copy": ("features/atomic/raft/groups.py",),
+    # The fields of a status. ``admin/abilities.py`` reads them for older nodes.
+    "non_voting": ("admin/abilities.py",),
+    "uses_reserve": ("admin/abilities.py",),
+    "damage_found": ("admin/abilities.py",),
+    "sync_hung": ("admin/abilities.py", "admin/status.py"),
+    "copy_awaits": ("admin/abilities.py", "admin/status.py", "cli/cluster/clear_rollback.py"),
+    "answer.writable": ("admin/abilities.py", "admin/status.py"),
+    "status.writable": ("admin/leave_capacity.py",),
+}
+
+
+def forbidden_reads(module: str, source: str) -> list[str]:
+    return [
+        f"{module}:{node.lineno}: {flag}"
+        for node in ast.walk(ast.parse(source))
+        if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Load)
+        for flag, readers in READERS.items()
+        if node.attr == flag.rpartition(".")[2]
+        and ast.unparse(node).endswith(flag)
+        and not module.startswith(readers)
+    ]
+
+
+@pytest.mark.long
+def test_only_the_health_package_reads_the_flags_behind_a_condition() -> None:
+    reads = [
+        read
+        for path in sorted(SOURCE.rglob("*.py"))
+        if not (module := path.relative_to(SOURCE).as_posix()).startswith(EXEMPT)
+        for read in forbidden_reads(module, path.read_text())
+    ]
+    assert not reads, "use protocol/health/conditions.py instead:\n" + "\n".join(reads)
+
+
+def test_decision_on_a_flag_is_detected() -> None:
+    source = "if core.rollbacks.awaited or partition.awaited:\n    status.non_voting = b''\n"
+    assert forbidden_reads("admin/new.py", source) == ["admin/new.py:1: rollbacks.awaited"]
