@@ -28,6 +28,7 @@ from kvorum.http.openapi_schemas import No, Yes, either
 from kvorum.model.cluster.machines import machines_by_member
 from kvorum.model.cluster.regions import region_name
 from kvorum.model.cluster.topology import Topology
+from kvorum.model.placement.machine_spread import crowded_partitions, plans_by_machine
 from kvorum.server.environment import Event
 from kvorum.wire.messages import StatusAnswer
 
@@ -131,6 +132,8 @@ class Overview(msgspec.Struct, forbid_unknown_fields=True):
     at_us: int
     topology_epoch: int
     margin: Margin
+    # The number of partitions whose replicas share a machine until `kvorum spread` is run.
+    crowded_partitions: int
     moves: ShownMoves
     regions: list[Region]  # Empty if the cluster has only one region.
     regions_text: str  # Describes network partitions between regions. Empty if there are none.
@@ -188,6 +191,7 @@ def overview_document(
         at_us=wall,
         topology_epoch=topology.epoch,
         margin=margin_of(topology, tables, up, bool(outages), readable_members(statuses)),
+        crowded_partitions=0 if plans_by_machine(topology) else crowded_partitions(topology),
         moves=ShownMoves(**msgspec.structs.asdict(moves), text=moves_text(moves)),
         regions=regions,
         regions_text=connectivity_text(regions),

@@ -196,4 +196,7 @@ def test_dead_machine_is_one_finding_and_one_action(fake: FakeCluster) -> None:
         page.save_screenshot("dead-machine")
         fail("node-1", *fake._names[8:])
         page.wait_for_text("#headline", "Machine m3 is unreachable. Node node-1 is unreachable.")
+        fake.overview_changes = {"crowded_partitions": 493}
+        page.wait_for_text("#headline", "493 partitions")
+        assert page.texts("#actions code") == ["kvorum spread --nodes 10.0.0.1:7401"]
         assert page.console_messages() == []

@@ -95,6 +95,7 @@ class FakeCluster:
             "at_us": time.time_ns() // 1000,
             "topology_epoch": 1,
             "margin": {"text": "", "lacking": 0},
+            "crowded_partitions": 0,
             "moves": self._moves(),
             "regions": [],
             "regions_text": "",

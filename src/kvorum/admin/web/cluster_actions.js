@@ -29,6 +29,13 @@ function suggestedActions() {
     });
   }
   if (state.overview.margin.lacking && contact) actions.push(addNodesAction(contact));
+  if (state.overview.crowded_partitions) {
+    actions.push({
+      title: "Spread the replicas over the machines",
+      explanation: "The loss of one machine can otherwise lose acknowledged writes or make keys unavailable.",
+      commands: [["Move the replicas apart, in the background:", `kvorum spread${nodesFlag}`]],
+    });
+  }
   return actions;
 }
 
@@ -50,7 +57,7 @@ function nodeAction({ noun, name, member }, nodesFlag) {
     return { title, explanation: node.faults.join("; "), commands };
   }
   const host = member.address.replace(/:\d+$/, "");
-  if (noun === "Node" && member.machine !== name) {
+  if (noun === "Node" && member.machine !== name && !node.command?.includes(`--name ${name} `)) {
     // Its parent process restarts it, so the node either hangs or cannot start.
     const explanation = `${withPeriod(node.problems.join("; "))} Look for ${name} in the log of its service on ${host}.`;
     return { title, explanation, commands: [["Show the details:", `kvorum status${nodesFlag}`]] };

@@ -63,6 +63,11 @@ function checkNodeCount() {
   return [finding("warn", `There are too few nodes for the replication factor of ${state.topology.n}.`)];
 }
 
+function checkCrowding() {
+  const count = state.overview.crowded_partitions;
+  return count ? [finding("warn", `Replicas share a machine in ${plural(count, "partition")}.`)] : [];
+}
+
 function checkFailedRequests() {
   const share = state.rates?.total ? state.rates.failed / state.rates.total : 0;
   return share > FAILED_SHARE_WARNING ? [finding("warn", `${Math.round(100 * share)}% of requests are failing.`)] : [];
@@ -127,7 +132,8 @@ function summaryDetails() {
 }
 
 const CHECKS = [
-  checkTables, checkNodes, checkRegionLinks, checkNodeCount, checkReplicationLag, checkFailedRequests, checkBackup,
+  checkTables, checkNodes, checkRegionLinks, checkNodeCount, checkCrowding, checkReplicationLag, checkFailedRequests,
+  checkBackup,
 ];
 
 function renderHealth(severity) {

@@ -28,7 +28,7 @@ from kvorum.admin.region_status import (
     regions_of,
     tombstone_growth_text,
 )
-from kvorum.admin.repair_status import hints_owed
+from kvorum.admin.repair_status import Owed, hints_owed
 from kvorum.admin.restart_check import RestartCheck, check_restart
 from kvorum.admin.status import (
     NodeState,
@@ -45,6 +45,14 @@ from kvorum.backoff import Backoff
 from kvorum.build_info import COMPILE_ADVICE, is_pure
 from kvorum.cli.cluster.disk_space import show_disk_space
 from kvorum.cli.cluster.node_statuses import statuses_of
+from kvorum.cli.cluster.status_machines import (
+    check_machines,
+    has_shared_machines,
+    machine_names,
+    show_machines,
+    unreachable_lines,
+    without_repetitions,
+)
 from kvorum.cli.data.tables import size_cells
 from kvorum.cli.framework.common_options import DEFAULT_NODES, Nodes, connect_to
 from kvorum.cli.framework.error_handling import OK, REFUSED
@@ -73,6 +81,9 @@ STYLES: Final[dict[NodeState, str]] = {
 
 
 def status(
+    name: Annotated[
+        str, "NAME", "With --check: the machine or node that you are about to restart."
+    ] = "",
     counters: Annotated[
         bool, "--counters", "Also show each node's counters since it started."
     ] = False,
@@ -96,53 +107,59 @@ def status(
 
     With --check, the command instead reports whether it is safe to restart the next node, and if
     not, why. It is safe when all nodes in all regions are reachable and have caught up, no
-    rebalancing is in progress, and every table remains available without one node.
+    rebalancing is in progress, and every table remains available without one node. With NAME, the
+    tables must remain available without all nodes of that machine.
     """
     if wait is not None and not check:
         raise SettingsInvalid("--wait can only be used with --check")
+    if name and not check:
+        raise SettingsInvalid(f"the name {name!r} can only be used with --check")
     if check and (counters or members):
         raise SettingsInvalid("--check cannot be combined with --counters or --members")
     if check:
-        return _check(nodes, wait or 0.0)
+        return _check(nodes, wait or 0.0, name)
     _show_status(nodes, counters, members)
     return OK
 
 
-def _check(nodes: str, wait_seconds: float) -> int:
+def _check(nodes: str, wait_seconds: float, name: str) -> int:
     """Repeat the restart check until it passes or the time is up, and return the exit code."""
     deadline = monotonic() + wait_seconds
     backoff = Backoff(CHECK_PAUSE_FIRST_US)
-    result = _check_once(nodes)
+    result, subject, reasons = _check_once(nodes, name)
     while not result.safe and (remaining := deadline - monotonic()) > 0:
         out.progress(f"waiting: {result.reasons[0]}")
         sleep(min(backoff.next_pause_seconds(), remaining))
-        result = _check_once(nodes)
+        result, subject, reasons = _check_once(nodes, name)
     out.json(result)
     if result.safe:
-        out.line(Styled("ok: it is safe to restart one node", GREEN))
+        out.line(Styled(f"ok: it is safe to restart {subject}", GREEN))
     else:
-        out.line(Styled("not safe to restart a node:", RED))
-    for reason in result.reasons:
+        out.line(Styled(f"not safe to restart {subject if name else 'a node'}:", RED))
+    for reason in reasons:
         out.line(f"  {reason}")
     for note in result.notes:
         out.line(Styled(f"note: {note}", YELLOW))
     return OK if result.safe else REFUSED
 
 
-def _check_once(nodes: str) -> RestartCheck:
+def _check_once(nodes: str, name: str) -> tuple[RestartCheck, str, list[str]]:
+    """Return the result, the words for what it allows to restart, and a summary of its reasons."""
     # Connect again for each attempt, because the previous attempt may have failed to reach any
     # node.
     try:
         with connect_to(nodes) as client:
             statuses = statuses_of(client)
-            topology = client.topology
-            tables = client.tables()
-            result = check_restart(topology, statuses, tables)
-            # A restart does not affect hidden tables, so they must not hold up an upgrade.
-            warnings = [table.warning for table in hidden_tables(tables)]
-            return replace(result, notes=result.notes + warnings)
+            topology, tables = client.topology, client.tables()
     except TRANSIENT_ERRORS as error:
-        return RestartCheck(False, [f"the state of the cluster is unknown: {error}"])
+        reasons = [f"the state of the cluster is unknown: {error}"]
+        return RestartCheck(False, reasons), name, reasons
+    result = check_restart(topology, statuses, tables)
+    # A restart does not affect hidden tables, so they must not hold up an upgrade.
+    warnings = [table.warning for table in hidden_tables(tables)]
+    result = replace(result, notes=result.notes + warnings)
+    result, subject = check_machines(result, topology, tables, name)
+    return result, subject, without_repetitions(topology, result.reasons)
 
 
 def _show_status(nodes: str, counters: bool, members: bool) -> None:
@@ -179,10 +196,15 @@ def _show_status(nodes: str, counters: bool, members: bool) -> None:
         out.note(Styled(table.warning, YELLOW))
     _show_regions(topology, statuses)
     cut_off = cut_off_peers(topology, statuses)
+    by_machine = has_shared_machines(topology)
+    down = statuses.keys() - answers_in(statuses).keys() if by_machine else set()
     problems = {
-        name: problems_of(answer, cut_off.get(name, ())) for name, answer in statuses.items()
+        name: problems_of(answer, {*cut_off.get(name, ()), *down})
+        for name, answer in statuses.items()
     }
     _show_nodes(topology, statuses, states, problems)
+    if by_machine:
+        show_machines(topology, states)
     out.line(
         f"cluster {topology.cluster_id.hex()}, topology epoch {topology.epoch}, n={topology.n}"
         f"{' in each region' if len(topology.regions) > 1 else ''}; {topology.ring_size} "
@@ -208,20 +230,34 @@ def _show_status(nodes: str, counters: bool, members: bool) -> None:
         out.line(backup)
     if restorable := restorable_of(statuses):
         out.line(_restorable_text(restorable, time()))
-    _show_hints(statuses)
+    _show_hints(topology, statuses)
     _show_slow_nodes(statuses)
-    commands = commands_of(statuses)
-    # Nodes that are down or refuse writes come first, because they cause the others' problems.
-    for name, answer in sorted(statuses.items(), key=lambda item: STYLES[states[item[0]]] != RED):
-        for problem in problems[name]:
-            out.line(f"{name}: {problem}")
-        if isinstance(answer, KvorumError) and name in commands:
-            advice = "if it has stopped, restart its service, or run this on its machine"
-            out.line(f"{name}: {advice}: {commands[name]}")
+    _show_problems(topology, statuses, states, problems)
     if members:
         _show_members(statuses)
     if counters:
         _show_counters(statuses)
+
+
+def _show_problems(
+    topology: Topology,
+    statuses: Statuses,
+    states: Mapping[str, NodeState],
+    problems: Mapping[str, list[str]],
+) -> None:
+    commands, lines = commands_of(statuses), []
+    if has_shared_machines(topology):
+        for line in unreachable_lines(topology, statuses):
+            out.line(line)
+        statuses = answers_in(statuses)
+    # Nodes that are down or refuse writes come first, because they cause the others' problems.
+    for name, answer in sorted(statuses.items(), key=lambda item: STYLES[states[item[0]]] != RED):
+        lines += [f"{name}: {problem}" for problem in problems[name]]
+        if isinstance(answer, KvorumError) and name in commands:
+            advice = "if it has stopped, restart its service, or run this on its machine"
+            lines.append(f"{name}: {advice}: {commands[name]}")
+    for line in without_repetitions(topology, lines):
+        out.line(line)
 
 
 def _show_crowding(topology: Topology) -> None:
@@ -381,6 +417,7 @@ def _show_nodes(
     problems: Mapping[str, list[str]],
 ) -> None:
     has_regions = len(topology.regions) > 1
+    has_zones = any(member.zone for member in topology.members)
     out.table(
         [
             "node",
@@ -392,6 +429,7 @@ def _show_nodes(
             ">in flight",
             ">write buffer",
             ">clock off",
+            *(["zone"] if has_zones else []),
         ],
         [
             [
@@ -399,6 +437,7 @@ def _show_nodes(
                 member.address,
                 *([region_name(member.region)] if has_regions else []),
                 *_cells(states[member.name], statuses[member.name], problems[member.name]),
+                *([member.zone] if has_zones else []),
             ]
             for member in topology.members
         ],
@@ -421,17 +460,21 @@ def _cells(state: NodeState, answer: StatusAnswer | KvorumError, problems: list[
     ]
 
 
-def _show_hints(statuses: Statuses) -> None:
-    """Print the table of undelivered hints, unless there are none."""
-    rows: list[list[str]] = [
+def _show_hints(topology: Topology, statuses: Statuses) -> None:
+    """Print the undelivered hints for each pair of machines, unless there are none."""
+    machine_of = machine_names(topology)
+    pairs: dict[tuple[str, str], list[Owed]] = {}
+    for owed in hints_owed(statuses):
+        pair = machine_of.get(owed.keeper, owed.keeper), machine_of.get(owed.owner, owed.owner)
+        pairs.setdefault(pair, []).append(owed)
+    rows = [
         [
-            backlog.keeper,
-            backlog.owner,
-            str(backlog.hints),
-            size_text(backlog.size),
-            duration_text(backlog.waiting),
+            *pair,
+            str(sum(owed.hints for owed in backlog)),
+            size_text(sum(owed.size for owed in backlog)),
+            duration_text(max(owed.waiting for owed in backlog)),
         ]
-        for backlog in hints_owed(statuses)
+        for pair, backlog in pairs.items()
     ]
     if rows:
         out.table(["node", "keeps for", ">hints", ">size", ">oldest"], rows)
