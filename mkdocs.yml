@@ -37,6 +37,7 @@ nav:
       - Testing with failures: testing.md
   - Run a cluster:
       - Production checklist: operate/production.md
+      - Three machines: operate/machines.md
       - Running a cluster: operate/cluster.md
       - Load balancers: operate/load-balancers.md
       - Kubernetes: operate/kubernetes.md

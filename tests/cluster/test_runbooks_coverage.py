@@ -12,6 +12,7 @@ NOT_FOLLOWED = {
     "alerts.md: Kvorum*": "These lists are diagnostic checklists, which have no fixed outcome.",
     "backup-storage.md: When the location is full": "test_bucket_environment.py prunes one.",
     "failures.md: Damaged files": "The node takes these steps by itself, in test_damage.py.",
+    "failures.md: Two tables have one name": "test_hidden_tables.py runs its commands.",
     "kubernetes.md: Install": "tests/kubernetes installs the chart on a real control plane.",
     "kubernetes.md: Autoscaling": "tests/kubernetes/scenarios.py runs the real autoscaler.",
     "kubernetes.md: Grow the volumes": "tests/kubernetes runs its commands.",
@@ -19,6 +20,7 @@ NOT_FOLLOWED = {
     "kubernetes.md: Restore a backup": "tests/kubernetes runs its commands.",
     "autoscaling.md: Cloud auto-scaling groups": "The tests have no cloud provider.",
     "cluster.md: Install": "tests/compiled/test_installed.py installs and compiles kvorum.",
+    "machines.md: *": "tests/drill/test_machines.py follows them in network namespaces.",
     "monitor.md: Prometheus": "test_prometheus.py runs Prometheus with the page's configuration.",
 }
 
