@@ -46,9 +46,11 @@ from kvorum.counters import DURATION_BOUNDS, MEANINGS
 from kvorum.errors import BadContext, TooLarge
 from kvorum.http.exchange import HttpResponse
 from kvorum.http.query_string import int_parameter
+from kvorum.model.cluster.machines import failure_domains
 from kvorum.model.dynamodb_names import PREFIX
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import DEFAULT_TABLE, LEASES
+from kvorum.protocol.core import Core
 from kvorum.protocol.health.conditions import WRITE, Condition
 from kvorum.protocol.inspection.status import summary_of
 from kvorum.protocol.internal_errors import report_error
@@ -59,6 +61,17 @@ SHOWN_BYTES_MAX: Final = 256 << 10
 # The longest measurement of the busiest keys. It continues if the HTTP client disconnects.
 TOP_SECONDS_MAX: Final = 5
 SCRAPE_STEP_SECONDS: Final = 0.001  # A scrape lets other work run after this time.
+
+
+def _is_machine_cut_off(node: Core) -> bool:
+    """Return whether other machines own partitions, but this node is connected to none of them."""
+    ring = node.ring
+    machine_of = failure_domains(ring.topology.members)
+    own = machine_of.get(node.me)
+    links = [link for link in node.env.permanent_links if machine_of.get(link.peer) != own]
+    if any(link.connected for link in links):
+        return False
+    return any(machine_of[owner] != own for entry in ring.entries for owner in entry.owners)
 
 
 class Api:
@@ -103,6 +116,8 @@ class Api:
         status = summary_of(node)
         if status.peers and not any(peer.connected for peer in status.peers):
             return "the node is not connected to any other node"
+        if _is_machine_cut_off(node):
+            return "the node is not connected to any other machine"
         return ""
 
     async def metrics(self, request: Request) -> HttpResponse:

@@ -13,12 +13,14 @@ from kvorum.admin.schemas import BODY_BYTES_MAX, answer_problem, decoded, proble
 from kvorum.admin.server import AdminPort
 from kvorum.client.results import Ack, Found, Stored
 from kvorum.errors import BadRequest, InUse, NoNodeReachable, OutcomeUnknown, QuorumNotMet, Refused
+from kvorum.model.cluster.topology import make_topology
 from kvorum.model.records.record import Value, pack_value
 from kvorum.model.records.version_vector import make_actor, make_dot
 from kvorum.server.environment import Event
 from kvorum.wire.client_frames import FOUND
 from tests.support.fakes.admin import ADDRESS, ask, idle_node
 from tests.support.fakes.recording import WALL, OneNode
+from tests.support.members import ENTROPY, machine_members, next_epoch
 from tests.support.mentions import assert_mentions
 from tests.support.processes.http import HttpResponse
 
@@ -100,6 +102,21 @@ def test_node_that_cannot_serve_requests_is_live_but_not_ready() -> None:
         assert response.status == 503
         assert_mentions(response.json()["reason"], reason)
     assert send_request("/health/live", stopping=True).status == 200
+
+
+def test_machine_that_is_cut_off_is_not_ready_although_its_nodes_reach_each_other() -> None:
+    node = OneNode(topology=make_topology(machine_members(2, 2, 2), 3, 8, ENTROPY)).connect(2)
+    response = send_request("/health/ready", node)
+    assert response.status == 503
+    assert_mentions(response.json()["reason"], "other machine")
+    assert send_request("/health/ready", node.connect(6)).status == 200
+
+
+@pytest.mark.parametrize("cores", [(3,), (3, 1)], ids=["alone", "a second one has never started"])
+def test_machine_that_owns_everything_needs_no_other_to_be_ready(cores: tuple[int, ...]) -> None:
+    topology = make_topology(machine_members(3), 3, 8, ENTROPY)
+    node = OneNode(topology=next_epoch(topology, members=machine_members(*cores))).connect(2)
+    assert send_request("/health/ready", node).status == 200
 
 
 def _unwritable_node() -> OneNode:
