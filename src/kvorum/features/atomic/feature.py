@@ -218,7 +218,8 @@ class AtomicTables(Feature):
 
     @override
     def on_probe_interval(self) -> None:
-        self.groups.retention.fit_disk(self._core.space.meter.capacity)
+        meter = self._core.space.meter
+        self.groups.retention.fit_disk(meter.capacity, meter.stores)
         self.upkeep.check_logs()
         self.histories.start_rounds()
         self.entry_repair.start()
