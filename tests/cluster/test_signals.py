@@ -146,6 +146,17 @@ def test_node_under_nohup_survives_closing_the_terminal(tmp_path: Path) -> None:
         assert node.poll() is None
 
 
+def test_machine_under_nohup_survives_closing_the_terminal(tmp_path: Path) -> None:
+    log, topology = tmp_path / "log", str(tmp_path / "topology.json")
+    machine = f"--machine=m=127.0.0.1:{free_port_range(2)},cores=2"
+    assert typed("init", topology, machine, "--partitions", "8").code == 0
+    command = ["/usr/bin/env", "nohup", *KVORUM, "serve", "--name", "m", "--topology", topology]
+    with terminal_closed([*command, "--engine", "memory"], log, "listening") as parent:
+        wait_until(lambda: "hangup" in log.read_text(), "no node takes notice")
+        parent.terminate()
+        assert parent.wait() == 0
+
+
 def test_sigterm_stops_a_node_during_wal_replay(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

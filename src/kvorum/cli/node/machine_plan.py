@@ -61,11 +61,13 @@ def is_machine(options: MachineOptions) -> bool:
     """Return whether the options describe several nodes, or one that is not called ``--name``."""
     if options.cores is not None and options.cores > 1:
         return True
-    if list(_find_folders(options).values()) == [options.data]:
-        return False  # The usual restart of a single node need not read its topologies twice.
+    folders = list(_find_folders(options).values())
+    is_listed = options.topology is not None and options.topology.named(options.name) is not None
+    if folders == [options.data] or (is_listed and not folders):
+        return False
     machine = _Machine(options)
     # Even if all of them have left, the nodes of a machine must not give way to a new node NAME.
-    has_only_subfolders = bool(machine.folders) and options.data not in machine.folders.values()
+    has_only_subfolders = bool(folders) and options.data not in folders
     return has_only_subfolders or any(
         machine.node_name(number) != options.name for number in machine.numbers_to_run()
     )
@@ -184,15 +186,12 @@ class _Machine:
         numbers = set(self.folders)
         if cores is not None and (cores > 1 or numbers or self.members):
             numbers.update(range(1, cores + 1))
-        elif self._began_as_one_node or self._is_node(self._options.name):
+        elif self._began_as_one_node:
             # Other members with similar names may have commands and directories of their own.
             numbers.update(self.members.keys() & {1})
         else:
             numbers.update(self.members)
         return sorted(number for number in numbers if not self.has_left(number))
-
-    def _is_node(self, name: str) -> bool:
-        return self._newest is not None and self._newest.named(name) is not None
 
     def addresses_of(self, number: int) -> dict[str, Address]:
         """Return a node's address for each option that was given."""

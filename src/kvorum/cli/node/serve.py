@@ -3,7 +3,7 @@
 import os
 import shlex
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -191,7 +191,9 @@ def serve(
         "cut_file": cut_file,
     }
     secured = _secure_options(secure, certificate, key, audit)
-    with Signals(has_parent=parent_fd >= 0) as signals, _explain_already_running(data):
+    with ExitStack() as as_node:
+        signals = as_node.enter_context(Signals(has_parent=parent_fd >= 0))
+        as_node.enter_context(_explain_already_running(data))
         settings = read_config(config)
         chosen_engine = engine or settings.engine
         is_volatile = data is None or chosen_engine == VOLATILE
@@ -200,6 +202,7 @@ def serve(
         listed = read_topology(topology) if topology is not None else None
         whole = MachineOptions(name, cores, data, topology, listed, join, chosen_engine, addresses)
         if not machine and is_machine(whole):
+            as_node.close()  # The parent has its own handlers, and must see those that nohup set.
             shared = _to_options(machine=name, **join_options._asdict(), **common)
             return run_machine(whole, shared, command, log_json)
         services = _services(addresses)

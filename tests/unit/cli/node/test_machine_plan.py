@@ -60,9 +60,9 @@ def test_without_cores_option_the_machine_runs_the_nodes_that_the_topology_lists
 
 @pytest.mark.parametrize("cores", [None, 1])
 def test_single_node_is_not_mistaken_for_a_machine(cores: int | None, tmp_path: Path) -> None:
-    members = (Member(1, "db", M2, 7401), Member(2, "db-2", M2, 7402))
-    similar = make_topology(members, 1, 8, ENTROPY)
-    assert not is_machine(options(tmp_path, cores, similar, "db"))
+    for other in ("db-1", "db-2"):
+        members = (Member(1, "db", M2, 7401), Member(2, other, M2, 7402))
+        assert not is_machine(options(tmp_path, cores, make_topology(members, 1, 8, ENTROPY), "db"))
     assert not is_machine(options(tmp_path, cores, name="m2-1"))
     assert not is_machine(options(tmp_path, cores, None, "new", join=M2))
     elsewhere = Address("10.0.0.9", 7401)
