@@ -53,6 +53,7 @@ def announce(welcome: Welcome, kinds: Iterable[type[Message]]) -> Welcome:
     welcome.handles = _bitmap(tags)
     for flag, tag in _FLAGS.items():
         setattr(welcome, flag, tag in tags)
+    welcome.put_order = True
     # Compatibility with clients of 2fed12b: they give puts a deadline only with these flags.
     welcome.put_deadlines = welcome.put_deadlines_everywhere = True
     return welcome

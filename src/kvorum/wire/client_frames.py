@@ -58,8 +58,11 @@ CHANGE: Final = 64
 # fields, and ``r`` is 1 for a reverse scan. With ``WHOLE_RECORD``, the scan returns whole records.
 # ``sloppy`` is the number of records that the sender wants, which is only a hint.
 LEADER_SCAN: Final = 4
-# In a put, the next two flags are in a separate field, at ``RETRY_FLAGS_OFFSET``.
+# In a put, the next three flags are in a separate field, at ``RETRY_FLAGS_OFFSET``.
 RESENT: Final = 1  # Retry flag: the client might have sent this put before.
+# Retry flag: the put must not be written before an earlier put of its client, its *predecessor*.
+# The field of the lowest open counter then holds two distances instead (``following``).
+FOLLOWS: Final = 2
 RELAYED: Final = 64  # An owner of an atomic table has relayed this put or get to the Raft leader.
 DEFAULT: Final = 255  # The value of ``durability`` or ``sloppy`` that selects the table's setting.
 # Added to ``ttl`` to indicate that it is an absolute expiry time rather than a duration. Older
@@ -91,10 +94,11 @@ _put: Final = Struct("<BBHIBBBBHHI8s8sQQQQ")
 _pack_put = Struct("<IBBHIBBBBHHI8s8sQQQQ").pack  # Includes the frame's length prefix.
 unpack_put: Final = _put.unpack_from
 PUT_HEAD_BYTES: Final = _put.size
-RETRY_FLAGS_OFFSET: Final = 14  # The offset of the flags ``RESENT`` and ``RELAYED`` in a put.
+RETRY_FLAGS_OFFSET: Final = 14  # The offset of the retry flags in a put.
 LIFETIME_OFFSET: Final = 15  # The offset of the attempt's deadline (``put_deadlines.py``).
 TABLE_IN_PUT: Final = 20  # The offset of the table id in a put.
 FIRST_SENT_OFFSET: Final = 44  # The offset of the time at which the put was first sent.
+LOWEST_OPEN_OFFSET: Final = 52
 
 # Header of a get: kind, flags, partition key length, request number, r, sloppy, sort key length,
 # table id.
@@ -217,6 +221,7 @@ class PutRequest:
         "number",
         "partition_key",
         "payload",
+        "predecessor",
         "put_id",
         "reads_first",
         "retry_flags",
@@ -231,7 +236,7 @@ class PutRequest:
     )  # fmt: skip
 
     flags: int
-    retry_flags: int  # The flags ``RESENT`` and ``RELAYED``.
+    retry_flags: int  # The flags ``RESENT``, ``FOLLOWS`` and ``RELAYED``.
     lifetime: int  # The encoded deadline of this attempt, or 0 if it has none.
     number: int  # The request number, which the response repeats.
     # The table's setting applies if ``w`` or ``ttl`` is 0, or if ``durability`` or ``sloppy`` is
@@ -248,6 +253,7 @@ class PutRequest:
     first_sent: int
     # The client no longer needs responses to those of its puts whose counter is below this value.
     lowest_open: int
+    predecessor: int  # The counter of the put that must be written first, or 0 if there is none.
     ttl: int  # The time to live in microseconds.
 
     def __init__(self, payload: bytes) -> None:
@@ -272,7 +278,12 @@ class PutRequest:
         self.client_id = payload[28:36]
         self.counter = u64(payload, 36)
         self.first_sent = u64(payload, FIRST_SENT_OFFSET)
-        self.lowest_open = u64(payload, 52)
+        if self.retry_flags & FOLLOWS:
+            self.lowest_open = max(self.counter - u32(payload, LOWEST_OPEN_OFFSET), 0)
+            self.predecessor = max(self.counter - 1 - u32(payload, LOWEST_OPEN_OFFSET + 4), 0)
+        else:
+            self.lowest_open = u64(payload, LOWEST_OPEN_OFFSET)
+            self.predecessor = 0
         self.ttl = u64(payload, 60)
         self.key_end: int = PUT_HEAD_BYTES + self.key_length
         self.sort_end: int = self.key_end + self.sort_length
@@ -303,6 +314,10 @@ class PutRequest:
     @property
     def table_id(self) -> bytes:
         return self.payload[TABLE_IN_PUT:28]
+
+    @property
+    def predecessor_id(self) -> bytes:
+        return self.client_id + self.predecessor.to_bytes(8, "little")
 
     @property
     def description_version(self) -> int:
@@ -482,6 +497,20 @@ def as_retry(payload: bytes) -> bytes:
     """Return the payload of a put with the flag ``RESENT``, which marks it as a retry."""
     flags = bytes((payload[RETRY_FLAGS_OFFSET] | RESENT,))
     return payload[:RETRY_FLAGS_OFFSET] + flags + payload[RETRY_FLAGS_OFFSET + 1 :]
+
+
+def following(counter: int, lowest_open: int, predecessor: int) -> int:
+    """Return what a put with the flag ``FOLLOWS`` has in place of its lowest open counter."""
+    return max(counter - lowest_open, 0) | (counter - 1 - predecessor) << 32
+
+
+def without_predecessor(payload: bytes) -> bytes:
+    """Return the payload of a put without the flag ``FOLLOWS``."""
+    frame = bytearray(payload)
+    frame[RETRY_FLAGS_OFFSET] &= ~FOLLOWS
+    lowest_open = PutRequest(payload).lowest_open.to_bytes(8, "little")
+    frame[LOWEST_OPEN_OFFSET : LOWEST_OPEN_OFFSET + 8] = lowest_open
+    return bytes(frame)
 
 
 def with_first_sent_shifted(payload: bytes, offset_us: int) -> bytes:

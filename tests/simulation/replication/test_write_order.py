@@ -1,11 +1,15 @@
 """Sequential writes take effect in order, although nodes are frozen or slow."""
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 
 import kvorum
 from kvorum.client.ops.requests import Put
+from kvorum.errors import OVERLOADED, QUORUM_NOT_MET, TOO_MANY_IN_FLIGHT, UNKNOWN_TABLE
+from kvorum.protocol.outcomes import refuse
+from kvorum.protocol.requests.put import PutCoordinator
 from kvorum.simulator.plans.plan import FIRST_CLIENT
 from kvorum.simulator.run import run_plan
 from kvorum.simulator.runtime import network
@@ -145,6 +149,94 @@ def test_puts_of_a_key_keep_their_order_while_the_clock_lease_is_renewed(pause_s
             cluster.sleep(pause_seconds)
             table.put_many([("k", b"old"), ("k", b"new")])
             assert table.get("k", r=3).value == b"new"
+
+
+def send_together(cluster, resolution, writes, nodes=None):
+    """Make the calls ``writes(client)`` at once, and return the values of the key "k"."""
+
+    async def run():
+        async with kvorum.aconnect(nodes or cluster.addresses, only_given=bool(nodes)) as client:
+            await client.create_table("t", resolution=resolution)
+            await client.table("t").get("k")
+            await asyncio.gather(*writes(client))
+            return (await client.table("t", values=kvorum.JSON).get("k")).values
+
+    return asyncio.run(run())
+
+
+@pytest.mark.parametrize("resolution", ["lww", "siblings", "atomic"])
+@pytest.mark.parametrize(
+    ("calls", "values"),
+    [
+        ("set put delete", ()),
+        ("delete put", (b"1",)),
+        ("set set set", (b"2",)),
+        ("put delete touch set touch", (b"3",)),
+        ("touch " * 40 + "put", (b"40",)),
+    ],
+)
+def test_writes_that_read_first_keep_their_order(resolution, calls, values):
+    def writes(client):
+        table = client.table("t")
+        for number, call in enumerate(calls.split()):
+            arguments = {"delete": (), "touch": (1000,)}.get(call, (b"%d" % number,))
+            yield getattr(table, call)("k", *arguments)
+
+    with Cluster() as cluster:
+        assert send_together(cluster, resolution, writes) == tuple(map(int, values))
+
+
+def test_changes_of_a_set_keep_their_order_without_being_resent():
+    def writes(client):
+        tags = client.sets("t")["k"]
+        for number in range(50):
+            yield from (tags.add(number), tags.clear(), tags.discard(number), tags.add(number))
+
+    with Cluster() as cluster:
+        assert send_together(cluster, "set", writes) == (49,)
+        assert sum(one.node.env.counters.puts for one in cluster._world.running) == 200
+
+
+def test_conflicts_do_not_make_later_writes_wait_for_each_other():
+    async def add_unless_full(table):
+        with suppress(kvorum.Conflict):
+            await table.add("k", 1, at_most=0)
+
+    def writes(client):
+        table = client.table("t", values=kvorum.JSON)
+        return [*(add_unless_full(table) for _ in range(100)), table.put("k", -5)]
+
+    with Cluster() as cluster:
+        assert send_together(cluster, "atomic", writes) == (-5,)
+        assert sum(one.node.env.counters.puts for one in cluster._world.running) < 500
+
+
+@pytest.mark.parametrize("resolution", ["lww", "atomic"])
+@pytest.mark.parametrize("node", "ade")
+@pytest.mark.parametrize(
+    ("code", "text"),
+    [(OVERLOADED, TOO_MANY_IN_FLIGHT), (QUORUM_NOT_MET, "no quorum"), (UNKNOWN_TABLE, "no table")],
+    ids=["busy", "unavailable", "unknown table"],
+)
+@pytest.mark.pure
+def test_write_that_is_refused_once_does_not_replace_a_later_one(
+    resolution, node, code, text, monkeypatch
+):
+    begin, refused = PutCoordinator.begin, []
+
+    def refuse_first(put, payload):
+        if refused:
+            return begin(put, payload)
+        refused.append(payload)
+        return refuse(put.requests.core, put.client, payload, code, text)
+
+    def writes(client):
+        return [client.table("t").put("k", b"%d" % number) for number in range(5)]
+
+    with Cluster(nodes=5) as cluster:
+        monkeypatch.setattr(PutCoordinator, "begin", refuse_first)
+        nodes = [cluster.address(node), cluster.address("a" if node != "a" else "b")]
+        assert send_together(cluster, resolution, writes, nodes=nodes) == (4,)
 
 
 @pytest.mark.parametrize(("frozen", "w"), [("bc", 2), ("c", 3)])

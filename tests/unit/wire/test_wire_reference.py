@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.errors import BAD_REQUEST, EXPIRED
+from kvorum.errors import BAD_REQUEST, OUT_OF_ORDER
 from kvorum.wire import client_frames, framing
 from kvorum.wire.messages import (
     ControlRefused,
@@ -52,5 +52,5 @@ def test_reference_states_the_correct_header_sizes() -> None:
 def test_reference_documents_each_error_code() -> None:
     codes = TEXT[TEXT.index("| Code |") :]
     assert re.findall(r"^\| (\d+) \|", codes, re.M) == [
-        str(code) for code in range(BAD_REQUEST, EXPIRED + 1)
+        str(code) for code in range(BAD_REQUEST, OUT_OF_ORDER + 1)
     ]

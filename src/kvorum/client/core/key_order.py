@@ -1,14 +1,15 @@
 """Keeps a client's unfinished writes of one key in the order in which they were submitted.
 
-A write *follows* the previous write of its key: it goes to the same node, and its deadline is no
-later. If the node sheds the earlier write, it therefore sheds the later one too. A write that
-cannot follow waits until the earlier write has been resent or has finished.
+A write *follows* the previous write of its key: it goes to the same node, and names that write as
+its predecessor. The node refuses it unless the predecessor was written first
+(``protocol/requests/put_order.py``). A write that was refused for that reason, or cannot follow,
+waits until the earlier write has been resent or has finished.
 
 A put that moves to another node gets a new timestamp, and would overtake its followers. So puts
 that move only by default give that up when they are sent together.
 
 The exception is an earlier write that is stuck on an unresponsive node and may not move. Waiting
-for it would make the key unwritable, so the two writes count as concurrent.
+for it would make the key unwritable, so a write that the caller makes later counts as concurrent.
 """
 
 from __future__ import annotations
@@ -24,6 +25,10 @@ from kvorum.client.ops.requests import Put
 # A write does not follow if it would inherit a deadline that is closer than this after its upload.
 TIME_LEFT_MIN_US: Final = 40_000
 
+# After this many refusals for its order, a write waits until the earlier write has finished. This
+# bounds the retries of a series of writes that store nothing, such as touches of a missing key.
+OUT_OF_ORDER_MAX: Final = 3
+
 
 class KeyOrder:
     """Links the unfinished writes of each key through ``Put.earlier`` and ``Put.later``."""
@@ -34,8 +39,8 @@ class KeyOrder:
         self._unblocked: deque[Put[Any]] = deque()  # Blocked writes that should be routed again.
 
     def append(self, put: Put[Any]) -> None:
-        """Add a write whose table id is known."""
-        key = put.table_id + put.partition_key
+        """Add a write. Its table's id may still be unknown, and may change before it is done."""
+        key = (put.table.encode() or put.table_id) + b"\0" + put.partition_key
         if put.sort_key:
             key += b"\0" + put.sort_key
         put.order_key = key
@@ -72,6 +77,8 @@ def connection_to_follow(put: Put[Any], earlier: Put[Any], now: int) -> NodeConn
     connection = earlier.connection
     if earlier.state is not SENT or connection is None or not _is_usable(connection, put, now):
         return None
+    if earlier.counter > put.counter or put.failures.out_of_order >= OUT_OF_ORDER_MAX:
+        return None
     upload_us = 2 * connection.upload.expected_us(connection.upload.backlog + len(put.value))
     needed_us = TIME_LEFT_MIN_US + upload_us
     if earlier.expiry and earlier.expiry - connection.clock_offset < now + needed_us:
@@ -85,10 +92,15 @@ def connection_to_follow(put: Put[Any], earlier: Put[Any], now: int) -> NodeConn
 
 def must_wait(put: Put[Any], earlier: Put[Any], now: int) -> bool:
     """Return whether a write that cannot follow the earlier write has to wait for it."""
-    if earlier.repeatable:
+    if earlier.repeatable or (not put.is_concurrent and _are_sent_together(earlier, put)):
         return True
     connection = earlier.connection
     return not earlier.in_doubt and (connection is None or _is_usable(connection, put, now))
+
+
+def _are_sent_together(earlier: Put[Any], put: Put[Any]) -> bool:
+    are_bulk = earlier.waits_for_link and put.waits_for_link
+    return are_bulk or put.sent_at >= 0 or put.submitted_at <= earlier.first_sent_at
 
 
 def _is_usable(connection: NodeConnection, put: Put[Any], now: int) -> bool:

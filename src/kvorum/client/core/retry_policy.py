@@ -27,6 +27,7 @@ from kvorum.errors import (
     CONSUMERS_UNKNOWN,
     EXPIRED,
     NOT_OWNER,
+    OUT_OF_ORDER,
     OVERLOADED,
     QUORUM_NOT_MET,
     TOO_MANY_IN_FLIGHT,
@@ -68,7 +69,7 @@ class Action(Enum):
 
 def setback_of(code: int, text: str, wait_ms: int) -> Setback:
     """Classify a node's refusal."""
-    if code == EXPIRED or (code == OVERLOADED and wait_ms > 0):
+    if code in (EXPIRED, OUT_OF_ORDER) or (code == OVERLOADED and wait_ms > 0):
         return Setback.SHED
     # Text as a code: nodes also report lasting problems, such as a full disk, as ``OVERLOADED``.
     if code == OVERLOADED and text == TOO_MANY_IN_FLIGHT:

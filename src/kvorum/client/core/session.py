@@ -59,6 +59,7 @@ from kvorum.errors import (
     CONFLICT,
     EXPIRED,
     INTERNAL_ERROR,
+    OUT_OF_ORDER,
     OUT_OF_TIME,
     QUORUM_NOT_MET,
     TOO_LARGE,
@@ -260,6 +261,10 @@ class ClientSession(PendingRequests):
     def dispatch(self, request: Request[Any]) -> None:
         """Send a request to the best available node, or queue it if there is none."""
         request.state = UNROUTED
+        if isinstance(request, Put) and not (
+            request.order_key or request.target or request.is_pinned
+        ):
+            self._order.append(request)
         if not request.table_id and request.table and not self.tables.resolve(request):
             return
         if isinstance(request, Put) and self._keep_order(request):
@@ -317,13 +322,12 @@ class ClientSession(PendingRequests):
 
     def _keep_order(self, put: Put[Any]) -> bool:
         """Send or block a write behind an earlier one. Return False if it can be routed freely."""
-        if not put.order_key and not put.target and not put.is_pinned:
-            self._order.append(put)
         earlier, now = put.earlier, self.io.now
         if earlier is None:
             return False
         connection = connection_to_follow(put, earlier, now)
         if connection is not None:
+            put.is_concurrent = False
             put.to_owner = earlier.to_owner
             self._send(put, connection)
             for write in (earlier, put):
@@ -332,6 +336,7 @@ class ClientSession(PendingRequests):
         elif must_wait(put, earlier, now):
             self._park(put, State.BLOCKED, now + RECHECK_US)
         else:
+            put.is_concurrent = True
             return False
         return True
 
@@ -786,6 +791,14 @@ class ClientSession(PendingRequests):
             if self.tables.may_retry_unknown_table(request):
                 self.dispatch(request)
                 return
+        if code == OUT_OF_ORDER and isinstance(request, Put) and not request.is_pinned:
+            failures.out_of_order += 1
+            self._park(request, State.BLOCKED, self.io.now + RECHECK_US)
+            earlier = request.earlier
+            # Otherwise the earlier write unblocks this one when it is resent or finishes.
+            if earlier is None or earlier.sent_at > request.sent_at:
+                self._order.unblock(request)
+            return
         self._retry(request, connection, setback_of(code, text, wait_ms), error)
 
     # Retries.

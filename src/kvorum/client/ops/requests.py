@@ -46,14 +46,17 @@ from kvorum.wire.client_frames import (
     CHANGE,
     DEFAULT,
     FAILURE_HEAD_BYTES,
+    FOLLOWS,
     GET_OK_HEAD_BYTES,
     PUT_OK_HEAD_BYTES,
     READ_FIRST,
     REPEATABLE,
+    RESENT,
     RESOLUTION_SHIFT,
     TOMBSTONE,
     TOUCH,
     WHOLE_RECORD,
+    following,
     get_frame,
     iter_acks,
     put_frame,
@@ -111,8 +114,8 @@ class FailedAttempts:
     """The connections and errors of the failed attempts of one request."""
 
     __slots__ = (
-        "doubt_reason", "late_refusal", "met_starting_node", "numbers", "refusal", "refused_at",
-        "shed", "timed_out", "tried", "unanswered",
+        "doubt_reason", "late_refusal", "met_starting_node", "numbers", "out_of_order", "refusal",
+        "refused_at", "shed", "timed_out", "tried", "unanswered",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -125,6 +128,7 @@ class FailedAttempts:
         self.refused_at = 0
         self.unanswered = 0  # The number of abandoned attempts that a node may have executed.
         self.shed = 0  # How often a node had no time to start the request.
+        self.out_of_order = 0  # How often a put reached a node that lacked the earlier write.
         self.doubt_reason = ""  # The message of the last response that reported an unknown outcome.
         # The reason in the last refusal that arrived after the request had moved to another node.
         self.late_refusal = ""
@@ -322,8 +326,8 @@ class Put(Request[Stored[V]]):
 
     __slots__ = (
         "brief", "client_id", "codec", "context", "counter", "earlier", "expiry", "first_sent",
-        "first_sent_at", "first_sent_to", "flags", "given", "held", "is_idempotent", "later",
-        "options", "order_key", "retries_by_default", "sort_key", "value",
+        "first_sent_at", "first_sent_to", "flags", "given", "held", "is_concurrent",
+        "is_idempotent", "later", "options", "order_key", "retries_by_default", "sort_key", "value",
     )  # fmt: skip
 
     def __init__(
@@ -371,6 +375,7 @@ class Put(Request[Stored[V]]):
         self.order_key = b""
         self.earlier: Put[Any] | None = None
         self.later: Put[Any] | None = None
+        self.is_concurrent = False  # Whether the put has stopped waiting for the earlier write.
 
     def unlink(self) -> None:
         self.order_key = b""
@@ -438,6 +443,17 @@ class Put(Request[Stored[V]]):
                 # make the put a little older, which is always safe.
                 lifetime = min(lifetime + 1, CODE_MAX)
                 first_sent = max(0, min(first_sent, self.expiry - lifetime_of(lifetime)))
+        # A leader logs the conflict of a resent put, so that later writes can follow the put.
+        retry_flags = RESENT if is_resend or self.failures.out_of_order else 0
+        earlier = self.earlier
+        if (
+            earlier is not None
+            and connection.keeps_order
+            and not self.is_concurrent
+            and earlier.counter < self.counter
+        ):
+            retry_flags |= FOLLOWS
+            lowest_open = following(self.counter, lowest_open, earlier.counter)
         options = self.options
         return put_frame(
             number,
@@ -456,7 +472,7 @@ class Put(Request[Stored[V]]):
             options.durability,
             options.sloppy,
             options.ttl,
-            is_resend,
+            retry_flags,
             lifetime,
         )
 

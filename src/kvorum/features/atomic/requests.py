@@ -25,6 +25,7 @@ from kvorum.errors import (
     CONFLICT,
     INTERNAL_ERROR,
     NOT_OWNER,
+    OUT_OF_ORDER,
     OUT_OF_TIME,
     OVERLOADED,
     QUORUM_NOT_MET,
@@ -106,6 +107,7 @@ from kvorum.protocol.outcomes import allowing_for_write, count_response, refuse
 from kvorum.protocol.replicas.due_index import CONFIRM, EXPIRE, REAP, DueRow
 from kvorum.protocol.replicas.version_writer import NotWritten
 from kvorum.protocol.requests.forward import ForwardedRequest
+from kvorum.protocol.requests.put_order import PREDECESSOR_MISSING
 from kvorum.protocol.requests.validation import (
     FROM_THE_FUTURE,
     PUT_ID_REUSED,
@@ -491,8 +493,8 @@ class AtomicRequests(TableKind):
                 request.record, check = record, leader.check_of(request.key)
                 assert put is not None
                 # The put may arrive more than once. Append its refusal to the Raft log, so that a
-                # duplicate is refused too.
-                if put.retry_flags & RESENT:
+                # duplicate is refused too. In a series of puts, the next one looks for that entry.
+                if put.retry_flags & RESENT or put.predecessor:
                     stored = encode_stored_record(NO_LOCAL_DOT, put.partition_key, record)
                     records = [(request.key, stored)] if record else []
                     leader.append(put.put_id, records, REFUSED, check)
@@ -720,6 +722,8 @@ class AtomicRequests(TableKind):
             self.groups.step_down(leader.log)
             self.route(request)
             return
+        if put.predecessor and put.predecessor_id not in leader.log.index_by_put_id:
+            raise NotWritten(OUT_OF_ORDER, PREDECESSOR_MISSING)
         check_condition(put, request.key, record)
         log_index = leader.log.last_index + 1
         dot, index = (

@@ -210,7 +210,8 @@ class ForwardSession(OutboundSession):
     @override
     def on_welcomed(self, welcome: Welcome) -> None:
         node = self.node
-        node.forwarder.on_open(self.target, welcome.steady - node.handshakes.steady)
+        clock_offset = welcome.steady - node.handshakes.steady
+        node.forwarder.on_open(self.target, clock_offset, welcome.put_order)
 
     @override
     def on_progress(self, bytes_per_second: int) -> None:

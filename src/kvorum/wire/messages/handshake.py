@@ -128,6 +128,7 @@ class Welcome(Message, tag=2):
     default_r: int = 0  # The read quorum of the default table, which clients never look up.
     compares_checks: bool = False  # The node understands the checks in AppendEntries.
     table_options: tuple[str, ...] = ()  # The extra table options that the node enforces.
+    put_order: bool = False  # The node understands the flag ``FOLLOWS`` of a put.
 
 
 class Reject(Message, tag=3):
