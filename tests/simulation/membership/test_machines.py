@@ -172,7 +172,9 @@ def test_older_cluster_moves_its_voters_by_itself_and_its_replicas_on_command(
             assert (upgraded.voters, owners_of(upgraded)) == ((1, 4, 6), owners_of(before))
 
             assert terminal.run("status") == 0
-            assert_mentions(terminal.stderr, f"{crowded_partitions(before)} partitions", "kvorum spread")
+            assert_mentions(
+                terminal.stderr, f"{crowded_partitions(before)} partitions", "kvorum spread"
+            )
             assert terminal.run("spread", "--dry-run", "--json") == 0
             assert terminal.document()["copies_to_move"] >= crowded_partitions(before) > 0
             assert owners_of(client.learn_topology()) == owners_of(before)
@@ -183,3 +185,14 @@ def test_older_cluster_moves_its_voters_by_itself_and_its_replicas_on_command(
             assert terminal.run("status") == 0
             assert "kvorum spread" not in terminal.stderr
             assert all(client.table("default").get(key, r=3).value == b"old" for key in KEYS)
+
+
+def test_first_machine_does_not_fork_the_topology_if_it_starts_alone_on_new_disks() -> None:
+    """Its nodes are all the voters of the initial topology, with which they start again."""
+    tables = (TablePlan("default", 2, 2, Durability.QUORUM),)
+    plan = Plan(1, 5, 3, 4, tables, config=QUICK, servers=(1, 1, 1, 2, 3), duration=20 * SECOND)
+    plan.faults = (
+        PlannedFault(4 * SECOND, "isolate_server", 1, duration=16 * SECOND),
+        PlannedFault(4 * SECOND, "wiped_server", 1, duration=SECOND),
+    )
+    assert run_plan(plan).failures == []

@@ -17,7 +17,8 @@ from typing import Final
 import msgspec
 
 from kvorum.durations import BALLOT_TIMEOUT, LONE_VOTER_STARTUP, VOTER_STARTUP
-from kvorum.features.rebalancing.transitions import choose_voters, transition_error
+from kvorum.features.rebalancing.transitions import VOTERS, choose_voters, transition_error
+from kvorum.model.cluster.machines import failure_domains
 from kvorum.model.cluster.topology import (
     VOLATILE,
     Topology,
@@ -207,7 +208,7 @@ class TopologyPaxos:
             and member.disk in ("", self.disk)
             and not (self._is_forked and core.ring.topology.previous)
             and (core.env.now >= self._votes_from or self._has_heard_all)
-            and (is_agreed(core.ring.topology) or self._has_heard_regions)
+            and (is_agreed(core.ring.topology) or self._has_heard_distant_members)
             and core.conditions.find(CHOOSE_TOPOLOGY) is None
         )
 
@@ -219,6 +220,31 @@ class TopologyPaxos:
         others = [member for member in core.ring.member_ids if member != core.me]
         return bool(others) and all(
             member in epochs and epochs[member] <= present for member in others
+        )
+
+    @property
+    def _has_heard_distant_members(self) -> bool:
+        """Whether nodes that would survive the voters' disks know no newer topology."""
+        return self._has_heard_regions and self._has_heard_another_machine
+
+    @property
+    def _has_heard_another_machine(self) -> bool:
+        """Whether the voters span machines, or another machine knows no newer topology.
+
+        The voters of an initial topology can all be on one machine. If its disks were replaced and
+        it is cut off, they would otherwise choose a second successor. With only two machines they
+        do not wait, just as the single voter of two nodes does not.
+        """
+        core = self._core
+        machine_of = failure_domains(core.ring.topology.members)
+        own = machine_of[core.me]
+        beside = [voter for voter in self.voters if machine_of[voter] == own]
+        if len(beside) < VOTERS or len(set(machine_of.values())) < VOTERS:
+            return True
+        epochs = core.topology_sync.epochs
+        return any(
+            machine != own and epochs.get(member, core.ring.epoch + 1) <= core.ring.epoch
+            for member, machine in machine_of.items()
         )
 
     @property
