@@ -22,11 +22,18 @@ from kvorum.simulator.plans.generate import (
 )
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, TablePlan
 
-# The number of nodes on each machine.
-LAYOUTS: Final = ((2, 2, 2), (2, 2, 1), (3, 1, 1), (2, 1, 1), (2, 1, 1), (2, 1, 1, 1), (2, 1, 1, 2))
+# The number of nodes on each machine, and how often each layout is drawn. Small ones are cheaper.
+LAYOUTS: Final = {
+    (2, 1, 1): 8,
+    (2, 2, 1): 3,
+    (3, 1, 1): 2,
+    (2, 2, 2): 2,
+    (2, 1, 1, 1): 2,
+    (2, 1, 1, 2): 1,
+}
 OUTAGES: Final = ("kill_server", "power_loss_of_server", "pause_server", "isolate_server")
-DURATION_US: Final = 5 * SECOND
-OPERATIONS_MAX: Final = 50
+DURATION_US: Final = 4 * SECOND
+OPERATIONS_MAX: Final = 36
 JOINS_MAX: Final = 2
 MOVING_SHARE: Final = 0.6  # The share of plans in which nodes join or leave.
 LOSS_SHARE: Final = 0.7  # The share of plans in which a machine loses its disks.
@@ -38,7 +45,7 @@ FORGETTING_SHARE: Final = 0.3  # Among the plans with four machines.
 def draw_machines(seed: int) -> Plan:
     random = Random(f"{seed}/machines")
     ordinary = draw_plan(seed)
-    layout = random.choice(LAYOUTS)
+    layout = random.choices(list(LAYOUTS), list(LAYOUTS.values()))[0]
     servers = [number for number, nodes in enumerate(layout, 1) for _ in range(nodes)]
     plan = Plan(
         seed,
@@ -60,7 +67,7 @@ def draw_machines(seed: int) -> Plan:
         zones=ZONES[: random.choice((0, 0, 2, 3))],
         started_by_hand=ordinary.started_by_hand,
         clients=random.randint(2, 4),
-        keys=random.choice((4, 12)),
+        keys=random.choice((4, 8)),
         duration=DURATION_US,
         client_timeout=ordinary.client_timeout,
         only_given=random.random() < 0.5,
@@ -116,7 +123,9 @@ def _draw_failures(plan: Plan, random: Random, machines: int) -> list[PlannedFau
     ]
     faults += [draw_fault(plan, random, random.choice(INSIDE)) for _ in range(random.randrange(4))]
     if random.random() < LOSS_SHARE:
-        victim, at = random.randint(1, machines), random.randrange(2 * SECOND, DURATION_US)
+        # Larger machines are more likely to be chosen.
+        victim = random.choice(plan.servers[: plan.members])
+        at = random.randrange(2 * SECOND, DURATION_US)
         faults.append(PlannedFault(at, "wiped_server", victim, duration=SECOND))
         if random.random() < 0.7:
             before = random.randrange(2 * SECOND, at + 1)
