@@ -40,7 +40,10 @@ def capacities_of(topology: Topology, statuses: Statuses) -> list[Capacity]:
         down = {member.id for member in view.members if member.name not in answers}
         sizing = size_region(view, down, {answer.member: answer.load for answer in running})
         loads = {answer.name: answer.load for answer in running if answer.load is not None}
-        advice = NO_ADVICE.get(sizing.reason) or f"{_usage_text(loads)}; {_advice(sizing, loads)}"
+        is_shared = any(answer.disk_shared_with for answer in running)
+        advice = NO_ADVICE.get(sizing.reason) or (
+            f"{_usage_text(loads)}; {_advice(sizing, loads, is_shared)}"
+        )
         name = region_name(region)
         capacities.append(
             Capacity(name, sizing.nodes, sizing.needed, sizing.ratio, sizing.reason, advice)
@@ -58,14 +61,15 @@ def _usage_text(loads: dict[str, NodeLoad]) -> str:
     )
 
 
-def _advice(sizing: Sizing, loads: dict[str, NodeLoad]) -> str:
+def _advice(sizing: Sizing, loads: dict[str, NodeLoad], are_disks_shared: bool) -> str:
     change = counted(abs(sizing.needed - sizing.nodes), "node")
     if sizing.needed > sizing.nodes:
         if sizing.reason is not Reason.DISK:
             return f"add {change}"
         is_below_target = fmean(load.disk for load in loads.values()) <= DISK_TARGET
         purpose = ", to have room for the data of a failed node" if is_below_target else ""
-        return f"add {change}, or enlarge the disks{purpose}"
+        where = " on further disks" if are_disks_shared else ""
+        return f"add {change}{where}, or enlarge the disks{purpose}"
     if sizing.needed < sizing.nodes:
         return f"{change} could leave, if this is the peak load"
     if sizing.reason is Reason.OVERLOADED:

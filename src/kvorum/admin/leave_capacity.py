@@ -1,6 +1,6 @@
 """Estimates whether the remaining disks can hold the data of a node that leaves.
 
-A node's capacity is the size of its storage engine plus the free space on its disk. Other files
+A disk's capacity is the size of the storage engines on it plus its free space. Other files
 therefore do not count as use, and a small cluster can shrink on a disk that is nearly full.
 """
 
@@ -16,6 +16,7 @@ from kvorum.errors import BadRequest
 from kvorum.features.rebalancing.transitions import gone_members
 from kvorum.model.cluster.regions import views_of
 from kvorum.model.cluster.topology import Topology
+from kvorum.model.placement.machine_spread import plans_by_machine
 from kvorum.model.placement.rebalance import rebalance
 from kvorum.wire.messages import StatusAnswer
 
@@ -47,9 +48,10 @@ def check_disk_space(
 
 
 def disk_use_without(topology: Topology, statuses: Statuses, name: str) -> dict[str, float]:
-    """Return the share of its capacity that each node would use after it has received replicas.
+    """Return the share of its capacity that each disk would use after it has received replicas.
 
-    Nodes that receive nothing, do not respond or do not know their free space are omitted.
+    The keys are the names of the receiving nodes, one for each disk. Nodes that do not respond or
+    do not know their free space are omitted.
     """
     region = next((view for view in views_of(topology) if view.named(name)), None)
     if region is None:
@@ -59,22 +61,28 @@ def disk_use_without(topology: Topology, statuses: Statuses, name: str) -> dict[
     if not replicas or not any(status.records for status in answers.values()):
         return {}
     replica_bytes = sum(map(_stored_bytes, answers.values())) / replicas
-    planned = _planned_replicas(region, name, answers)
-    use = {}
+    planned = _planned_replicas(region, name, answers, plans_by_machine(topology))
+    incoming = {
+        node: max(planned[status.member] - _stored_replicas(status), 0)
+        for node, status in answers.items()
+    }
+    use: dict[str, float] = {}
     for node, status in answers.items():
-        incoming = planned[status.member] - _stored_replicas(status)
+        on_disk = [node, *[other for other in status.disk_shared_with if other in answers]]
         # A node reports 0 both if its disk is full, and if it cannot measure the free space.
         knows_space = status.disk_free_bytes or not (status.writable or status.volatile)
-        if incoming > 0 and knows_space:
-            capacity = max(status.used_bytes + status.disk_free_bytes, 1)
+        if incoming[node] and knows_space and use.keys().isdisjoint(on_disk):
+            files = sum(answers[one].used_bytes for one in on_disk)
+            capacity = max(files + status.disk_free_bytes, 1)
             if status.engine == "rocksdb":
                 capacity = (capacity + 1) // 2  # The other half is reserved for compactions.
-            use[node] = (_stored_bytes(status) + incoming * replica_bytes) / capacity
+            sizes = [_stored_bytes(answers[one]) + incoming[one] * replica_bytes for one in on_disk]
+            use[node] = sum(sizes) / capacity
     return use
 
 
 def _planned_replicas(
-    region: Topology, name: str, answers: dict[str, StatusAnswer]
+    region: Topology, name: str, answers: dict[str, StatusAnswer], by_machine: bool
 ) -> Counter[int]:
     """Return how many replicas each member of a region owns after the leave."""
     members = tuple(
@@ -89,7 +97,7 @@ def _planned_replicas(
     if any(member.state and member.id not in gone for member in members):
         # The leave will wait for the unreachable nodes, so they will take their share.
         gone = [member.id for member in members if member.state]
-    planned = rebalance(members, region.n, present_placement(region), gone)
+    planned = rebalance(members, region.n, present_placement(region), gone, (), by_machine)
     return Counter(owner for placed in planned for owner in placed.owners)
 
 

@@ -198,7 +198,7 @@ def tombstone_growth_text(statuses: Statuses) -> str:
     """
     estimates = [
         (
-            (answer.disk_free_bytes + answer.reusable_bytes)
+            (answer.disk_free_bytes / (len(answer.disk_shared_with) + 1) + answer.reusable_bytes)
             / report.kept_bytes
             * report.behind
             / DAY_US,

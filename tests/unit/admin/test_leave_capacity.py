@@ -7,7 +7,7 @@ from kvorum.admin.leave_capacity import check_disk_space, disk_use_without
 from kvorum.errors import BadRequest, NoNodeReachable
 from kvorum.model.cluster.topology import make_topology
 from tests.support.disk_statuses import GIGABYTE, statuses_with
-from tests.support.members import some_topology
+from tests.support.members import ENTROPY, machine_members, some_topology
 from tests.support.mentions import assert_mentions
 
 FOUR = some_topology(4, partitions=64)
@@ -63,3 +63,19 @@ def test_only_the_disks_of_the_same_region_count() -> None:
     statuses = statuses_with(topology, 60, 40)
     assert disk_use_without(topology, statuses, "d") == pytest.approx(dict.fromkeys("abc", 0.8))
     assert not disk_use_without(topology, statuses, "e")
+
+
+def test_nodes_on_one_disk_share_its_free_space() -> None:
+    topology = make_topology(machine_members(4, 4, 4, 4), 3, 64, ENTROPY)
+    separate = statuses_with(topology, 15, 40)
+    leaving = [name for name in separate if name.startswith("m4")]
+    check_disk_space(topology, separate, "m4", leaving)
+    shared = {
+        name: replace(
+            one, disk_shared_with=[n for n in separate if n[:2] == name[:2] and n != name]
+        )
+        for name, one in separate.items()
+    }
+    with pytest.raises(BadRequest) as refusal:
+        check_disk_space(topology, shared, "m4", leaving)
+    assert_mentions(str(refusal.value), "m1-1 to 80%", "m2-1 to 80%", "m3-1 to 80%")

@@ -42,7 +42,7 @@ def test_only_nodes_with_the_same_host_and_device_are_neighbors(node):
     tell(node, 3, "sdb")
     tell(node, 4)
     assert notices(node) == {}
-    assert node.node.space.sharing.neighbor_names() == ["m1-2"]
+    assert node.node.status(0).disk_shared_with == ["m1-2"]
 
 
 def test_restarted_neighbor_gets_a_reply_and_changes_are_announced(node, monkeypatch):

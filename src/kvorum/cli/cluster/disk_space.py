@@ -40,6 +40,8 @@ def _space_text(answer: StatusAnswer) -> str:
         text += f", {size_text(answer.disk_free_bytes + answer.reusable_bytes)} available"
         if answer.disk_reserve_bytes:
             text += f" ({size_text(answer.disk_reserve_bytes)} reserved)"
+        if answer.disk_shared_with:
+            text += f", shared by {len(answer.disk_shared_with) + 1} nodes"
     return (
         f"{text}; data {data}, changes {size_text(answer.change_bytes)}, "
         f"hints {size_text(answer.hint_bytes)}"

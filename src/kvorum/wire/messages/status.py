@@ -299,3 +299,4 @@ class StatusAnswer(Message, tag=30):
     non_voting: bytes = b""
     # What the node cannot do in the partitions that it owns. Older nodes omit the field.
     restrictions: list[Restriction] | None = None
+    disk_shared_with: list[str] = []  # The other nodes on this node's file system.
