@@ -87,6 +87,8 @@ from typing import TYPE_CHECKING, Final
 from kvorum.client.results import Found, Sibling, Stored
 from kvorum.errors import KvorumError, OutcomeUnknown, Overloaded, Throttled, TooManySiblings
 from kvorum.model.cluster.ring import Ring
+from kvorum.model.keyspace import SPACE_RECORDS
+from kvorum.model.merkle import leaf_of, leaf_start
 from kvorum.model.records.causal_context import context_clock, context_dots
 from kvorum.model.records.merge import dot_set_of, values_by_dot
 from kvorum.model.records.reapable import reapable_at
@@ -415,11 +417,14 @@ class InvariantChecker:
     def _is_catching_up(self, copy: AcknowledgedCopy, found: Found) -> Exemption | None:
         """Excuse an owner that is catching up, if the get says that it is incomplete.
 
-        A new owner may still store its copy as a hint. A damaged node may have lost its copy.
+        A new owner may still store its copy as a hint. A node sets its copy aside if a fault has
+        struck the copy's Merkle leaf, or the node's own state.
         """
         admitted = found.may_miss_acknowledged or found.fallback_read
-        is_new_owner = copy.machine.took_over(copy.version.write.key, copy.taken_at)
-        is_damaged = copy.machine.repair.report.is_in_place
+        machine, leaf = copy.machine, leaf_of(copy.version.write.key)
+        is_new_owner = machine.took_over(copy.version.write.key, copy.taken_at)
+        ranges = (b"", SPACE_RECORDS), (leaf_start(leaf), leaf_start(leaf + 1))
+        is_damaged = any(machine.has_damaged(lo, hi) for lo, hi in ranges)
         return Exemption.STALE_READ.when(admitted and (is_new_owner or is_damaged))
 
     def check_omitted_keys(
