@@ -18,7 +18,15 @@ from kvorum.model.cluster.regions import entries_of, primary_region_of, region_n
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.dynamodb_names import public_names
 from kvorum.model.tables import TableSettings
-from kvorum.protocol.health.conditions import LEAD, MAJORITY, REPORTED, SYNC, VOTE, WRITE
+from kvorum.protocol.health.conditions import (
+    FIRST_VOTE,
+    LEAD,
+    MAJORITY,
+    REPORTED,
+    SYNC,
+    VOTE,
+    WRITE,
+)
 from kvorum.wire.messages import StatusAnswer
 
 
@@ -156,5 +164,5 @@ class _Voters:
         """Return whether some owner can get the votes of a majority, or those of all owners."""
         return bool(self.able(LEAD, partition, owners)) and (
             2 * len(self.able(MAJORITY, partition, owners)) > len(owners)
-            or len(self.able(VOTE | SYNC, partition, owners)) == len(owners)
+            or len(self.able(VOTE | FIRST_VOTE | SYNC, partition, owners)) == len(owners)
         )
