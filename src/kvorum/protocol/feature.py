@@ -97,6 +97,9 @@ class Feature:
     def on_data_lost(self, partitions: list[int] | None) -> None:
         """Called when replicas may have lost acknowledged writes. None means all partitions."""
 
+    def on_damaged_start(self) -> None:
+        """Called before a node runs on damaged files, to discard state that cannot be read."""
+
     def on_wrong_records(self, partition: int, leaf: WrongLeaf) -> None:
         """Called at the start if earlier processes may have misread the records of a leaf."""
 

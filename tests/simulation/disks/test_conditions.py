@@ -223,6 +223,9 @@ def copy_directory(lab):
 
 
 def make_log_unreadable(lab):
+    """A node that may refill itself would restart, and discard the log."""
+    plan = lab.b.world.plan
+    plan.config = replace(plan.config, refills_per_day_max=0)
     row = lab.last_entry()
     lab.restart(lambda: lab.b.engine.unreadable.append((row, row + b"\0")))
 

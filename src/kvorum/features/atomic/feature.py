@@ -193,6 +193,12 @@ class AtomicTables(Feature):
         self.groups.on_data_lost(partitions)
 
     @override
+    def on_damaged_start(self) -> None:
+        for log in map(self.groups.open, self.groups.partitions):
+            if not (log.is_readable or self._core.store.buffer.engine.away):
+                log.discard_unreadable(self._core.clocks.latest_wall)
+
+    @override
     def on_wrong_records(self, partition: int, leaf: WrongLeaf) -> None:
         self.groups.on_wrong_records(partition, leaf)
 

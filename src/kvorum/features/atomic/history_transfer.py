@@ -34,7 +34,7 @@ from kvorum.protocol.background_scheduler import (
 )
 from kvorum.protocol.core import Core
 from kvorum.protocol.peer_queries import NoResponse
-from kvorum.storage.engine import EngineFailed
+from kvorum.storage.engine import EngineDamaged, EngineFailed
 from kvorum.thresholds import RETENTION_US
 from kvorum.wire.messages.log_history import HistoryExtent, HistoryQuery, HistoryResponse
 
@@ -213,6 +213,8 @@ class HistoryTransfers(Task):
             if not page.read():
                 # An owner will catch up with its leader, but a former owner never will.
                 return later if groups.primary_region.owns(log.partition) else nothing
+        except EngineDamaged:
+            return nothing  # The receiver must not wait, because this node's refill waits for it.
         except EngineFailed:
             return later  # The store reports the failure.
         self._core.background.charge(RUN_SENT * page.read_count + (page.read_bytes >> BYTES_SHIFT))

@@ -12,8 +12,8 @@ records of a Merkle leaf that add up to the leaf's hash are therefore right. In 
   they were applied.
 - Rows that the engine cannot read are masked, so that the rest of the store can be scanned.
 
-A replica that may have lost a vote or an acknowledged Raft entry does not vote until it has caught
-up, as after a rollback of its disk.
+A replica that may have lost a vote or an acknowledged Raft entry, or cannot read its log, does not
+vote until it has caught up, as after a rollback of its disk.
 
 The check blocks the event loop, because the node must not send anything before it has finished.
 """
@@ -43,6 +43,8 @@ def check_store(core: Core) -> None:
     if is_only_owner(core.ring.topology, core.me):
         return  # No other replica could replace what the check would take away.
     _distrust_lost_state(core)
+    for feature in core.features:
+        feature.on_damaged_start()
     buffer = core.store.buffer
     notes_reads, buffer.notes_reads = buffer.notes_reads, False
     for first in range(0, LEAVES, BLOCK_LEAVES):

@@ -744,6 +744,16 @@ class RaftLog:
         self.save()
         self.put_ids_since, self.put_ids_after = self._clock(), index
 
+    def discard_unreadable(self, wall: int) -> None:
+        """Discard a log that damage has made unreadable, so that a leader can send it again.
+
+        A refill would do that too, but may have to wait for an owner that needs this replica.
+        """
+        self.become_non_voting()
+        self._store.buffer.mask_unreadable(self._key(0), end_of_spared(self.partition))
+        self.restart_after(self.compacted_index, self.compacted_term, wall)
+        self.is_readable = True
+
     @property
     def is_new(self) -> bool:
         """Whether this replica has never applied an entry."""
