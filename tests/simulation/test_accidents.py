@@ -11,7 +11,7 @@ from kvorum.protocol.health.handover import Handover
 from kvorum.protocol.health.survey import RefillSurvey, Verdict
 from kvorum.simulator.runtime.damage_repair import SimulatedRepair
 from kvorum.simulator.simulation import checker_of
-from tests.support.accidents.plans import ALL, Accident, AccidentPlan, draw_accidents
+from tests.support.accidents.plans import ALL, Accident, AccidentPlan, draw_pair
 from tests.support.accidents.run import Run
 
 pytestmark = pytest.mark.long
@@ -36,7 +36,7 @@ pytestmark = pytest.mark.long
     ],
 )
 def test_seed_passes(seed):
-    assert Run(draw_accidents(seed)).run() == []
+    assert Run(draw_pair(seed)).run() == []
 
 
 def refills_without_a_handover(patch):

@@ -1,6 +1,6 @@
 """The file in which a data directory records its damage, and how far the repair has come.
 
-``protocol/health/survey.py`` describes the repair. The file stays in place when the other files
+``protocol/health/repair.py`` describes the repair. The file stays in place when the other files
 are set aside, so that a crash at any step resumes the repair, and so that attempts can be counted.
 """
 

@@ -27,7 +27,7 @@ this check, or that the engine cannot read, is quarantined: ``get`` returns ``b"
 means "damaged" rather than "not found"), scans skip it, and the next put of its key replaces it.
 
 **Damage** that is not confined to the value of one row is also passed to ``report_damage``, and
-the node then refills itself (``protocol/health/survey.py``).
+the node then refills itself (``protocol/health/repair.py``).
 """
 
 from bisect import bisect_left

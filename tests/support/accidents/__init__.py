@@ -9,6 +9,11 @@ by what a client has seen:
 - ``worse``: A key that could be read just after the accidents can be read after the reactions too.
 - ``status``: A table that status calls available serves all keys that no accident has touched.
 - ``unhealed``: Once the accidents have ended, every damaged node refills itself.
+- ``early deletion``: A node deletes its old files only when it has their records again, or has no
+  room for both. It never deletes archived files.
+
+Some seeds stress the repair of damaged files instead: they damage up to three disks, crash the
+process between file operations, and stall refills for longer than every timeout.
 
 ``python -m tests.support.accidents --seeds 1000`` runs fresh seeds, and ``--seed N`` traces one.
 """

@@ -12,6 +12,7 @@ from kvorum.errors import KvorumError, NoNodeReachable
 from kvorum.model.key_hashing import engine_key
 from kvorum.model.keyspace import SPACE_ASIDE
 from kvorum.simulator.runtime.damage_repair import RESTART_US
+from kvorum.storage.damage_report import RepairStage
 from kvorum.testing import Cluster
 from kvorum.testing.clients import SimulatedClient
 from tests.support.accidents.faults import Faults
@@ -25,6 +26,7 @@ TABLES = {
 }
 FIRST_KEYS = 16
 REACTION_SECONDS = 14  # The slowest reaction is the replacement of files that cannot be opened.
+STALL_SECONDS = 30  # Longer than every timeout of the repair.
 HEALING_SECONDS = 60
 
 
@@ -38,7 +40,10 @@ class Run:
         self.world = self.cluster._world
         if any(accident.kind == "replacement" for accident in plan.accidents):
             self.world.plan.config = NodeConfig(replace_after_s=2)
-        self.faults = Faults(self.cluster, self.random)
+        self.faults = Faults(self.cluster, self.random, plan)
+        # An operator must replace a disk that cannot be opened, if other disks are damaged too.
+        is_unusable = any(accident.kind == "unusable files" for accident in plan.accidents)
+        self.world.plan.inside = not (is_unusable and len(plan.accidents) > 1)
         self.expected = {name: {} for name in TABLES}  # The value of each key, or None if deleted.
         self._key_count = 0
 
@@ -52,6 +57,7 @@ class Run:
                 self._have_accidents()
                 self._check_reactions()
                 self._check_healing()
+                self._check_deletions()
                 self.failures += self.world.failures
                 self.world.failures.clear()
         finally:
@@ -162,7 +168,7 @@ class Run:
         # Only the reaction to a hung disk comes late enough to compare with the time before it.
         is_compared = bool(self.faults.hung) and not self.faults.touched and not self._is_moving
         before = self._unreadable("atomic") if is_compared else None
-        self.cluster.sleep(REACTION_SECONDS)
+        self.cluster.sleep(STALL_SECONDS if self.plan.stalls_refills else REACTION_SECONDS)
         for name in TABLES:
             is_claimed = name in self._available_in_status()
             errors = self._unreadable(name)
@@ -193,6 +199,15 @@ class Run:
             for key, value in self._read(name, **options).items():
                 self._check_value(name, key, value)
 
+    def _check_deletions(self):
+        for member, files in self.faults.files.items():
+            machine = self.world.all_machines[member]
+            if files.has_deleted_archive:
+                self.fail(f"early deletion: {machine.name} has deleted archived files")
+            for key in sorted(files.deleted_early - self.faults.touched.keys()):
+                if machine.stored(key) and not machine.took_over(key, files.set_aside_at):
+                    self.fail(f"early deletion: {machine.name} received {key.hex()} only later")
+
     def _unhealed(self):
         problems = ["partitions are moving"] if self._is_moving else []
         for machine in self.world.machines.values():
@@ -201,11 +216,17 @@ class Run:
                 problems.append(f"{machine.name} is down")
             elif node.catch_up.count or node.hints.count:
                 problems.append(f"{machine.name} is catching up")
-            elif machine.repair.report.is_in_place and not node.stale_copies.count:
+            elif machine.repair.report.stage is not RepairStage.DONE and not self._needs_review:
                 problems.append(f"{machine.name} has not refilled itself")
         return problems
 
     # The judgments.
+
+    @property
+    def _needs_review(self):
+        """Whether a refill waits for an operator. Those of other nodes wait for that one."""
+        damaged = [one for one in self.world.running if one.machine.repair.report.is_in_place]
+        return any(one.node.stale_copies.count for one in damaged)
 
     @property
     def _is_moving(self):
@@ -223,9 +244,11 @@ class Run:
 
     def _has_enough_replicas(self, name, key):
         faults, ring = self.faults, self.world.ring
-        entry = ring.entries[ring.partition_of_engine_key(self._row_key(name, key))]
+        partition = ring.partition_of_engine_key(self._row_key(name, key))
+        entry = ring.entries[partition]
         bad = faults.down | faults.hung | faults.full | self._touched_replicas(name, key)
-        bad |= faults.forgetful if name == "atomic" else faults.lost_logs
+        non_voting = faults.forgetful | faults.stalled | faults.unreadable_logs[partition]
+        bad |= non_voting if name == "atomic" else faults.lost_logs
         return all(
             len(set(owners) - bad) >= (1 if name == "one" else min(2, len(owners)))
             for owners in filter(None, (entry.owners, entry.others))

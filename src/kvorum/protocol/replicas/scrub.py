@@ -9,7 +9,7 @@ all other rows, such as hints and Raft entries. The position of the scrub is sto
 continues after a restart or a crash.
 
 **A leaf that differs from its records is evidence against the records**, so the store is reported
-as damaged. Only a node that cannot refill itself (``health/survey.py``) continues. It corrects
+as damaged. Only a node that cannot refill itself (``health/repair.py``) continues. It corrects
 the leaf and catches up again, because the leaf may have hidden a difference from the other owners.
 
 After a crash, the scrub makes one **verification pass** over all records without pausing. The pass

@@ -8,7 +8,7 @@ response, before the reads behind it are confirmed** (``open_checks.py``).
 
 A difference does not show which side is wrong, and can be harmless, because anti-entropy can
 deliver a record ahead of the log. Both nodes then scrub the affected Merkle leaves. A damaged node
-stops (``protocol/health/survey.py``), and an intact leader continues without the confirmation.
+stops (``protocol/health/repair.py``), and an intact leader continues without the confirmation.
 When the damaged node starts again, it discards the entries that it may have computed from the wrong
 records (``RaftGroups.on_wrong_records``).
 
