@@ -171,7 +171,9 @@ class RefillSurvey:
             # Of two damaged nodes, only one may rely on the other's replica.
             current -= {member for member in damaged if member < self._me}
         if should_replace and not self._has_sources({one: responses[one] for one in current}):
-            should_replace, self.needs_operator = False, owners <= current
+            # The incomplete owners wait for this node. One with a failed store may yet recover.
+            is_final = owners <= current and all(one.complete != b"" for one in given.values())
+            should_replace, self.needs_operator = False, is_final
         self._waited_rounds = self._waited_rounds + 1 if should_replace else 0
         return Verdict.REPLACE if self._waited_rounds > ROUNDS_BEFORE_REPLACING else Verdict.WAIT
 
@@ -179,10 +181,7 @@ class RefillSurvey:
         """Return whether each partition of this node has a complete replica on these members."""
         size = self.topology.ring_size  # The entries are listed region by region.
         return all(
-            any(
-                _has_replica(responses[one], number % size)
-                for one in {*entry.owners} & {*responses}
-            )
-            for number, entry in enumerate(self.topology.partitions)
+            any(_has_replica(responses[one], at % size) for one in entry.owners if one in responses)
+            for at, entry in enumerate(self.topology.partitions)
             if stores_records(entry, self._me)
         )
