@@ -1,4 +1,4 @@
-"""A secure cluster of 0.2.0 is upgraded node by node, and can then revoke its cluster file."""
+"""A secure cluster can run on a cluster file of 0.2.0, and can then revoke that file."""
 
 import subprocess
 import sys
@@ -35,7 +35,7 @@ def test_upgraded_cluster_drops_a_node_that_misses_a_rotation(
     def prepare(cluster: RunningCluster) -> None:
         for name, node in cluster.processes.items():
             replace_file(own := tmp_path / f"{name}.pem", file.read_bytes())
-            node._command = [*as_old, *(w.replace(str(file), str(own)) for w in node._command)]
+            node._command = [word.replace(str(file), str(own)) for word in node._command]
             if is_external:
                 write_certificate(certificate := tmp_path / f"{name}.crt", company)
                 node._command += [f"--certificate={certificate}", f"--key={certificate}"]
@@ -57,11 +57,7 @@ def test_upgraded_cluster_drops_a_node_that_misses_a_rotation(
         wait_for("reload", lambda: all(status(name).cluster_file_id == wanted for name in "ab"))
 
     with running_cluster(3, "lmdb", partitions=16, secure=str(file), prepare=prepare) as cluster:
-        for name, node in cluster.processes.items():
-            assert not status(name).cluster_file_id
-            assert node.stop() == 0
-            del node._command[: len(as_old)]
-            cluster.start_again(name)
+        for name in "abc":
             with cluster.connect() as client:
                 client.table("default").put(name, b"kept", w=3)
 

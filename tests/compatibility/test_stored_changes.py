@@ -4,11 +4,10 @@ import shutil
 
 import pytest
 
-from tests.compatibility.release_order import NAMES, RELEASES
+from tests.compatibility.release_order import PREVIOUS
 from tests.support.processes.cluster import running_cluster
 from tests.support.waiting import wait_until
 
-LAST_WITHOUT_COPIES = RELEASES[NAMES.index("0.2.0")]
 KEYS = [b"k%02d" % number for number in range(20)]
 VALUE_BYTES = 900_000  # Together, the values make the nodes compact their log at once.
 
@@ -21,7 +20,7 @@ def test_upgraded_nodes_copy_missing_changes_which_the_release_can_read(source_o
             shutil.rmtree(cluster.data_dir(name))
         with pytest.MonkeyPatch.context() as environment:
             if release:
-                environment.setenv("PYTHONPATH", str(source_of(LAST_WITHOUT_COPIES)))
+                environment.setenv("PYTHONPATH", str(source_of(PREVIOUS)))
             cluster.start_again(name)
         cluster.wait_until_ready(whole=True)
         wait_until(lambda: not status(name).logs_behind, f"{name} does not catch up")
@@ -43,7 +42,6 @@ def test_upgraded_nodes_copy_missing_changes_which_the_release_can_read(source_o
         for name in "abc":
             wait_for_changes(name)
         restart("a", release=True, wipe=True)
-        assert status("a").change_bytes == 0
         for name in "abc":
             restart(name)
         wait_for_changes("a")

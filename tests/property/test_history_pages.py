@@ -22,7 +22,7 @@ from kvorum.thresholds import HISTORY_PAGE_ENTRIES
 
 TABLES = [b"table-%02d" % number for number in range(3)]
 START = 100
-UNREAD = UnreadChanges(TableRegistry(), None)
+UNREAD = UnreadChanges(TableRegistry())
 
 
 def entry_of(table, index):

@@ -31,7 +31,7 @@ RELEASE_COMMITS = (
     "1149973",
 )
 # The releases whose nodes can run in one cluster with current nodes.
-SUPPORTED_COMMITS = RELEASE_COMMITS[RELEASE_COMMITS.index("2fed12b") :]
+SUPPORTED_COMMITS = RELEASE_COMMITS[RELEASE_COMMITS.index("278733f") :]
 
 # Code that must behave identically in every process, regardless of PYTHONHASHSEED.
 DETERMINISTIC = (

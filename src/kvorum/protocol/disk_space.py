@@ -40,7 +40,6 @@ class DiskSpace:
         self._env = env
         self._ring = ring
         self._me = me
-        self._peer_features = peer_features
         self._notice_us = NOTICE_INTERVALS * config.probe_interval_ms * 1000
         self.meter = SpaceMeter(store.buffer, env.free_disk_space, config.disk_reserve_bytes)
         self.sharing = DiskSharing(env, ring, me, self.meter, peer_features)
@@ -95,9 +94,7 @@ class DiskSpace:
     def _notify_peers(self) -> None:
         notice = SpaceNotice(self.meter.level.value, self._notice_us)
         for link in self._env.permanent_links:
-            # Compatibility with 2fed12b: its nodes learn of a full disk only from refusals.
-            if self._peer_features.handles(link.peer, SpaceNotice):
-                self._env.send(link.peer, notice)
+            self._env.send(link.peer, notice)
 
     # Decisions.
 

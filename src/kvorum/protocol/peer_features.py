@@ -43,9 +43,3 @@ class PeerFeatures:
     def lacks_option(self, member: int, name: str) -> bool:
         """Return whether a member is known not to enforce an extra table option."""
         return member in self._welcomes and name not in self._welcomes[member].table_options
-
-    # Compatibility with 2fed12b: its followers do not compare the reads of a Raft leader.
-    def compares_checks(self, member: int) -> bool:
-        """Return False if a member is known not to understand the checks in AppendEntries."""
-        welcome = self._welcomes.get(member)
-        return welcome is None or welcome.compares_checks

@@ -416,16 +416,12 @@ def test_damaged_node_serves_all_tables_while_another_node_is_down(lab):
     assert lab.refilled() == ["a"]
 
 
-def test_damaged_node_does_not_hold_up_the_upgrade_of_nodes_that_cannot_vouch(lab):
+def test_unrepaired_damage_makes_a_restart_unsafe(lab):
     statuses = lab.client.statuses()
     statuses["a"].damage = [DamageStatus("a", "found", "a lost row", 1)]
     assert any(
         "a lost row" in one for one in check_restart(lab.client.topology, statuses, []).reasons
     )
-    statuses["b"].software = "kvorum 0.2.0 (compiled)"
-    check = check_restart(lab.client.topology, statuses, [])
-    assert not any("a lost row" in reason for reason in check.reasons)
-    assert any("a lost row" in note for note in check.notes)
 
 
 def test_node_that_lacks_a_record_passes_its_entries_to_an_intact_successor(lab):

@@ -230,12 +230,12 @@ def rotate(
 
 def require_proof(
     file: ClusterFile = CLUSTER_FILE,
-    off: Annotated[bool, "--off", "Accept nodes of kvorum 0.2.0 again, for a rollback."] = False,
+    off: Annotated[bool, "--off", "Make the proof optional again."] = False,
 ) -> None:
     """With an external CA, accept only nodes that prove that they have the cluster file.
 
     Otherwise, any certificate from that CA with a node's name is enough. New files already require
-    the proof. Run this for an older file once no node runs kvorum 0.2.0, which cannot send a proof.
+    the proof. Run this for a file that kvorum 0.2.0 has created.
     """
     with _explain_missing_package():
         from kvorum.server.tls.certificates import encode_foreign_file, read_foreign_file

@@ -45,14 +45,7 @@ def list_consumers(
     because there are very many, or because the table is being written to.
     """
     with connect_to(nodes) as client:
-        try:
-            tables = client.tables()
-        except NotAllowed as error:
-            # Compatibility with 2fed12b: its nodes list tables only for monitors.
-            if table is None:
-                raise
-            out.note(f"{NOT_LISTED}, because {error}")
-            tables = []
+        tables = client.tables()
         if logged_tables(tables) and all(other.name != LEASES for other in tables):
             try:
                 with suppress(UnknownTable):  # No such trigger has ever run.

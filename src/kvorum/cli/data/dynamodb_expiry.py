@@ -3,7 +3,6 @@
 from kvorum.cli.data.dynamodb_tables import run_operation
 from kvorum.client.dynamodb import ItemTable
 from kvorum.client.sync_client import Client
-from kvorum.durations import DESCRIPTION_CACHE
 from kvorum.dynamodb.leader_functions import decode_item
 from kvorum.dynamodb.store.index_maintenance import expiry_of
 
@@ -19,7 +18,5 @@ def is_past_ttl(item: bytes, attribute: str, wall: int) -> bool:
 
 
 def disable_ttl(client: Client, table: ItemTable) -> None:
-    """Disable a table's time to live, and wait until no node applies it to new writes."""
+    """Disable a table's time to live, so that no node applies it to new writes."""
     run_operation(client, "DisableTimeToLive", {"TableName": table.name}, writes=True)
-    # Compatibility with 2fed12b: its nodes use a cached description until it expires.
-    client.runtime.sleep(DESCRIPTION_CACHE.us)

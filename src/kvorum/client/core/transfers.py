@@ -12,7 +12,6 @@ from kvorum.client.core.repeat_budget import RepeatBudget
 from kvorum.client.core.upload_meter import SMALL_BYTES
 from kvorum.client.ops.requests import Request
 from kvorum.durations import TRANSFER_PAUSE
-from kvorum.wire.messages.retries import Progress
 from kvorum.wire.progress import PAUSE_MIN_US, pause_allowed_us
 
 # After this many responses that are all small, the client expects the next one to be small too.
@@ -84,10 +83,7 @@ class Transfers:
         until = 0 if is_overtaken else _advancing_until(request, connection)
         wait_us = 0
         if connection.upload.is_pending(request.upload_end):
-            wait_us = connection.upload.allowed_us(request.upload_bytes)
-            # Compatibility with 2fed12b: its nodes report no progress, so only the estimate counts.
-            if wait_us > FIRST_REPORT_US and connection.handles(Progress):
-                wait_us = FIRST_REPORT_US
+            wait_us = min(connection.upload.allowed_us(request.upload_bytes), FIRST_REPORT_US)
         if request.waits_for_link and self._piece_at > request.sent_at:
             # A bulk call has begun to receive a large response, whose rate is not known yet.
             wait_us = max(wait_us, PAUSE_MIN_US)

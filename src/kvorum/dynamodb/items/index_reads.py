@@ -70,7 +70,6 @@ class IndexReader:
         """Add the items of the next entries to the page, until it is full."""
         call, page, rows = self._call, self._page, read.rows
         self._reached = read.start if self._reverse else read.end
-        # Compatibility with 2fed12b: its leaders do not report the end of the log.
         if self._partition_key and read.log_end:
             self._log_ends.append(read.log_end)
         stale: Rows = []

@@ -364,7 +364,7 @@ class Catalog:
         ):
             if self._node.env.now - cached.read_at < DESCRIPTION_CACHE.us:
                 return cached
-            if not cached.is_confirmed and not self._last.has_older_members:
+            if not cached.is_confirmed:
                 cached.read_at = self._node.env.now
                 call.run_in_background(partial(self._confirm, name))
                 return cached
@@ -424,7 +424,7 @@ class Catalog:
             )
         by_name = self._node.registry.by_name
         settings = by_name(CATALOG)
-        if settings is None or self._last.has_older_members:
+        if settings is None:
             raise outage
         found: tuple[int, bytes] = yield from call.wait_for(
             partial(self._last.find, self._engine_key(settings.id, name))

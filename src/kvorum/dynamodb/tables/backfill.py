@@ -21,7 +21,7 @@ from typing import Final
 
 import msgspec
 
-from kvorum.durations import CLAIM_ABANDONED_AFTER, DESCRIPTION_CACHE
+from kvorum.durations import CLAIM_ABANDONED_AFTER
 from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.errors import CONFLICT, THROTTLED, Failure
 from kvorum.dynamodb.leader_functions import TOUCH_ITEM, decode_item, tokens_of
@@ -34,7 +34,6 @@ from kvorum.dynamodb.store.pending_write import ItemWrite
 from kvorum.dynamodb.store.table_scan import ring_segment_start, walk_ring
 from kvorum.dynamodb.store.writes import write_all
 from kvorum.dynamodb.tables.index_repair import Claim, remove_orphans, restore_claims
-from kvorum.features.atomic.feature import AtomicTables
 from kvorum.model.dynamodb_locks import Lock, lock_of, unlocked
 from kvorum.model.users import AccessLevel
 from kvorum.thresholds import BACKFILL_ITEMS
@@ -121,9 +120,7 @@ def _assist(call: ApiCall, record: TableRecord, duration: int) -> Steps[TableRec
 
 def is_due(call: ApiCall, record: TableRecord) -> bool:
     """Return whether the table has background work on its indexes or items that can run now."""
-    if record.needs_backfill:
-        return not _awaits_older_nodes(call, record)
-    return 0 < record.cleanup_at <= call.env.wall / 1_000_000
+    return record.needs_backfill or 0 < record.cleanup_at <= call.env.wall / 1_000_000
 
 
 def progress_of(record: TableRecord) -> object:
@@ -178,21 +175,6 @@ def _with_progress_of(advanced: TableRecord, stored: TableRecord) -> TableRecord
         cleanup_index=advanced.cleanup_index,
         cleanup_position=advanced.cleanup_position,
     )
-
-
-# Compatibility with 2fed12b: fences do not stop its nodes, so their caches must have expired.
-def _awaits_older_nodes(call: ApiCall, record: TableRecord) -> bool:
-    """Return whether a node of an earlier release may not know the table's latest change yet."""
-    if not call.node.feature(AtomicTables).last_descriptions.has_older_members:
-        return False
-    changes = [index.created for index in record.indexes if index.filled_to is not None]
-    if record.expiry_filled_to is not None:
-        changes.append(record.expiry_set)
-    delay = DESCRIPTION_CACHE.us + call.node.config.request_timeout_ms * 1000
-    # If the timestamp of the table's last change is far in the future, it comes from a wrong clock.
-    # Do not wait for that time to pass.
-    earliest, latest = call.env.wall - delay, call.env.wall + CLAIM_ABANDONED_AFTER.us
-    return any(earliest < at * 1_000_000 < latest for at in changes)
 
 
 def _filled_to(record: TableRecord, position: str | None) -> TableRecord:

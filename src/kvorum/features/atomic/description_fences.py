@@ -19,8 +19,7 @@ A write with the version 0 is not checked. The fences of partitions have format 
 - Sort key: The id (8 bytes) of the native table that stores the items.
 - Value: The version, as a decimal number.
 
-They remain until the table is deleted. Release 0.2.0 replicates them without enforcing them, and a
-restore skips them.
+They remain until the table is deleted. A restore skips them.
 """
 
 from typing import Final

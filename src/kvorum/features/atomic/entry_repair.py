@@ -64,7 +64,6 @@ class EntryRepair:
         core, exhausted = self._core, self._exhausted.get(key, [])
         owners = self._groups.primary_region.owners(log.partition)
         sources = [owner for owner in owners if owner != core.me and owner not in exhausted]
-        # Compatibility with 2fed12b: its nodes cannot send their entries.
         sources = [owner for owner in sources if not core.peer_features.lacks(owner, HistoryQuery)]
         if not sources:
             log.lost_entries[key] = None

@@ -50,7 +50,6 @@ class HistoryHandovers:
         if not self._groups.primary_region.is_here or self._groups.find(partition) is None:
             return True
         handover = self._handovers.setdefault(partition, _Handover(core.ring.owners(partition)))
-        # Compatibility with 2fed12b: its nodes never copy a history.
         awaited = [owner for owner in handover.awaited if not features.lacks(owner, HistoryOffer)]
         if awaited and not handover.is_asking:
             handover.is_asking = True

@@ -76,7 +76,7 @@ class HistoryTransfers(Task):
             return True
         # The old primary region deletes its logs without a handover, so it must be waited for.
         return self._groups.primary_region.is_here and not any(
-            self._core.env.reaches(member) and not self._is_old_release(member)
+            self._core.env.reaches(member) and not self._lacks_feature(member)
             for member in self.missing_sources(log)
         )
 
@@ -93,9 +93,7 @@ class HistoryTransfers(Task):
             if member != self._core.me and member not in exhausted
         ]
 
-    # Compatibility with 2fed12b: its nodes cannot send their histories. Nothing waits for them, but
-    # they are asked once they have been upgraded.
-    def _is_old_release(self, member: int) -> bool:
+    def _lacks_feature(self, member: int) -> bool:
         return self._core.peer_features.lacks(member, HistoryQuery)
 
     def _transfer_of(self, log: RaftLog) -> _Transfer:
@@ -195,7 +193,7 @@ class HistoryTransfers(Task):
         if not missing or any(transfer.exhausted.values()) or has_expired:
             log.complete_history()
         else:
-            log.awaits_history = not all(map(self._is_old_release, missing))
+            log.awaits_history = not all(map(self._lacks_feature, missing))
 
     # Serving.
 

@@ -28,16 +28,6 @@ class LastDescriptions:
         self._core = core
         self._seen: dict[bytes, Versioned] = {}
 
-    # Compatibility with 2fed12b: its nodes neither send nor check the versions of descriptions.
-    @property
-    def has_older_members(self) -> bool:
-        """Whether a member is known to rely on descriptions being cached for only a second."""
-        peers = self._core.peer_features
-        return any(
-            member in peers.volatile and not peers.handles(member, DescriptionQuery)
-            for member in self._core.peer_ids
-        )
-
     def remember(self, key: bytes, version: int, description: bytes | None) -> None:
         if description:
             self._seen[key] = version, description

@@ -121,8 +121,6 @@ class Surveys:
         total.in_first_scan |= response.in_first_scan
         if response.idle_for >= 0 and not 0 <= total.idle_for < response.idle_for:
             total.idle_for = response.idle_for
-        if response.expires_in >= 0 and not 0 <= total.expires_in < response.expires_in:
-            total.expires_in = response.expires_in
         with survey.request:
             if response.refused:
                 refused = set(response.refused)

@@ -72,9 +72,6 @@ class WaitingSurvey:
             self._survey_timer.start_within(SEARCH_INTERVAL_US)
         elif total.refused or total.is_full or total.backlog:
             self._survey_timer.start_within(RETRY_PAUSE_US)
-        elif 0 <= total.expires_in < self._until - now:
-            # Compatibility with 2fed12b: an expiry is not table activity on its nodes.
-            self._survey_timer.start_within(max(total.expires_in, WAKE_INTERVAL_US))
 
     def _on_write(self, table_id: bytes) -> None:
         self._is_outdated = True

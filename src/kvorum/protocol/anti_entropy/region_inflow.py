@@ -27,8 +27,7 @@ class InflowNotices:
             return
         self._next_notice_at = shared.env.now + INFLOW_NOTICE_INTERVAL.us
         for peer in peers:
-            # Compatibility with 2fed12b: its nodes do not know this message.
-            if not shared.ring.is_remote(peer) and shared.peer_features.handles(peer, RegionInflow):
+            if not shared.ring.is_remote(peer):
                 shared.env.send(peer, RegionInflow())
 
     def on_notice(self, member: int) -> None:

@@ -48,8 +48,7 @@ class Checkpoint(msgspec.Struct, array_like=True):
     awaited: bytes = b""
     # Compatibility with data of 2fed12b: its checkpoints have this field, which is now ignored.
     noted: list[bytes] = msgspec.field(default_factory=list)
-    # Compatibility with 2fed12b: it has no due index. After a rollback, it looks for tombstones and
-    # expiring values only in these partitions, each from the given wall time.
+    # Compatibility with data of 2fed12b: its checkpoints have this field, which is now ignored.
     due: list[tuple[int, int]] = msgspec.field(default_factory=list)
     # Compatibility with data of 0199deb: its checkpoints have this field, which is now ignored.
     sizes: list[tuple[bytes, int, int]] | None = None

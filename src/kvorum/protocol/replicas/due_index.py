@@ -27,8 +27,7 @@ These are the queues, by number:
   stored value.
 
 The key ``00 "due"`` holds the format (u8) and the nonce of the last start in which the index was
-complete. Unless that is the previous start, the node rebuilds the rows from its records. Release
-0.2.0 ignores the rows and this key, so a node rebuilds them after that release has run.
+complete. Unless that is the previous start, the node rebuilds the rows from its records.
 """
 
 from itertools import product

@@ -108,7 +108,7 @@ class DuplicateSearch:
     def _may_have_added(self, member: int, result: PutIdResponse | NoResponse, age_us: int) -> bool:
         if isinstance(result, NoResponse):
             return not self._was_down(member, age_us)
-        return result.certain_us is not None and result.certain_us <= max(age_us, 0)
+        return result.certain_us <= max(age_us, 0)
 
     def search(
         self,

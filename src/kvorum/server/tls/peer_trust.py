@@ -21,7 +21,7 @@ WRONG_PROOF: Final = (
 )
 NO_PROOF: Final = (
     "the peer did not prove that it has cluster.pem, which kvorum 0.2.0 and earlier cannot do; "
-    "upgrade it, or see `kvorum secure require-proof --help`"
+    "see docs/operate/upgrade.md"
 )
 
 
@@ -50,7 +50,7 @@ class PeerTrust:
     def refusal(self, certificate: bytes, proofs: list[bytes] | None) -> str:
         """Return why a peer is refused, or "". ``proofs`` is None if the peer cannot send any."""
         if proofs is None:
-            # Compatibility with 2fed12b: its nodes send no proof.
+            # Compatibility with data of 2fed12b: its cluster files do not require a proof.
             return NO_PROOF if self.requires_proof else ""
         expected = self._proofs_for(certificate)
         is_proven = any(hmac.compare_digest(own, proof) for own in expected for proof in proofs)

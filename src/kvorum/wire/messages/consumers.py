@@ -119,8 +119,7 @@ class LocalCandidates(Message, tag=197):
     is_full: bool = False  # A scan is paused until some of its results have been delivered.
     in_first_scan: bool = False  # As in ``CandidatesAnswer``.
     idle_for: int = -1  # As in ``ConsumerEntry``.
-    # Compatibility with 2fed12b: it reports the microseconds until the next value expires.
-    expires_in: int = -1
+    expires_in: int = -1  # Unused, but keeps the positions of later fields.
 
 
 ConsumerMessage = (

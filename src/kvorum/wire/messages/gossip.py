@@ -58,7 +58,6 @@ class ProbeAck(GossipMessage, tag=41):
     wall: int  # The sender's wall clock in microseconds, which is used to detect clock skew.
     gossip: GossipPayload
     # The sender's corrected time if its peers have confirmed that time, and otherwise 0.
-    # Compatibility with 2fed12b: its nodes omit the field.
     confirmed_wall: int | None = None
 
 

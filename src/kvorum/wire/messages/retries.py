@@ -18,8 +18,7 @@ class PutIdResponse(Message, tag=252):
     is_known: bool  # The node has written the put, or knows that its client has an outcome.
     # For how many microseconds back the node can rule out that it wrote the put. This is the time
     # since its start, or 0 if it is about to write the put.
-    # Compatibility with 2fed12b: its nodes omit the field.
-    certain_us: int | None = None
+    certain_us: int = 0
 
 
 class Contention(Message, tag=253):

@@ -31,13 +31,12 @@ def test_upload_moves_only_when_its_progress_reports_have_stopped():
     assert put.in_doubt
 
 
-@pytest.mark.parametrize(("without", "moves"), [(None, True), (Progress, False)])
-def test_missing_reports_count_only_against_a_node_that_can_send_them(without, moves):
+def test_upload_moves_if_no_progress_report_arrives():
     world = ScriptedIoAdapter()
-    world.connect_all(without=without)
+    world.connect_all()
     put = start_upload(world)
     world.pass_time(4 * SECOND)
-    assert put.in_doubt == moves
+    assert put.in_doubt
 
 
 @pytest.mark.parametrize(("responses", "attempts"), [(1, 2), (2, 1)])

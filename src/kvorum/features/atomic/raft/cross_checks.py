@@ -135,9 +135,6 @@ class CrossChecks:
         head = _encode(chunk.start, chunk.end, _versions_in(chunk))
         return head + table_id + wall.to_bytes(8, "little")
 
-    def is_understood_by(self, member: int) -> bool:
-        return self._core.peer_features.compares_checks(member)
-
     def compare(self, data: bytes) -> Comparison:
         """Compare concatenated checks with the local records. Raises ``FrameInvalid``."""
         first_scan = len(self._buffer.read_scans)

@@ -19,9 +19,9 @@ therefore takes part in a log's first election only after anti-entropy has compl
 **Rebalancing.** Any change to a partition's assignment makes its leader step down, and the owners
 hold a new election. A future owner is ready once it has been in sync in the new epoch.
 
-**Changing the primary region.** The owners in the next primary region receive all entries that are
-on disk, including compacted ones, so that change feeds continue. These learners become voting once
-they have been in sync and have completed anti-entropy with the current primary region.
+**Changing the primary region.** The owners in the next primary region receive the entries, and copy
+the stored changes, so that change feeds continue. These learners become voting once they have been
+in sync and have completed anti-entropy with the current primary region.
 """
 
 from typing import Final
@@ -80,7 +80,7 @@ class RaftGroups:
         self.primary_region = PrimaryRegion(core)
         self.state_machine = StateMachine(core)
         self.cross_checks = CrossChecks(core)
-        self.retention = Retention(core.store, UnreadChanges(core.registry, core.ring))
+        self.retention = Retention(core.store, UnreadChanges(core.registry))
         self._started_at: int = core.handshakes.steady
         # The logs that were opened since the node started, by partition.
         self.logs: dict[int, RaftLog] = {}

@@ -29,7 +29,6 @@ from enum import Enum
 from typing import TYPE_CHECKING, Final
 
 from kvorum.features.atomic.raft.append_entries import (
-    COMPACTED,
     HAS_CHECKS,
     IN_SYNC,
     LOG_MISMATCH,
@@ -126,7 +125,6 @@ class FollowerProgress:
         "checks_from",
         "commit_index",
         "flow",
-        "is_learner",
         "is_voting",
         "link",
         "match_index",
@@ -160,9 +158,6 @@ class FollowerProgress:
         self.retry_at = 0
         # Whether the follower may be counted in a quorum, according to its last response.
         self.is_voting = True
-        # Whether this replica is a learner: it receives entries because its region is being
-        # promoted to primary, but does not vote.
-        self.is_learner = False
         self.checks_from = 0  # The time from which the follower may be sent checks.
 
     def is_retry_due(self, now: int) -> bool:
@@ -409,7 +404,6 @@ class RaftLeader:
             link = env.link_to(member)
             assert link is not None
             learner = FollowerProgress(RemoteReplica(member, bit, link, env.large_links[member]))
-            learner.is_learner = True
             self.followers.append(learner)
             if primary_region.is_volatile(member):
                 self.volatile_mask |= bit
@@ -553,14 +547,12 @@ class RaftLeader:
         has_checks, operation_compares = bool(reads or self.checks.of_entries), False
         checks: list[Check] | None = None
         for follower in followers:
-            # Compatibility with 2fed12b: its learners cannot fetch compacted entries themselves.
-            oldest = log.first_stored_index if follower.is_learner else log.compacted_index + 1
-            first = follower.next_index = max(follower.next_index, oldest)
+            first = follower.next_index = max(follower.next_index, log.compacted_index + 1)
             compares = has_checks and self._can_compare(follower)
             if first != operation_first or compares != operation_compares:
                 operation_first, operation_compares = first, compares
                 checks = list(reads or ()) if compares else None
-                operation, last_index = self._build_append_entries(first, oldest, checks)
+                operation, last_index = self._build_append_entries(first, checks)
                 if not operation:
                     # An entry is damaged on this node, so it cannot be sent. Step down, so that an
                     # owner with an intact copy can become the leader.
@@ -570,9 +562,7 @@ class RaftLeader:
                 follower.flow, operation_first = Flow.PROBING, -1
                 # The response must not confirm the checks of entries that the probe leaves out.
                 checks = list(reads or ()) if compares else None
-                operation, last_index = self._build_append_entries(
-                    first, oldest, checks, is_probe=True
-                )
+                operation, last_index = self._build_append_entries(first, checks, is_probe=True)
             link = follower.link
             if link.connected and link.send_op(
                 operation, _AppendResponseHandler(self, follower, last_index, checks)
@@ -585,24 +575,21 @@ class RaftLeader:
                 self.pause(follower)
 
     def _build_append_entries(
-        self, first: int, oldest: int, checks: list[Check] | None, is_probe: bool = False
+        self, first: int, checks: list[Check] | None, is_probe: bool = False
     ) -> tuple[bytes, int]:
         """Return an AppendEntries operation that starts at index ``first``, and its last index.
 
-        ``oldest`` is the lowest index that this follower can be sent. The operation is empty if an
-        entry cannot be read. The entries' open checks are added to ``checks``. If that is None, the
-        operation ends before the first entry that has an open check. A probe has no entries.
+        The operation is empty if an entry cannot be read. The entries' open checks are added to
+        ``checks``. If that is None, the operation ends before the first entry that has an open
+        check. A probe has no entries.
         """
         log = self.log
         entries: list[bytes] = []
         size = 0
-        is_compacted = first <= log.compacted_index
         end = log.last_index
         if checks is None and self.checks.of_entries:
             end = self.checks.last_confirmed(first, end)
-        limit = log.compacted_index if is_compacted else end
-        if is_probe:
-            limit = first - 1
+        limit = first - 1 if is_probe else end
         while first + len(entries) <= limit and not APPEND_BYTES_MAX.is_reached_by(size):
             entry = log.entry_at(first + len(entries))
             if not entry:
@@ -611,15 +598,9 @@ class RaftLeader:
             size += len(entry)
         prev_index, last_index = first - 1, first - 1 + len(entries)
         prev_term = self.term if prev_index >= self._term_start_index else log.term_at(prev_index)
-        if first == oldest <= log.compacted_index and not log.has_full_history:
-            # The entry before ``first`` has been deleted, so its term is unknown. Send the term of
-            # ``first`` as the previous term. Sending 0 would wrongly tell the follower that
-            # ``first`` is the start of the log.
-            prev_term = log.term_at(first)
         flags = (IN_SYNC if last_index == end >= self._term_start_index else 0) | (
-            LOG_START if first == oldest else 0
+            LOG_START if prev_index == log.compacted_index else 0
         )
-        flags |= COMPACTED if is_compacted else 0
         if checks is not None:
             checks += self.checks.between(first, last_index)
             if checks:
@@ -759,10 +740,6 @@ class RaftLeader:
     @property
     def has_second_reader(self) -> bool:
         """Whether followers confirm reads. If not, ``ReadChecks`` treats them like any others."""
-        # Compatibility with 2fed12b: its followers would mistake a check for an entry.
-        for follower in self.followers:
-            if not self.groups.cross_checks.is_understood_by(follower.member):
-                return False
         return len(self._owners) > 1
 
     def check_of(self, key: bytes) -> bytes:
@@ -785,7 +762,6 @@ class RaftLeader:
             and follower.bit & self.replicas.owner_mask != 0
             and follower.next_index > self.commit_index
             and follower.checks_from <= self.groups.env.now
-            and self.groups.cross_checks.is_understood_by(follower.member)
         )
 
     def on_unconfirmed(self, follower: FollowerProgress, checks: list[Check], differ: bool) -> None:

@@ -11,7 +11,6 @@ from typing import Final
 
 from kvorum.durations import STREAM_START_MARGIN
 from kvorum.features.atomic.raft.entry import changed_table_of, records_of
-from kvorum.model.cluster.ring import Ring
 from kvorum.model.dynamodb_names import CATALOG_TABLE, STREAM_ORDER_PREFIX, parse_storage_name
 from kvorum.model.records.liveness import NEVER
 from kvorum.model.records.stored_record import partition_key_of
@@ -24,9 +23,8 @@ UNREAD_CATALOG_ID: Final = b"catalog\0"
 class UnreadChanges:
     """What one node knows about the tables without possible consumers."""
 
-    def __init__(self, registry: TableRegistry, ring: Ring) -> None:
+    def __init__(self, registry: TableRegistry) -> None:
         self._registry = registry
-        self._ring = ring
         self._streamless: frozenset[str] = frozenset()
         self._streamless_before = 0
         # For each deleted DynamoDB table that has been looked up: whether it has left a stream.
@@ -55,10 +53,7 @@ class UnreadChanges:
     def may_discard(self) -> bool:
         """Whether any such table may exist, and its changes may be discarded early."""
         registry = self._registry
-        may_exist = bool(registry.dropped_ids) or registry.by_name(CATALOG_TABLE) is not None
-        # Compatibility with 2fed12b: in a move of the primary region, its nodes copy a log only
-        # back to the last discarded entry, which would cut off the other tables' consumers.
-        return may_exist and not self._ring.remote_entries
+        return bool(registry.dropped_ids) or registry.by_name(CATALOG_TABLE) is not None
 
     def is_catalog(self, table_id: bytes) -> bool:
         table = self._registry.by_id(table_id)

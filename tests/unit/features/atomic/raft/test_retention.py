@@ -1,6 +1,5 @@
 """Exactly which old entries a Raft log discards, and what it records about them."""
 
-from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
@@ -57,11 +56,11 @@ def entry_of(letter, index, key=b"order 1"):
 SIZE = len(entry_of("a", 1))
 
 
-def unread_changes(letters=NAMES, remote_entries=()):
+def unread_changes(letters=NAMES):
     tables = [
         TableSettings(NAMES[one], 8 * one.encode(), 1, 1, dropped=one in "xyz") for one in letters
     ]
-    return UnreadChanges(TableRegistry(tables), SimpleNamespace(remote_entries=remote_entries))
+    return UnreadChanges(TableRegistry(tables))
 
 
 class Logs:
@@ -356,11 +355,7 @@ def test_size_limit_also_applies_to_recent_changes_without_a_stream():
     logs.check("...s")
 
 
-def test_nothing_is_discarded_early_in_a_cluster_with_several_regions():
-    logs = Logs("xx", room=3)
-    logs.retention.unread = unread_changes(remote_entries=["a partition"])
-    logs.enforce()
-    logs.check("xx")
+def test_early_discarding_needs_a_dropped_table_or_the_catalog():
     assert [unread_changes(tables).may_discard for tables in "acx"] == [False, True, True]
 
 
