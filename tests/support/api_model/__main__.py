@@ -37,6 +37,8 @@ def run_many(run, seeds, processes, failures_max):
         totals.add(result)
         if result.failures:
             show(f"seed {result.seed}: {result.failures[0]}")
+        elif totals.seeds % 100 == 0:
+            show(f"{totals.seeds} seeds, {len(totals.failed)} failed")
         if len(totals.failed) == failures_max:
             break
     show(

@@ -1,8 +1,12 @@
 """The real blocking client on the simulated network, for the threads of ``threads.py``."""
 
+from inspect import iscoroutine
+
+from kvorum.client.async_client import AsyncClient
 from kvorum.client.sync_client import Client
 from kvorum.errors import Refused
 from kvorum.simulator.runtime.blocking_client import KillableRuntime
+from kvorum.simulator.runtime.coroutine_client import CoroutineClient
 from tests.support.api_model.threads import Event
 
 
@@ -12,6 +16,8 @@ class ThreadedClient(Client):
         self.runtime = _Runtime(threads, io, timeout_us)
         self.runtime.client = self
         self.io = io
+        # The asyncio client on the same connections, with methods that need no ``await``.
+        self.asyncio = _Awaiting(_AsyncClient(self.runtime))
 
 
 class _Runtime(KillableRuntime):
@@ -53,3 +59,48 @@ class _Runtime(KillableRuntime):
             stopped.wait(duration / 1e6)
         else:
             self._threads.wait(stopped.is_set, duration)
+
+
+class _AsyncClient(AsyncClient):
+    def __init__(self, runtime):
+        self.runtime = _AsyncRuntime(runtime)
+
+
+class _AsyncRuntime(CoroutineClient):
+    """Suspends the calling thread instead of the coroutine, so each thread acts as one task."""
+
+    def __init__(self, runtime):
+        super().__init__(runtime._io, runtime.timeout_us)
+        self._blocking = runtime
+
+    def submit(self, batch, call):
+        self._blocking.submit(batch, call)
+
+    async def wait(self, call, batch):
+        self._blocking.wait(call, batch)
+
+    async def sleep(self, duration):
+        self._blocking.sleep(duration)
+
+
+class _Awaiting:
+    """Runs the coroutines of an object's methods, and of the tables and sets that they return."""
+
+    def __init__(self, target):
+        self._target = target
+
+    def __getitem__(self, key):
+        return _Awaiting(self._target[key])
+
+    def __getattr__(self, name):
+        def call(*arguments, **options):
+            result = getattr(self._target, name)(*arguments, **options)
+            if not iscoroutine(result):
+                return _Awaiting(result)
+            try:
+                result.send(None)
+            except StopIteration as end:
+                return end.value
+            raise AssertionError(f"{name} needs an event loop")
+
+        return call

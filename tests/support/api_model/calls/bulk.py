@@ -1,4 +1,4 @@
-"""The ``_many`` calls, and writes that several threads of one client send together."""
+"""The ``_many`` calls, and writes that several tasks of one client send together."""
 
 from dataclasses import replace
 from functools import partial
@@ -65,10 +65,12 @@ def delete_many(c):
 
 @step(NATIVE, weight=2)
 def send_together(c):
-    """Write one record from several threads, which start in a known order."""
+    """Write one record from several tasks of the asyncio client, as ``asyncio.gather`` does."""
+    c = replace(c, client=c.client.asyncio)
     if c.table.resolution in CRDTS:
         writes = (elements.add_to_counter if c.table.resolution == "counter" else elements.change,)
     else:
         writes = (keys.set_value, keys.put)
-    chosen = c.random.choices((*writes, *writes, keys.delete), k=c.random.randint(2, 4))
+    delete = elements.clear if c.table.resolution == "set" else keys.delete
+    chosen = c.random.choices((*writes, *writes, delete), k=c.random.randint(2, 4))
     c.program.together([partial(write, c) for write in chosen])

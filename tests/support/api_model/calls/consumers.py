@@ -35,7 +35,7 @@ class Copy:
         # The contents of every change, by record and index.
         self.changes = {}
         self._repeats = Counter()
-        self.workers = 0
+        self._checked = set()
 
     def note(self, c, change):
         """Record that a change was delivered, and return its record and contents."""
@@ -53,7 +53,9 @@ class Copy:
             if self.changes.setdefault((key, change.index), contents) != contents:
                 raise Mismatch(f"wrong change: two changes of {key} have the index {change.index}")
         # The change can show any state that the record has ever had.
-        c.table.records[key].check(Call(0, c.now, over_at=c.now), contents)
+        if (key, change.index) not in self._checked:
+            c.table.records[key].check(Call(0, c.now, over_at=c.now), contents)
+            self._checked.add((key, change.index))
         return key, contents
 
     def apply(self, c, change):
@@ -157,6 +159,8 @@ def _follow(c, copy, seconds=1.0, lease_seconds=30, slow_key=None):
                 changes.commit()
             if c.now > end:
                 break
+        if c.chance(0.3):
+            changes.close()
 
 
 def _follow_to_the_end(c, copy):
@@ -193,9 +197,9 @@ def _trigger(c, copy, failing_key=None):
     def handle(changes):
         try:
             for change in changes if is_batched else [changes]:
-                if copy.note(c, change)[0] == failing_key:
-                    raise RuntimeError("the handler has failed")
                 key, contents = copy.note(c, change)
+                if key == failing_key:
+                    raise RuntimeError("the handler has failed")
                 if change.index >= copy.latest.get(key, (0,))[0]:
                     copy.latest[key] = change.index, contents
         except Mismatch as error:

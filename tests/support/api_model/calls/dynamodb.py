@@ -112,6 +112,12 @@ def create_item_table(c):
 
 
 @step(DYNAMODB, weight=0.2)
+def list_item_tables(c):
+    if c.table.name not in api(c, Call(c.now), "ListTables")["TableNames"]:
+        raise Mismatch(f"wrong listing: the table {c.table.name} is missing")
+
+
+@step(DYNAMODB, weight=0.2)
 def delete_item_table(c):
     def drop_if_present():
         if c.table.name in api(c, Call(c.now), "ListTables")["TableNames"]:

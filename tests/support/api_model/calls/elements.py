@@ -29,6 +29,7 @@ def new_elements(c, names):
 
 
 def _run_change(c, written, removed, function, ttl_us=0, **rule):
+    c.program.note(f"writes {written} and removes {removed}, for {ttl_us} us, {rule}")
     call = c.begin()
     finish = c.record.change(call, written, removed, c.table.element_rule(call, ttl_us, **rule))
     try:

@@ -15,8 +15,9 @@ from tests.support.api_model.model.history import (
     Outcome,
 )
 
-# A waiting call must notice a write within this time.
-NOTICE_US = SECOND
+# A waiting call must notice a write within this time. Through a node that is not an owner, it polls
+# once a second.
+NOTICE_US = 3 * SECOND // 2
 
 
 @step(NATIVE, weight=4)

@@ -68,7 +68,7 @@ def _take_turn(c, model, worker, lock, job_us):
     try:
         model.acquired(c, worker, lock)
         c.program.sleep(job_us)
-        if c.chance(0.2) and not (lock.locked() and lock.owned()):
+        if c.chance(0.5) and not (lock.locked() and lock.owned()):
             raise kvorum.LockLost("locked() or owned() is false")
         lock.check()
     except kvorum.LockLost:

@@ -7,6 +7,7 @@ the writes. Histories are short, so the search is quick.
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import NamedTuple
 
 from tests.support.api_model.model.history import (
@@ -38,10 +39,7 @@ class Operation:
     apply: Callable[[State], State | None]
     # Whether the operation does not depend on the state before it.
     is_blind: bool = False
-
-    @property
-    def is_write(self):
-        return not self.description.startswith("read")
+    is_write: bool = True
 
     @property
     def deadline(self):
@@ -76,38 +74,20 @@ class AtomicRecord:
 
     def check(self, read, values, expires_at=None):
         """Check a read of a listing or a copy, which need not be ordered among other reads."""
-        self.observe(read, values, expires_at)
-        self._operations.pop()
+        self._verify_with(_read(read, values, expires_at))
 
     def observe(self, read, values, expires_at=None):
         """Check a read of one key, and add it to the history."""
-
-        def apply(state):
-            if set(values) != {state.value} - {None}:
-                return None
-            if values and expires_at is not None and not state.expiry.allows(expires_at):
-                return None
-            return state
-
-        call = Call(read.began, read.ended, Outcome.OK)
-        self.add(call, f"read {sorted(values)}, expiring at {expires_at}", apply)
-        try:
-            self.verify()
-        except (Mismatch, SearchTooLong):
-            self._operations.pop()
-            raise
+        self._operations.append(_read(read, values, expires_at))
+        self.verify()
 
     def may_have_contents(self, read):
-        def present(state):
-            return None if state.value is None else state
-
-        self.add(Call(read.began, read.ended, Outcome.OK), "read a value", present)
+        call = Call(read.began, read.ended, Outcome.OK)
+        any_value = Operation(call, "read a value", _if_present, is_write=False)
         try:
-            self.verify()
+            self._verify_with(any_value)
         except Mismatch:
             return False
-        finally:
-            self._operations.pop()
         return True
 
     def may_have_changed(self, since):
@@ -122,7 +102,13 @@ class AtomicRecord:
         return max((one.deadline for one in self._operations if one.is_write), default=0)
 
     def verify(self):
+        """Check the history, unless writes are under way. The check is cheaper once they end."""
+        if all(one.call.ended < NEVER for one in self._operations):
+            self._verify_with()
+
+    def _verify_with(self, *reads):
         operations = [one for one in self._operations if one.call.outcome is not Outcome.REFUSED]
+        operations += reads
         if not _has_order(operations):
             history = "; ".join(
                 f"{one.description} from {one.call.began} to {one.call.ended} "
@@ -132,9 +118,27 @@ class AtomicRecord:
             raise Mismatch(f"not linearizable: the history ends with {history}")
 
 
+def _read(read, values, expires_at):
+    def apply(state):
+        if set(values) != {state.value} - {None}:
+            return None
+        if values and expires_at is not None and not state.expiry.allows(expires_at):
+            return None
+        return state
+
+    description = f"read {sorted(values)}, expiring at {expires_at}"
+    return Operation(Call(read.began, read.ended, Outcome.OK), description, apply, is_write=False)
+
+
+def _if_present(state):
+    return None if state.value is None else state
+
+
 def _has_order(operations):
     """Search depth first, and try the operation that must end soonest first."""
-    required = sorted((one for one in operations if one.deadline < NEVER), key=_deadline_of)
+    required = sorted(
+        (one for one in operations if one.deadline < NEVER), key=attrgetter("deadline")
+    )
     optional = [one for one in operations if one.deadline == NEVER]
     # For the remaining required operations and a state: the sets of optional operations that were
     # used to get there. Having used more of them cannot help.
@@ -150,10 +154,18 @@ def _has_order(operations):
         if any(other <= used for other in earlier):
             continue
         earlier.append(used)
+        # A client starts its next call at the very time at which the previous one has ended.
         deadline = left[0].deadline
-        for one in reversed((*left, *optional)):
+        ready = [left[0]] + [one for one in left[1:] if one.call.began < deadline]
+        unused = [one for one in optional if one.call.began < deadline and one not in used]
+        # A read that fits now changes nothing, so there is no point in postponing it.
+        if state.expiry.earliest > deadline:
+            reads = (one for one in ready if not one.is_write and one.apply(state) is not None)
+            if (read := next(reads, None)) is not None:
+                ready, unused = [read], []
+        for one in reversed(ready + unused):
             # An optional write is pointless if a blind write replaces it at once.
-            if one in used or (follows_optional and one.is_blind) or not _may_be_next(one, left):
+            if (follows_optional and one.is_blind) or _must_wait(one.call, ready):
                 continue
             for before in _with_expiry(state, one.call.began, deadline):
                 if (after := one.apply(before)) is None:
@@ -165,17 +177,10 @@ def _has_order(operations):
     raise SearchTooLong
 
 
-def _deadline_of(operation):
-    return operation.deadline
-
-
-def _may_be_next(operation, left):
-    call, deadline = operation.call, left[0].deadline
-    # A client starts its next call at the very time at which the previous one has ended.
-    if call.began >= deadline != operation.deadline:
-        return False
-    return not any(
-        call.keeps_order_after(other.call) or 0 < other.call.index < call.index for other in left
+def _must_wait(call, operations):
+    return any(
+        0 < other.call.index < call.index or (call.follows and call.keeps_order_after(other.call))
+        for other in operations
     )
 
 

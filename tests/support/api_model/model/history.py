@@ -75,9 +75,9 @@ class Call:
     def keeps_order_after(self, other):
         """Return whether the calls were sent together, and must be applied in that order.
 
-        The order can change if a node refuses one of them, which needs a fault.
+        The order can change if one of them has an unknown outcome.
         """
-        return other in self.follows and self.is_healthy and other.is_healthy
+        return other in self.follows and self.outcome is other.outcome is Outcome.OK
 
     def sees(self, other):
         """Return whether this call must see the write of another call, if that was applied."""

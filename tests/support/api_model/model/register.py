@@ -53,7 +53,7 @@ class Register:
         self.touched = []
 
     def _must_replace(self, later, write):
-        if (write, later) in self.touched:
+        if later.original is write and (write, later) in self.touched:
             return True
         if later is write or not later.is_applied:
             return False
@@ -63,9 +63,10 @@ class Register:
             return True
         if later.replaces is CURRENT:
             return later.call.sees(write.call)
-        is_duplicated = write.may_move and not write.call.is_healthy
-        is_unique = sum(other.value == write.value for other in self.writes) == 1
-        return write.value in later.replaces and is_unique and not is_duplicated
+        if write.value not in later.replaces or (write.may_move and not write.call.is_healthy):
+            return False
+        # After a touch or an undo, the context may cover another write of the same value.
+        return sum(other.value == write.value for other in self.writes) == 1
 
     def _may_replace(self, later, write):
         if later is write or later.call.outcome is Outcome.REFUSED:
@@ -88,48 +89,31 @@ class Register:
             and read.may_see(write.call)
             and write.expiry().latest > read.began
             and not any(
-                read.sees(later.call) and self._must_replace(later, write) for later in self.writes
+                read.sees(later.call) and self._must_replace(later, write)
+                for later in reversed(self.writes)
             )
             and (write.original is None or self._is_candidate(write.call, write.original))
         )
 
-    def _successors(self, read, write):
-        return [
-            later
-            for later in self.writes
-            if read.may_see(later.call) and self._may_replace(later, write)
-        ]
-
-    def _acknowledged(self, read):
-        return [
-            write
-            for write in self.writes
-            if write.value is not None and write.is_applied and read.sees(write.call)
-        ]
-
-    def _may_lead_to(self, read, write, is_end):
-        """Return whether a chain of replacements can lead from a write to one with ``is_end``."""
-        reached = [write]
-        for current in reached:
-            if is_end(current):
-                return True
-            reached += [one for one in self._successors(read, current) if one not in reached]
-        return False
-
     def lost(self, read, values):
         """Return the acknowledged values whose absence from a read's result has no explanation."""
 
-        def is_end(write):
+        def needs_no_successor(write):
             if write.value is None or write.value in values:
                 return True
             is_retouched = any(old is write and read.sees(new.call) for old, new in self.touched)
             return write.expiry().earliest <= read.over_at and not is_retouched
 
-        return [
-            write.value
-            for write in self._acknowledged(read)
-            if not self._may_lead_to(read, write, is_end)
-        ]
+        visible = [write for write in reversed(self.writes) if read.may_see(write.call)]
+        explained = [write for write in visible if needs_no_successor(write)]
+        left = dict.fromkeys(visible)
+        for write in explained:
+            del left[write]
+        for later in explained:
+            for write in [write for write in left if self._may_replace(later, write)]:
+                del left[write]
+                explained.append(write)
+        return [write.value for write in left if write.is_applied and read.sees(write.call)]
 
     def error(self, read, values):
         """Return why a read cannot have returned these values, or an empty string."""

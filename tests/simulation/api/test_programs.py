@@ -1,0 +1,47 @@
+"""Random programs of all public calls give the results that the model of the manual allows."""
+
+import ast
+from pathlib import Path
+
+import pytest
+
+from tests.support.api_model import model
+from tests.support.api_model.plans import draw_program
+from tests.support.api_model.simulated import UNJUDGED, run_program, run_seed
+from tests.support.seeds import first_seed
+
+QUICK_BATCHES = 3
+BATCHES = 20
+SEEDS_PER_BATCH = 8
+
+
+@pytest.mark.parametrize(
+    "batch",
+    [
+        *range(QUICK_BATCHES),
+        *(pytest.param(batch, marks=pytest.mark.long) for batch in range(QUICK_BATCHES, BATCHES)),
+    ],
+)
+def test_programs_match_the_model(batch):
+    first, steps, unjudged = first_seed() + batch * SEEDS_PER_BATCH, 0, 0
+    for seed in range(first, first + SEEDS_PER_BATCH):
+        result = run_seed(seed)
+        replay = f"python -m tests.support.api_model --seed {seed} --shrink --trace"
+        assert not result.failures, "\n".join([*result.failures, f"replay: {replay}"])
+        steps, unjudged = steps + result.operations, unjudged + result.counts[UNJUDGED]
+    assert unjudged * 20 < steps
+
+
+def test_seed_determines_the_whole_run():
+    plans = map(draw_program, range(first_seed(), first_seed() + 100))
+    plan = min((plan for plan in plans if plan.faults), key=lambda plan: plan.duration)
+    assert run_program(plan).digest == run_program(plan).digest
+
+
+def test_model_imports_nothing_from_the_product():
+    for file in Path(model.__file__).parent.glob("*.py"):
+        for node in ast.walk(ast.parse(file.read_text())):
+            if isinstance(node, ast.Import | ast.ImportFrom):
+                source = ast.unparse(node)
+                assert "kvorum" not in source, file.name
+                assert "tests." not in source or f"from {model.__name__}." in source, file.name

@@ -1,0 +1,48 @@
+"""Deliberate mistakes in the meaning of public calls, which the API model must catch."""
+
+from kvorum.cli.data import export
+from kvorum.client.api import crdt_types
+from kvorum.client.follow.worker import Worker
+from kvorum.client.locks import lease
+from kvorum.client.ops.multi_request import Update
+from kvorum.errors import OutcomeUnknown
+from kvorum.model.records import crdt_set_map
+
+
+def update_merges_again_after_a_lost_response(patch):
+    advance = Update.advance
+
+    def start_over(update, **options):
+        if isinstance(update.request.error, OutcomeUnknown) and update._attempts:
+            update.request = update._get.clone()
+            return True
+        return advance(update, **options)
+
+    patch.setattr(Update, "advance", start_over)
+
+
+def elements_keep_their_own_lifetimes(patch):
+    patch.setattr(crdt_set_map, "with_expiry", lambda value, *arguments: value)
+
+
+def removal_compares_bytes(patch):
+    patch.setattr(
+        crdt_types,
+        "_removals_of",
+        lambda found, values, remove: crdt_types.set_change(values, (), remove),
+    )
+
+
+def export_omits_how_elements_are_stored(patch):
+    fields = export.exported_fields
+    patch.setattr(
+        export, "exported_fields", lambda kind, elements: {kind: fields(kind, elements)[kind]}
+    )
+
+
+def lock_has_no_queue(patch):
+    patch.setattr(lease, "QUEUE_AFTER_US", 1 << 40)
+
+
+def worker_repeats_a_slow_change_with_the_same_lease(patch):
+    patch.setattr(Worker, "note_duration", lambda *arguments: None)
