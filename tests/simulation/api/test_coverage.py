@@ -54,7 +54,7 @@ REASONS = {
         "DeadLetters.register DeadLetters.remove DeadLetters.select DeadLetters.set_streak "
         "DeadLetters.streak"
     ),
-    "is left over from a generator, and only calls next() or close()": "ChangeFeed.send ChangeFeed.throw",
+    "is only another way to call next() or close()": "ChangeFeed.send ChangeFeed.throw",
     "sends no request": "verify_webhook",
     "is judged by kvorum simulate --dynamodb": "UpdateTable UpdateTimeToLive DescribeTimeToLive",
     "stores or reports metadata that has no effect on items": (
