@@ -139,11 +139,13 @@ class RebalanceController:
             self.wake(min(DEAD_CHECK_INTERVAL_US, self._replace_after_us or DEAD_CHECK_INTERVAL_US))
 
     def _should_spread_voters(self) -> bool:
+        if self.planner != self._core.me:
+            return False
         ring = self._core.ring
         if self._are_voters_close is None:
             spread = spread_voters(ring.topology, ring.member_ids)
             self._are_voters_close = spread != ring.topology.voters
-        return self._are_voters_close and self.planner == self._core.me
+        return self._are_voters_close
 
     def on_topology(self, changed: list[int]) -> None:
         """Continue rebalancing under a new topology, which is already in the write-ahead log.
