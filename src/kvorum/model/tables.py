@@ -94,7 +94,8 @@ class TableSettings(msgspec.Struct, frozen=True, array_like=True, gc=False):
     ttl_seconds: int = 0  # 0 means that values do not expire by default.
     max_siblings: int = MAX_SIBLINGS
     max_record_bytes: int = MAX_RECORD_BYTES
-    # The hybrid clock timestamp of the change, and the id of the member that made it.
+    # The hybrid clock timestamp of the change, and the id of the member that made it. A new table
+    # has a ``creation_version`` instead.
     version: tuple[int, int] = (0, 0)
     dropped: bool = False
     extra: tuple[ExtraOption, ...] = ()  # Sorted by name.
@@ -180,9 +181,16 @@ def creation_version(wall: int, member: int) -> tuple[int, int]:
     return max(CREATION_VERSION_END - wall // 1000, 1), member
 
 
+def changed_at(settings: TableSettings) -> int:
+    """Return when a table was created or last changed, in microseconds since 1970."""
+    clock = settings.version[0]
+    return (CREATION_VERSION_END - clock) * 1000 if 0 < clock <= CREATION_VERSION_END else clock
+
+
 def is_created_near(settings: TableSettings, wall: int, margin_us: int) -> bool:
     """Return whether a table was created within ``margin_us`` of ``wall``, and is unchanged."""
-    return abs((CREATION_VERSION_END - settings.version[0]) * 1000 - wall) < margin_us
+    is_unchanged = settings.version[0] <= CREATION_VERSION_END
+    return is_unchanged and abs(changed_at(settings) - wall) < margin_us
 
 
 def own_options(name: str) -> dict[str, OptionValue]:

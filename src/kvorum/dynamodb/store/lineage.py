@@ -14,7 +14,7 @@ import msgspec
 from kvorum.features.rebalancing.transitions import RECOVERY_EPOCH_JUMP
 from kvorum.model.cluster.regions import primary_region_of
 from kvorum.model.cluster.topology import Topology
-from kvorum.model.tables import TableSettings
+from kvorum.model.tables import TableSettings, changed_at
 
 # The first DynamoDB table can be up to this many seconds older than the catalog table, which stores
 # the table descriptions. The reason is that the catalog table is created only when it is first
@@ -75,5 +75,5 @@ def may_have_lost_writes_since(created: float, now: Lineage, catalog: TableSetti
     in seconds since 1970. A table that is older than the catalog table must have been restored,
     because a restore creates a new catalog table.
     """
-    is_restored = catalog.version[0] / 1_000_000 > created + CATALOG_CREATION_SECONDS
+    is_restored = changed_at(catalog) / 1_000_000 > created + CATALOG_CREATION_SECONDS
     return is_restored or now.removals > 0 or now.recoveries > 0
