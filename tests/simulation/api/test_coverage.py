@@ -30,7 +30,14 @@ FOLDER = str(Path(api_model.__file__).parent)
 # How often a step runs on each type of table: less often if it is slow, and more often if it
 # chooses one of several calls.
 REPEATS = defaultdict(
-    lambda: 6, undo=1, follow=3, drop_consumers=3, work_under_lock=3, like_a_set=20, like_a_map=20
+    lambda: 6,
+    undo=1,
+    write_in_sequence=1,
+    follow=3,
+    drop_consumers=3,
+    work_under_lock=3,
+    like_a_set=20,
+    like_a_map=20,
 )
 # These steps keep others from using their table, so each gets its own.
 EXCLUSIVE_STEPS = ("undo", "drop_table", "delete_item_table")

@@ -19,7 +19,7 @@ MISTAKES = (
     (
         api.elements_keep_their_own_lifetimes,
         "map",
-        "change read",
+        "get write_in_sequence",
         ("wrong element", "wrong expiry"),
     ),
     (api.removal_compares_bytes, "set", "change read", ("wrong element",)),

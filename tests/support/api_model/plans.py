@@ -25,7 +25,7 @@ FAULTS = (
 )  # fmt: skip
 # Idle time costs as much as calls do, so most programs are short.
 DURATIONS_SECONDS = (*[1] * 4, *[5] * 6, *[20] * 6, 40, 40, 70, 200)
-BURSTS = (4, 8, 16, 24)
+BURSTS = (3, 6, 10, 16)
 
 
 def type_of(table_name):
@@ -67,7 +67,7 @@ def draw_program(seed, types=TYPES, kinds=None, members=0):
 def _draw_table(table, random):
     if random.random() < 0.15:
         table = replace(table, r=1, w=1)
-    if random.random() < 0.3 and type_of(table.name) not in ("counter", "dynamodb"):
+    if random.random() < 0.4 and type_of(table.name) not in ("counter", "dynamodb"):
         table = replace(table, ttl_seconds=random.choice((2, 10, 30)))
     return replace(table, sloppy=random.random() < 0.7)
 

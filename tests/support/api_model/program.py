@@ -5,7 +5,6 @@ threads, the clients and the commands.
 """
 
 from abc import ABC, abstractmethod
-from dataclasses import replace
 from functools import partial
 from random import Random
 
@@ -23,8 +22,6 @@ from tests.support.api_model.model.tables import RECORD_KEYS
 from tests.support.api_model.plans import type_of
 
 POLL_US = SECOND // 10
-# The steps that an undo runs in order to have something to revert.
-WRITES = ("set_value", "put", "delete", "update", "change", "add_to_counter", "clear")
 
 
 class CommandError(kvorum.KvorumError):
@@ -49,7 +46,7 @@ class Program(ABC):
         self.plan, self.faults, self.folder = plan, faults, folder
         self.n = plan.n
         self.keys = RECORD_KEYS[: plan.keys]
-        self.lifetime_share = self.random_for("lifetimes").choice((0, 0, 0.2, 0.6))
+        self.lifetime_share = self.random_for("lifetimes").choice((0, 0.2, 0.6))
         self.clients = []
         self.tables = {}
         # The state that steps share across tables, by name.
@@ -142,11 +139,6 @@ class Program(ABC):
         key, encoding = self.keys[work.key % len(self.keys)], random.choice(table.encodings)
         caller = Caller(self, client, table, key, random, encoding)
         self._judge(caller, f"client {work.client} {work.kind}", STEPS[work.kind].run)
-
-    def run_more_steps(self, c, count):
-        kinds = [kind for kind in WRITES if c.table.resolution in STEPS[kind].types]
-        for kind in c.random.choices(kinds, k=count):
-            STEPS[kind].run(replace(c, key=c.random.choice(self.keys), sent_before=[]))
 
     def _judge(self, c, what, function):
         """Run a step, and report the results and errors that the manual does not allow."""

@@ -6,6 +6,7 @@ from functools import partial
 
 from kvorum.backup.continuous.service import ContinuousBackup, Intervals
 from tests.support.api_model.calls import ELEMENTS, NATIVE, VALUES, elements, step
+from tests.support.api_model.calls.sequences import write_in_sequence
 from tests.support.api_model.calls.tables import settings_of
 from tests.support.api_model.model.history import NEVER, SECOND, Expiry, Mismatch
 from tests.support.api_model.model.records import NAMES
@@ -135,7 +136,7 @@ def _undo_a_period(c, folder, wall):
     contents = {key: c.at(key).check_found(call, found) for key, found in before.items()}
     program.sleep(UNDO_MARGIN_US)
     table.is_reserved = table.is_dropped
-    program.run_more_steps(c, c.random.randint(1, 5))
+    write_in_sequence(c)
     program.sleep(BAD_PERIOD_US)
     _pause_writes(c)
     call = c.begin()

@@ -12,6 +12,8 @@ RECOVERY_US = 15 * SECOND
 CLOCK_LEAD_US = 10 * SECOND
 # With r + w <= n, "the get can miss the put for a short time, usually milliseconds".
 REPLICATION_US = SECOND
+# The command line shows times only in milliseconds.
+PRECISION_US = 1_000
 
 
 class Mismatch(AssertionError):
@@ -111,8 +113,7 @@ class Expiry(NamedTuple):
         return Expiry(max(self.earliest, other.earliest), max(self.latest, other.latest))
 
     def allows(self, time):
-        # The command line shows only milliseconds.
-        return self.earliest - SECOND // 1_000 <= time <= self.latest
+        return self.earliest - PRECISION_US <= time <= self.latest
 
 
 PERMANENT = Expiry(NEVER, NEVER)

@@ -10,6 +10,7 @@ from functools import reduce
 from tests.support.api_model.model.history import (
     NEVER,
     PERMANENT,
+    PRECISION_US,
     Call,
     Expiry,
     Mismatch,
@@ -167,8 +168,12 @@ class ElementRecord:
             if error := register.error(read, [fields[name]] if name in fields else []):
                 raise Mismatch(f"wrong element: {contents} was read, but for {name}, {error}")
         is_settled = all(read.sees(call) for call in self._changes) and self._ended_at < read.began
-        if contents and expires_at and is_settled and not self._expiry.allows(expires_at):
-            raise Mismatch(f"wrong expiry: {expires_at} is not in {self._expiry}")
+        if contents and expires_at and is_settled:
+            if not self._expiry.allows(expires_at):
+                raise Mismatch(f"wrong expiry: {expires_at} is not in {self._expiry}")
+            if read.is_healthy:
+                # The read has shown which of the possible lifetimes the key has.
+                self._expiry = Expiry(expires_at, min(expires_at + PRECISION_US, NEVER))
 
     def may_have_contents(self, read):
         self._expire(read.ended)
