@@ -21,7 +21,9 @@ computes the expiry of new values from the later clock, and coordinates no last-
 Each peer's clock is stored as an offset from this node's *monotonic* clock, so the value remains
 correct when the wall clock is changed and as time passes. In a large cluster it is enough to keep
 the most recent reports. Peers in other regions are ignored: if all clocks of one region were wrong,
-every node would see as many disagreeing clocks as agreeing ones, and no node could write.
+every node would see as many disagreeing clocks as agreeing ones, and no node could write. The
+nodes of a machine share a clock, so each other machine counts once, and this node's neighbors do
+not count at all. They would otherwise confirm a wrong clock as soon as their machine starts.
 
 The **lease** is an upper bound, stored on disk, for the timestamps that the hybrid clock may issue.
 After a restart the clock begins above the lease, so it never repeats a timestamp, even after a
@@ -33,6 +35,7 @@ from collections.abc import Callable
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
+from kvorum.model.cluster.machines import failure_domains
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.keyspace import KEY_LEASE
 from kvorum.model.records.hybrid_clock import is_skewed, median_offset
@@ -86,7 +89,10 @@ class PeerClocks:
         "_is_in_doubt",
         "_is_outdated",
         "_jumped_at",
+        "_machine_of",
+        "_machines_epoch",
         "_max_clock_skew",
+        "_me",
         "_on_change",
         "_reports",
         "_ring",
@@ -101,6 +107,7 @@ class PeerClocks:
         max_clock_skew: int,
         ring: Ring,
         on_change: Callable[[bool], None] | None = None,
+        me: int = 0,
     ) -> None:
         """``on_change`` is called when the time or the doubt changes, and while the node waits.
 
@@ -108,6 +115,10 @@ class PeerClocks:
         """
         self._env = env
         self._ring = ring
+        self._me = me
+        # The members' machines, and the epoch of the topology from which they were computed.
+        self._machine_of: dict[int, int] = {}
+        self._machines_epoch = 0
         self._max_clock_skew = max_clock_skew
         self._on_change = on_change
         self._reports: dict[int, _Report] = {}
@@ -136,7 +147,7 @@ class PeerClocks:
         The reading is accurate to half the round-trip time.
         """
         now = self._env.now
-        if 0 <= now - asked_at <= ROUND_TRIP_MAX_US and not self._ring.is_remote(member):
+        if 0 <= now - asked_at <= ROUND_TRIP_MAX_US and self._is_witness(member):
             error = (now - asked_at) // 2
             is_confirmed = None if confirmed_wall is None else confirmed_wall != 0
             correction = confirmed_wall - wall if confirmed_wall else 0
@@ -153,8 +164,18 @@ class PeerClocks:
         """
         env = self._env
         is_known = member in self._recent_reports()
-        if wall > env.system_wall and not is_known and not self._ring.is_remote(member):
+        if wall > env.system_wall and not is_known and self._is_witness(member):
             self._store(member, _Report(wall - env.now, 0, -1, env.now, None, 0))
+
+    def _is_witness(self, member: int) -> bool:
+        """Return whether a member is on another machine of this region."""
+        return not self._ring.is_remote(member) and self._machine(member) != self._machine(self._me)
+
+    def _machine(self, member: int) -> int:
+        if self._machines_epoch != self._ring.epoch:
+            self._machines_epoch = self._ring.epoch
+            self._machine_of = failure_domains(self._ring.topology.members)
+        return self._machine_of.get(member, member)
 
     def _store(self, member: int, report: _Report) -> None:
         """Store a report, and evict the oldest one if there are too many."""
@@ -168,6 +189,15 @@ class PeerClocks:
     def _recent_reports(self) -> dict[int, _Report]:
         oldest = self._env.now - CLOCK_REPORT_LIFETIME_US
         return {member: one for member, one in self._reports.items() if one.heard_at >= oldest}
+
+    def _reports_by_machine(self) -> list[_Report]:
+        """Return the most recently requested reading of each other machine's clock."""
+        newest: dict[int, _Report] = {}
+        for member, report in self._recent_reports().items():
+            machine = self._machine(member)
+            if machine not in newest or newest[machine].asked_at <= report.asked_at:
+                newest[machine] = report
+        return list(newest.values())
 
     def forget(self, member: int) -> None:
         self._reports.pop(member, None)
@@ -246,7 +276,7 @@ class PeerClocks:
         return self.basis is TimeBasis.CONFIRMED or self.basis is TimeBasis.JUMPED
 
     def _compare_with_peers(self) -> None:
-        env, reports = self._env, list(self._recent_reports().values())
+        env, reports = self._env, self._reports_by_machine()
         fresh = [report for report in reports if report.asked_at >= self._jumped_at]
         agreed = self._agreed_base(fresh)
         if agreed is not None:
@@ -312,7 +342,8 @@ class PeerClocks:
     @property
     def offset(self) -> int:
         """How many microseconds the median of the peers' clocks is ahead of this node's clock."""
-        return median_offset(list(self.offsets.values()))
+        own = self._env.system_wall - self._env.now
+        return median_offset([report.base - own for report in self._reports_by_machine()])
 
     @property
     def ours_is_skewed(self) -> bool:

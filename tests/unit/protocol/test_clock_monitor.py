@@ -5,11 +5,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvorum.model.cluster.ring import Ring
+from kvorum.model.cluster.topology import make_topology
 from kvorum.model.records.record import Value, split_values
 from kvorum.model.records.stored_record import record_of
 from kvorum.protocol.clock_monitor import ROUND_TRIP_MAX_US, TOLERANCE_US, PeerClocks
 from tests.support.fakes.recording import OneNode, RecordingEnvironment
-from tests.support.members import some_topology
+from tests.support.members import ENTROPY, machine_members, some_topology
 
 SKEW = 10_000_000
 HOUR = 3_600_000_000
@@ -131,3 +132,29 @@ def test_two_confirmed_clocks_that_drift_apart_expire_nothing() -> None:
     assert (clocks.wall, clocks.is_waiting) == (0, True)
     clocks.on_probe_interval(env.clock_wait_us)
     assert (clocks.wall, clocks.is_waiting) == (0, False)
+
+
+def clocks_on_machines(env: RecordingEnvironment, me: int) -> PeerClocks:
+    """Return the clocks of a starting node. Nodes 1 to 5 share a machine, and 6 and 7 do not."""
+    env.clock_wait_us = 3_000_000
+    ring = Ring(make_topology(machine_members(5, 1, 1), 3, 8, ENTROPY))
+    return PeerClocks(env, SKEW, ring, me=me)
+
+
+def test_nodes_of_a_machine_do_not_confirm_its_wrong_clock(env: RecordingEnvironment) -> None:
+    clocks = clocks_on_machines(env, me=1)
+    for neighbor in (2, 3, 4, 5):
+        clocks.on_response(neighbor, env.now, env.system_wall)
+    assert clocks.is_waiting
+    assert clocks.wall == 0, "nothing expires"
+    for member in (6, 7):
+        clocks.on_response(member, env.now, env.system_wall - HOUR)
+    assert clocks.wall == env.system_wall - HOUR
+
+
+def test_machine_with_most_nodes_does_not_outvote_the_others(env: RecordingEnvironment) -> None:
+    clocks = clocks_on_machines(env, me=7)
+    for member in (1, 2, 3, 4, 5):
+        clocks.on_response(member, env.now, env.system_wall + HOUR)
+    clocks.on_response(6, env.now, env.system_wall)
+    assert clocks.wall == env.system_wall
