@@ -294,7 +294,9 @@ def _send_batch(c, calls, operation, left_out, **request):
         raise
     for key, call in calls.items():
         c.end(call, kvorum.OutcomeUnknown("left out") if key in keys else None)
-    if keys and not c.table.has_transactions:
+    # The API may leave out any item, but kvorum needs a reason: a fault, a transaction, or a table
+    # that is so new that some nodes do not know it yet.
+    if keys and not c.table.has_transactions and c.now > c.table.creation.ended + SECOND:
         raise kvorum.OutcomeUnknown(f"{operation} has not written {keys}")
 
 
