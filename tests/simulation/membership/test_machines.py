@@ -17,6 +17,8 @@ from kvorum.protocol.requests.replica_set import ReplicaSet
 from kvorum.simulator.plans.generate_machines import draw_machines
 from kvorum.simulator.plans.plan import SECOND, Plan, PlannedFault, PlannedWork, TablePlan
 from kvorum.simulator.run import run_plan
+from kvorum.simulator.simulation import World
+from kvorum.simulator.trace import Trace
 from kvorum.testing import Cluster
 from kvorum.testing import cluster as cluster_module
 from tests.simulation.mistakes.core import Patch
@@ -196,3 +198,14 @@ def test_first_machine_does_not_fork_the_topology_if_it_starts_alone_on_new_disk
         PlannedFault(4 * SECOND, "wiped_server", 1, duration=SECOND),
     )
     assert run_plan(plan).failures == []
+
+
+def test_first_agreed_topology_waits_until_its_voters_can_be_on_three_machines() -> None:
+    tables = (TablePlan("default", 2, 2, Durability.QUORUM),)
+    world = World(Plan(1, 4, 3, 4, tables, config=QUICK, servers=(1, 1, 2, 3)), Trace())
+    for member in (1, 2, 3):
+        world.machines[member].start()
+    world.schedule.run_until(2 * SECOND)
+    world.machines[4].start()
+    world.schedule.run_until(6 * SECOND)
+    assert {topology.voters for topology in world.topologies_seen.values()} == {(), (1, 3, 4)}

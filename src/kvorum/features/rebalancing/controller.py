@@ -31,7 +31,8 @@ from kvorum.features.rebalancing.paxos import TopologyPaxos
 from kvorum.features.rebalancing.primary_region_change import is_promoting
 from kvorum.features.rebalancing.progress_reporter import ProgressReporter
 from kvorum.features.rebalancing.topology_file_reload import EditedFile
-from kvorum.features.rebalancing.transitions import spread_voters
+from kvorum.features.rebalancing.transitions import VOTERS, spread_voters
+from kvorum.model.cluster.machines import failure_domains
 from kvorum.model.cluster.regions import region_from_text
 from kvorum.model.cluster.topology import Member, Topology, Word, encode_topology
 from kvorum.model.cluster.topology_history import with_note
@@ -317,13 +318,21 @@ class RebalanceController:
 
         The initial topology does not contain the voters' disk ids, so replacing it requires all
         voters and not just a majority. The second topology is therefore proposed as soon as all
-        voters are connected, before one of them can die.
+        voters are connected, before one of them can die. It also waits for nodes on enough
+        machines, so that its own voters are spread from the start.
         """
         if self.planner != self._core.me:
             return False
         if is_agreed(self._core.ring.topology):
             return True
-        return self._replace_after_us > 0 and all(voter in self.reports for voter in self.voters)
+        if not self._replace_after_us or not all(voter in self.reports for voter in self.voters):
+            return False
+        members = self._core.ring.view.members
+        machine_of = failure_domains(members)
+        machines = set(machine_of.values())
+        if not VOTERS <= len(machines) < len(members):
+            return True
+        return len({machine_of[one] for one in self.reports if one in machine_of}) >= VOTERS
 
     # Changes that clients request.
 

@@ -181,6 +181,8 @@ def recover(world: "World") -> None:
     has lost its disk.
     """
     topology = world.ring.topology
+    if world.has_lost_topology and world.running:
+        topology = max((one.node.ring.topology for one in world.running), key=lambda one: one.epoch)
     voters = [world.all_machines[voter] for voter in topology.voters if voter in world.all_machines]
     disks = {member.id: member.disk for member in topology.members}
     able = [
