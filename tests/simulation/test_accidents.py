@@ -33,6 +33,7 @@ pytestmark = pytest.mark.long
         200102,
         200186,
         400106,
+        7300229,
     ],
 )
 def test_seed_passes(seed):

@@ -348,8 +348,9 @@ class Partitions:
                     if member == ANY_COMPLETE_REPLICA
                     or (member in self._record_holders(number) and member not in skipped)
                 ]
-                if not is_agreed(ring.topology):
-                    # The topology was edited by hand, so the new owners have not received the data.
+                if not (is_agreed(ring.topology) and partition.complete):
+                    # Either the topology was edited by hand, so that the new owners lack the data,
+                    # or this replica lacks it, as on a new disk that began with an old topology.
                     awaited += [member for member in partition.owners if member not in last_owners]
                 self.await_members(partition, tuple(awaited))
             else:
