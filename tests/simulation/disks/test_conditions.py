@@ -90,6 +90,10 @@ class Lab:
             conditions.READ_QUORUM: partitions.standing(partition) is Standing.COMPLETE,
             conditions.HAND_OVER: partitions.serves(partition, ReplicaUse.COPY),
             conditions.REPORT: groups.may_report_to(node.me) and groups.is_reliable(partition),
+            conditions.VOTE: node.store.writable
+            and groups.primary_region.accepts_entries(partition)
+            and groups.is_loaded(partition)
+            and groups.open_to_follow(partition) is not None,
         }.items():
             assert not (is_allowed and node.conditions.find(action, partition))
 

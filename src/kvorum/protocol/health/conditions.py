@@ -4,8 +4,8 @@ A node that is alive and reachable can still be unfit for some of its work, most
 disk. Code asks ``Conditions.find`` whether an action is forbidden, instead of testing a flag. A
 node also reports its conditions in its status, so that nobody else has to derive them.
 
-For speed, gets, puts and anti-entropy read the flat lists of ``Partitions``, and reads without a
-leader use ``RaftGroups.is_reliable``. A test compares both with this table.
+For speed, gets, puts and anti-entropy read the flat lists of ``Partitions``, and Raft uses
+``RaftGroups.is_reliable`` and ``open_to_follow``. A test compares them with this table.
 
 To add a condition, add its row, its detection (``detection.py``, or the feature's call of
 ``Conditions.detect``), and its scenario in ``tests/simulation/disks/test_conditions.py``.

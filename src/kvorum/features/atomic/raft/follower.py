@@ -41,7 +41,9 @@ class RaftFollower:
         term, prev_index, prev_term, commit_index, min_match_index, flags, entries = (
             decode_append_entries(body)
         )
-        log = groups.open_to_vote(partition) if groups.has_handshake(leader_of_term(term)) else None
+        if not groups.has_handshake(leader_of_term(term)):
+            return LATER, b""
+        log = groups.open_to_follow(partition)
         if log is None:
             return LATER, b""
         if term < log.term:

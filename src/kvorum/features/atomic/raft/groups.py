@@ -169,6 +169,13 @@ class RaftGroups:
         log = self.open(partition)
         return log if self.conditions.find(VOTE, partition) is None else None
 
+    def open_to_follow(self, partition: int) -> RaftLog | None:
+        """A faster ``open_to_vote``, for entries that the store and the replica have admitted."""
+        if self._core.store.is_copy:
+            return self.open_to_vote(partition)
+        log = self.open(partition)
+        return log if log.is_readable else None
+
     def prefetch(self, partition: int, wait: Wait | None) -> bool:
         """Return whether ``open`` can do without the disk. If not, threads read the log."""
         state = self._stored_states.get(partition)
