@@ -1,0 +1,189 @@
+"""Three machines of four nodes go through the life of a cluster, with TLS and under load.
+
+Each step takes one command on each machine that it concerns, and loses no acknowledged write.
+``KVORUM_TEST_DRILL_CORES=2`` makes the machines smaller. ``KVORUM_TEST_DRILL_RELEASE`` names a
+directory with a compiled 0.4.0, which otherwise runs from its stored source as pure Python.
+"""
+
+import os
+import shutil
+import sys
+import time
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from tests.compatibility.make import extract
+from tests.compatibility.release_order import NAMES, RELEASES
+from tests.support.network.machine_load import TABLES, WRONG_VALUE
+from tests.support.network.machines import OPERATOR, Servers, empty_servers
+from tests.support.processes.traffic import Program
+from tests.support.requirements import requires
+from tests.support.waiting import wait_until
+
+pytestmark = [requires("root", "namespaces"), pytest.mark.timeout(3600)]
+
+CORES = int(os.environ.get("KVORUM_TEST_DRILL_CORES", "4"))
+FIRST_THREE = ("m1", "m2", "m3")
+SETUP = "Set up the cluster"
+TIMEOUT_SECONDS = 180.0
+
+
+class Drill:
+    """Checks after each step that the cluster has kept its promises."""
+
+    def __init__(self, servers: Servers, application: Program, initial_keys: list[str]) -> None:
+        self._servers = servers
+        self._application = application
+        self._initial_keys = initial_keys
+
+    @contextmanager
+    def step(self, title: str, **nodes: int) -> Iterator[None]:
+        """``nodes`` has the number of nodes that each machine must have afterwards."""
+        application, began = self._application, time.monotonic()
+        earlier, failed = len(application.requests), len(application.failed)
+        yield
+        wait_for_cluster(self._servers, nodes)
+        self.wait_for_writes()
+        assert self._servers.lost_among(self._initial_keys + application.written) == []
+        assert [request for request in application.failed if WRONG_VALUE in request.error] == []
+        sys.stdout.write(
+            f"{title}: {time.monotonic() - began:.0f} s, {len(application.requests) - earlier} "
+            f"requests, {len(application.failed) - failed} failed\n"
+        )
+
+    def wait_for_writes(self) -> None:
+        """Wait until each table has acknowledged more writes."""
+
+        def written() -> Counter[str]:
+            self._application.look()
+            return Counter(key.split()[0] for key in self._application.written)
+
+        before = written()
+        wait_until(
+            lambda: all((written() - before)[table] >= 20 for table in TABLES),
+            "writes are not acknowledged",
+            TIMEOUT_SECONDS,
+        )
+
+
+def wait_for_cluster(servers: Servers, nodes: dict[str, int]) -> None:
+    """Wait until the cluster has these nodes, and can spare any machine."""
+
+    def counts() -> dict[str, int]:
+        return Counter(member.name.partition("-")[0] for member in servers.topology().members)
+
+    wait_until(lambda: counts() == nodes, f"the nodes are not {nodes}", TIMEOUT_SECONDS)
+    servers.run(f"kvorum status --check {next(iter(nodes))} --wait 30min")
+    topology = servers.topology()
+    host_of = {member.id: member.host for member in topology.members}
+    assert {len({host_of[node] for node in entry.owners}) for entry in topology.partitions} == {3}
+
+
+@contextmanager
+def under_load(servers: Servers) -> Iterator[Drill]:
+    keys = servers.fill()
+    with servers.application() as application:
+        drill = Drill(servers, application, keys)
+        drill.wait_for_writes()
+        yield drill
+
+
+def test_setup_procedure_gives_a_secure_cluster_that_survives_its_first_machine(tmp_path) -> None:
+    with empty_servers(tmp_path, CORES) as servers:
+        servers.follow(SETUP, 2)
+        # The second machine gets a file of its own, without the key of the CA.
+        servers.run("kvorum secure node m2 --host 10.0.0.2")
+        for name in FIRST_THREE:
+            servers.follow(SETUP, 3, on=name)
+        servers.add_options("m2", f"--secure {tmp_path}/m2.pem")
+        servers.machines["m2"].wait_for_starts(CORES)
+        servers.run("systemctl restart kvorum@m2")
+        servers.follow(SETUP, 4, 5)
+        with under_load(servers) as drill, drill.step("replacement", m2=CORES, m3=CORES, m4=CORES):
+            servers.machines["m1"].kill()
+            drill.wait_for_writes()
+            servers.follow("Add a machine", 1)
+            servers.machines["m4"].wait_for_starts(CORES)
+            servers.run("kvorum remove m1 --lost")
+
+
+def found_with_release(servers: Servers, source: Path) -> None:
+    """Create the cluster as the manual of 0.4.0 did, which listed every node with a zone."""
+    servers.releases = dict.fromkeys((*FIRST_THREE, OPERATOR), source)
+    nodes = [
+        f"--node {name}-{core + 1}=10.0.0.{name[1]}:{7401 + core},zone={name}"
+        for name in FIRST_THREE
+        for core in range(CORES)
+    ]
+    servers.run(f"kvorum init topology.json {' '.join(nodes)}")
+    servers.run("kvorum secure init")
+    servers.run("install -D topology.json /etc/kvorum/topology.json")
+    servers.run("install --mode 600 cluster.pem /etc/kvorum/")
+    for name in FIRST_THREE:
+        options = f"--secure /etc/kvorum/cluster.pem --cores {CORES}"
+        servers.run(f"echo 'KVORUM_OPTIONS={options}' > /etc/kvorum/{name}.env")
+        servers.run(f"systemctl start kvorum@{name}")
+    del servers.releases[OPERATOR]
+    servers.follow(SETUP, 4)
+
+
+def test_machines_are_upgraded_rebooted_replaced_added_and_removed_without_loss(tmp_path) -> None:
+    release = Path(os.environ.get("KVORUM_TEST_DRILL_RELEASE") or tmp_path / "release")
+    if not release.exists():
+        extract(RELEASES[NAMES.index("0.4.0")] / "source.tar.xz", release)
+    with empty_servers(tmp_path, CORES) as servers:
+        found_with_release(servers, release)
+        with under_load(servers) as drill:
+            maintain_three_machines(servers, drill)
+            replace_third_machine(servers, drill)
+            change_cores(servers, drill, m2=CORES, m4=CORES)
+
+
+def maintain_three_machines(servers: Servers, drill: Drill) -> None:
+    three = dict.fromkeys(FIRST_THREE, CORES)
+    for name in FIRST_THREE:
+        with drill.step(f"upgrade of {name}", **three):
+            del servers.releases[name]
+            servers.run(f"systemctl restart kvorum@{name}")
+
+    with drill.step("reboot of m1", **three):
+        servers.run("systemctl stop kvorum@m1")
+        drill.wait_for_writes()
+        servers.run("systemctl start kvorum@m1")
+    assert [start["clean"] for start in servers.machines["m1"].events("listening")] == [
+        True
+    ] * CORES
+
+    for name in FIRST_THREE:
+        with drill.step(f"lost disk of {name}", **three):
+            servers.machines[name].kill()
+            shutil.rmtree(servers.machines[name].data)
+            drill.wait_for_writes()
+            servers.run(f"systemctl start kvorum@{name}")
+
+
+def replace_third_machine(servers: Servers, drill: Drill) -> None:
+    with drill.step("fourth machine", m1=CORES, m2=CORES, m3=CORES, m4=CORES):
+        servers.follow("Add a machine", 1)
+        servers.machines["m4"].wait_for_starts(CORES)
+        servers.follow("Add a machine", 2)
+
+    with drill.step("leave of m3", m1=CORES, m2=CORES, m4=CORES):
+        servers.run("kvorum leave m3 --ignore-disk-space")
+        assert servers.machines["m3"].wait() == 0
+
+
+def change_cores(servers: Servers, drill: Drill, **others: int) -> None:
+    with drill.step("more cores", m1=CORES + 1, **others):
+        servers.add_options("m1", f"--cores {CORES + 1}")
+        servers.follow("Use more cores", 1)
+    assert {one.zone for one in servers.topology().members if one.name[:2] == "m1"} == {"m1"}
+
+    with drill.step("fewer cores", m1=CORES, **others):
+        servers.run(f"kvorum leave m1-{CORES + 1} --ignore-disk-space")
+        servers.run("systemctl restart kvorum@m1")
+    assert len(servers.machines["m1"].events("listening")) == CORES
