@@ -4,7 +4,7 @@ import re
 from typing import Final
 
 from kvorum.client.sync_client import Client
-from kvorum.errors import BadRequest, NotAllowed, UnknownTable
+from kvorum.errors import BadRequest, NotAllowed, QuorumNotMet, UnknownTable
 from kvorum.model.quorum import Resolution
 
 # Names become parts of keys, in which "/" and "#" are separators.
@@ -40,5 +40,11 @@ def prepare_table(client: Client, name: str, purpose: str) -> None:
                 "then drop the ordinary table"
             )
         table.touch(PROBE_KEY, 1)  # This needs write access, and writes nothing.
+    except UnknownTable:
+        # The table exists by now, so a network partition must be keeping it from some node.
+        raise QuorumNotMet(
+            f"a trigger stores {purpose} in the table {name}, which some nodes have not heard of "
+            "yet. Try again when they are reachable"
+        ) from None
     except NotAllowed as error:
         raise NotAllowed(f"a trigger stores {purpose} in the table {name}, but {error}") from None

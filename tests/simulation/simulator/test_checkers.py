@@ -96,6 +96,7 @@ def test_every_checker_catches_at_least_one_injected_bug() -> None:
     scenarios = (*SCENARIOS, *test_histories.SCENARIOS, *test_expiry.SCENARIOS, *test_lag.MISTAKES)
     by_scenarios = {checker for *_, checker in scenarios}
     # These have their own tests: above, in ``regions/test_histories.py`` and in the follow,
-    # listing and forgetting tests.
+    # listing, forgetting and machine tests.
     elsewhere = {"link bounds", "range differs", "follow", "listing", "forgotten"}
+    elsewhere |= {"machine lost", "one machine", "crowded"}
     assert named <= by_seeds | by_scenarios | elsewhere

@@ -249,7 +249,7 @@ def _show_problems(
     if has_shared_machines(topology):
         for line in unreachable_lines(topology, statuses):
             out.line(line)
-        statuses = answers_in(statuses)
+        statuses = dict(answers_in(statuses))
     # Nodes that are down or refuse writes come first, because they cause the others' problems.
     for name, answer in sorted(statuses.items(), key=lambda item: STYLES[states[item[0]]] != RED):
         lines += [f"{name}: {problem}" for problem in problems[name]]

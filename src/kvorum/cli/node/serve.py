@@ -191,7 +191,8 @@ def serve(
         "cut_file": cut_file,
     }
     secured = _secure_options(secure, certificate, key, audit)
-    with ExitStack() as as_node:
+    as_node: ExitStack[bool] = ExitStack()  # ``Signals`` suppresses an early stop.
+    with as_node:
         signals = as_node.enter_context(Signals(has_parent=parent_fd >= 0))
         as_node.enter_context(_explain_already_running(data))
         settings = read_config(config)

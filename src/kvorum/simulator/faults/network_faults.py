@@ -184,7 +184,7 @@ def cut_client(world: World, fault: PlannedFault, random: Random) -> str:
 
 
 def isolate_client(world: World, fault: PlannedFault, random: Random) -> str:
-    """Cut the client with the number ``node`` off from all members, or only from their responses."""
+    """Cut client number ``node`` off from all members, or only from their responses."""
     client = world.clients[(fault.node - 1) % len(world.clients)]
     responses = [(member, client.host) for member in world.machines]
     _cut(world, fault, responses if random.random() < 0.5 else _both_ways(responses))

@@ -44,17 +44,17 @@ class Shrinker:
         plan: Plan,
         result: Result,
         tell: Callable[[str], None],
-        run: Callable[..., Result] = run_plan,
+        run: Callable[..., Result] | None = None,
     ) -> None:
         """Prepare to minimize ``plan``, whose simulation failed with ``result``.
 
-        ``tell`` receives progress messages. ``run`` takes the arguments of ``run_plan``.
+        ``tell`` receives progress messages. ``run`` replaces ``run_plan``.
         """
         self.plan = plan
         self.kind = kind_of(result.failures[0])
         self.trials = 0
-        self._run = run
-        self._failed_at = run(plan, until=self.kind).virtual_microseconds
+        self._run = run or run_plan
+        self._failed_at = self._run(plan, until=self.kind).virtual_microseconds
         self._tell = tell
 
     def shrink(self) -> None:
