@@ -62,8 +62,9 @@ class SimulatedEngine(DurableMemoryEngine):
             self._may_be_unavailable()
         if not self.is_damaged:
             return super().scan(lo, hi, limit, reverse, most_bytes)
+        # One more row shows where the scan stops. Like a real engine, it meets no damage beyond.
         found: dict[bytes, bytes | None] = dict(
-            super().scan(lo, hi, limit + len(self.wrong_rows), reverse, 1 << 40)
+            super().scan(lo, hi, limit + len(self.wrong_rows) + 1, reverse, 1 << 40)
         )
         found.update((key, value) for key, value in self.wrong_rows.items() if lo <= key < hi)
         rows: Rows = []
