@@ -17,6 +17,7 @@ from kvorum.triggers.source_table import find_table
 from kvorum.triggers.sources.selection import source_for
 from kvorum.triggers.sources.source import Start
 from kvorum.triggers.state.records import CHECKPOINTS, LegacyLetterRecords, StateRecords
+from kvorum.triggers.state_tables import prepare_table
 from tests.support.command_line import connect_commands_to
 from tests.support.command_line import kvorum as command
 
@@ -190,3 +191,10 @@ def test_migration_waits_for_an_older_process_and_then_excludes_it(cluster, clie
     assert not Lease(client.runtime, LEASES, "trigger/jobs/worker", 10 * SECOND).acquire(
         12 * SECOND
     )
+
+
+def test_state_table_that_some_nodes_lack_is_a_temporary_error(client, monkeypatch):
+    # The creation succeeds, but the nodes that serve the probe do not hear of the table.
+    monkeypatch.setattr(type(client), "create_table", lambda *arguments, **options: None)
+    with pytest.raises(kvorum.QuorumNotMet, match=DEAD_LETTERS):
+        prepare_table(client, DEAD_LETTERS, "its dead letters")
