@@ -12,6 +12,7 @@ from tempfile import TemporaryDirectory
 from unittest.mock import patch
 
 from kvorum.cli.framework import common_options
+from kvorum.cli.importer import writer
 from kvorum.cli.undo import command as undo_command
 from kvorum.client.locks import renewal
 from kvorum.errors import OutcomeUnknown, Overloaded, UnknownTable
@@ -45,7 +46,8 @@ def _period_of(fault):
 
 
 def _error_of(failure):
-    if failure.is_uncertain:
+    # Whichever attempt of CreateTable has succeeded, the table exists.
+    if failure.is_uncertain and failure.name != "ResourceInUseException":
         return OutcomeUnknown(str(failure))
     if failure.name == "ResourceNotFoundException":
         return UnknownTable(str(failure))
@@ -143,6 +145,7 @@ class SimulatedProgram(Program):
             patch.object(
                 undo_command, "now_in_utc", lambda: start + timedelta(microseconds=self.now())
             ),
+            patch.object(writer, "time_ns", lambda: (EPOCH + self.now()) * 1_000),
             patch.object(renewal, "threading", self.threads.as_module()),
             patch.dict(os.environ, XDG_STATE_HOME=str(self.folder)),
         )

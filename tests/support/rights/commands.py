@@ -129,9 +129,9 @@ _CASES = [
     # Without a warning to clear, this only reads the status.
     _command("clear-rollback", Need.MONITOR, "a"),
     _command("set-node", Need.CLUSTER, "a --zone {new}"),
-    # Without replicas to move, this only reads the status.
-    _command("spread", Need.MONITOR),
-    _command("leave", Need.CLUSTER, "a", fails=True),
+    # Without replicas to move, this only reads the topology. ``SpreadQuery`` has its own case.
+    _command("spread", Need.LOGIN),
+    _command("leave", Need.CLUSTER, "a", **EARLY),
     _command("remove", Need.CLUSTER, "a --yes", **EARLY),
     _command("region promote", Need.CLUSTER, "west", **EARLY),
     _command("region failover", Need.CLUSTER, "west --yes", **EARLY),

@@ -1,6 +1,7 @@
 """The commands that carry a table's contents elsewhere: export with import, and undo."""
 
 from contextlib import closing
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
 
@@ -49,14 +50,17 @@ def _import(c, export, file, name):
     c.client.create_table(name, **settings | ({} if c.is_atomic else {"r": c.program.n}))
     earlier = {key: _write_other_contents(c.at(key), name) for key in c.some_keys()}
     c.program.command("import", str(file), "--table", name)
-    for key, found in _read_all(c, name).items():
+    copies = _read_all(c, name)
+    if c.table.may_have_lifetimes:
+        # Values can expire between the export and this read.
+        export = replace(export, ended=c.now, over_at=c.now)
+    for key, found in copies.items():
         record, contents = c.table.records[key], c.contents_of(found)
         expires_at = c.expiry_of(found)
         try:
             if contents == earlier.get(key, record.empty) and expires_at == NEVER:
                 # The file lacks the record, unless it has the same contents.
-                if not c.table.may_have_lifetimes:
-                    _check_either(record, export, record.empty, contents)
+                _check_either(record, export, record.empty, contents)
             else:
                 record.check(export, contents, NEVER if expires_at == NEVER else None)
                 _check_expiry(c.at(key), export, contents, expires_at)

@@ -56,6 +56,11 @@ def bytes_of(document):
     return document["text"].encode() if "text" in document else base64.b64decode(document["base64"])
 
 
+def _needs_python(context):
+    """Other interfaces take a context only as text, and treat an empty one as none."""
+    return isinstance(context, bytes) or context == ""
+
+
 def _seconds(lifetime):
     return round(lifetime.total_seconds()) if isinstance(lifetime, timedelta) else lifetime
 
@@ -154,7 +159,7 @@ class _Table(_Fallback):
             raise kvorum.Conflict(str(conflict), self.get(key, sort_key)) from None
 
     def put(self, key, value, replace=False, **options):
-        if isinstance(options.get("context"), bytes):
+        if _needs_python(options.get("context")):
             return self.native.put(key, value, **options)
         data, kind = self._codec.encode(value), self._codec.content_type
         return self._write(self._interface.put, key, data, kind, replace=replace, **options)
@@ -163,7 +168,7 @@ class _Table(_Fallback):
         return self.put(key, value, replace=True, **options)
 
     def delete(self, key, **options):
-        if isinstance(options.get("context"), bytes):
+        if _needs_python(options.get("context")):
             return self.native.delete(key, **options)
         return self._write(self._interface.delete, key, **options)
 

@@ -72,15 +72,11 @@ class CommandLine:
     def put(self, place, data, content_type, replace, **options):
         file = self._folder / "value"
         file.write_bytes(data)
-        # A key that was never written has an empty context, which the command wants as --blind.
-        options["context"] = options.get("context") or None
-        is_blind = not (replace or options["context"] or options.get("if_absent"))
+        is_blind = not (replace or options.get("context") or options.get("if_absent"))
         options |= {"file": file, "content_type": content_type or None, "blind": is_blind}
         self._on_key("put", place, **options)
 
     def delete(self, place, **options):
-        if options.get("context") == "":
-            options |= {"context": None, "blind": True}
         self._on_key("delete", place, **options)
 
     def touch(self, place, **options):
