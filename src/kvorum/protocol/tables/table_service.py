@@ -319,6 +319,10 @@ class Tables:
     def on_query(self, client: ClientChannel, query: TableQuery) -> None:
         """Respond with the table that has the requested name."""
         settings = self._registry.by_name(query.name)
+        if settings is None and not self.are_known:
+            # This node may have been down when the table was created, or lost it in a power loss.
+            self._postpone(client, query.request, partial(self.on_query, client, query))
+            return
         if settings is None:
             raise UnknownTable(f"{_no_table_named(query.name)}; create it first")
         tables = list(self._registry.conflicts(query.name)) or [settings]
@@ -401,8 +405,7 @@ class Tables:
                 "reachable"
             )
         if not self.are_known:
-            begin_request(client)
-            self.when_known(partial(self._create_late, client, create))
+            self._postpone(client, create.request, partial(self.on_create, client, create))
             return
         self._check_members_know(settings, create.options)
         self._check_change(settings)
@@ -566,15 +569,19 @@ class Tables:
             if current is None or (current.name == name and not current.dropped):
                 yield table_id
 
-    def _create_late(self, client: ClientChannel, create: TableCreate) -> None:
-        """Handle an open request to create a table again, now that this node knows more tables."""
-        end_request(client)
-        if client.closed:
-            return
-        try:
-            self.on_create(client, create)
-        except Refused as error:
-            client.refuse(create.request, error)
+    def _postpone(self, client: ClientChannel, request: int, handle: Callable[[], None]) -> None:
+        """Handle a request again once this node has fetched the tables after its start."""
+
+        def resume() -> None:
+            end_request(client)
+            try:
+                if not client.closed:
+                    handle()
+            except Refused as error:
+                client.refuse(request, error)
+
+        begin_request(client)
+        self.when_known(resume)
 
     def on_set(self, client: ClientChannel, update: TableSet) -> None:
         """Change the settings of a table."""
