@@ -1,5 +1,7 @@
 """Tests edge cases of a node's status report."""
 
+from itertools import cycle
+
 import pytest
 
 from kvorum.errors import Overloaded
@@ -16,11 +18,11 @@ def test_status_reads_the_writable_flag_and_its_reason_atomically(
 ) -> None:
     """Another engine thread may reconnect between two reads, which would then disagree."""
     harness = OneNode()
-    readings = [EngineFull(OUTAGE_ERROR), None, EngineFull(OUTAGE_ERROR), None]
-    monkeypatch.setattr(WriteBuffer, "refusal", property(lambda buffer: readings.pop(0)))
+    readings = cycle([EngineFull(OUTAGE_ERROR), None])
+    monkeypatch.setattr(WriteBuffer, "refusal", property(lambda buffer: next(readings)))
     status = harness.node.status(1)
     assert (status.writable, status.unwritable_reason) == (False, OUTAGE_ERROR)
-    readings[:] = [EngineFull(OUTAGE_ERROR), None]
+    readings = cycle([EngineFull(OUTAGE_ERROR), None])
     with pytest.raises(Overloaded, match=OUTAGE_ERROR):
         harness.node.tables.check_writable()
 
