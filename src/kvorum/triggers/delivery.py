@@ -111,7 +111,7 @@ class Delivery:
 
     def _deliver(self, events: Sequence[Event]) -> None:
         """Call the target, and count the call if it has outlasted the lease."""
-        now = self._source.client.runtime.lease_now
+        now = self._pacing.now
         began_at = now()
         try:
             self._target.deliver(events)
