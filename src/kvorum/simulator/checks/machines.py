@@ -10,22 +10,31 @@ cluster whose replicas an older release has placed is excused, as far as its own
 """
 
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from kvorum.client.results import Stored
 from kvorum.features.rebalancing.transitions import VOTERS
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.quorum import Durability
 from kvorum.simulator.checks.key_history import Write
+from kvorum.simulator.runtime.node_world import NodeWorld
 
-if TYPE_CHECKING:
-    from kvorum.simulator.simulation import World
+
+class MachineWorld(NodeWorld, Protocol):
+    """The parts of ``World`` that the checker reads."""
+
+    topologies_seen: dict[bytes, Topology]
+
+    @property
+    def has_lost_topology(self) -> bool: ...
+    def name_of(self, member: int) -> str: ...
+    def server_of(self, name: str) -> int: ...
 
 
 class MachineChecker:
     """The checks of a plan with ``servers``. They do nothing for other plans."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: MachineWorld) -> None:
         self._world = world
         self._must_be_spread = not world.plan.placed_by_node
 
