@@ -13,3 +13,4 @@ def test_names_after_a_double_dash_reach_the_cluster_and_the_json_output(
     assert kvorum("add", "--json", "--table=-tags", "--", "-key", "-vip").code == 0
     found = json.loads(kvorum("get", "--json", "--table=-tags", "--", "-key").out)
     assert found["elements"] == ["-vip"]
+    assert kvorum("table", "drop", "--yes", "--", "-tags").code == 0

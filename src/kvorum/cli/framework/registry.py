@@ -89,7 +89,8 @@ COMMANDS: Final[dict[str, dict[str, Command | Group]]] = {
             "Add elements to a set or map, or add an amount to a counter or number.",
         ),
         "touch": Command(
-            "kvorum.cli.data.key_commands:touch", "Change the expiry time of a key's value."
+            "kvorum.cli.data.key_commands:touch",
+            "Change the expiry time of a key's value, set or map.",
         ),
         "keys": Command(
             "kvorum.cli.data.list_commands:keys", "List the keys of a table, one per line."

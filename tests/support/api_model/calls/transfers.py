@@ -60,7 +60,9 @@ def _import(c, export, file, name):
         try:
             if contents == earlier.get(key, record.empty) and expires_at == NEVER:
                 # The file lacks the record, unless it has the same contents.
-                _check_either(record, export, record.empty, contents)
+                # An atomic history has no place for a value that was exported and has expired.
+                if not (c.is_atomic and c.table.may_have_lifetimes):
+                    _check_either(record, export, record.empty, contents)
             else:
                 record.check(export, contents, NEVER if expires_at == NEVER else None)
                 _check_expiry(c.at(key), export, contents, expires_at)

@@ -3,6 +3,7 @@
 from kvorum.admin.restart_check import temporary_obstacles
 from kvorum.admin.status import faults_of
 from kvorum.testing import Cluster
+from tests.support.mentions import assert_mentions
 
 VALUES = {f"seat-{number}": b"taken" for number in range(20)}
 
@@ -23,7 +24,9 @@ def test_hung_disk_is_named_and_leads_nothing_until_it_resumes(monkeypatch):
         assert [name for name, status in statuses.items() if status.sync_hung] == ["c"]
         assert statuses["c"].partitions_led == 0
         (fault,) = faults_of(statuses["c"])
-        assert f"node c {fault}" in temporary_obstacles(client.topology, statuses)
+        assert_mentions(fault, "a disk that hangs", "6 s")
+        obstacles = temporary_obstacles(client.topology, statuses)
+        assert any(text.startswith("node c has a disk that hangs") for text in obstacles)
         monkeypatch.undo()
         cluster.sleep(12)
         assert temporary_obstacles(client.topology, client.statuses()) == []

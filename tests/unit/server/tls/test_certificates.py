@@ -171,9 +171,7 @@ def test_node_certificate_works_without_the_ca_key_during_ca_rotation(tmp_path: 
     )
     with pytest.raises(SettingsInvalid, match="belongs to a single node"):
         read_cluster_file(tmp_path / "a.pem")
-    with pytest.raises(
-        SettingsInvalid, match="kvorum://node/b among its subject alternative names"
-    ):
+    with pytest.raises(SettingsInvalid, match=r"kvorum://node/b, .* subject alternative names"):
         Security(SecureOptions(tmp_path / "a.pem"), "b", [], plain_too=False)
 
 
