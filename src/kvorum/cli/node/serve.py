@@ -39,7 +39,7 @@ from kvorum.server.process import (
     check_machine,
     run_node,
 )
-from kvorum.server.signals import Signals
+from kvorum.server.signals import Signals, StoppedEarly
 
 if TYPE_CHECKING:
     from kvorum.http.server import HttpServer
@@ -191,8 +191,7 @@ def serve(
         "cut_file": cut_file,
     }
     secured = _secure_options(secure, certificate, key, audit)
-    as_node: ExitStack[bool] = ExitStack()  # ``Signals`` suppresses an early stop.
-    with as_node:
+    with suppress(StoppedEarly), ExitStack() as as_node:
         signals = as_node.enter_context(Signals(has_parent=parent_fd >= 0))
         as_node.enter_context(_explain_already_running(data))
         settings = read_config(config)

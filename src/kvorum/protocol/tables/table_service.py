@@ -486,7 +486,7 @@ class Tables:
         current, merged = self._registry.by_name(create.name), self._registry.by_id(wanted.id)
         if current is None and (merged is None or merged.version[0] < began_at):
             # This node had missed a drop, so the request has not created a table yet.
-            self._create_late(client, create)
+            self._resume(client, create.request, partial(self.on_create, client, create))
             return
         # Otherwise, a missing table was dropped or renamed during this request.
         table = current or wanted
@@ -571,17 +571,18 @@ class Tables:
 
     def _postpone(self, client: ClientChannel, request: int, handle: Callable[[], None]) -> None:
         """Handle a request again once this node has fetched the tables after its start."""
-
-        def resume() -> None:
-            end_request(client)
-            try:
-                if not client.closed:
-                    handle()
-            except Refused as error:
-                client.refuse(request, error)
-
         begin_request(client)
-        self.when_known(resume)
+        self.when_known(partial(self._resume, client, request, handle))
+
+    def _resume(self, client: ClientChannel, request: int, handle: Callable[[], None]) -> None:
+        """Handle an open request again, now that this node knows more tables."""
+        end_request(client)
+        if client.closed:
+            return
+        try:
+            handle()
+        except Refused as error:
+            client.refuse(request, error)
 
     def on_set(self, client: ClientChannel, update: TableSet) -> None:
         """Change the settings of a table."""
