@@ -149,3 +149,16 @@ def test_client_leaves_a_table_that_has_become_hidden(cluster, read):
         process.node.tables.learn([TableSettings("t", b"earlier!", 2, 2, Resolution.LWW)])
     cluster.client().table("t").put("k", b"visible")
     assert read(worker.table("t")) == (b"visible",)
+
+
+def test_node_that_missed_a_creation_does_not_deny_the_table_while_it_starts(cluster):
+    cluster.kill("b")
+    cluster.client().create_table("t", resolution="lww")
+    client = kvorum.connect(cluster.address("a"))
+    client.table("t").set("key", b"value")
+    cluster.pause("ac", at_once=True)
+    cluster.start("b", at_once=True)
+    for node in "ac":
+        cluster._world.schedule.after(300_000, cluster._machine(node).resume)
+    with kvorum.connect(cluster.address("b"), only_given=True) as only_b:
+        assert only_b.table("t")["key"] == b"value"

@@ -83,7 +83,8 @@ FewerCopies = Annotated[
 
 
 def leave(
-    names: Annotated[list[str] | None, "NAME...", "The names of nodes or machines."] = None,
+    first: Annotated[str, "NAME", "The name of a node or machine."] = "",
+    more: Annotated[list[str] | None, "MORE...", "More nodes or machines."] = None,
     region: Annotated[
         str, "--region NAME", "Remove all nodes of this region, and the region itself."
     ] = "",
@@ -106,7 +107,7 @@ def leave(
     Each node keeps serving requests until it has handed over all of its replicas, and then exits.
     Ctrl-C stops this command but not the removal. To cancel the removal, use --undo.
     """
-    names = [name for name in names or () if name or not region]
+    names = [first, *(more or ())] if first or more else []
     if bool(names) == bool(region) or not all(names):
         raise SettingsInvalid("specify either a node name or --region NAME")
     target = region or " ".join(names)
