@@ -45,9 +45,9 @@ def test_leave_that_would_fill_the_other_disks_needs_a_flag(
     client.change_member.return_value = 2
     monkeypatch.setattr(f"{leave.__module__}.connect_to", lambda *_, **__: nullcontext(client))
     with pytest.raises(BadRequest, match="--ignore-disk-space"):
-        leave(["d"], no_wait=True)
+        leave("d", no_wait=True)
     client.change_member.assert_not_called()
-    leave(["d"], no_wait=True, ignore_disk_space=True)
+    leave("d", no_wait=True, ignore_disk_space=True)
     client.change_member.assert_called_once()
 
 
