@@ -36,7 +36,7 @@ from kvorum.model.records.record import NO_PUT_ID, Value, highest_clock, lww_rec
 from kvorum.model.records.version_vector import ACTOR_BYTES, make_dot, next_dot
 from kvorum.model.table_options import LONGEST_TTL_US
 from kvorum.overrides import override
-from kvorum.wire.client_frames import ABSOLUTE_EXPIRY, TOMBSTONE, WHOLE_RECORD
+from kvorum.wire.client_frames import ABSOLUTE_EXPIRY, NO_EXPIRY, TOMBSTONE, WHOLE_RECORD
 
 
 class NativeUndo(TableUndo):
@@ -106,15 +106,14 @@ class AtomicUndo(NativeUndo):
         if not earlier:
             return self._by_id(make_delete(self.name, key, read.context, sort_key))
         (value,) = earlier
-        # A put cannot turn off the table's default time to live, but it can give the longest one.
-        unlimited = LONGEST_TTL_US if self._has_default_ttl else 0
+        unlimited = NO_EXPIRY if self._has_default_ttl else 0
         ttl = ABSOLUTE_EXPIRY + value.expiry if value.expiry else unlimited
         options = PutOptions(ttl=ttl, content_type=value.content_type)
         return self._by_id(Put(self.name, key, sort_key, value.data, read.context, 0, options))
 
     @override
     def _compared(self, values: list[Value], wall: int) -> Contents:
-        """Treat the longest time to live, which ``write_request`` may give, as none."""
+        """Treat the longest time to live, which an undo of 0.4.0 gave, as none."""
         return tuple(
             entry._replace(expiry=0) if entry.expiry > wall + LONGEST_TTL_US // 2 else entry
             for entry in contents_of(values)
