@@ -363,7 +363,7 @@ class StreamReader:
     def _open(self, c):
         call = Call(c.now)
         streams = api(c, call, "ListStreams", TableName=c.table.name)["Streams"]
-        (arn,) = c.table.ids
+        arn = min(c.table.ids)  # There are several only while the table is being deleted.
         if arn not in [stream["StreamArn"] for stream in streams]:
             raise Mismatch(f"wrong listing: ListStreams lacks {arn}")
         (shard,) = api(c, call, "DescribeStream", StreamArn=arn)["StreamDescription"]["Shards"]
