@@ -155,7 +155,7 @@ def test_values_get_back_their_expiry_times(kind, cluster, client, incident):
     cluster.later(200)
 
     assert incident.undo("t") == {"forever": "restored", "long": "restored", "short": "deleted"}
-    assert expiries("long") == original
+    assert (expiries("long"), expiries("forever")) == (original, [0])
     cluster.later(200)
     assert numbers.all() == {"forever": [1], "long": [1]}
     assert set(incident.undo("t").values()) == {"already_reverted"}
