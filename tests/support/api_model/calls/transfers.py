@@ -60,8 +60,8 @@ def _import(c, export, file, name):
         try:
             if contents == earlier.get(key, record.empty) and expires_at == NEVER:
                 # The file lacks the record, unless it has the same contents.
-                # An atomic history has no place for a value that was exported and has expired.
-                if not (c.is_atomic and c.table.may_have_lifetimes):
+                # An import also skips a row that has expired, even if the original lives on.
+                if not c.table.may_have_lifetimes:
                     _check_either(record, export, record.empty, contents)
             else:
                 record.check(export, contents, NEVER if expires_at == NEVER else None)
