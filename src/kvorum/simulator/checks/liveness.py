@@ -13,7 +13,8 @@ coordinator has to wait until its connections are reestablished.
 A put that was sent to an unreachable node is in doubt, and may have to wait for that node, because
 data sent before a failure can arrive seconds later. A put is therefore checked only if it was
 entitled from its start, nothing has failed since shortly before, and the client had not just heard
-from the unreachable node.
+from the unreachable node. A client's writes of one key keep their order, so the time of a put
+counts from the end of the client's previous write of the key, which is checked by itself.
 
 If only one direction of a path was cut, TCP backoff can delay the blocked data for as long again as
 the cut lasted, and the other side cannot distinguish this from a busy node. Such a path counts as
@@ -55,6 +56,15 @@ FAILURE_NOTICED_US: Final = SECOND  # Time within which all nodes notice a failu
 NEVER: Final = 1 << 62
 
 
+def _follows_another_write(operation: "WorkloadOperation") -> bool:
+    return any(
+        other.name == operation.name
+        and isinstance(other.request, Put)
+        and other.started_at < operation.started_at
+        for other in operation.client.pending
+    )
+
+
 class LivenessChecker:
     """Checks the latency of operations during network partitions and node failures."""
 
@@ -77,6 +87,8 @@ class LivenessChecker:
         # that wait.
         self._waited_at: dict[int, int] = {}
         self._reported: dict[WorkloadOperation, None] = {}
+        # For each pending put: when it was last seen behind an earlier write of its key.
+        self._queued_at: dict[WorkloadOperation, int] = {}
         self._sample()
 
     def _sample(self) -> None:
@@ -147,6 +159,7 @@ class LivenessChecker:
             return
         self._check(operation)
         self._reported.pop(operation, None)
+        self._queued_at.pop(operation, None)
 
     def _is_served_since(self, host: int, member: int, time: int) -> bool:
         """Return whether a member was reachable, and all nodes but one have reached each other."""
@@ -198,7 +211,9 @@ class LivenessChecker:
             operation.started_at < max(since, self._failed_at + FAILURE_NOTICED_US)
             or self._went_to_recently_seen_node(operation.client, request)
         )
-        began = max(operation.started_at, since, self._failed_at)
+        if isinstance(request, Put) and _follows_another_write(operation):
+            self._queued_at[operation] = self._world.schedule.now
+        began = max(operation.started_at, since, self._failed_at, self._queued_at.get(operation, 0))
         if isinstance(request, Put) and request.connection is not None:
             began = max(began, self._waited_at.get(request.connection.member, 0))
         took = self._world.schedule.now - began
