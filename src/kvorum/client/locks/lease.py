@@ -23,6 +23,7 @@ from kvorum.errors import (
     Conflict,
     KvorumError,
     LockLost,
+    QuorumNotMet,
     UnknownTable,
 )
 from kvorum.model.quorum import Resolution
@@ -159,7 +160,13 @@ class Lease:
         except UnknownTable:
             options = TableOptions(resolution="atomic", ttl_seconds=0)
             runtime.run(control_requests.make_create_table(self.table, options))
-            found = table.get(self.key, sort_key=self._sort_key)
+            try:
+                found = table.get(self.key, sort_key=self._sort_key)
+            except UnknownTable:
+                raise QuorumNotMet(
+                    f"some nodes have not heard of the new table {self.table!r} yet. Try again "
+                    "when they are reachable"
+                ) from None
         if found.resolution is not Resolution.ATOMIC:
             raise BadRequest(
                 f"the table {self.table!r} cannot hold locks, because it is not atomic; use a "
