@@ -307,7 +307,10 @@ class InvariantChecker:
         copy = AcknowledgedCopy(machine, version, -1, True, self._world.schedule.now)
         if process is not None:
             if not self._history.holds(process, version):
-                if level == LEVEL_DISK:
+                # A node sets the rows of a Merkle leaf aside once a fault has struck that leaf.
+                leaf = leaf_of(write.key)
+                is_struck = machine.has_damaged(leaf_start(leaf), leaf_start(leaf + 1))
+                if level == LEVEL_DISK and not is_struck:
                     self._world.fail(
                         f"hollow ack: {machine.name} has lost {write.text}, which it "
                         "acknowledged as on disk"
