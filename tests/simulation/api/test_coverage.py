@@ -39,8 +39,9 @@ REPEATS = defaultdict(
     like_a_set=20,
     like_a_map=20,
 )
-# These steps keep others from using their table, so each gets its own.
-EXCLUSIVE_STEPS = ("undo", "drop_table", "delete_item_table")
+# Each of these steps gets its own table. A trigger with a backlog would leave no change to the run
+# whose handler fails, and the others keep further steps from using their table.
+EXCLUSIVE_STEPS = ("trigger", "undo", "drop_table", "delete_item_table")
 
 REASONS = {
     "changes the membership, which the simulator's faults do and its checkers judge": (
