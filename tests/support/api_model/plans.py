@@ -112,5 +112,7 @@ def _draw_faults(plan, random):
         if random.random() < 0.6:
             factor = random.choice((0.5, 1, 1, 2)) * random.uniform(0.8, 1.3)
             fault = replace(fault, duration=round(random.choice(timeouts) * factor))
-        faults.append(fault)
+        # A client that may use only one node would have none once that node has left.
+        if not (fault.kind == "leave" and plan.only_given):
+            faults.append(fault)
     return tuple(sorted(faults, key=lambda fault: fault.at))
