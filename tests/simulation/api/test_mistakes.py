@@ -12,7 +12,9 @@ from tests.support.api_model.plans import draw_program
 from tests.support.api_model.simulated import run_program
 from tests.support.seeds import first_seed
 
-SEEDS_MAX = 400
+SEEDS_MAX = 4_000
+# These mistakes show only if a client is cut off, so other seeds are skipped.
+NEEDS_OUTAGE = (api.update_merges_again_after_a_lost_response,)
 # Each mistake with a type of table, the steps, and the checkers that may report it.
 MISTAKES = (
     (api.update_merges_again_after_a_lost_response, "atomic", "update", ("not linearizable",)),
@@ -51,6 +53,8 @@ def test_mistake_is_caught(mistake, table_type, kinds, checkers, monkeypatch):
     mistake(monkeypatch)
     for seed in range(first_seed(), first_seed() + SEEDS_MAX):
         plan = draw_program(seed, [table_type], kinds.split())
+        if mistake in NEEDS_OUTAGE and not any(one.kind == "isolate_client" for one in plan.faults):
+            continue
         if failures := run_program(plan).failures:
             assert checker_of(failures[0]) in checkers, failures
             monkeypatch.undo()
