@@ -699,7 +699,7 @@ class WriteBuffer:
         """Report an error of the engine if it proves damage. A failed read began at ``key``."""
         if isinstance(error, EngineDamaged) and not self.engine.away:
             if key < SPACE_HINTS and not self.has_unreadable_records:
-                self.has_unreadable_records, self.damage = True, ""  # This is reported anew.
+                self.has_unreadable_records, self.damage = True, ""  # Report it again.
             self.report_damage(str(error))
 
     def has_log_from(self, key: bytes) -> bool:

@@ -126,7 +126,7 @@ class Lab:
         self.cluster.sleep(1.5)
         self.lose_c()
 
-    # What the clients and the operator see.
+    # Checks of the responses and of the status.
 
     def failing_tables(self):
         failing = set()

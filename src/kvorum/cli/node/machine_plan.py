@@ -119,7 +119,7 @@ def _find_folders(options: MachineOptions) -> dict[int, Path]:
 
 
 class _Machine:
-    """What the local files say about the nodes of a machine. Nodes are identified by number."""
+    """The state of a machine's nodes, as the local files show it. Nodes are numbered."""
 
     def __init__(self, options: MachineOptions) -> None:
         self._options = options

@@ -173,7 +173,7 @@ class Process:
         self._gather = machine.world.plan.gather
         self._started_at = self.schedule.now - machine.random.randrange(1, 1 << 32)
         self.topology: Topology = newest_topology(store, machine.topology)
-        self._damage: list[str] = []  # What the store has reported in the current iteration.
+        self._damage: list[str] = []  # The store's damage reports in this iteration.
         store.buffer.on_damage = self._damage.append
         self.world.observer.watch(self)
         self.env = SimulatedEnvironment(self)
