@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvorum.client.async_client import AsyncClient
 from kvorum.client.inspection_results import Statuses, answers_in
-from kvorum.client.net.credentials import format_connection_url, read_connection_config
+from kvorum.client.net.credentials import format_connection_url
 from kvorum.client.ops.control_requests import make_status_request
 from kvorum.errors import NotAllowed
 from kvorum.model.cluster.topology import Topology
@@ -114,7 +114,8 @@ class Cluster:
     ) -> AsyncClient:
         address = self._address
         if credentials is not None:
-            ca = read_connection_config(address, secure).ca
+            # During a rotation, send a user's key only to nodes with a certificate from the new CA.
+            ca = b"" if self._security is None else self._security.ca
             address = format_connection_url(address, ca, *credentials)
         return AsyncClient(
             address, timeout_seconds=timeout_seconds, software=self._software, secure=secure

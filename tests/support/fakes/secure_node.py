@@ -20,6 +20,7 @@ from tests.support.fakes.http_node import Client, FakeTransport, HttpNode
 from tests.support.fakes.recording import outcome_of
 
 SECRET = b"secret"
+CERTIFICATE = b"the node's certificate"
 
 
 def login(user: str) -> tuple[str, str]:
@@ -35,13 +36,17 @@ def basic(user: str) -> str:
 
 
 def _use_tls(transport: FakeTransport, host: str) -> None:
-    cast(Any, transport).get_extra_info = {"peername": (host, 5), "node": ""}.get
+    details = {"peername": (host, 5), "node": "", "own_certificate": CERTIFICATE}
+    cast(Any, transport).get_extra_info = details.get
 
 
 class NativeClient:
     """A connection to the native port. ``reply`` is the response to its handshake."""
 
-    def __init__(self, node: "SecureNode", user: str, host: str, software: str) -> None:
+    def __init__(
+        self, node: "SecureNode", user: str, host: str, software: str, **hello: Any
+    ) -> None:
+        """``hello`` replaces fields of the handshake, such as the key."""
         self._node = node
         self.transport = FakeTransport()
         _use_tls(self.transport, host)
@@ -49,7 +54,8 @@ class NativeClient:
         self.connection.connection_made(cast(Any, self.transport))
         name, key = login(user)
         cluster = node.one.node.ring.cluster_id
-        self.send(Hello(1, 1, ROLE_CLIENT, cluster, 0, 0, None, 0, software, user=name, key=key))
+        fields: dict[str, Any] = {"user": name, "key": key} | hello
+        self.send(Hello(1, 1, ROLE_CLIENT, cluster, 0, 0, None, 0, software, **fields))
         self.reply = decode_reply(self._payloads()[0])
 
     def send(self, request: Message | bytes) -> "NativeClient":
@@ -114,8 +120,15 @@ class SecureNode(HttpNode):
         assert isinstance(response, UserAnswer), response
         owner.connection.end()
 
-    def native(self, user: str = "", host: str = "127.0.0.1", software: str = "") -> NativeClient:
-        return NativeClient(self, user, host, software)
+    def native(
+        self, user: str = "", host: str = "127.0.0.1", software: str = "", **hello: Any
+    ) -> NativeClient:
+        return NativeClient(self, user, host, software, **hello)
+
+    def load_secrets(self, *secrets: bytes) -> None:
+        """Act as if the cluster file had been replaced. The newest secret comes first."""
+        self.access.renew(secrets, b"")
+        self.listener.review_key_proofs()
 
     def client(self) -> Client:
         client = super().client()

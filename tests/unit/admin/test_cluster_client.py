@@ -7,6 +7,7 @@ from typing import Any, Self
 import pytest
 
 from kvorum.admin import cluster_client as cluster
+from kvorum.client.net.credentials import format_connection_url
 from kvorum.errors import KvorumError, NotAllowed
 from kvorum.wire.messages import StatusAnswer
 from tests.support.fakes.recording import OneNode
@@ -56,6 +57,25 @@ def test_statuses_include_tls_and_plaintext_nodes_during_tls_migration(
 
     answered = [isinstance(status, StatusAnswer) for status in asyncio.run(ask()).values()]
     assert answered == [True, True, plain_too]
+
+
+def test_key_of_a_user_is_sent_only_to_nodes_of_the_new_ca(monkeypatch: pytest.MonkeyPatch) -> None:
+    """During a rotation, the file also has the old CA, with which a thief can pose as a node."""
+    addresses = []
+
+    def new_client(address: str, **options: Any) -> FakeClient:
+        addresses.append(address)
+        return FakeClient(address, **options)
+
+    async def ask() -> None:
+        security: Any = SimpleNamespace(file="cluster.pem", ca=b"new CA", new_files=1)
+        cluster_client = cluster.Cluster("a:1", "", security)
+        await cluster_client.client(("shop.2", "key"))
+        await cluster_client.close()
+
+    monkeypatch.setattr(cluster, "AsyncClient", new_client)
+    asyncio.run(ask())
+    assert addresses == [format_connection_url("a:1", b"new CA", "shop.2", "key")]
 
 
 def test_clients_are_replaced_with_the_certificates_and_closed_when_idle(

@@ -228,6 +228,7 @@ class ConnectionPool(ABC):
         # connect.
         connection.opened_at = self.io.now
         self.wake_by(connection.opened_at + CONNECT_TIMEOUT_US)
+        trust, tls = self.trust, connection.tls
         self._send_message(
             connection,
             Hello(
@@ -246,6 +247,7 @@ class ConnectionPool(ABC):
                 resolutions=KNOWN_RESOLUTIONS,
                 timeout_us=min(self._request_timeout, NEVER),
                 wants_progress=True,
+                key_proof=b"" if trust is None or tls is None else trust.key_proof(tls),
             ),
         )
 

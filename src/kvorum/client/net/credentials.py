@@ -52,6 +52,8 @@ class ConnectionConfig(NamedTuple):
     ca: bytes = b""  # The cluster's CA certificates in DER, or empty to trust the system's CAs.
     user: str = ""  # The user's name and key number, such as ``shop.1``.
     key: str = ""
+    # During a rotation of the cluster's secret, the key that will replace ``key``.
+    next_key: str = ""
 
     @override
     def __repr__(self) -> str:
@@ -65,7 +67,7 @@ class ConnectionConfig(NamedTuple):
         # Imported here so that clients without TLS do not load ssl.
         from kvorum.client.net.tls import Trust
 
-        return Trust(self.ca)
+        return Trust(self.ca, self.next_key)
 
 
 def is_connection_url(text: str) -> bool:
@@ -103,9 +105,11 @@ def read_connection_config(
     # Imported here because most clients do not need it.
     from kvorum.model.users import OWNER, key_of
 
-    # Derive the key from the oldest secret, which is last in the file. While the secret is being
-    # rotated, some nodes might not know the new secret yet.
-    return ConnectionConfig(addresses, True, ca, OWNER, key_of(users_keys[-1], OWNER, 0))
+    # The oldest secret is last in the file. During a rotation, the client sends the key from that
+    # secret, because some nodes might not know the new one yet. It only proves that it also has the
+    # new key, because a thief of the old CA can still pose as a node.
+    keys = [key_of(secret, OWNER, 0) for secret in users_keys]
+    return ConnectionConfig(addresses, True, ca, OWNER, keys[-1], keys[0] if keys[1:] else "")
 
 
 def read_users_key(file: str) -> bytes:

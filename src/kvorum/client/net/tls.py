@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from kvorum.client.net.addresses import COPY_ADVICE, Address
 from kvorum.errors import BadRequest
+from kvorum.model.users import proof_of
 
 NODE_URI: Final = "kvorum://node/"  # The prefix of the member name in a node's certificate.
 RECORD_BYTES: Final = 16384  # The maximum plaintext size of a TLS record. Larger reads are slower.
@@ -186,8 +187,12 @@ def _reason_of(error: ssl.SSLError, by_host: bool = False) -> str:
 class Trust:
     """Decides which servers a client trusts, by the cluster's own CA or by the system's CAs."""
 
-    def __init__(self, ca: bytes) -> None:
-        """``ca`` is the cluster's CA certificates in DER, or empty to trust the system's CAs."""
+    def __init__(self, ca: bytes, next_key: str = "") -> None:
+        """``ca`` is the cluster's CA certificates in DER, or empty to trust the system's CAs.
+
+        ``next_key`` is an access key that these servers must not see (``key_proof``).
+        """
+        self._next_key = next_key
         self._by_host = not ca
         context = self._context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -202,6 +207,10 @@ class Trust:
 
     def connect(self, address: Address) -> TlsStream:
         return TlsStream(self._context, host=address.host if self._by_host else None)
+
+    def key_proof(self, stream: TlsStream) -> bytes:
+        """Return the proof of the next access key for this server, or b"" outside a rotation."""
+        return proof_of(self._next_key, stream.peer_certificate) if self._next_key else b""
 
     def check(self, stream: TlsStream) -> None:
         """After the handshake, raise ``TlsFailed`` unless the peer has a node certificate.

@@ -36,6 +36,7 @@ from kvorum.model.users import (
     AccessLevel,
     key_of,
     parse_key_name,
+    proof_of,
     rights_text,
 )
 from kvorum.model.users import Caller as Caller
@@ -66,7 +67,7 @@ from kvorum.protocol.request_handlers import (
     right_to_create,
 )
 from kvorum.protocol.tables.rate_limiter import keys_in, table_in
-from kvorum.protocol.tables.users import Accounts
+from kvorum.protocol.tables.users import Accounts, issues_key
 from kvorum.wire.client_frames import (
     LEADER_SCAN,
     REQUEST_NUMBER_OFFSET,
@@ -97,6 +98,10 @@ NO_LOGIN: Final = (
 WRONG_LOGIN: Final = (
     "invalid credentials: the key is wrong or was revoked, or the user was removed. An "
     "administrator can create a new key with `kvorum user key NAME --new`"
+)
+OLD_CREDENTIALS: Final = (
+    "the cluster's secret is being replaced, and the old credentials cannot issue an access key. "
+    "Set KVORUM_SECURE to the current cluster.pem, and use a release of kvorum after 0.4.0"
 )
 
 
@@ -147,16 +152,27 @@ class Access(CallerPolicy):
         self._accounts.secret, self._accounts.ca = secrets[0], ca
         self._allowed_cache.clear()
 
-    def log_in(self, name: str, key: str, peer: str) -> Caller | None:
-        """Authenticate a user by name and access key.
+    def log_in(
+        self, name: str, key: str, peer: str, proof: bytes = b"", certificate: bytes = b""
+    ) -> Caller | None:
+        """Authenticate a user by name and access key, or by a proof for this node's certificate.
 
         On failure, log the client's address ``peer`` and return None. Raises ``Overloaded`` as
         ``authenticate`` does.
         """
         presented = key.encode()
-        return self.authenticate(
-            name, lambda expected: hmac.compare_digest(expected.encode(), presented), peer
-        )
+
+        def proves(expected: str) -> bool:
+            is_key = hmac.compare_digest(expected.encode(), presented)
+            return is_key or _is_proof(proof, expected, certificate)
+
+        return self.authenticate(name, proves, peer)
+
+    def with_proven_secret(self, caller: Caller, proof: bytes, certificate: bytes) -> Caller:
+        """Return the caller with the newest secret if its proof is for that, or else unchanged."""
+        key = key_of(self._secrets[self._newest], caller.user, caller.serial)
+        is_proven = _is_proof(proof, key, certificate)
+        return caller._replace(secret=self._newest) if is_proven else caller
 
     def authenticate(self, name: str, proves: Callable[[str], bool], peer: str) -> Caller | None:
         """Authenticate ``name`` with a callback, and return the caller, or None on failure.
@@ -172,6 +188,7 @@ class Access(CallerPolicy):
         for number, secret in self._secrets.items():
             if proves(key_of(secret, user, serial)):
                 caller = Caller(user, serial, number, peer)
+                break  # The newest secret comes first.
         if caller is not None and self._is_valid(caller):
             return caller
         tables = self._node.tables
@@ -476,6 +493,11 @@ class Access(CallerPolicy):
             for key in requested_keys(message) if need.tables in SHARED_TABLES else ():
                 if key_refusal := self.key_refusal(caller, need, key):
                     return key_refusal
+        if issues_key(message) and caller.secret != self._newest:
+            # The old secret may be stolen, and the new key would outlast the rotation.
+            self._node.env.counters.not_allowed += 1
+            self._node.env.report("not_allowed", **identity_of(caller), wanted="the new secret")
+            return NotAllowed(OLD_CREDENTIALS)
         return None
 
     def is_change(self, message: Any) -> bool:
@@ -519,6 +541,10 @@ class Access(CallerPolicy):
     def right_to_create(self, name: str) -> RequiredRight:
         """Return the right that is required to create a table with this name."""
         return right_to_create(self._node, name)
+
+
+def _is_proof(proof: bytes, key: str, certificate: bytes) -> bool:
+    return bool(proof and certificate) and hmac.compare_digest(proof_of(key, certificate), proof)
 
 
 def _records_read(response: Any) -> int:

@@ -149,6 +149,11 @@ class InboundSessions:
             if session.is_established:
                 session.connection.end()
 
+    def review_key_proofs(self) -> None:
+        """Recognize the clients that had the new cluster file before this node loaded it."""
+        for session in self.open:
+            session.review_key_proof()
+
     def end_all(self) -> None:
         """Close every connection after sending what is queued."""
         self.closing = True
@@ -417,11 +422,26 @@ class InboundSession(ConnectionSession):
         if not hello.user:
             is_free = self.connection.proven_name() is None or not access.is_required
             return None if is_free else Reject("login", NO_LOGIN)
+        connection = self.connection
         try:
-            self.caller = access.log_in(hello.user, hello.key, self.connection.peer_name())
+            self.caller = access.log_in(
+                hello.user,
+                hello.key,
+                connection.peer_name(),
+                hello.key_proof,
+                connection.own_certificate(),
+            )
         except Overloaded as error:
             return Reject("busy", str(error))
         return None if self.caller is not None else Reject("login", WRONG_LOGIN)
+
+    def review_key_proof(self) -> None:
+        """Accept the client's proof of its next key, if this node has now loaded that secret."""
+        access, hello, caller = self._sessions.access, self._hello, self.caller
+        if access is not None and hello is not None and caller is not None and hello.key_proof:
+            certificate = self.connection.own_certificate()
+            self.caller = access.with_proven_secret(caller, hello.key_proof, certificate)
+            self.connection.caller = self.caller
 
     def _admit_client(self, hello: Hello) -> Reject | None:
         """Find room for an authenticated client. Returns the rejection if there is none."""

@@ -83,6 +83,10 @@ class SessionConnection(ClientChannel):
         """
         return None
 
+    def own_certificate(self) -> bytes:
+        """Return the certificate that this node has presented (DER), or b"" without TLS."""
+        return b""
+
     @property
     def is_retransmitting(self) -> bool:
         """Whether the kernel is retransmitting data that the other side has not acknowledged."""

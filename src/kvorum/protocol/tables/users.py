@@ -28,6 +28,11 @@ def is_for_backup(message: UserList | UserChange) -> bool:
     return message.everything if isinstance(message, UserList) else message.what == "restore"
 
 
+def issues_key(message: object) -> bool:
+    """Return whether the response to a request contains a new access key."""
+    return isinstance(message, UserChange) and message.what in ("add", "key")
+
+
 def handle_backup_request(
     tables: Tables, client: ClientChannel, message: UserList | UserChange, secret_id: str = ""
 ) -> None:
@@ -72,7 +77,7 @@ class Accounts:
         tables.check_writable()
         changed = self._changed(message)
         key, ca = "", b""
-        if message.what in ("add", "key"):
+        if issues_key(message):
             key, ca = key_of(self.secret, message.name, changed[0].last), self.ca
         tables.learn([], changed)
         respond = partial(self._response, request, changed[0], key, ca)

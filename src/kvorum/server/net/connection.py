@@ -259,6 +259,11 @@ class Connection(SessionConnection):
         return None if self.transport is None else self.transport.get_extra_info("node")
 
     @override
+    def own_certificate(self) -> bytes:
+        transport = self.transport
+        return b"" if transport is None else transport.get_extra_info("own_certificate") or b""
+
+    @override
     def peer_name(self) -> str:
         if self.transport is None:
             return ""

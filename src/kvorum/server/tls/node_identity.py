@@ -83,7 +83,7 @@ class Security:
         """Present this certificate on future connections."""
         self.contexts, self.trust = contexts, credentials.trust
         # The CA certificates that clients are told to trust in newly issued connection URLs.
-        self._ca = credentials.ca
+        self.ca = credentials.ca
         self._renewed_at = time.time()
         self.ends = credentials.ends.timestamp()  # In seconds since the Unix epoch.
         days = int((self.ends - self._renewed_at) // RENEW_SECONDS)
@@ -104,7 +104,7 @@ class Security:
         self.driver = driver
         driver.env.audit = self._audit
         driver.repeat(FILE_CHECK_SECONDS, self._check_certificate)
-        self.access = Access(driver.node, self.trust.secrets, not self.plain_too, self._ca)
+        self.access = Access(driver.node, self.trust.secrets, not self.plain_too, self.ca)
         self._report_state()
         return self.access
 
@@ -127,7 +127,8 @@ class Security:
             self.driver.env.report("certificate_renewed", file=str(self.file))
         self._files_seen = signatures
         if self.trust != previous:
-            self.access.renew(self.trust.secrets, self._ca)
+            self.access.renew(self.trust.secrets, self.ca)
+            self.driver.accepted.review_key_proofs()
             self.new_files += 1
             self.open_peers.review()
         self._report_state()
@@ -152,7 +153,7 @@ class Security:
         if contexts.try_handshake():  # The current certificate needs the current CAs.
             self.trust = replace(trust, authorities=self.trust.authorities)
         else:
-            self.contexts, self.trust, self._ca = contexts, trust, ca
+            self.contexts, self.trust, self.ca = contexts, trust, ca
 
     def _report_state(self) -> None:
         handshakes = self.driver.node.handshakes

@@ -195,11 +195,14 @@ class TlsTransport(asyncio.Transport):
 
     @override
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """Return transport information, with two additional names: ``node`` and ``decrypt``.
+        """Return transport information, with three additional names.
 
-        ``node`` is the member named in the peer's certificate. ``decrypt`` is a function that
-        decrypts bytes which were read directly from the socket.
+        ``node`` is the member named in the peer's certificate, and ``own_certificate`` is this
+        node's. ``decrypt`` is a function that decrypts bytes which were read directly from the
+        socket.
         """
+        if name == "own_certificate":
+            return self._own_certificate
         if name == "node":
             return self._stream.node
         if name == "decrypt":

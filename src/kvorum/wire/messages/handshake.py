@@ -78,6 +78,9 @@ class Hello(Message, tag=1):
     timeout_us: int = 0
     damage: str = ""  # With ``ROLE_DAMAGED``: what is wrong with the sender's files.
     wants_progress: bool = False  # The sender understands ``Progress`` on this connection.
+    # During a rotation, a client with the cluster file proves that it also has the new secret
+    # (``model/users.py:proof_of``).
+    key_proof: bytes = b""
 
 
 class Welcome(Message, tag=2):

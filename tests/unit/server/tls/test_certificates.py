@@ -212,6 +212,7 @@ def test_cluster_file_replaced_during_renewal_is_loaded_at_next_check(
     renewed_keys: list[tuple[bytes, ...]] = []
     driver = SimpleNamespace(
         begin=lambda: None,
+        accepted=SimpleNamespace(review_key_proofs=lambda: None),
         node=SimpleNamespace(handshakes=SimpleNamespace()),
         env=SimpleNamespace(report=lambda event, **detail: None),
         loop=SimpleNamespace(call_later=lambda seconds, job: None),
