@@ -23,6 +23,13 @@ FAULTS = (
     "reset_client", "slow_paths", "slow_disk", "stalls", "reset", "reset_node", "full_disk", "join",
     "leave",
 )  # fmt: skip
+# In a storm, faults of different layers overlap, while all clients use one table.
+STORM_SHARE = 0.3  # of the seeds with faults
+STORM_LAYERS = (
+    ("join", "leave"),
+    ("isolate_client", "reset_client"),
+    ("kill", "power_loss", "pause", "isolate", "cut_pair", "clean_restart"),
+)
 # Idle time costs as much as calls do, so most programs are short.
 DURATIONS_SECONDS = (*[1] * 4, *[5] * 6, *[20] * 6, 40, 40, 70, 200)
 BURSTS = (3, 6, 10, 16)
@@ -58,9 +65,12 @@ def draw_program(seed, types=TYPES, kinds=None, members=0):
         only_given=random.random() < 0.3,
         dynamodb="dynamodb" in map(type_of, (table.name for table in tables)),
     )
-    plan.work = _draw_work(plan, random, kinds or list(STEPS))
+    weights = _draw_weights(random, kinds or list(STEPS))
+    plan.work = _draw_work(plan, random, weights)
     if random.random() >= FAULT_FREE_SHARE:
         plan.faults = _draw_faults(plan, random)
+        if random.random() < STORM_SHARE:
+            plan = _draw_storm(plan, random, weights)
     return plan
 
 
@@ -72,47 +82,100 @@ def _draw_table(table, random):
     return replace(table, sloppy=random.random() < 0.7)
 
 
-def _draw_work(plan, random, kinds):
-    """Generate bursts of steps, which are simultaneous, overlap, or follow closely."""
+def _draw_weights(random, kinds):
     share = random.choice((0.15, 0.3, 0.6, 1.0))
     # A step that a seed enables among few others can be frequent, however low its usual weight is.
-    weights = {
+    return {
         kind: random.choice((STEPS[kind].weight, STEPS[kind].weight, 2))
         for kind in kinds
         if random.random() < share or STEPS[kind].weight >= 4
     }
-    round_trip = 2 * (plan.delay + plan.jitter) + plan.disk_delay
+
+
+def _round_trip(plan):
+    return 2 * (plan.delay + plan.jitter) + plan.disk_delay
+
+
+def _draw_work(plan, random, weights):
+    """Generate bursts of steps, which are simultaneous, overlap, or follow closely."""
     work = []
     for _ in range(random.choice(BURSTS)):
-        at, spread = random.randrange(plan.duration), random.choice((1, 4, 40)) * round_trip
+        at, spread = random.randrange(plan.duration), random.choice((1, 4, 40)) * _round_trip(plan)
         spread = random.choice((1, spread, spread))
         table = random.choice(plan.tables[1:]).name
-        enabled = [kind for kind in weights if type_of(table) in STEPS[kind].types]
+        work += _draw_burst(plan, random, weights, table, range(at, at + spread))
+    return _by_time(work)
+
+
+def _draw_burst(plan, random, weights, table, period, client=0):
+    """Generate some steps that begin in ``period``, for ``client`` or else for any clients."""
+    enabled = [kind for kind in weights if type_of(table) in STEPS[kind].types]
+    return [
+        PlannedWork(
+            period.start + random.randrange(len(period)),
+            client or random.randint(1, plan.clients),
+            kind,
+            table,
+            random.randrange(plan.keys),
+            random.randrange(SEED_RANGE),
+        )
         for kind in random.choices(
             enabled, [weights[one] for one in enabled], k=random.randint(1, 6)
-        ):
-            client, key = random.randint(1, plan.clients), random.randrange(plan.keys)
-            dice = random.randrange(SEED_RANGE)
-            work.append(PlannedWork(at + random.randrange(spread), client, kind, table, key, dice))
-    return tuple(sorted(work, key=lambda step: step.at))
+        )
+    ]
 
 
 def _draw_faults(plan, random):
     """Generate faults. Most of them begin while a step is under way, and may hit its client."""
     kinds = random.sample(FAULTS, random.choice((1, 1, 2, 3, 6)))
-    round_trip = 2 * (plan.delay + plan.jitter) + plan.disk_delay
-    timeouts = (plan.client_timeout, plan.config.peer_dead_timeout_ms * 1_000, SECOND // 2)
     faults = []
     for _ in range(random.choice((1, 2, 4, 6))):
         fault, target = draw_fault(plan, random, random.choice(kinds)), random.choice(plan.work)
         if random.random() < 0.8:
-            fault = replace(fault, at=target.at + random.randrange(2 * round_trip))
+            fault = replace(fault, at=target.at + random.randrange(2 * _round_trip(plan)))
         if fault.kind in ("isolate_client", "reset_client"):
             fault = replace(fault, node=target.client)
         if random.random() < 0.6:
-            factor = random.choice((0.5, 1, 1, 2)) * random.uniform(0.8, 1.3)
-            fault = replace(fault, duration=round(random.choice(timeouts) * factor))
-        # A client that may use only one node would have none once that node has left.
-        if not (fault.kind == "leave" and plan.only_given):
-            faults.append(fault)
-    return tuple(sorted(faults, key=lambda fault: fault.at))
+            fault = replace(fault, duration=_near_a_timeout(plan, random))
+        faults.append(fault)
+    return _by_time(fault for fault in faults if _is_possible(plan, fault))
+
+
+def _draw_storm(plan, random, weights):
+    """Replace the faults with overlapping ones, and add steps that are under way as each begins.
+
+    Independent faults rarely overlap, and rarely strike between two requests of one call.
+    """
+    table, client = random.choice(plan.tables[1:]).name, random.randint(1, plan.clients)
+    round_trip, at = _round_trip(plan), SECOND
+    faults, work = [], [step for step in plan.work if step.at < at]
+    for kinds in random.sample(STORM_LAYERS, random.choice((2, 3, 3))):
+        fault = replace(
+            draw_fault(plan, random, random.choice(kinds)),
+            at=at,
+            duration=_near_a_timeout(plan, random),
+        )
+        is_of_client = fault.kind.endswith("_client")
+        faults.append(replace(fault, node=client) if is_of_client else fault)
+        pause = round(round_trip * (SECOND / round_trip) ** random.random())
+        for period in (range(at - 2 * round_trip, at), range(at, at + pause)):
+            work += _draw_burst(plan, random, weights, table, period, client)
+            work += _draw_burst(plan, random, weights, table, period)
+        at += pause
+    faults = tuple(fault for fault in faults if _is_possible(plan, fault))
+    return replace(plan, duration=at, work=_by_time(work), faults=faults)
+
+
+def _near_a_timeout(plan, random):
+    timeouts = (plan.client_timeout, plan.config.peer_dead_timeout_ms * 1_000, SECOND // 2)
+    factor = random.choice((0.5, 1, 1, 2)) * random.uniform(0.8, 1.3)
+    return round(random.choice(timeouts) * factor)
+
+
+def _is_possible(plan, fault):
+    """A client that may use only one node would have none once that node has left."""
+    return not (fault.kind == "leave" and plan.only_given)
+
+
+def _by_time(events):
+    return tuple(sorted(events, key=lambda event: event.at))
