@@ -24,6 +24,7 @@ SAMPLES: dict[str, tuple[kvorum.Codec[Any], Any]] = {
     "bytes": (BYTES, b"\xff\0"),
     "pickle": (kvorum.Codec(pickle.dumps, pickle.loads), frozenset([1])),
 }
+STORED_EXPORTS = Path(__file__).parents[3] / "golden" / "exports"
 _numbers = count()
 
 
@@ -131,3 +132,17 @@ def test_row_that_does_not_fit_is_rejected(scene: Scene, row, cause, capsys) -> 
     assert scene.run("import") == 1
     assert cause in capsys.readouterr().err
     assert scene.client.sets(scene.table)["ann"].read() == {"vip"}
+
+
+@pytest.mark.parametrize("kind", ["set", "map"])
+def test_stored_export_has_the_contents_that_were_exported(scene: Scene, kind: str) -> None:
+    scene.create(kind)
+    for name, (codec, value) in SAMPLES.items():
+        if name != "pickle":  # Its bytes depend on the version of Python.
+            scene.write(name, name, codec, value)
+            scene.write("mixed", name, codec, value)
+    exported = scene.contents()
+    scene.client.table(scene.table).delete_many(list(exported))
+    scene.file = STORED_EXPORTS / f"{kind}.jsonl"
+    assert scene.run("import") == 0
+    assert scene.contents() == exported
