@@ -11,12 +11,16 @@ from kvorum.dynamodb import tool_operations
 from kvorum.dynamodb.api_call import ApiCall, Operation
 from kvorum.dynamodb.api_state import ApiState
 from kvorum.dynamodb.routes import OPERATIONS
-from kvorum.dynamodb.runtime import ApiRuntime, CallbackClient
+from kvorum.dynamodb.runtime import ApiRuntime, CallbackClient, Steps
+from kvorum.dynamodb.store.catalog import TableRecord
 from kvorum.dynamodb.streams import operations as streams
+from kvorum.dynamodb.tables.deleted_tables import list_deleted_tables
+from kvorum.dynamodb.tool_operations import DESCRIPTIONS_AT_ONCE
 from kvorum.errors import TOO_MANY_IN_FLIGHT, BadRequest, Overloaded, QuorumNotMet, Refused
 from kvorum.protocol.connections.authorization import Caller
 from kvorum.protocol.connections.inbound import InboundSession
 from kvorum.protocol.environment import ClientChannel, begin_request, end_request
+from kvorum.protocol.tables.long_names import CatalogNames
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import TableDrop
 from kvorum.wire.messages.dynamodb import DynamoAnswer, DynamoQuery
@@ -83,6 +87,23 @@ class NativeCalls:
 
         # The caller's right to drop the table has been checked already.
         self._run(client, tool_operations.check_unused, request.name.encode(), None, on_checked)
+
+    def read_names(self, then: Callable[[CatalogNames], None]) -> None:
+        """Read the names of all tables, and of the deleted ones whose streams are readable."""
+
+        def read(call: ApiCall) -> Steps[bytes]:
+            records: list[TableRecord] = []
+            catalog, after = self.api.catalog, ""
+            while page := (yield from catalog.records(call, after, DESCRIPTIONS_AT_ONCE)):
+                records += page
+                after = page[-1].name
+            records += yield from list_deleted_tables(call, None)
+            names.extend((record.stored_in, record.name) for record in records)
+            return b""
+
+        names: list[tuple[str, str]] = []
+        client = CallbackClient(lambda status, _: then(names if status == 200 else None), "", 1)
+        ApiCall(self.api, read, client).begin()
 
     def _run(
         self,

@@ -52,6 +52,7 @@ class NativePort(Feature):
         runtime.node.features.append(feature)
         runtime.node.request_handlers.update(feature.request_handlers())
         runtime.node.feature(AtomicTables).groups.state_machine.on_expiry = feature._on_expiry
+        runtime.node.tables.long_names.read_catalog = lambda then: feature.calls.read_names(then)
         for queue in (UNLOCK, CONFIRM, RELEASE):
             runtime.node.due_work.add_handler(queue, partial(feature._on_due, queue))
 

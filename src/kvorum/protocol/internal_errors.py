@@ -181,7 +181,7 @@ class OpenRequest:
             table_id, self._reads = self._reads, b""  # If the review fails, report that unreviewed.
             try:
                 frame = self._requests.shared.caller_policy.review(caller, table_id, frame)
-            except NotAllowed as error:
+            except (NotAllowed, Overloaded) as error:
                 frame = refused(self._number, error)
         self.abandon()
         if is_awaited:

@@ -74,6 +74,15 @@ def _pages(name, first, cursor="LastEvaluatedKey", parameter="ExclusiveStartKey"
     }
 
 
+def _listing(name, cursor, parameter):
+    """Return the calls for the pages of a listing that shows each user the permitted tables."""
+
+    def given(root, table):
+        return {parameter: root.dynamodb(name, {"Limit": 1}).document[cursor]}
+
+    return {name: Call(Need.LOGIN), f"{name} (second page)": Call(Need.LOGIN, _as_given, given)}
+
+
 def _stream(root, table):
     description = root.dynamodb("DescribeTable", {"TableName": table.short_name}).document
     return {"StreamArn": description["Table"]["LatestStreamArn"]}
@@ -83,6 +92,11 @@ def _shard(root, table):
     stream = _stream(root, table)
     shard = root.dynamodb("DescribeStream", stream).document["StreamDescription"]["Shards"][0]
     return stream | {"ShardId": shard["ShardId"], "ShardIteratorType": "TRIM_HORIZON"}
+
+
+def _after_first_shard(root, table):
+    shard = _shard(root, table)
+    return {"StreamArn": shard["StreamArn"], "ExclusiveStartShardId": shard["ShardId"]}
 
 
 def _iterator(root, table):
@@ -185,12 +199,13 @@ CALLS = {
     "DescribeContinuousBackups": Call(Need.READ, _with()),
     "DescribeContributorInsights": Call(Need.READ, _with()),
     "DescribeKinesisStreamingDestination": Call(Need.READ, _with()),
-    "ListTables": Call(Need.LOGIN),
+    **_listing("ListTables", "LastEvaluatedTableName", "ExclusiveStartTableName"),
     "DescribeEndpoints": Call(Need.LOGIN),
     "DescribeLimits": Call(Need.LOGIN),
-    "ListStreams": Call(Need.LOGIN),
+    **_listing("ListStreams", "LastEvaluatedStreamArn", "ExclusiveStartStreamArn"),
     "ListStreams (one table)": Call(Need.READ, _with()),
     "DescribeStream": Call(Need.READ, _as_given, _stream),
+    "DescribeStream (second page)": Call(Need.READ, _as_given, _after_first_shard),
     "GetShardIterator": Call(Need.READ, _as_given, _shard),
     "GetRecords": Call(Need.READ, _as_given, _iterator),
     "GetRecords (next iterator)": Call(Need.READ, _as_given, _next_iterator),

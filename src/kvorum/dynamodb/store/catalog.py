@@ -443,6 +443,7 @@ class Catalog:
     def open(self, call: NodeCall, record: TableRecord) -> Steps[DynamoTable]:
         """Open a table, and create its storage tables if they do not exist yet."""
         read_at = self._node.env.now
+        self._node.tables.long_names.remember(record.stored_in, record.name)
         table_id = yield from self._ensure_storage_table(call, record.stored_in)
         indexes = []
         # Computing the table's size takes time, so skip it for a table without indexes. The size is

@@ -210,8 +210,11 @@ def list_streams(call: ApiCall) -> Steps[bytes]:
     wanted = None if request.table_name is None else table_named(request.table_name)
     # Start with the table at which the previous response ended, because that table may have more
     # streams.
-    if wanted or after[0]:
-        _, record = yield from catalog.read(call, wanted or after[0], AccessLevel.READ)
+    if wanted:
+        _, record = yield from catalog.read(call, wanted, AccessLevel.READ)
+        records = [] if record is None else [record]
+    elif after[0] and call.may_list(after[0]):
+        _, record = yield from catalog.read(call, after[0], AccessLevel.NONE)
         records = [] if record is None else [record]
     streams = _stream_summaries(call, records, after)
     name = after[0]

@@ -19,7 +19,6 @@ from kvorum.features.follow.survey import Surveys
 from kvorum.features.follow.waiting import WaitingSurvey
 from kvorum.model.consumers import ConsumerId, consumer_name_error, consumer_of
 from kvorum.model.quorum import Resolution
-from kvorum.model.table_owners import owner_of
 from kvorum.model.tables import CONSUMERS, TableSettings
 from kvorum.model.users import AccessLevel
 from kvorum.overrides import override
@@ -206,8 +205,8 @@ class Consumers(Feature):
         response = self._describe(request.request, self.catalog.consumers(request.table_id))
         if (caller := client.caller) is not None:
             tables = self._core.registry.tables()
-            may_list = partial(self._core.caller_policy.may_list, caller)
-            visible = {table.name for table in tables if may_list(owner_of(table))}
+            may_list = partial(self._core.caller_policy.may_list_table, caller)
+            visible = {table.name for table in tables if may_list(table)}
             response.consumers = [entry for entry in response.consumers if entry.table in visible]
         if not request.with_backlog or not response.consumers:
             client.send(encode(response))

@@ -26,9 +26,16 @@ from kvorum.errors import (
     code_of,
 )
 from kvorum.model.consumers import INTERNAL_PREFIX, consumer_of
+from kvorum.model.dynamodb_names import STORED_NAME_MAX
 from kvorum.model.rate_limits import REQUESTS, USER_LIMITS, WORK
 from kvorum.model.table_owners import is_truncated, owner_of, owner_of_name
-from kvorum.model.tables import CONSUMERS, DEAD_LETTERS, is_dynamodb_storage, is_internal
+from kvorum.model.tables import (
+    CONSUMERS,
+    DEAD_LETTERS,
+    TableSettings,
+    is_dynamodb_storage,
+    is_internal,
+)
 from kvorum.model.users import (
     EVERYTHING,
     MONITOR,
@@ -51,6 +58,7 @@ from kvorum.protocol.connections.audit import (
 )
 from kvorum.protocol.connections.feed_pacing import FeedPacer
 from kvorum.protocol.connections.shared_tables import (
+    FILTERED_RESPONSES,
     SHARED_TABLES,
     keep_records,
     requested_keys,
@@ -81,6 +89,7 @@ from kvorum.wire.codec import decode_control, encode
 from kvorum.wire.framing import CONTROL, GET, LENGTH_BYTES, PUT
 from kvorum.wire.messages import TableList
 from kvorum.wire.messages.changes import ChangesAnswer, ChangesQuery
+from kvorum.wire.messages.consumers import ConsumerList
 from kvorum.wire.messages.dynamodb import DynamoQuery
 from kvorum.wire.messages.listing import KeysAnswer
 from kvorum.wire.messages.ranges import RangeAnswer
@@ -284,7 +293,7 @@ class Access(CallerPolicy):
         if not self._is_confined(caller, need):
             return None
         try:
-            source = source_of(self._tables, need.tables, key)
+            source = self._source_of(caller, need.tables, key)
         except Overloaded as error:
             return error
         if not source or self._may_read(caller, source):
@@ -300,19 +309,46 @@ class Access(CallerPolicy):
 
     def _may_read(self, caller: Caller, table: str) -> bool:
         """Return whether the caller may read a table, given its public name or its owner."""
-        if caller.user == OWNER or self._users.level(caller.user, table):
-            return True
-        # Only the catalog has the whole of a long DynamoDB name. A user with a right to exactly
-        # that name must still see the table and the state of its triggers.
-        return is_truncated(table) and any(
-            right.tables.startswith(table[:-1]) for right in self._users.rights(caller.user)
-        )
+        return caller.user == OWNER or self._users.level(caller.user, table) >= AccessLevel.READ
+
+    def _source_of(self, caller: Caller, shared_table: str, key: bytes) -> str:
+        return source_of(self._tables, shared_table, key, partial(self._owner_for, caller))
+
+    def _owner_for(self, caller: Caller, table: TableSettings) -> str:
+        """Return a table's owner, by its full name if the caller's access depends on that.
+
+        Raises ``Overloaded`` while this node is looking the name up.
+        """
+        owner = owner_of(table)
+        if not is_truncated(owner) or self._may_read(caller, owner):
+            return owner
+        if any(right.tables.startswith(owner[:-1]) for right in self._users.rights(caller.user)):
+            return self._node.tables.long_names.public_name(table) or owner
+        return owner
+
+    def _check_full_names(self, caller: Caller) -> None:
+        """Raise ``Overloaded`` if a listing could omit the caller's own tables or records."""
+        for table in self._tables.tables():
+            if len(table.name) > STORED_NAME_MAX:
+                self._owner_for(caller, table)
+
+    def prepare_for(self, caller: Caller) -> None:
+        """Begin to look up the full names that the requests of a new connection will need."""
+        with suppress(Overloaded):
+            self._check_full_names(caller)
 
     # Decisions while the node handles a request.
 
     @override
     def may_list(self, caller: Caller, table: str) -> bool:
         return self._may_read(caller, MONITOR) or self._may_read(caller, table)
+
+    @override
+    def may_list_table(self, caller: Caller, table: TableSettings) -> bool:
+        try:
+            return self.may_list(caller, self._owner_for(caller, table))
+        except Overloaded:
+            return self._may_read(caller, MONITOR)
 
     @override
     def postpones(self, client: ClientChannel, message: Any) -> bool:
@@ -343,12 +379,14 @@ class Access(CallerPolicy):
         self.count_work(caller, _records_read(response))
         if not is_confined:
             return frame
+        if isinstance(response, FILTERED_RESPONSES):
+            self._check_full_names(caller)
         keep_records(response, partial(self._is_visible, caller, need.tables))
         return encode(response)
 
     def _is_visible(self, caller: Caller, shared_table: str, key: bytes) -> bool:
         try:
-            source = source_of(self._tables, shared_table, key)
+            source = self._source_of(caller, shared_table, key)
         except Overloaded:
             return False
         return not source or self._may_read(caller, source)
@@ -476,7 +514,7 @@ class Access(CallerPolicy):
         if put.is_delete and (match := TRIGGER_RECORD.match(keys_in(put.payload)[1])):
             arguments = {}
             with suppress(Overloaded):  # The line then lacks only the table.
-                source = source_of(self._tables, DEAD_LETTERS, put.partition_key)
+                source = self._source_of(caller, DEAD_LETTERS, put.partition_key)
                 arguments["table"] = source.removesuffix("*")
             what = "TriggerDrop" if match[2] else "DeadLetterDelete"
             change = self.audit.begin(caller, what, match[1].decode(), arguments)
@@ -493,6 +531,11 @@ class Access(CallerPolicy):
             for key in requested_keys(message) if need.tables in SHARED_TABLES else ():
                 if key_refusal := self.key_refusal(caller, need, key):
                     return key_refusal
+        if isinstance(message, TableList | ConsumerList) and not self._may_read(caller, MONITOR):
+            try:
+                self._check_full_names(caller)
+            except Overloaded as error:
+                return error
         if issues_key(message) and caller.secret != self._newest:
             # The old secret may be stolen, and the new key would outlast the rotation.
             self._node.env.counters.not_allowed += 1

@@ -433,7 +433,10 @@ class InboundSession(ConnectionSession):
             )
         except Overloaded as error:
             return Reject("busy", str(error))
-        return None if self.caller is not None else Reject("login", WRONG_LOGIN)
+        if self.caller is None:
+            return Reject("login", WRONG_LOGIN)
+        access.prepare_for(self.caller)
+        return None
 
     def review_key_proof(self) -> None:
         """Accept the client's proof of its next key, if this node has now loaded that secret."""

@@ -12,8 +12,7 @@ from typing import Any, Final
 
 from kvorum.errors import Overloaded
 from kvorum.model.records.stored_record import partition_key_of
-from kvorum.model.table_owners import owner_of
-from kvorum.model.tables import CONSUMERS, DEAD_LETTERS, LEASES, TableRegistry
+from kvorum.model.tables import CONSUMERS, DEAD_LETTERS, LEASES, TableRegistry, TableSettings
 from kvorum.wire.messages import LocalQuery
 from kvorum.wire.messages.changes import ChangesAnswer
 from kvorum.wire.messages.listing import KeysAnswer
@@ -27,10 +26,16 @@ SHARED_TABLES: Final = {
     DEAD_LETTERS: re.compile(_NAME),
     LEASES: re.compile(b"trigger/" + _NAME),
 }
+# The responses from which ``keep_records`` removes records.
+FILTERED_RESPONSES: Final = (KeysAnswer, RecordPageAnswer, ChangesAnswer)
 
 
-def source_of(registry: TableRegistry, shared_table: str, key: bytes) -> str:
+def source_of(
+    registry: TableRegistry, shared_table: str, key: bytes, owner_of: Callable[[TableSettings], str]
+) -> str:
     """Return the public name of a record's source, or an empty string if the record has none.
+
+    ``owner_of`` returns the name that a right to a table must cover.
 
     Raises ``Overloaded`` for an unknown id, so that the client tries a node that may know it.
     """

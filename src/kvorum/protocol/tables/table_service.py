@@ -32,7 +32,6 @@ from kvorum.model.keyspace import SPACE_SWEPT, SPACE_TABLES, SPACE_USERS
 from kvorum.model.quorum import Durability, Resolution
 from kvorum.model.rate_limits import limit_error, limit_text, subject_of
 from kvorum.model.table_options import FIXED_AT_CREATION, FIXED_FOR_ATOMIC
-from kvorum.model.table_owners import owner_of
 from kvorum.model.tables import (
     DEFAULT_TABLE,
     DEFAULT_TABLE_ID,
@@ -64,6 +63,7 @@ from kvorum.protocol.replicas.scanner import Scanner
 from kvorum.protocol.replicas.version_writer import VersionWriter
 from kvorum.protocol.shared_state import SharedState
 from kvorum.protocol.tables.drop_cleanup import DropCleanup
+from kvorum.protocol.tables.long_names import LongNames
 from kvorum.protocol.tables.record_counts import RecordCounter
 from kvorum.storage.store import Store
 from kvorum.wire.codec import encode
@@ -152,6 +152,7 @@ class Tables:
         self._registry = shared.registry
         self.dropped = DropCleanup(shared, records, hints, background)
         self.counting = RecordCounter(shared, records)
+        self.long_names = LongNames(shared)
         for _, encoded in _read_space(store, SPACE_TABLES):
             self._merge(_decode(encoded))
         for key, _ in _read_space(store, SPACE_SWEPT):
@@ -336,7 +337,7 @@ class Tables:
     def _send_list(self, client: ClientChannel, request: int) -> None:
         tables, policy = self._registry.tables(), self._shared.caller_policy
         if (caller := client.caller) is not None:
-            tables = [table for table in tables if policy.may_list(caller, owner_of(table))]
+            tables = [table for table in tables if policy.may_list_table(caller, table)]
         client.answer(encode(self.described(client, request, tables)))
 
     def described(

@@ -1,6 +1,7 @@
 """Teams reach only their own positions, leases, dead letters and tables, on every port."""
 
 import json
+from fnmatch import fnmatchcase
 from urllib.parse import quote
 
 import pytest
@@ -64,6 +65,15 @@ class Teams(SecureNode):
 
 def is_denied(response):
     return getattr(response, "code", None) == NOT_ALLOWED
+
+
+def retried(node, request):
+    """Repeat a request once if the node first has to look up the full name of a table."""
+    if getattr(response := request(), "code", None) != OVERLOADED:
+        return response
+    for _ in range(20):
+        node.advance(1000)
+    return request()
 
 
 @pytest.mark.parametrize(("shared", "pattern"), KEYS)
@@ -140,9 +150,56 @@ def test_right_to_a_dynamodb_table_covers_its_triggers_and_lists_only_that_table
     key = state_key(node.one.node.registry.by_name(storage).id).encode()
     assert is_denied(node.shop.get(node.shared, key))
     node.change_user("shop", {f"dynamodb.{name}": AccessLevel.READ}, "set")
-    assert not is_denied(node.shop.get(node.shared, key))
+    node.owner.set(node.shared, key, b"letter")
+    assert node.shop.get(node.shared, key).value == b"letter"
     assert node.shop.dynamodb("ListTables", Limit=1) == {"TableNames": [name]}
     assert [one["TableName"] for one in node.shop.dynamodb("ListStreams")["Streams"]] == [name]
+
+
+@pytest.mark.parametrize("first_request", ["get", "listing", "tables"])
+@pytest.mark.parametrize("right", ["{prefix}-shop", "{prefix}-s*", "{prefix}", "{prefix}-none"])
+def test_names_that_share_95_characters_share_nothing(right, first_request):
+    node, prefix = Teams(), "p" * 95
+    storage, keys = {}, {}
+    for name in (prefix, f"{prefix}-hr", f"{prefix}-shop"):
+        node.owner.dynamodb("CreateTable", **table(name, "id"))
+        storage[name] = node.owner.dynamodb("DescribeKeys", TableName=name)["Storage"]
+        keys[name] = state_key(node.one.node.registry.by_name(storage[name]).id).encode()
+        node.owner.set(node.shared, keys[name], b"letter")
+    right = right.format(prefix=prefix)
+    node.change_user("shop", {f"dynamodb.{right}": AccessLevel.READ}, "set")
+    node.one.node.tables.long_names._names.clear()  # As on a node that has not opened the tables.
+    own = {name for name in keys if fnmatchcase(name, right)}
+
+    def reachable_by_key():
+        for name, key in keys.items():
+            read = retried(node, lambda key=key: node.shop.get(node.shared, key))
+            assert is_denied(node.shop.set(node.shared, key, b"new")) == is_denied(read)
+            if not is_denied(read):
+                yield name
+
+    def listed_records():
+        page = retried(node, lambda: node.shop.ask(KeysQuery(1, node.shared, b"", b"", 9)))
+        return (name for name in keys if keys[name] in dict(page.keys))
+
+    def listed_tables():
+        tables = retried(node, lambda: node.shop.ask(TableList(1))).tables
+        return (name for name in keys if storage[name] in [each.name for each in tables])
+
+    views = {"get": reachable_by_key, "listing": listed_records, "tables": listed_tables}
+    for view in (views[first_request], *views.values()):
+        assert set(view()) == own
+
+
+def test_monitor_pages_through_all_streams():
+    node = Teams()
+    node.change_user("shop", {MONITOR: AccessLevel.READ}, "set")
+    stream = {"StreamEnabled": True, "StreamViewType": "KEYS_ONLY"}
+    for name in ("carts", "orders"):
+        node.owner.dynamodb("CreateTable", **table(name, "id", StreamSpecification=stream))
+    start = node.shop.dynamodb("ListStreams", Limit=1)["LastEvaluatedStreamArn"]
+    second = node.shop.dynamodb("ListStreams", ExclusiveStartStreamArn=start)
+    assert [one["TableName"] for one in second["Streams"]] == ["orders"]
 
 
 def test_lists_of_tables_and_consumers_have_only_the_callers_own():
