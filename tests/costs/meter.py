@@ -1,4 +1,4 @@
-"""Counts the work of a simulated cluster at its boundaries: network, disks, engines and timers.
+"""Counts the work of a simulated cluster at its boundaries: network, disks, engines and loops.
 
 The meter does not know the purpose of any work, so it cannot leave some out. It wraps only classes
 of the simulator, which is never compiled, so both builds have the same counts.
@@ -31,6 +31,7 @@ class Cost(NamedTuple):
     rows_written: float = 0
     raft_entries: float = 0
     timers: float = 0
+    iterations: float = 0
 
     def plus(self, other: "Cost") -> "Cost":
         return Cost(*(ours + theirs for ours, theirs in zip(self, other, strict=True)))
@@ -58,6 +59,7 @@ class Meter(SimulationObserver):
         # A scan that finds nothing counts as one row, because it is a seek.
         self._count(SimulatedEngine, "scan", "rows_read", lambda rows: len(rows) or 1)
         self._count(SimulatedApiRuntime, "call_later", "timers")
+        self._count(Process, "run_turn", "iterations")
         append = SimulatedFile.append
 
         def counted_append(file: SimulatedFile, data: bytes) -> None:

@@ -12,8 +12,8 @@ HEADER: Final = """\
 # What everyday operations cost in a simulated cluster of three nodes. "make costs" writes this
 # file, and docs/internals/testing.md explains it. Below each operation is the least that it needs.
 """
-TITLES: Final = ("ms", "messages", "bytes", "syncs", "read", "written", "Raft", "timers")
-WIDTHS: Final = (8, 9, 11, 7, 9, 8, 7, 7)
+TITLES: Final = ("ms", "messages", "bytes", "syncs", "read", "written", "Raft", "timers", "loops")
+WIDTHS: Final = (8, 9, 11, 7, 9, 8, 7, 7, 7)
 NAME_WIDTH: Final = 34
 TOLERANCE: Final = 0.02
 # The tolerance of small amounts. The stored file rounds to a tenth.
