@@ -84,8 +84,8 @@ Encoding = Annotated[
 QuoteEscape = Annotated[
     Escape | None,
     "--escape",
-    'How CSV cells contain a quote: as "" (double) or as \\" (backslash). By default, this is '
-    "detected from the first such cell.",
+    'How CSV cells contain a quote: as "" (double) or as \\" (backslash). With mysql, a cell \\N '
+    "is also empty. By default, this is detected from the first cell with a quote.",
 ]
 
 

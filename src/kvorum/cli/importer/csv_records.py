@@ -2,20 +2,37 @@ r"""Splits CSV into records, in either of the two ways in which programs escape 
 
 Most programs double it, as RFC 4180 says. cqlsh, Spark and MySQL put a backslash before it, and
 before a backslash. The first record with an escaped quote shows which way a file uses: ``"C:\"`` is
-valid in the standard, whereas ``say \"hi\"`` is valid only with backslashes.
+valid in the standard, whereas ``say \"hi\"`` is valid only with backslashes. A file without
+such a record is read as standard CSV, with a warning if the other way would give other values.
 """
 
 import csv
 import re
 from collections.abc import Iterator
 from itertools import chain
-from typing import Literal
+from typing import Final, Literal
 
 from kvorum.cli.importer.data_warnings import DataWarnings
 from kvorum.errors import CommandFailed
 
-Escape = Literal["double", "backslash"]
+Escape = Literal["double", "backslash", "mysql"]
 Records = Iterator[tuple[int, list[str]]]  # The cells of each record, and its first line.
+
+_SEQUENCE: Final = re.compile(r"\\(.)", re.DOTALL)
+# The sequences of LOAD DATA that stand for another character, in the form that the csv module
+# reads. NULL becomes an empty cell, as in the CSV of other databases.
+_MYSQL_SEQUENCES: Final = {
+    "N": "", "0": "\0", "b": "\b", "n": "\\\n", "r": "\\\r", "t": "\\\t", "Z": "\x1a",
+}  # fmt: skip
+_OPTIONS: Final = "--escape mysql if MySQL or MariaDB wrote it, or else with --escape backslash"
+_GUESSED: Final = (
+    "a quote is escaped with a backslash, so backslashes were taken for escapes from here on. To "
+    f"confirm that, import the file with {_OPTIONS}"
+)
+_AMBIGUOUS: Final = (
+    "a backslash was kept as text, but may be an escape. If it is one, import the file again with "
+    f"{_OPTIONS}. If it is text, --escape double turns this warning off"
+)
 
 
 class CsvRecords:
@@ -24,12 +41,15 @@ class CsvRecords:
     def __init__(self, delimiter: str, spaced: bool, warnings: DataWarnings) -> None:
         self._delimiter = delimiter
         self._spaced = spaced
+        self._opening_quote = ' *+"' if spaced else '"'
         self._warnings = warnings
 
     def read(self, lines: Iterator[str], first_line: int, escape: Escape | None) -> Records:
         """Detect ``escape`` if it is None. Raises ``CommandFailed`` for unbalanced quotes."""
         if escape is None:
             return self._detect(lines, first_line)
+        if escape == "mysql":
+            return self._read_mysql(lines, first_line)
         if escape == "backslash":
             return self._read_backslashes(lines, first_line)
         return self._read(lines, first_line)
@@ -62,9 +82,16 @@ class CsvRecords:
                     "backslash",
                     line,
                     "a cell still contains a backslash after its escapes were removed. If cqlsh "
-                    "wrote the file, \\n may stand for a line break, and \\\\ for one backslash",
+                    "wrote the file, \\n may stand for a line break, and \\\\ for one backslash. "
+                    "If MySQL did, import it again with --escape mysql",
                 )
             yield line, cells
+
+    def _read_mysql(self, lines: Iterator[str], first_line: int) -> Records:
+        def replaced(match: re.Match[str]) -> str:
+            return _MYSQL_SEQUENCES.get(match[1], match[0])
+
+        return self._read((_SEQUENCE.sub(replaced, line) for line in lines), first_line, "\\")
 
     def _detect(self, lines: Iterator[str], line: int) -> Records:
         """Read standard CSV until a record shows how quotes are escaped."""
@@ -76,43 +103,70 @@ class CsvRecords:
                 yield text
 
         records = self._read(take(), line)
-        ambiguous_line = 0  # The first line that backslash escapes would have changed.
+        # The records that backslash escapes would have changed: the first line, and their number.
+        ambiguous_line = ambiguous_rows = 0
         while True:
             try:
                 record = next(records, None)
             except CommandFailed:
                 break
             if record is None:
+                if ambiguous_rows:
+                    self._warnings.note("escape", ambiguous_line, _AMBIGUOUS, ambiguous_rows)
                 return
             text = "".join(taken)
-            if '\\"' in text or ('""' in text and '"' in "".join(record[1])):
+            if self._shows_escape(text, record[1]):
                 break
-            if not ambiguous_line and "\\\\" in text:
-                ambiguous_line = line
+            if "\\" in text and self._may_have_escapes(text, record[1]):
+                ambiguous_line, ambiguous_rows = ambiguous_line or line, ambiguous_rows + 1
             yield record
             line += len(taken)
             taken.clear()
-        uses_backslashes = self._needs_backslashes("".join(taken))
+        text = "".join(taken)
+        uses_backslashes = (
+            '\\"' in text and not self._is_standard(text) and self._begins_with_backslashes(text)
+        )
         if uses_backslashes and ambiguous_line:
             raise CommandFailed(
                 f"line {line} escapes a quote with a backslash, so the backslashes on line "
-                f"{ambiguous_line} were misread. Import the file again with --escape backslash"
+                f"{ambiguous_line} were misread. Import the file again with {_OPTIONS}"
             )
+        if uses_backslashes:
+            self._warnings.note("escape", line, _GUESSED)
         yield from self.read(
             chain(taken, lines), line, "backslash" if uses_backslashes else "double"
         )
 
-    def _needs_backslashes(self, text: str) -> bool:
-        """Return whether a record is invalid in standard CSV, but valid with backslash escapes."""
+    def _shows_escape(self, text: str, cells: list[str]) -> bool:
+        """Return whether a record, which was read as standard CSV, has only one valid reading."""
+        if '\\"' not in text:
+            return '""' in text and '"' in "".join(cells)
+        cell = self._backslash_patterns()[1]
+        record = rf"{cell}(?:{re.escape(self._delimiter)}{cell})*+[\r\n]*"
+        return not (self._is_standard(text) and re.fullmatch(record, text, re.DOTALL))
+
+    def _may_have_escapes(self, text: str, cells: list[str]) -> bool:
+        r"""Return whether a record could be from a program that escapes with backslashes.
+
+        Such programs would have doubled the backslash of ``C:\data``. cqlsh leaves that of ``\n``.
+        """
+        escaped = set(_SEQUENCE.findall(text)) - set("nrt")
+        possible = set(f'\\"\r\n0{self._delimiter}') | ({"N"} if r"\N" in cells else set())
+        return bool(escaped) and escaped <= possible
+
+    def _is_standard(self, text: str) -> bool:
         delimiter = re.escape(self._delimiter)
-        start = ' *+"' if self._spaced else '"'
-        standard = rf'(?:{start}(?:[^"]|"")*+"|[^"{delimiter}\r\n]*+)'
-        if '\\"' not in text or re.fullmatch(
-            rf"{standard}(?:{delimiter}{standard})*+[\r\n]*", text
-        ):
-            return False
+        cell = rf'(?:{self._opening_quote}(?:[^"]|"")*+"|[^"{delimiter}\r\n]*+)'
+        return re.fullmatch(rf"{cell}(?:{delimiter}{cell})*+[\r\n]*", text) is not None
+
+    def _begins_with_backslashes(self, text: str) -> bool:
+        """Return whether a text begins with a record that is valid with backslash escapes."""
         # The text can end within the record or after it, because it was split by the other rules.
-        opened = rf'{start}(?:[^"\\]|\\.)*+'
-        cell = rf'(?:{opened}"|(?:[^"\\{delimiter}\r\n]|\\.)*+)'
-        record = rf"(?:{cell}{delimiter})*+(?:{cell}(?:[\r\n]|\Z)|{opened}\Z)"
+        opened, cell = self._backslash_patterns()
+        record = rf"(?:{cell}{re.escape(self._delimiter)})*+(?:{cell}(?:[\r\n]|\Z)|{opened}\Z)"
         return re.match(record, text, re.DOTALL) is not None
+
+    def _backslash_patterns(self) -> tuple[str, str]:
+        """Return the patterns of a quoted cell without its closing quote, and of any whole cell."""
+        opened = rf'{self._opening_quote}(?:[^"\\]|\\.)*+'
+        return opened, rf'(?:{opened}"|(?:[^"\\{re.escape(self._delimiter)}\r\n]|\\.)*+)'

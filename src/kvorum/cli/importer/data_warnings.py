@@ -86,13 +86,13 @@ class DataWarnings:
         self._by_kind: dict[str, DataWarning] = {}
         self._columns: dict[str, _ColumnStats] = {}
 
-    def note(self, kind: str, line: int, text: str) -> None:
-        """Count one more row with this kind of warning. Only the first row's message is kept."""
+    def note(self, kind: str, line: int, text: str, rows: int = 1) -> None:
+        """Count more rows with this kind of warning. Only the first row's message is kept."""
         warning = self._by_kind.get(kind)
         if warning is None:
-            self._by_kind[kind] = DataWarning(line, text)
+            self._by_kind[kind] = DataWarning(line, text, rows)
         else:
-            warning.rows += 1
+            warning.rows += rows
 
     def has(self, kind: str) -> bool:
         return kind in self._by_kind

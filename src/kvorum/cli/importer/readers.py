@@ -283,6 +283,8 @@ def read_table(
             if _looks_like_data(needed[0]):
                 text = "this line was used as the header, and not imported, but it looks like data"
                 warnings.note("header", above + 1, text)
+            if {"sibling", "encoding"}.issubset(names):  # kvorum's own export is standard CSV.
+                escape = escape or "double"
             records = CsvRecords(delimiter, spaced, warnings).read(
                 chain(top[above:], lines), above + 1, escape
             )
