@@ -19,6 +19,7 @@ from kvorum.backup.consumers import restore_consumers
 from kvorum.backup.data_file import BackupRow
 from kvorum.backup.expired_values import expires
 from kvorum.backup.manifest import BackupTable
+from kvorum.backup.purpose import announce
 from kvorum.backup.quorums import Quorums
 from kvorum.backup.record_writer import RecordWriter
 from kvorum.backup.repository import Backup
@@ -31,7 +32,8 @@ from kvorum.client.sync_client import Client
 from kvorum.errors import CommandFailed, NotAllowed, SettingsInvalid
 from kvorum.model.cluster.regions import views_of
 from kvorum.model.cluster.topology import Member, Topology
-from kvorum.model.dynamodb_names import is_storage_name, parse_storage_name
+from kvorum.model.consumers import consumer_of
+from kvorum.model.dynamodb_names import is_storage_name, parse_storage_name, public_names
 from kvorum.model.key_hashing import SECOND_HASH_OFFSET, TABLE_ID_OFFSET
 from kvorum.model.records.liveness import is_live
 from kvorum.model.table_options import BASIC_OPTIONS, FIXED_FOR_ATOMIC, TableOptions
@@ -39,7 +41,7 @@ from kvorum.model.table_owners import RESTORED_NAME_MAX
 from kvorum.model.tables import DEFAULT_TABLE, TABLE_NAME
 from kvorum.retry import Retry
 from kvorum.wire.messages import OptionsRestore, TableAnswer, TableSet
-from kvorum.wire.messages.backup import HashesAnswer, HashesQuery
+from kvorum.wire.messages.backup import RESTORE, HashesAnswer, HashesQuery
 from kvorum.wire.messages.dynamodb import DynamoQuery
 
 TABLES_SHOWN: Final = 10  # An error message names at most this many tables.
@@ -69,7 +71,7 @@ class Restore:
         self._backup = BackupState(backup) if isinstance(backup, Backup) else backup
         self._writer = RecordWriter(client, progress, on_read)
         self._expired = 0
-        self._wall = client.runtime.run(ControlRequest(HashesQuery(0, []), HashesAnswer)).wall
+        self._wall = announce(client, RESTORE, {})
         # The earlier and the new quorums of the tables that needed others, by name in the backup.
         self.changed_quorums: dict[str, tuple[Quorums, Quorums]] = {}
         # Users are restored only with the whole backup, not with a single table.
@@ -95,6 +97,8 @@ class Restore:
             # This empty table marks the restore as unfinished. It is dropped when the restore
             # completes.
             self._create_table(marker, {})
+        saved = public_names(table["name"] for table in self._backup.manifest.tables)
+        announce(client, RESTORE, {name: name for name in saved if not consumer_of(name)})
         # The simulated nodes of ``kvorum.testing`` do not serve the DynamoDB API.
         if not client.runtime.all_nodes_handle(DynamoQuery):
             restore_dynamodb = None
@@ -169,6 +173,7 @@ class Restore:
             raise SettingsInvalid(
                 f"table {new_name!r} already exists; give the restored table another name with --as"
             )
+        announce(self._client, RESTORE, {new_name: matches[0]["name"]})
         temporary_name = self._create(matches[0], new_name)
         self._write({matches[0]["id"]: temporary_name})
         self._restore_consumers({matches[0]["id"]: temporary_name})
@@ -225,8 +230,9 @@ class Restore:
         ]
         while remaining:
             member, owned = remaining[0]
+            query = HashesQuery(0, owned, purpose=RESTORE)
             response = self._client.runtime.run(
-                ControlRequest(HashesQuery(0, owned), HashesAnswer, target=member.id)
+                ControlRequest(query, HashesAnswer, target=member.id)
             )
             if any(response.hashes):
                 return False

@@ -44,6 +44,13 @@ def is_truncated(owner: str) -> bool:
 
 
 @lru_cache(maxsize=1024)
+def restored_table(name: str) -> str:
+    """Return the final name of a restore's temporary table, as far as known, or else ""."""
+    restoring = _RESTORING.fullmatch(name)
+    return "" if restoring is None else restoring[1] or ""
+
+
+@lru_cache(maxsize=1024)
 def owner_of_name(name: str) -> str:
     """Return the owner that an internal table with this name would have, or else the name."""
     if name == CATALOG_TABLE:

@@ -15,6 +15,7 @@ from typing import Any, Final, NamedTuple
 import structlog
 
 from kvorum.config import NodeConfig
+from kvorum.errors import without_secrets
 from kvorum.model.cluster.peer_selection import on_demand_members
 from kvorum.model.cluster.ring import Ring
 from kvorum.model.cluster.topology import Member
@@ -22,7 +23,7 @@ from kvorum.operating_system import free_disk_bytes, resident_memory_bytes
 from kvorum.overrides import override
 from kvorum.protocol.environment import Environment
 from kvorum.server.audit_log import AUDITED, CHANGES, DROPPED_REPORT_SECONDS, AuditFile
-from kvorum.server.logging_setup import log_traceback
+from kvorum.server.logging_setup import log_traceback, redact
 from kvorum.server.member_names import MemberNames
 
 WARNINGS: Final = (
@@ -77,6 +78,8 @@ class ServerEnvironment(Environment):
         self.events: deque[Event] = deque(maxlen=EVENTS_KEPT)
         self._event_count = 0
         self.audit: AuditFile | None = None
+        # Removes secrets from the text of an event. A secure node also recognizes bare access keys.
+        self.redacted: Callable[[str], str] = without_secrets
         # For each event name: the second in which the event last occurred, and how often it
         # occurred in that second.
         self._reported: dict[str, tuple[int, int]] = {}
@@ -156,6 +159,8 @@ class ServerEnvironment(Environment):
             count = 0
         self._reported[event] = (second, count + 1)
         is_shown = count < REPORTS_PER_SECOND
+        if is_shown or event in CHANGES:
+            detail = redact(detail, self.redacted)
         if self.audit is not None and event in AUDITED:
             self._audit(self.audit, event, detail, is_shown or event in CHANGES)
         if not is_shown:

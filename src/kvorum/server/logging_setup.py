@@ -11,12 +11,14 @@ import select
 import stat
 import sys
 import threading
+from collections.abc import Callable
 from types import TracebackType
-from typing import Final, TextIO, cast
+from typing import Any, Final, TextIO, cast
 
 import structlog
 from structlog.typing import EventDict, Processor, WrappedLogger
 
+from kvorum.errors import without_secrets
 from kvorum.operating_system import path_of_descriptor
 from kvorum.overrides import override
 from kvorum.server.member_names import replace_ids_with_names
@@ -74,6 +76,22 @@ class _NonBlockingStderr:
         return event
 
 
+def redact(value: Any, redacted: Callable[[str], str] = without_secrets) -> Any:
+    """Apply ``redacted`` to all text in the details of an event, which can quote a user's input."""
+    if isinstance(value, str):
+        return redacted(value)
+    if isinstance(value, dict):
+        return {redact(name, redacted): redact(each, redacted) for name, each in value.items()}
+    if isinstance(value, list):
+        return [redact(each, redacted) for each in value]
+    return value
+
+
+def _redact_line(_logger: WrappedLogger, _method: str, line: Any) -> str:
+    """Remove secrets from a rendered line, whose traceback can contain them too."""
+    return without_secrets(line)
+
+
 def configure_logs(node: str, as_json: bool) -> None:
     """Configure logging once per process. The name ``node`` is added to every line."""
     renderers: list[Processor]
@@ -105,6 +123,7 @@ def configure_logs(node: str, as_json: bool) -> None:
             structlog.processors.add_log_level,
             structlog.processors.TimeStamper(fmt="iso", utc=True),
             *renderers,
+            _redact_line,
         ],
         wrapper_class=structlog.make_filtering_bound_logger(logging.INFO),
         logger_factory=structlog.PrintLoggerFactory(cast(TextIO, stderr)),

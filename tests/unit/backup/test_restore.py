@@ -11,6 +11,7 @@ from kvorum.errors import BadRequest, CommandFailed, SettingsInvalid
 from kvorum.testing import Cluster
 from kvorum.triggers import DeadLetters, run_trigger
 from kvorum.wire.messages.dynamodb import DynamoQuery
+from tests.support.announcements import record_announcements
 from tests.support.older_nodes import withdraw_support
 
 
@@ -31,6 +32,14 @@ def test_refused_restore_names_the_table_that_is_in_the_way(backup):
             Restore(client, backup).run()
         client.drop_table("django_cache")
         assert Restore(client, backup).run().records == 1
+
+
+def test_restore_tells_the_audit_log_its_tables_and_never_looks_like_a_backup(backup, monkeypatch):
+    announced = record_announcements(monkeypatch)
+    with Cluster() as cluster:
+        Restore(cluster.client(), backup).run()
+        Restore(cluster.client(), backup).run_table("default", "old")
+    assert announced == [("restore", {"default": "default"}), ("restore", {"old": "default"})]
 
 
 def test_late_request_does_not_create_the_temporary_table_again(backup):

@@ -44,6 +44,19 @@ def test_audit_log_records_every_change_but_limits_entries_for_refused_logins(
     assert not loop.timers
 
 
+def test_secret_in_any_detail_reaches_neither_the_audit_log_nor_the_events(tmp_path: Path) -> None:
+    env = ServerEnvironment(Ring(some_topology(1, 1)), NodeConfig(), 1)
+    env.audit = AuditFile(file := tmp_path / "audit.json", "a")
+    env.call_later = FakeLoop().call_later
+    key = "k" * 27
+    url = f"kvorum://shop.1:{key}@10.0.0.1:7401/"
+    for _ in range(2 * REPORTS_PER_SECOND):
+        env.report("change_asked", subject=url, arguments={"rights": {url: 1}, "names": [url]})
+        env.report("not_allowed", wanted=f"read {url}")
+    assert "shop.1" in file.read_text()
+    assert key not in file.read_text() + str(env.events)
+
+
 def test_unwritable_audit_file_prevents_startup_but_does_not_stop_a_running_node(
     tmp_path: Path,
 ) -> None:

@@ -158,3 +158,11 @@ os.write(before, read + os.read(unread, 1 << 20))
     )
     assert len(events) > 2
     assert len(events) + events[-1]["events_lost"] == 31
+
+
+def test_key_in_an_exception_is_not_logged() -> None:
+    code = "raise ValueError('kvorum://shop.1:' + 'k' * 27 + '@10.0.0.1:7401/')"
+    for as_json in (True, False):
+        logged = stderr_of(code, as_json=as_json)
+        assert "shop.1:...@10.0.0.1" in logged
+        assert "k" * 27 not in logged

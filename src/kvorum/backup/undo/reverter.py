@@ -6,8 +6,8 @@ from enum import Enum
 from time import time_ns
 from typing import Any, Final, NamedTuple
 
+from kvorum.backup.purpose import announce
 from kvorum.backup.undo.contents import Contents
-from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.ops.requests import Request
 from kvorum.client.sync_client import Client
 from kvorum.errors import (
@@ -20,7 +20,7 @@ from kvorum.errors import (
 )
 from kvorum.model.quorum import Resolution
 from kvorum.retry import Retry
-from kvorum.wire.messages.backup import HashesAnswer, HashesQuery
+from kvorum.wire.messages.backup import UNDO
 
 BATCH_KEYS: Final = 256
 BATCH_BYTES: Final = 4 << 20
@@ -137,7 +137,7 @@ class Reverter:
         self._client = client
         self._tables = {table.table_id: table for table in tables}
         self._overwrite = overwrite
-        node_wall = client.runtime.run(ControlRequest(HashesQuery(0, []), HashesAnswer)).wall
+        node_wall = announce(client, UNDO, {})
         local_wall = time_ns() // 1000
         # Use the earlier of two clocks. A clock that is ahead would make values look expired, and
         # give writes timestamps that later writes cannot exceed.
@@ -150,6 +150,8 @@ class Reverter:
 
     def run(self, changes: Iterable[KeyChange], dry_run: bool) -> Iterator[KeyResult]:
         """Yield one result for each change. Raises ``KvorumError`` if the undo cannot continue."""
+        if not dry_run:
+            announce(self._client, UNDO, {each.name: each.name for each in self._tables.values()})
         for batch in _batches(changes):
             yield from self._run_batch(batch, dry_run)
 

@@ -12,6 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from kvorum.backup.continuous.transactions import TransactionTables
+from kvorum.backup.purpose import announce
 from kvorum.backup.restore import Restored
 from kvorum.backup.state import BackupState
 from kvorum.cli.data.dynamodb_expiry import is_past_ttl
@@ -28,6 +29,7 @@ from kvorum.errors import BadRequest, CommandFailed, SettingsInvalid, UnknownTab
 from kvorum.model.dynamodb_names import CATALOG_TABLE, PREFIX, is_storage_name, parse_storage_name
 from kvorum.model.key_hashing import SORT_KEY_OFFSET
 from kvorum.model.records.record import HEAD_BYTES, Value
+from kvorum.wire.messages.backup import RESTORE
 
 Key = tuple[bytes, bytes]  # The partition key and the sort key.
 # With more tables than this, all items are copied to a temporary file, so that the backup is not
@@ -115,6 +117,7 @@ class TableRestore:
             raise SettingsInvalid(
                 f"{PREFIX}{target}: {error}. Use --as to restore the table under another name"
             ) from None
+        announce(self._client, RESTORE, {PREFIX + target: PREFIX + record.name})
         written = self._load(record, request)
         self._finish(record, request)
         return Restored([PREFIX + target], written, self._backup.damaged, self.expired)

@@ -13,24 +13,26 @@ import msgspec
 
 from kvorum.errors import REFUSALS
 from kvorum.model.rate_limits import USER_LIMITS
+from kvorum.model.table_owners import restored_table
 from kvorum.model.users import AccessLevel, Caller
 from kvorum.protocol.environment import ClientChannel, Environment
 from kvorum.wire.client_frames import REQUEST_NUMBER_OFFSET, failure_code, unpack_request_number
 from kvorum.wire.codec import decode_control
 from kvorum.wire.framing import CONTROL, GET_OK, LENGTH_BYTES, PUT_OK, REFUSED, UNKNOWN
 from kvorum.wire.messages import ControlRefused
-from kvorum.wire.messages.backup import CopyQuery, HashesQuery, RestoreQuery
+from kvorum.wire.messages.backup import RESTORE, UNDO, CopyQuery, HashesQuery, RestoreQuery
 from kvorum.wire.messages.backup_log import FramesQuery, LogQuery
 from kvorum.wire.messages.stale_copies import AsideQuery
 
 ARGUMENT_BYTES_MAX: Final = 16_384
 # The requests that transfer whole tables. There are many, so a connection's first one is reported.
+# A restore and an undo also use ordinary puts, so they announce themselves (``backup/purpose.py``).
 BULK_ACCESS: Final[dict[type, str]] = {
     HashesQuery: "backup",
     CopyQuery: "backup",
     LogQuery: "continuous backup",
     FramesQuery: "continuous backup",
-    RestoreQuery: "restore",
+    RestoreQuery: RESTORE,
     AsideQuery: "stale copies",
 }
 # The sort key of a dead letter, or of the record that registers a trigger (``triggers/state/``).
@@ -111,11 +113,28 @@ class Audit:
     def await_response(self, client: ClientChannel, number: int, change: AuditedChange) -> None:
         self.pending.setdefault(client, {})[number] = change
 
-    def on_bulk_access(self, client: ClientChannel, caller: Caller, what: str, table: str) -> None:
+    def on_bulk_request(
+        self, client: ClientChannel, caller: Caller, message: Any, table: str
+    ) -> None:
+        """Report a request in ``BULK_ACCESS``, by its stated purpose if it has one."""
+        if isinstance(message, HashesQuery) and message.purpose in (RESTORE, UNDO):
+            for name, source in message.tables.items():
+                self.on_bulk_access(client, caller, message.purpose, name, source=source)
+        # An undo asks the running backup service to save, which transfers nothing.
+        elif not (
+            isinstance(message, LogQuery) and message.wants_save and not message.lease_seconds
+        ):
+            self.on_bulk_access(client, caller, BULK_ACCESS[type(message)], table)
+
+    def on_bulk_access(
+        self, client: ClientChannel, caller: Caller, what: str, table: str, **detail: str
+    ) -> None:
         reported = self._bulk_access.setdefault(client, {})
+        table = restored_table(table) or table
         if (what, table) not in reported:
             reported[what, table] = None
-            self._env.report("bulk_access", **identity_of(caller), what=what, subject=table)
+            fields = identity_of(caller) | detail
+            self._env.report("bulk_access", **fields, what=what, subject=table)
 
     def on_responses(self, client: ClientChannel, frames: list[bytes]) -> None:
         """End the changes to which a connection in ``pending`` is sending the responses."""

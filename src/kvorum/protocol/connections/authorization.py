@@ -28,7 +28,7 @@ from kvorum.errors import (
 from kvorum.model.consumers import INTERNAL_PREFIX, consumer_of
 from kvorum.model.dynamodb_names import STORED_NAME_MAX
 from kvorum.model.rate_limits import REQUESTS, USER_LIMITS, WORK
-from kvorum.model.table_owners import is_truncated, owner_of, owner_of_name
+from kvorum.model.table_owners import is_truncated, owner_of, owner_of_name, restored_table
 from kvorum.model.tables import (
     CONSUMERS,
     DEAD_LETTERS,
@@ -57,6 +57,7 @@ from kvorum.protocol.connections.audit import (
     identity_of,
 )
 from kvorum.protocol.connections.feed_pacing import FeedPacer
+from kvorum.protocol.connections.key_redaction import KeyRedaction
 from kvorum.protocol.connections.shared_tables import (
     FILTERED_RESPONSES,
     SHARED_TABLES,
@@ -88,6 +89,7 @@ from kvorum.wire.client_frames import (
 from kvorum.wire.codec import decode_control, encode
 from kvorum.wire.framing import CONTROL, GET, LENGTH_BYTES, PUT
 from kvorum.wire.messages import TableList
+from kvorum.wire.messages.backup import RESTORE
 from kvorum.wire.messages.changes import ChangesAnswer, ChangesQuery
 from kvorum.wire.messages.consumers import ConsumerList
 from kvorum.wire.messages.dynamodb import DynamoQuery
@@ -146,6 +148,7 @@ class Access(CallerPolicy):
         self._changes = 0
         self.is_required = is_required
         self.audit = Audit(node.env)
+        self._redaction = KeyRedaction(self._users, secrets)
         self._pacer = FeedPacer(node)
         node.caller_policy = self
 
@@ -160,6 +163,11 @@ class Access(CallerPolicy):
         self._newest = numbers[secrets[0]]
         self._accounts.secret, self._accounts.ca = secrets[0], ca
         self._allowed_cache.clear()
+        self._redaction = KeyRedaction(self._users, secrets)
+
+    def redacted(self, text: str) -> str:
+        """Return a text without the access keys and other secrets that it contains."""
+        return self._redaction.redacted(text)
 
     def log_in(
         self, name: str, key: str, peer: str, proof: bytes = b"", certificate: bytes = b""
@@ -470,6 +478,9 @@ class Access(CallerPolicy):
             # The Raft logs still contain the changes of dropped tables. A dropped table has no name
             # to check rights against, so reading its changes requires a right on all tables.
             name = EVERYTHING
+        if kind == PUT + WHOLE_RECORD and restored_table(name) and self.is_administrator(caller):
+            # Compatibility with clients of 1149973: they do not announce a restore.
+            self.audit.on_bulk_access(client, caller, RESTORE, name)
         request = (key, kind, name)
         if request in self._allowed_cache:
             return True
@@ -565,7 +576,7 @@ class Access(CallerPolicy):
             change = self.audit.begin(caller, what, getattr(message, "name", ""), arguments)
             self.audit.await_response(client, message.request, change)
         elif type(message) in BULK_ACCESS:
-            self.audit.on_bulk_access(client, caller, BULK_ACCESS[type(message)], table)
+            self.audit.on_bulk_request(client, caller, message, table)
         if self._limits.is_counted(message):
             return self._try_admit(client, caller, message.request, size, table)
         if isinstance(message, UserList | UserChange):

@@ -105,6 +105,7 @@ class Security:
         driver.env.audit = self._audit
         driver.repeat(FILE_CHECK_SECONDS, self._check_certificate)
         self.access = Access(driver.node, self.trust.secrets, not self.plain_too, self.ca)
+        driver.env.redacted = self.access.redacted
         self._report_state()
         return self.access
 

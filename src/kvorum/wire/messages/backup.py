@@ -17,6 +17,9 @@ from kvorum.wire.messages import Message, RestorablePeriod
 # stores all rows in one step, and serves no other request in the meantime.
 RUN_ROWS_MAX: Final = 128
 RUN_BYTES_MAX: Final = 48 << 10
+# The purposes of a ``HashesQuery``.
+RESTORE: Final = "restore"
+UNDO: Final = "undo"
 
 
 class HashesQuery(Message, tag=94):
@@ -42,6 +45,10 @@ class HashesQuery(Message, tag=94):
     # A continuous backup reports this to every node after it has saved a log file.
     restorable: RestorablePeriod | None = None
     accepts_compressed: bool = False
+    # For the audit log: the command that sends this query if it is not a backup, ``RESTORE`` or
+    # ``UNDO``, and the tables that it is about to write, each with its name in the backup.
+    purpose: str = ""
+    tables: dict[str, str] = {}
 
 
 class RestorableNews(Message, tag=224):

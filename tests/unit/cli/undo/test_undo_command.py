@@ -11,6 +11,7 @@ from kvorum.backup.undo import reverter
 from kvorum.cli.undo import command
 from kvorum.errors import CommandFailed
 from kvorum.testing import Cluster
+from tests.support.announcements import record_announcements
 from tests.support.command_line import connect_commands_to, kvorum
 
 
@@ -23,6 +24,14 @@ def orders(client, incident):
     with incident.period():
         table.set("k", b"bad")
     return table
+
+
+def test_undo_tells_the_audit_log_its_tables_unless_it_is_a_dry_run(orders, incident, monkeypatch):
+    announced = record_announcements(monkeypatch)
+    incident.undo("orders", "--dry-run")
+    assert [line for line in announced if line[1]] == []
+    incident.undo("orders")
+    assert [line for line in announced if line[1]] == [("undo", {"orders": "orders"})]
 
 
 def test_prefixes_keys_and_sort_keys_select_records(client, incident):

@@ -5,13 +5,14 @@ import json
 from kvorum.model.rate_limits import REQUESTS
 from kvorum.model.tables import DEAD_LETTERS
 from kvorum.model.trigger_state import state_key
-from kvorum.model.users import AccessLevel
+from kvorum.model.users import OWNER, AccessLevel
 from kvorum.protocol.connections.audit import arguments_of
 from kvorum.triggers.state.records import LETTERS, REGISTRATION, RETRIES, sort_key_of
-from kvorum.wire.client_frames import TOMBSTONE
+from kvorum.wire.client_frames import TOMBSTONE, WHOLE_RECORD
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import TableSet
-from kvorum.wire.messages.backup import HashesQuery
+from kvorum.wire.messages.backup import RESTORE, UNDO, CopyQuery, HashesQuery
+from kvorum.wire.messages.backup_log import LogQuery
 from kvorum.wire.messages.membership_changes import MemberChange
 from kvorum.wire.messages.stale_copies import AsideDiscard
 from kvorum.wire.messages.users import UserChange
@@ -95,6 +96,44 @@ def test_backup_is_audited_once_for_each_connection():
     for each in (client, client, node.native("operator")):
         each.ask(HashesQuery(1, [0]))
     assert [line["what"] for line in node.reports("bulk_access")] == ["backup"] * 2
+
+
+def bulk_access(node):
+    lines = node.reports("bulk_access")
+    return [(line["what"], line["subject"], line.get("source")) for line in lines]
+
+
+def test_restore_and_undo_are_audited_by_their_stated_purpose():
+    node, client = with_operator()
+    restoring = node.one.create(f"orders-old.restoring-{'0' * 16}")
+    client.ask(HashesQuery(1, [0], purpose=RESTORE))
+    client.ask(LogQuery(1, b"reader 1", 0, wants_save=True))
+    assert bulk_access(node) == []
+    client.ask(HashesQuery(1, [], purpose=RESTORE, tables={"orders-old": "orders"}))
+    client.set(restoring, b"k", b"record", flags=WHOLE_RECORD | TOMBSTONE)
+    client.ask(HashesQuery(1, [], purpose=UNDO, tables={"carts": "carts"}))
+    assert bulk_access(node) == [("restore", "orders-old", "orders"), ("undo", "carts", "carts")]
+
+
+def test_stated_purpose_does_not_hide_a_transfer():
+    node, client = with_operator()
+    restoring = node.one.create(f"orders.restoring-{'0' * 16}")
+    client.ask(HashesQuery(1, [], purpose=UNDO))
+    client.ask(CopyQuery(1, [0], b""))
+    for each in (client, client, node.native("operator")):
+        each.set(restoring, b"k", b"record", flags=WHOLE_RECORD | TOMBSTONE)
+    assert bulk_access(node) == [("backup", "", None), *[("restore", "orders", None)] * 2]
+
+
+def test_every_form_of_a_key_is_recognized_as_a_secret():
+    node, _ = with_operator()
+    table_name = "A" * len(login("operator")[1])
+    assert node.access.redacted(table_name) == table_name
+    node.change_user("shop", {})
+    for user in ("operator", "shop", OWNER):
+        name, key = login(user)
+        for text in (key, f"{name}:{key}", f"kvorum://{name}:{key}@a:1/", f"{name}%3A{key}%40"):
+            assert key not in node.access.redacted(f"read {text}")
 
 
 def test_refused_login_names_a_former_user_but_never_other_text():
