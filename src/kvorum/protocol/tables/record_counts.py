@@ -148,8 +148,12 @@ class RecordCounter:
     def size_of(self, table: TableSettings) -> tuple[int, int]:
         """Return a table's approximate record count and size.
 
-        If these figures are outdated, a new count is started.
+        If these figures are outdated, a new count is started. The only node of a cluster needs no
+        count, because its own statistics are exact.
         """
+        table_stats = self._records.table_stats
+        if len(self._shared.ring.topology.members) == 1 and not table_stats.is_partial:
+            return table_stats.of(table.id)
         if not self._is_fresh and not self._waiting:
             self.count(_do_nothing)
         for _, records, size in self.sizes_of([table]):
