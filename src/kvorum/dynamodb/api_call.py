@@ -13,6 +13,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 from kvorum.dynamodb.api_state import ApiState
 from kvorum.dynamodb.audit import logged_parameters
 from kvorum.dynamodb.errors import Failure, RateLimited
+from kvorum.dynamodb.hooks import Hooks
 from kvorum.dynamodb.node_call import NodeCall
 from kvorum.dynamodb.runtime import NO_CLIENT, ApiClient, Steps
 from kvorum.dynamodb.throttling import throttled
@@ -39,7 +40,7 @@ class ApiCall(NodeCall):
 
     __slots__ = (
         "_change", "_cleanups", "_is_uninterruptible", "_last_level", "_last_table", "_operation",
-        "_steps", "api",
+        "_steps", "api", "hooks",
     )  # fmt: skip
 
     def __init__(
@@ -51,6 +52,7 @@ class ApiCall(NodeCall):
     ) -> None:
         super().__init__(api.runtime, client, body, api.stalls.possible_wait())
         self.api = api
+        self.hooks: Hooks | None = None
         self._operation = operation
         self._is_uninterruptible = False
         self._change: AuditedChange | None = None

@@ -1,6 +1,5 @@
 """The state that the DynamoDB calls of one port share, which operations reach as ``call.api``."""
 
-from kvorum.dynamodb.hooks import Hooks
 from kvorum.dynamodb.node_call import NodeCall
 from kvorum.dynamodb.runtime import ApiRuntime
 from kvorum.dynamodb.stalls import StallDetector
@@ -18,7 +17,6 @@ class ApiState:
     def __init__(self, runtime: ApiRuntime) -> None:
         self.runtime = runtime
         self.catalog = Catalog(runtime.node)
-        self.hooks: Hooks | None = None
         self.backfills = BackfillSchedule()
         self.call_limit = CallLimit(runtime.node)
         self.contended = ContendedItems()

@@ -34,7 +34,7 @@ class PageView(ABC):
 
 
 class Hooks(ABC):
-    """What an emulator adds to the operations of its port."""
+    """What an emulator adds to one call."""
 
     @abstractmethod
     def run_statement(

@@ -87,6 +87,10 @@ class ApiClient:
         """Return the name of the operation that the client has asked for."""
         return ""
 
+    def header(self, name: bytes) -> bytes:
+        """Return the HTTP header with this lowercase name, or empty bytes if there is none."""
+        return b""
+
     def host(self) -> str:
         """Return the address to which the client sent the request."""
         return ""

@@ -186,6 +186,10 @@ class DynamoExchange(HttpExchange, ApiClient):
         return self._headers.get(b"x-amz-target", b"").partition(b".")[2].decode("latin-1")
 
     @override
+    def header(self, name: bytes) -> bytes:
+        return self._headers.get(name, b"")
+
+    @override
     def host(self) -> str:
         return self._headers.get(b"host", b"").decode("latin-1")
 

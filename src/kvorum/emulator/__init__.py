@@ -8,6 +8,6 @@ is its HTTP port, and ``routes.py`` passes each call through the parts that are 
 - ``table_settings.py`` and ``backups.py`` add operations that deployments need. They store their
   data through ``records.py``.
 
-``control.py`` lets tests configure all this over HTTP. Calls on the native port, such as those of
-triggers and imports, never pass through this package.
+``control.py`` lets tests configure all this over HTTP, and ``request_headers.py`` for one call.
+Calls on the native port, such as those of triggers and imports, never pass through this package.
 """

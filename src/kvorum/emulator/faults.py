@@ -11,7 +11,7 @@ from kvorum.dynamodb.leader_functions import encode
 from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.schema.request_validation import table_arn
 from kvorum.emulator import unprocessed
-from kvorum.emulator.explanations import Explanations
+from kvorum.emulator.explanations import Explainer
 from kvorum.emulator.fault_rules import CANCELED, FaultRule
 from kvorum.emulator.item_calls import ITEM_OPERATIONS, STATEMENTS, WRITES, Document, read_call
 from kvorum.emulator.records import without_client
@@ -25,9 +25,8 @@ CALLS_MAX: Final = 10_000
 class Faults:
     """The rules, of which the first that has calls left decides about a call."""
 
-    def __init__(self, explanations: Explanations) -> None:
+    def __init__(self) -> None:
         self.rules: list[FaultRule] = []
-        self._explanations = explanations
         # The rule, if any, and the number of attempts of each recent call, by its invocation id.
         self._calls: dict[bytes, tuple[FaultRule | None, int]] = {}
 
@@ -36,7 +35,9 @@ class Faults:
         self.rules = []
         self._calls.clear()
 
-    def run(self, call: ApiCall, name: str, operation: Operation) -> Steps[bytes]:
+    def run(
+        self, call: ApiCall, name: str, operation: Operation, explainer: Explainer
+    ) -> Steps[bytes]:
         """Run the operation ``name``, with the fault that its rule asks for."""
         if not self.rules:
             return (yield from operation(call))
@@ -53,7 +54,8 @@ class Faults:
         call.is_retry = False
         if rule.attempts is not None and attempts >= rule.attempts:
             return (yield from operation(call))
-        self._explain(rule, f"{name} on {', '.join(dict.fromkeys(tables))}" if tables else name)
+        subject = f"{name} on {', '.join(dict.fromkeys(tables))}" if tables else name
+        _explain(explainer, rule, subject)
         if rule.delay_ms:
             yield from self._delay(call, rule.delay_ms)
         response = b""
@@ -88,16 +90,15 @@ class Faults:
                 # The test is over, and the write must not reach the tables of the next one.
                 raise Failure("ServiceUnavailable", "The rule that delayed this call was removed")
 
-    def _explain(self, rule: FaultRule, subject: str) -> None:
-        effects = [f"was delayed by {rule.delay_ms} ms"] if rule.delay_ms else []
-        if rule.unprocessed:
-            effects.append("left items unprocessed")
-        if rule.error:
-            effects.append(f"{'was applied and then ' * rule.applied}failed with {rule.error}")
-        text = f"{subject} {' and '.join(effects)}, as a fault rule asked"
-        if rule.applied:
-            text += "; SDKs retry such a call, so its write must be safe to apply twice"
-        self._explanations.add("fault", text)
+
+def _explain(explainer: Explainer, rule: FaultRule, subject: str) -> None:
+    effects = [f"was delayed by {rule.delay_ms} ms"] if rule.delay_ms else []
+    if rule.unprocessed:
+        effects.append("left items unprocessed")
+    if rule.error:
+        effects.append(f"{'was applied and then ' * rule.applied}failed with {rule.error}")
+    fix = "SDKs retry such a call, so its write must be safe to apply twice" if rule.applied else ""
+    explainer.add("fault", f"{subject} {' and '.join(effects)}, as a fault rule asked", fix)
 
 
 def _run_as_new_call(call: ApiCall, name: str, operation: Operation) -> Steps[bytes]:

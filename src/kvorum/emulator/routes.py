@@ -3,32 +3,36 @@
 from collections.abc import Callable
 from functools import partial
 from typing import Final
+from urllib.parse import unquote
 
 from kvorum.dynamodb.api_call import ApiCall, Operation
-from kvorum.dynamodb.runtime import Steps
+from kvorum.dynamodb.errors import invalid
+from kvorum.dynamodb.runtime import ApiRuntime, Steps
+from kvorum.emulator import request_headers
 from kvorum.emulator.backups import Backups
-from kvorum.emulator.explanations import Explanations
+from kvorum.emulator.behaviors import Behavior, behaviors_without
+from kvorum.emulator.explanations import Explainer, Explanations
 from kvorum.emulator.faults import Faults
 from kvorum.emulator.item_calls import STATEMENTS, WRITES
 from kvorum.emulator.replica_settings import replica_operations
 from kvorum.emulator.settings_store import SettingsStore
-from kvorum.emulator.strict.mode import StrictMode
+from kvorum.emulator.strict.mode import StrictCall, StrictMode
 from kvorum.emulator.table_operations import TableOperations
 from kvorum.emulator.table_settings import TableSettings
 from kvorum.emulator.write_pause import WritePause
-from kvorum.protocol.node import Node
 
 WRITE_TRANSACTIONS: Final = ("TransactWriteItems", "ExecuteTransaction")
+CALLER_BYTES_MAX: Final = 1000
 
 
 class Emulator:
     """The state of the emulator."""
 
-    def __init__(self, node: Node, connections: Callable[[], int]) -> None:
+    def __init__(self, runtime: ApiRuntime, connections: Callable[[], int]) -> None:
         """``connections`` returns the number of open connections to the DynamoDB port."""
-        self.explanations = Explanations(node.env)
-        self.faults = Faults(self.explanations)
-        self.strict = StrictMode(node, self.explanations, connections)
+        self.explanations = Explanations(runtime)
+        self.faults = Faults()
+        self.strict = StrictMode(runtime.node, connections)
         self.settings = SettingsStore()
         self._pause = WritePause()
         table_settings = TableSettings(self.settings)
@@ -48,7 +52,27 @@ class Emulator:
         return operation
 
     def _run(self, name: str, operation: Operation, call: ApiCall) -> Steps[bytes]:
-        operation = partial(self.strict.run, name=name, operation=operation)
+        caller = unquote(_header(call, request_headers.CALLER)[:CALLER_BYTES_MAX])
+        explainer = Explainer(self.explanations, caller)
+        if self.strict.behaviors:
+            behaviors = self.strict.behaviors & _allowed_behaviors(call)
+            strict = call.hooks = StrictCall(self.strict, behaviors, explainer)
+            operation = partial(strict.run, name=name, operation=operation)
         if name in WRITES or name in STATEMENTS:
             operation = partial(self._pause.run_write, operation=operation)
-        return self.faults.run(call, name, operation)
+        return (yield from self.faults.run(call, name, operation, explainer))
+
+
+def _header(call: ApiCall, name: str) -> str:
+    return call.client.header(name.lower().encode()).decode(errors="replace").strip()
+
+
+def _allowed_behaviors(call: ApiCall) -> frozenset[Behavior]:
+    """Return the behaviors that a request has not switched off. Raises ``Failure``."""
+    without = _header(call, request_headers.WITHOUT)
+    if without.lower() == request_headers.ALL:
+        return frozenset()
+    try:
+        return behaviors_without([without])
+    except ValueError as error:
+        raise invalid(f"The header {request_headers.WITHOUT} is invalid: {error}") from None

@@ -36,7 +36,7 @@ class EmulatorApi(DynamoApi):
         behaviors: frozenset[Behavior],
     ) -> None:
         super().__init__(driver, config, loopback)
-        self.emulator = Emulator(driver.node, lambda: self.clients_open)
+        self.emulator = Emulator(self.runtime, lambda: self.clients_open)
         names = {name.decode() for operations in SERVICES.values() for name in operations}
         names.update(self.emulator.operations)
         self._control = Control(self.emulator, native_address, behaviors, names)
@@ -53,6 +53,7 @@ class EmulatorApi(DynamoApi):
     @override
     def refuse(self) -> None:
         self.emulator.faults.clear()  # Delayed calls must not hold up the shutdown.
+        self.emulator.explanations.clear()  # This logs those that were held back.
         super().refuse()
 
     def _is_only_node(self) -> bool:

@@ -1,5 +1,6 @@
 """Leaves some items of a BatchGetItem or BatchWriteItem unprocessed."""
 
+from collections.abc import Hashable
 from typing import Any
 
 import msgspec
@@ -13,6 +14,17 @@ def remove(batch: ItemCall, parts: list[Part]) -> list[Part]:
     batch.parts = [part for part in batch.parts if (part.table.id, part.key) not in removed]
     batch.request.request_items = _request_items(batch, batch.parts)
     return parts
+
+
+def follow_up(items: ItemCall, part: Part) -> Hashable:
+    """Return a value that is equal for an unprocessed part and for a part that sends it again.
+
+    A program may send the part in a batch, or in a call of its own.
+    """
+    operation = "GetItem" if items.name == "BatchGetItem" else items.name
+    if items.name == "BatchWriteItem":
+        operation = "PutItem" if part.member.put_request else "DeleteItem"
+    return operation, part.table.id, part.key
 
 
 def report(batch: ItemCall, parts: list[Part], response: Document) -> None:

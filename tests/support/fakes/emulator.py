@@ -1,6 +1,7 @@
 """The emulator on a single node without a network."""
 
 import json
+from contextlib import contextmanager
 from types import SimpleNamespace
 
 from kvorum.dynamodb.native_port import NativePort
@@ -44,9 +45,24 @@ class EmulatorNode(DynamoNode):
         self.control("PUT", "strict", without=[*{*known} - {*(behaviors or known)}])
         return self
 
+    def explanations(self):
+        return self.control("GET", "explanations")["explanations"]
+
     def explained(self):
         """Return the causes of the explanations so far."""
-        return {one["cause"] for one in self.control("GET", "explanations")["explanations"]}
+        return {one["cause"] for one in self.explanations()}
+
+    @contextmanager
+    def headers(self, **values):
+        """Add headers to the requests of ``db``, such as ``X-Kvorum-Caller`` for ``caller``."""
+
+        def add(request, **_):
+            for name, value in values.items():
+                request.headers[f"X-Kvorum-{name.title()}"] = value
+
+        self.db.meta.events.register("before-sign", add)
+        yield
+        self.db.meta.events.unregister("before-sign", add)
 
     def put(self, *key, **attributes):
         self.db.put_item(TableName="things", Item=item(*key, **attributes))

@@ -24,7 +24,6 @@ def node():
 def test_cluster_node_has_no_control_routes():
     node = DynamoNode()
     assert node.answer_to(node.client().send(request("PUT", "/kvorum/strict", b""))).status == 400
-    assert node.api.state.hooks is None
 
 
 def test_policy_is_stored_with_a_revision_and_logged_once(node):

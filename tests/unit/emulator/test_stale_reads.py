@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 
+from kvorum.emulator.strict import stale_reads
 from kvorum.emulator.strict.stale_reads import SETTLE_US
 from tests.support.fakes.emulator import EmulatorNode, item
 
@@ -110,6 +111,40 @@ def test_reads_are_current_after_settle_or_a_pause(node):
         wait()
         assert node.get("ann") == item("ann", age=number + 5)
     assert node.explained() == set()
+
+
+def test_each_write_becomes_visible_by_its_own_age_in_a_busy_table(node):
+    WRITES["put"](node.db)
+    for beat in range(4):
+        node.pass_time(SETTLE_US // 4)
+        node.put("heartbeat", email=f"beat {beat}")
+    assert (node.get("ann"), node.get("heartbeat")) == (NEW, item("heartbeat", email="beat 2"))
+    assert {one["email"]["S"] for one in node.items(IndexName="by-email")} == {"new", "beat 2"}
+
+
+def test_only_the_oldest_writes_become_visible_when_too_many_items_have_changed(node, monkeypatch):
+    monkeypatch.setattr(stale_reads, "CHANGES_MAX", 3)
+    for name in "abcd":
+        node.put(name)
+    assert [node.get(name) for name in "abcd"] == [item("a"), item("b"), None, None]
+
+
+@pytest.mark.parametrize("read", READS.values(), ids=READS)
+@pytest.mark.parametrize("without", ["all", "short-pages, stale-reads"])
+def test_exempt_read_is_current_and_the_next_read_is_still_stale(node, read, without):
+    WRITES["put"](node.db)
+    with node.headers(without=without):
+        assert (read(node), node.explained()) == ([NEW], set())
+    assert read(node) == [OLD]
+
+
+@pytest.mark.parametrize("write", WRITES.values(), ids=WRITES)
+def test_exempt_write_counts_as_old_and_leaves_other_items_stale(node, write):
+    node.put("ann", age=7, email="between")
+    node.put("bob", email="new")
+    with node.headers(without="all"):
+        write(node.db)
+    assert (node.items(), node.items(IndexName="by-email")) == ([NEW], [NEW])
 
 
 @pytest.mark.parametrize(("behavior", "of_table", "of_index"), [

@@ -19,9 +19,9 @@ TTL = {"TimeToLiveSpecification": {"Enabled": True, "AttributeName": "ends"}}
 
 def test_node_that_is_not_strict_runs_item_operations_unwrapped():
     node, operation = EmulatorNode(), object()
-    assert (node.api.emulator.wrap("PutItem", operation), node.api.state.hooks) == (operation, None)
+    assert node.api.emulator.wrap("PutItem", operation) is operation
     node.strict().control("PUT", "strict", enabled=False)
-    assert (node.api.emulator.wrap("PutItem", operation), node.api.state.hooks) == (operation, None)
+    assert node.api.emulator.wrap("PutItem", operation) is operation
 
 
 def test_behaviors_are_switched_off_by_name():
@@ -82,6 +82,7 @@ def test_pages_start_short_and_lose_no_item(count, limit, sizes):
         assert [len(page) for page in node.pages(**read, **limit)] == sizes
         again = node.pages(**read)
         assert again == [page for page in (items[:2], items[2:]) if page]
+    assert node.explained() == set()
     assert ("NextToken" in node.db.execute_statement(Statement="SELECT * FROM things")) == (
         count > 2
     )
@@ -105,7 +106,7 @@ def test_batches_need_two_retries_and_return_their_items_in_reverse():
         found.append(response["Responses"]["things"])
         reads = response["UnprocessedKeys"]
     assert found == [[{"pk": {"S": name}} for name in names] for names in ("dc", "b", "a")]
-    assert node.explained() >= {"unprocessed-items", "batch-order"}
+    assert node.explained() == {"batch-order"}
 
 
 @pytest.mark.parametrize("last", [item("a"), {"pk": {"S": "c"}}, item("c", age="old")])
@@ -152,8 +153,9 @@ def test_stream_has_an_empty_page_before_each_run_of_records():
     for names in ("ab", "cd"):
         for name in names:
             node.put(name)
-        assert [len(next_page(Limit=1)) for _ in range(4)] == [0, 1, 1, 0]
-    assert node.explained() == {"empty-stream-pages"}
+        assert (next_page(Limit=1), node.explained()) == ([], {"empty-stream-pages"})
+        assert [len(next_page(Limit=1)) for _ in range(3)] == [1, 1, 0]
+        assert node.explained() == set()
 
 
 def with_expired_item(node):
@@ -266,6 +268,18 @@ def test_writes_are_throttled_after_five_minutes_worth_of_units(units, subject):
     node.pass_time(5 * SECOND)
     assert until_throttled(put)[0] == 1
     assert node.explained() == {"capacity"}
+
+
+def test_throttling_is_not_explained_once_the_sdks_retry_has_succeeded():
+    node = provisioned(1, 1)
+    for name in "abc":
+        node.put(name, text="x" * 110_000)
+    put = json.dumps({"TableName": "things", "Item": item("d")}).encode()
+    assert node.call("PutItem", put, amz_sdk_invocation_id="1").status == 400
+    assert node.explained() == {"capacity"}
+    node.pass_time(30 * SECOND)
+    assert node.call("PutItem", put, amz_sdk_invocation_id="1").status == 200
+    assert node.explained() == set()
 
 
 def test_batch_leaves_the_items_beyond_the_capacity_unprocessed():

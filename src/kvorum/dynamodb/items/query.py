@@ -184,7 +184,7 @@ def query(call: ApiCall) -> Steps[bytes]:
     keys = condition if is_truncated else None
     if call.node.key_observers:
         report_page(call, table, index, key_range.partition)
-    hooks = call.api.hooks
+    hooks = call.hooks
     view = None if hooks is None else hooks.page_view(request, table, index, (low, high), reverse)
     page = PageBuilder(request, table, index, filter_condition, projection, keys, view)
     entries = (
@@ -276,7 +276,7 @@ def scan(call: ApiCall) -> Steps[bytes]:
         low = _scan_after(call, table, index, request, start, low, high)
     if call.node.key_observers:
         report_page(call, table, index, [])
-    hooks = call.api.hooks
+    hooks = call.hooks
     view = None if hooks is None else hooks.page_view(request, table, index, (low, high), False)
     page = PageBuilder(request, table, index, filter_condition, projection, view=view)
     yield from _read_ring(call, page, low, high)

@@ -109,7 +109,7 @@ def _run_operation(call: ApiCall, name: str, request: dict[str, Any]) -> Steps[b
     Members of ``request`` that are None or {} are omitted.
     """
     call.body = encode({key: value for key, value in request.items() if value not in (None, {})})
-    operation, hooks = OPERATIONS[name], call.api.hooks
+    operation, hooks = OPERATIONS[name], call.hooks
     return operation(call) if hooks is None else hooks.run_statement(call, name, operation)
 
 

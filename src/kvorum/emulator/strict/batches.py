@@ -3,7 +3,7 @@
 from kvorum.dynamodb.schema.request_validation import table_named
 from kvorum.emulator import unprocessed
 from kvorum.emulator.behaviors import Behavior
-from kvorum.emulator.explanations import Explanations
+from kvorum.emulator.explanations import Explainer
 from kvorum.emulator.item_calls import BATCHES, Document, ItemCall, Part
 
 
@@ -14,14 +14,15 @@ class Batches:
     programs that retry only once, and is within the default limit of PynamoDB.
     """
 
-    def __init__(self, explanations: Explanations) -> None:
-        self._explanations = explanations
+    def __init__(self) -> None:
         self._retried_twice: set[tuple[bytes, str]] = set()  # Table ids and operations.
 
     def clear(self) -> None:
         self._retried_twice.clear()
 
-    def withhold(self, items: ItemCall, behaviors: frozenset[Behavior]) -> list[Part]:
+    def withhold(
+        self, items: ItemCall, behaviors: frozenset[Behavior], explainer: Explainer
+    ) -> list[Part]:
         """Remove the parts that are to stay unprocessed from a call, and return them."""
         parts = items.parts
         if (
@@ -34,24 +35,29 @@ class Batches:
         if len(parts) > 2 and kind not in self._retried_twice:
             self._retried_twice.add(kind)
             count = 2
-        member = "UnprocessedItems" if items.is_write else "UnprocessedKeys"
-        self._explanations.add(
-            Behavior.UNPROCESSED_ITEMS,
-            f"{items.subject} left some items unprocessed; send {member} again until it is empty",
-        )
         # A read loses its first keys, so that the items of all retries together are out of order.
         # A write loses its last items. boto3's batch writer sends unprocessed items first in its
         # next request, so the first ones would be left out again and again.
         is_reordered = not items.is_write and Behavior.BATCH_ORDER in behaviors
-        return unprocessed.remove(items, parts[:count] if is_reordered else parts[-count:])
+        withheld = parts[:count] if is_reordered else parts[-count:]
+        member = "UnprocessedItems" if items.is_write else "UnprocessedKeys"
+        explainer.add(
+            Behavior.UNPROCESSED_ITEMS,
+            f"{items.subject} left some items unprocessed",
+            f"send {member} again until it is empty",
+            [unprocessed.follow_up(items, part) for part in withheld],
+        )
+        return unprocessed.remove(items, withheld)
 
-    def reverse(self, response: Document, is_partial: bool) -> None:
-        """Reverse the items in the response to a BatchGetItem."""
-        for name, found in response["Responses"].items():
-            found.reverse()
-            if len(found) > 1 or (found and is_partial):
-                self._explanations.add(
-                    Behavior.BATCH_ORDER,
-                    f"BatchGetItem on {table_named(name)} did not return the items in the order "
-                    "of the request; match them by their keys",
-                )
+
+def reverse_batch(response: Document, is_partial: bool, explainer: Explainer) -> None:
+    """Reverse the items in the response to a BatchGetItem."""
+    for name, found in response["Responses"].items():
+        found.reverse()
+        if len(found) > 1 or (found and is_partial):
+            explainer.add(
+                Behavior.BATCH_ORDER,
+                f"BatchGetItem on {table_named(name)} did not return the items in the order of "
+                "the request",
+                "match them by their keys",
+            )

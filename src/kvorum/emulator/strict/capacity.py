@@ -7,6 +7,7 @@ that its response reports.
 from collections import defaultdict
 from typing import Final
 
+from kvorum.dynamodb.api_call import ApiCall
 from kvorum.dynamodb.errors import Failure
 from kvorum.dynamodb.items.batch import batch_throttled
 from kvorum.dynamodb.items.transactions import cancelled
@@ -15,8 +16,9 @@ from kvorum.dynamodb.schema.request_validation import table_named
 from kvorum.dynamodb.store.catalog import IndexRecord, TableRecord
 from kvorum.dynamodb.store.consumed_capacity import read_units, write_units
 from kvorum.dynamodb.throttling import throttled
+from kvorum.emulator import unprocessed
 from kvorum.emulator.behaviors import Behavior
-from kvorum.emulator.explanations import Explanations
+from kvorum.emulator.explanations import Explainer
 from kvorum.emulator.item_calls import BATCHES, TRANSACTIONS, Document, ItemCall, Part
 from kvorum.model.token_bucket import TokenBucket
 from kvorum.protocol.environment import Environment
@@ -25,6 +27,7 @@ BURST_SECONDS: Final = 300  # AWS keeps unused capacity for this long.
 TOKENS_PER_UNIT: Final = 1_000_000  # A call is admitted if any fraction of a unit is left.
 GLOBAL: Final = "GlobalSecondaryIndexes"
 DETAILS: Final = ("Table", GLOBAL, "LocalSecondaryIndexes")
+FIX: Final = "provision more, use PAY_PER_REQUEST, or slow down"
 
 
 def is_provisioned(items: ItemCall) -> bool:
@@ -35,43 +38,51 @@ def is_provisioned(items: ItemCall) -> bool:
 class Capacity:
     """The unused capacity of all tables and global indexes."""
 
-    def __init__(self, env: Environment, explanations: Explanations) -> None:
+    def __init__(self, env: Environment) -> None:
         self._env = env
-        self._explanations = explanations
         # By the id of the table, the name of the index if any, and whether it counts writes.
         self._buckets = defaultdict[tuple[str, str, bool], TokenBucket](TokenBucket)
 
     def clear(self) -> None:
         self._buckets.clear()
 
-    def admit(self, items: ItemCall, region: str) -> list[Part]:
+    def admit(self, call: ApiCall, items: ItemCall, explainer: Explainer) -> list[Part]:
         """Return the parts of a batch that exceed the capacity.
 
         Raises ``Failure`` if no part of the call may run.
         """
-        failures: list[Failure | None] = []
+        region, invocation = call.client.region(), call.client.invocation_id()
+        explainer.on_follow_up(invocation)
+        refusals: list[tuple[Failure, str] | None] = []
         planned = defaultdict[str, float](float)  # The units of the admitted parts, by table.
         for part in items.parts:
             record = part.table.record
-            failures.append(self._refusal(items, record, planned[record.id], region))
-            if items.name in BATCHES and failures[-1] is None:
+            refusals.append(self._refusal(items, record, planned[record.id], region))
+            if items.name in BATCHES and refusals[-1] is None:
                 planned[record.id] += (
                     write_units(size_of(part.item))
                     if items.is_write
                     else read_units(0, part.member.consistent_read)
                 )
-        first = next(filter(None, failures), None)
-        if first is None:
+        if not any(refusals):
             return []
+        failures = [refusal[0] if refusal else None for refusal in refusals]
+        first, problem = next(filter(None, refusals))
+        if items.name in BATCHES and not all(failures):
+            left = [part for part, failure in zip(items.parts, failures, strict=True) if failure]
+            follow_ups = [unprocessed.follow_up(items, part) for part in left]
+            explainer.add(Behavior.CAPACITY, problem, FIX, follow_ups)
+            return left
+        # The SDK's retry withdraws the explanation, and gets its own if it is throttled too.
+        explainer.add(Behavior.CAPACITY, problem, FIX, [invocation] if invocation else [])
         if items.name in TRANSACTIONS:
             raise cancelled([one.summary() if one else {"Code": "None"} for one in failures])
-        if all(failures):
-            raise batch_throttled(first) if items.name in BATCHES else first
-        return [part for part, failure in zip(items.parts, failures, strict=True) if failure]
+        raise batch_throttled(first) if items.name in BATCHES else first
 
     def _refusal(
         self, items: ItemCall, record: TableRecord, planned: float, region: str
-    ) -> Failure | None:
+    ) -> tuple[Failure, str] | None:
+        """Return the error for a part that exceeds the capacity, and the explanation's text."""
         if record.billing != "PROVISIONED":
             return None
         # A write needs capacity in the table and all its global indexes, and a read in its source.
@@ -85,13 +96,11 @@ class Capacity:
             available = self._available((record.id, index, items.is_write), units)
             if units and available <= (0 if index else planned):
                 owner = f"the index {index}" if index else "the table"
-                self._explanations.add(
-                    Behavior.CAPACITY,
+                return throttled(record, region, items.is_write, index), (
                     f"{items.name} on {record.name} was throttled, because {owner} has "
                     f"{'Write' if items.is_write else 'Read'}CapacityUnits={units} and its burst "
-                    "capacity is used up; provision more, use PAY_PER_REQUEST, or slow down",
+                    "capacity is used up"
                 )
-                return throttled(record, region, items.is_write, index)
         return None
 
     def _available(self, key: tuple[str, str, bool], units: int) -> float:

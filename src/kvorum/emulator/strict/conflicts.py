@@ -16,7 +16,7 @@ from kvorum.dynamodb.items.transactions import cancelled
 from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.store.index_maintenance import StorageKey
 from kvorum.emulator.behaviors import Behavior
-from kvorum.emulator.explanations import Explanations
+from kvorum.emulator.explanations import Explainer
 from kvorum.emulator.item_calls import SINGLE_WRITES, TRANSACTIONS, ItemCall
 from kvorum.model.token_bucket import TokenBucket
 
@@ -36,9 +36,8 @@ class _Transaction:
 class Conflicts:
     """The items of the running transactions."""
 
-    def __init__(self, explanations: Explanations, connections: Callable[[], int]) -> None:
+    def __init__(self, connections: Callable[[], int]) -> None:
         """``connections`` returns the number of open client connections."""
-        self._explanations = explanations
         self._connections = connections
         self._holders: dict[tuple[bytes, StorageKey], _Transaction] = {}
         self._budgets = defaultdict[bytes, TokenBucket](TokenBucket)  # By the id of the table.
@@ -46,10 +45,12 @@ class Conflicts:
     def clear(self) -> None:
         self._budgets.clear()
 
-    def run(self, call: ApiCall, items: ItemCall, operation: Operation) -> Steps[bytes]:
+    def run(
+        self, call: ApiCall, items: ItemCall, operation: Operation, explainer: Explainer
+    ) -> Steps[bytes]:
         """Run an operation. Raises ``Failure`` if it conflicts with a running transaction."""
         if items.name in (*SINGLE_WRITES, *TRANSACTIONS):
-            self._check(items)
+            self._check(items, explainer)
         if items.name != "TransactWriteItems":
             return (yield from operation(call))
         transaction = _Transaction(items.request.client_request_token)
@@ -76,7 +77,7 @@ class Conflicts:
                 return
         budget.take(min(call.env.now - began, HOLD_US))
 
-    def _check(self, items: ItemCall) -> None:
+    def _check(self, items: ItemCall, explainer: Explainer) -> None:
         holders = [self._holders.get((part.table.id, part.key)) for part in items.parts]
         if not any(holders):
             return
@@ -86,10 +87,10 @@ class Conflicts:
                 text = "The transaction with the given request token is already in progress"
                 raise Failure("TransactionInProgressException", text)
             holder.has_conflicted = True
-        self._explanations.add(
+        explainer.add(
             Behavior.CONFLICTS,
-            f"{items.subject} overlapped with a transaction on the same item; SDKs do not retry "
-            "a TransactionConflict, so retry the call yourself, with backoff",
+            f"{items.subject} overlapped with a transaction on the same item",
+            "SDKs do not retry a TransactionConflict, so retry the call yourself, with backoff",
         )
         conflict = Failure(CONFLICT, ONGOING)
         if items.name in SINGLE_WRITES:

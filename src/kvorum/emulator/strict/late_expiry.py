@@ -29,7 +29,7 @@ from kvorum.dynamodb.store.writes import write_all
 from kvorum.dynamodb.tables.backfill import fill_if_small
 from kvorum.dynamodb.tables.operations import change
 from kvorum.emulator.behaviors import Behavior
-from kvorum.emulator.explanations import Explanations
+from kvorum.emulator.explanations import Explainer
 from kvorum.emulator.records import (
     LATE_EXPIRY_KEY,
     all_items,
@@ -73,7 +73,7 @@ def has_expired(table: DynamoTable, value: bytes, wall: int) -> bool:
 
 
 def explain_expired(
-    explanations: Explanations,
+    explainer: Explainer,
     subject: str,
     table: DynamoTable,
     values: Iterable[bytes | None],
@@ -82,10 +82,11 @@ def explain_expired(
     """Add an explanation if a call has seen an expired item."""
     attribute = table.record.expiry
     if attribute and any(value and has_expired(table, value, wall) for value in values):
-        explanations.add(
+        explainer.add(
             Behavior.LATE_EXPIRY,
-            f"{subject} found an expired item, which AWS can keep for days; compare the attribute "
-            f"{attribute} with the current time in your program, filter or condition",
+            f"{subject} found an expired item, which AWS can keep for days",
+            f"compare the attribute {attribute} with the current time in your program, filter or "
+            "condition",
         )
 
 

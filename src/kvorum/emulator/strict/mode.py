@@ -15,7 +15,7 @@ from kvorum.dynamodb.schema.request_validation import decode
 from kvorum.dynamodb.store.catalog import DynamoTable, SecondaryIndex
 from kvorum.emulator import unprocessed
 from kvorum.emulator.behaviors import Behavior
-from kvorum.emulator.explanations import Explanations
+from kvorum.emulator.explanations import Explainer
 from kvorum.emulator.item_calls import (
     BATCHES,
     ITEM_OPERATIONS,
@@ -29,7 +29,7 @@ from kvorum.emulator.item_calls import (
 from kvorum.emulator.records import without_client
 from kvorum.emulator.selection import tables_in
 from kvorum.emulator.strict import stream_pages
-from kvorum.emulator.strict.batches import Batches
+from kvorum.emulator.strict.batches import Batches, reverse_batch
 from kvorum.emulator.strict.capacity import Capacity, is_provisioned
 from kvorum.emulator.strict.conflicts import Conflicts
 from kvorum.emulator.strict.late_expiry import explain_expired, set_late_expiry
@@ -44,47 +44,58 @@ STALE: Final = frozenset((Behavior.STALE_READS, Behavior.STALE_INDEXES))
 FAILED_CONDITION: Final = "ConditionalCheckFailedException"
 
 
-class StrictMode(Hooks):
+class StrictMode:
     """The behaviors that are switched on, and their state."""
 
-    def __init__(
-        self, node: Node, explanations: Explanations, connections: Callable[[], int]
-    ) -> None:
+    def __init__(self, node: Node, connections: Callable[[], int]) -> None:
         self.behaviors = frozenset[Behavior]()
-        self._explanations = explanations
-        self._new_tables = NewTables(node.env, explanations)
-        self._stale = StaleReads(node)
-        self._pages = Pages(node.env, self._stale, explanations)
-        self._batches = Batches(explanations)
-        self._conflicts = Conflicts(explanations, connections)
-        self._capacity = Capacity(node.env, explanations)
+        self.new_tables = NewTables(node.env)
+        self.stale = StaleReads(node)
+        self.pages = Pages(node.env, self.stale)
+        self.batches = Batches()
+        self.conflicts = Conflicts(connections)
+        self.capacity = Capacity(node.env)
 
     def configure(self, call: ApiCall, behaviors: frozenset[Behavior]) -> Steps[None]:
         """Switch these behaviors on, and all others off."""
         self.behaviors = behaviors
-        call.api.hooks = self if behaviors else None
         self.settle()
         yield from set_late_expiry(call, Behavior.LATE_EXPIRY in behaviors)
 
     def settle(self) -> None:
         """Behave as if all earlier calls had been made long ago."""
-        self._new_tables.clear()
-        self._stale.clear()
-        self._pages.clear()
-        self._batches.clear()
-        self._conflicts.clear()
-        self._capacity.clear()
+        self.new_tables.clear()
+        self.stale.clear()
+        self.pages.clear()
+        self.batches.clear()
+        self.conflicts.clear()
+        self.capacity.clear()
+
+
+class StrictCall(Hooks):
+    """One call in strict mode.
+
+    Its request may have switched off some or all ``behaviors``. Such a call still passes through
+    this class, because the items and tables that it writes must count as old for other calls.
+    """
+
+    def __init__(
+        self, mode: StrictMode, behaviors: frozenset[Behavior], explainer: Explainer
+    ) -> None:
+        self._mode = mode
+        self._behaviors = behaviors
+        self._explainer = explainer
 
     def run(self, call: ApiCall, name: str, operation: Operation) -> Steps[bytes]:
         """Run the operation ``name``."""
-        if self.behaviors and name in ITEM_OPERATIONS:
+        if name in ITEM_OPERATIONS:
             items = yield from read_call(call, name)
             if items is not None:
                 return (yield from self._run_on_items(call, items, operation))
         elif name == "GetRecords":
-            if Behavior.EMPTY_STREAM_PAGES in self.behaviors:
-                return (yield from stream_pages.get_records(call, operation, self._explanations))
-        elif Behavior.NEW_TABLES in self.behaviors and name not in STATEMENTS:
+            if Behavior.EMPTY_STREAM_PAGES in self._behaviors:
+                return (yield from stream_pages.get_records(call, operation, self._explainer))
+        elif Behavior.NEW_TABLES in self._mode.behaviors and name not in STATEMENTS:
             return (yield from self._run_on_table(call, name, operation))
         return (yield from operation(call))
 
@@ -101,30 +112,37 @@ class StrictMode(Hooks):
         bounds: tuple[bytes, bytes],
         reverse: bool,
     ) -> PageView:
-        return StrictPage(self._pages, self.behaviors, request, (table, index), bounds, reverse)
+        pages, source = self._mode.pages, (table, index)
+        return StrictPage(pages, self._behaviors, self._explainer, request, source, bounds, reverse)
 
     def _run_on_table(self, call: ApiCall, name: str, operation: Operation) -> Steps[bytes]:
-        body = call.body
+        body, new_tables = call.body, self._mode.new_tables
         table = next(iter(tables_in(body)), "")
-        self._new_tables.check_table_call(name, table)
+        is_strict = Behavior.NEW_TABLES in self._behaviors
+        if is_strict:
+            new_tables.check_table_call(name, table, self._explainer)
         response = yield from operation(call)
-        if name in ("CreateTable", "RestoreTableFromBackup"):
-            self._new_tables.add(table)
-        elif name == "DescribeTable":
-            self._new_tables.activate(table)
-        elif name == "UpdateTable":
+        if name in ("DescribeTable", "DeleteTable"):
+            new_tables.activate(table)
+        elif is_strict and name in ("CreateTable", "RestoreTableFromBackup"):
+            new_tables.add(table)
+        elif is_strict and name == "UpdateTable":
             for update in decode(UpdateTable, body).global_secondary_index_updates or ():
                 if update.create is not None:
-                    self._new_tables.add(table, update.create.index_name)
+                    new_tables.add(table, update.create.index_name)
         return response
 
     def _run_on_items(self, call: ApiCall, items: ItemCall, operation: Operation) -> Steps[bytes]:
-        self._new_tables.check_item_call(items)
-        is_metered = Behavior.CAPACITY in self.behaviors and is_provisioned(items)
+        if Behavior.NEW_TABLES in self._behaviors:
+            self._mode.new_tables.check_item_call(items, self._explainer)
+        if self._behaviors:  # A test that inspects an item does not send it again for the program.
+            for part in items.parts:
+                self._explainer.on_follow_up(unprocessed.follow_up(items, part))
+        is_metered = Behavior.CAPACITY in self._behaviors and is_provisioned(items)
         wanted_capacity = items.request.return_consumed_capacity
-        withheld = self._batches.withhold(items, self.behaviors)
+        withheld = self._mode.batches.withhold(items, self._behaviors, self._explainer)
         if is_metered:
-            if throttled := self._capacity.admit(items, call.client.region()):
+            if throttled := self._mode.capacity.admit(call, items, self._explainer):
                 withheld += unprocessed.remove(items, throttled)
             items.request.return_consumed_capacity = "INDEXES"
         if withheld or is_metered:
@@ -133,24 +151,24 @@ class StrictMode(Hooks):
             body = yield from self._run_observed(call, items, operation)
         except Failure as failure:
             if is_metered and failure.name == FAILED_CONDITION:
-                self._capacity.charge_failed_condition(items)
+                self._mode.capacity.charge_failed_condition(items)
             raise
         if not is_metered and items.name not in ("GetItem", *BATCHES):
             return body
         response: Document = msgspec.json.decode(body)
         if is_metered:
-            self._capacity.charge(items, response, wanted_capacity)
-        if items.name in ("GetItem", "BatchGetItem"):
-            yield from show_old_images(call, items, response, self._stale, self._explanations)
-        if items.name == "BatchGetItem" and Behavior.BATCH_ORDER in self.behaviors:
-            self._batches.reverse(response, bool(withheld))
+            self._mode.capacity.charge(items, response, wanted_capacity)
+        if items.name in ("GetItem", "BatchGetItem") and Behavior.STALE_READS in self._behaviors:
+            yield from show_old_images(call, items, response, self._mode.stale, self._explainer)
+        if items.name == "BatchGetItem" and Behavior.BATCH_ORDER in self._behaviors:
+            reverse_batch(response, bool(withheld), self._explainer)
         unprocessed.report(items, withheld, response)
         return encode(response)
 
     def _run_observed(self, call: ApiCall, items: ItemCall, operation: Operation) -> Steps[bytes]:
         """Run an operation, and look at its items before and after it where a behavior needs to."""
-        leaves_images = items.is_write and not STALE.isdisjoint(self.behaviors)
-        may_see_expired = Behavior.LATE_EXPIRY in self.behaviors and any(
+        leaves_images = items.is_write and not STALE.isdisjoint(self._behaviors)
+        may_see_expired = Behavior.LATE_EXPIRY in self._behaviors and any(
             part.table.record.expiry for part in items.parts
         )
         before: list[bytes | None] = []
@@ -159,16 +177,19 @@ class StrictMode(Hooks):
         if may_see_expired and items.depends_on_items:
             for part, value in zip(items.parts, before, strict=False):
                 subject = f"{items.name} on {part.table.name}"
-                explain_expired(self._explanations, subject, part.table, [value], call.env.wall)
+                explain_expired(self._explainer, subject, part.table, [value], call.env.wall)
         if items.name == "BatchGetItem":
             with without_client(call):
                 body = yield from operation(call)
-        elif Behavior.CONFLICTS in self.behaviors:
-            body = yield from self._conflicts.run(call, items, operation)
+        elif Behavior.CONFLICTS in self._behaviors:
+            body = yield from self._mode.conflicts.run(call, items, operation, self._explainer)
         else:
             body = yield from operation(call)
+        if items.is_write:
+            for part in items.parts:
+                self._mode.stale.show(part, self._behaviors)
         if leaves_images:
             after = yield from current_items(call, items.parts)
             for part, old, new in zip(items.parts, before, after, strict=True):
-                self._stale.on_write(part, old, new, self.behaviors)
+                self._mode.stale.on_write(part, old, new, self._behaviors)
         return body

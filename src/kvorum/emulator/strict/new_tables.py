@@ -8,7 +8,7 @@ from typing import Final
 from kvorum.dynamodb.errors import RESOURCE_NOT_FOUND, Failure, invalid
 from kvorum.dynamodb.store.catalog import not_found
 from kvorum.emulator.behaviors import Behavior
-from kvorum.emulator.explanations import Explanations
+from kvorum.emulator.explanations import Explainer
 from kvorum.emulator.item_calls import ItemCall
 from kvorum.protocol.environment import Environment
 
@@ -26,9 +26,8 @@ ADVICE: Final = "wait until DescribeTable reports it as ACTIVE"
 class NewTables:
     """The tables and global indexes that are not active yet."""
 
-    def __init__(self, env: Environment, explanations: Explanations) -> None:
+    def __init__(self, env: Environment) -> None:
         self._env = env
-        self._explanations = explanations
         # When each becomes active, by table name and index name. A table has no index name.
         self._active_at: dict[tuple[str, str], int] = {}
 
@@ -44,29 +43,30 @@ class NewTables:
     def clear(self) -> None:
         self._active_at.clear()
 
-    def check_table_call(self, operation: str, table: str) -> None:
+    def check_table_call(self, operation: str, table: str, explainer: Explainer) -> None:
         """Raise ``Failure`` if an operation on a table has to wait until the table is active."""
         if operation in ERRORS and self._is_creating(table):
-            self._explain(f"{operation} on {table}", "table")
+            _explain(explainer, f"{operation} on {table}", "table")
             if ERRORS[operation] == RESOURCE_NOT_FOUND:
                 raise not_found(table)
             text = "Attempt to change a resource which is still in use: Table is being created"
             raise Failure(ERRORS[operation], f"{text}: {table}")
 
-    def check_item_call(self, items: ItemCall) -> None:
+    def check_item_call(self, items: ItemCall, explainer: Explainer) -> None:
         """Raise ``Failure`` if a call uses a table or index that is not active."""
         for part in items.parts:
             table, index = part.table.name, items.index_name
             if self._is_creating(table):
-                self._explain(f"{items.name} on {table}", "table")
+                _explain(explainer, f"{items.name} on {table}", "table")
                 raise not_found()
             if index and self._is_creating(table, index):
-                self._explain(items.subject, f"index {index}")
+                _explain(explainer, items.subject, f"index {index}")
                 raise invalid(f"Cannot read from backfilling global secondary index: {index}")
 
     def _is_creating(self, table: str, index: str = "") -> bool:
         return (table, index) in self._active_at and self._env.now < self._active_at[table, index]
 
-    def _explain(self, subject: str, what: str) -> None:
-        text = f"{subject} failed, because the {what} was still being created; {ADVICE}"
-        self._explanations.add(Behavior.NEW_TABLES, text)
+
+def _explain(explainer: Explainer, subject: str, what: str) -> None:
+    problem = f"{subject} failed, because the {what} was still being created"
+    explainer.add(Behavior.NEW_TABLES, problem, ADVICE)

@@ -11,7 +11,7 @@ from kvorum.dynamodb.schema.item_json import attributes_in
 from kvorum.dynamodb.schema.request_types import Page
 from kvorum.dynamodb.store.catalog import DynamoTable, SecondaryIndex
 from kvorum.emulator.behaviors import Behavior
-from kvorum.emulator.explanations import Explanations
+from kvorum.emulator.explanations import Explainer
 from kvorum.emulator.strict.late_expiry import explain_expired
 from kvorum.emulator.strict.stale_reads import OldImages, StaleReads, stale_behavior
 from kvorum.overrides import override
@@ -24,10 +24,9 @@ PAGE_ITEMS: Final = 2
 class Pages:
     """The state that all pages share."""
 
-    def __init__(self, env: Environment, stale: StaleReads, explanations: Explanations) -> None:
+    def __init__(self, env: Environment, stale: StaleReads) -> None:
         self.env = env
         self.stale = stale
-        self.explanations = explanations
         # The tables and indexes of which a second page has been short. That catches programs that
         # continue only once, and is done only once, because it costs every program another request.
         self.cut_twice: set[bytes] = set()
@@ -43,6 +42,7 @@ class StrictPage(PageView):
         self,
         pages: Pages,
         behaviors: frozenset[Behavior],
+        explainer: Explainer,
         request: Page,
         source: tuple[DynamoTable, SecondaryIndex | None],
         bounds: tuple[bytes, bytes],
@@ -50,6 +50,8 @@ class StrictPage(PageView):
     ) -> None:
         table, index = source
         self._pages = pages
+        self._explainer = explainer
+        self._reverse = reverse
         self._table, self._index = source
         self._storage = (index or table).id
         self._name = table.name if index is None else f"the index {index.name} of {table.name}"
@@ -60,8 +62,11 @@ class StrictPage(PageView):
         if Behavior.SHORT_PAGES in behaviors and may_be_short:
             self.items_max = PAGE_ITEMS
         self._is_before: Callable[[bytes, bytes], bool] = bytes.__gt__ if reverse else bytes.__lt__
-        self._all_images = {} if request.consistent_read else pages.stale.images(table, index)
+        may_be_stale = stale_behavior(index) in behaviors and not request.consistent_read
+        self._all_images = pages.stale.images(table, index) if may_be_stale else {}
         low, high = bounds
+        if behaviors:
+            explainer.on_follow_up((reverse, high if reverse else low))
         # A copy, because other calls change the table's images while this page is being read.
         self._images: OldImages = {
             position: image
@@ -79,9 +84,7 @@ class StrictPage(PageView):
     @override
     def replace(self, values: list[bytes]) -> list[bytes]:
         if self._may_see_expired:
-            explain_expired(
-                self._pages.explanations, self._subject, self._table, values, self._wall
-            )
+            explain_expired(self._explainer, self._subject, self._table, values, self._wall)
         if not self._images:
             return values
         names = self._table.schema.names + (self._index.schema.names if self._index else [])
@@ -104,19 +107,26 @@ class StrictPage(PageView):
         if last_key is not None:
             end = position_in(self._table, last_key) or self._position_of(last_key)
             covered = [position for position in covered if not self._is_before(end, position)]
+            if is_cut_short:
+                self._on_cut_short(end)
         for position in covered:
             self._all_images.pop(position, None)
-        if is_cut_short:
-            if not self._is_first:
-                self._pages.cut_twice.add(self._storage)
-            self._pages.explanations.add(
-                Behavior.SHORT_PAGES,
-                f"{self._subject} returned only part of its result, as if the items were large; "
-                "continue until a page has no LastEvaluatedKey (in PartiQL, no NextToken), even "
-                "after an empty page",
-            )
         if covered:
-            explain_stale(self._pages.explanations, self._subject, self._index)
+            explain_stale(self._explainer, self._subject, self._index)
+
+    def _on_cut_short(self, end: bytes) -> None:
+        if not self._is_first:
+            self._pages.cut_twice.add(self._storage)
+        # The next page is recognized by where it starts, so a program may also continue with a key
+        # condition instead of ExclusiveStartKey.
+        next_page = self._reverse, end if self._reverse else end + b"\0"
+        self._explainer.add(
+            Behavior.SHORT_PAGES,
+            f"{self._subject} returned only part of its result, as if the items were large",
+            "continue until a page has no LastEvaluatedKey (in PartiQL, no NextToken), even after "
+            "an empty page",
+            [next_page],
+        )
 
     @property
     def _wall(self) -> int:
@@ -126,10 +136,10 @@ class StrictPage(PageView):
         return self._pages.stale.position(self._table, self._index, item)
 
 
-def explain_stale(explanations: Explanations, subject: str, index: SecondaryIndex | None) -> None:
+def explain_stale(explainer: Explainer, subject: str, index: SecondaryIndex | None) -> None:
     """Explain that a read has returned an old image."""
     behavior = stale_behavior(index)
     advice = "pass ConsistentRead=True"
     if behavior is Behavior.STALE_INDEXES:
         advice = "global indexes are eventually consistent, so repeat the read, or read the table"
-    explanations.add(behavior, f"{subject} returned the state before the last write; {advice}")
+    explainer.add(behavior, f"{subject} returned the state before the last write", advice)

@@ -5,14 +5,14 @@ from kvorum.dynamodb.items.operations import check_read
 from kvorum.dynamodb.leader_functions import decode_item
 from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.schema.attribute_values import Item
-from kvorum.emulator.explanations import Explanations
+from kvorum.emulator.explanations import Explainer
 from kvorum.emulator.item_calls import Document, ItemCall, Part, current_items, storage_key
 from kvorum.emulator.strict.pages import explain_stale
 from kvorum.emulator.strict.stale_reads import StaleReads
 
 
 def show_old_images(
-    call: ApiCall, gets: ItemCall, response: Document, stale: StaleReads, explanations: Explanations
+    call: ApiCall, gets: ItemCall, response: Document, stale: StaleReads, explainer: Explainer
 ) -> Steps[None]:
     """Change the response to a GetItem or BatchGetItem that is not strongly consistent."""
     engine_key = call.node.requests.locator.engine_key
@@ -26,7 +26,7 @@ def show_old_images(
         old = {position: images.pop(position) for position in read if position in images}
         if not old:
             continue
-        explain_stale(explanations, f"{gets.name} on {table.name}", None)
+        explain_stale(explainer, f"{gets.name} on {table.name}", None)
         # The items in the response may lack their keys, so all are replaced.
         current = yield from current_items(call, [*read.values()])
         shown = [old.get(position, json) for position, json in zip(read, current, strict=True)]

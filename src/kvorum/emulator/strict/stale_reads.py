@@ -6,7 +6,8 @@ read that covers the position gets the old image, and removes it. A program that
 succeeds at its second attempt.
 """
 
-from typing import Final
+from collections import OrderedDict
+from typing import Final, NamedTuple
 
 from kvorum.dynamodb.leader_functions import decode_item
 from kvorum.dynamodb.schema.attribute_values import Item
@@ -16,15 +17,24 @@ from kvorum.emulator.behaviors import Behavior
 from kvorum.emulator.item_calls import Part
 from kvorum.protocol.node import Node
 
-# A table or index catches up when it has not changed for this long. AWS usually needs less than a
-# second, and the margin keeps a slow test from missing the old image.
+# A write becomes visible after this long. AWS usually needs less than a second, and the margin
+# keeps a slow test from missing the old image.
 SETTLE_US: Final = 2_000_000
-# It also catches up after this many changes, or when its old images have this size. These limits
-# bound the memory, and the time that each page spends looking for old images.
+# The oldest writes become visible earlier if a table or index has this many changed items, or old
+# images of this size. These limits bound the memory, and the time that each page spends looking for
+# old images.
 CHANGES_MAX: Final = 10_000
 BYTES_MAX: Final = 64 << 20
 
 OldImages = dict[bytes, bytes | None]  # The JSON of items, by the engine key of their position.
+
+
+class _Change(NamedTuple):
+    """The last write of one item."""
+
+    time: int
+    positions: list[bytes]
+    size: int  # Of the old image.
 
 
 class _Lag:
@@ -32,9 +42,30 @@ class _Lag:
 
     def __init__(self) -> None:
         self.images: OldImages = {}
-        self.positions: dict[StorageKey, list[bytes]] = {}  # Of each item's last change.
-        self.size = 0
-        self.changed_at = 0
+        self._changes = OrderedDict[StorageKey, _Change]()  # The oldest is first.
+        self._size = 0
+
+    def add(self, key: StorageKey, images: OldImages, now: int) -> None:
+        self.show(key)
+        size = sum(len(image or b"") for image in images.values())
+        self.images |= images
+        self._changes[key] = _Change(now, [*images], size)
+        self._size += size
+
+    def show(self, key: StorageKey) -> None:
+        """Make the last write of an item visible."""
+        if change := self._changes.pop(key, None):
+            self._size -= change.size
+            for position in change.positions:
+                self.images.pop(position, None)
+
+    def catch_up(self, until: int) -> None:
+        """Make the writes up to a time visible, and the oldest ones that exceed the limits."""
+        while self._changes:
+            key, change = next(iter(self._changes.items()))
+            if change.time > until and len(self._changes) < CHANGES_MAX and self._size < BYTES_MAX:
+                return
+            self.show(key)
 
 
 def stale_behavior(index: SecondaryIndex | None) -> Behavior:
@@ -76,15 +107,17 @@ class StaleReads:
             before, after = (self._entry(table, index, item) for item in items)
             if before == after or stale_behavior(index) not in behaviors:
                 continue
-            lag = self._lags.setdefault((index or table).id, _Lag())
-            for position in lag.positions.get(part.key, ()):
-                lag.images.pop(position, None)
             images: OldImages = {after[0]: None, before[0]: old}
             images.pop(b"", None)
-            lag.images |= images
-            lag.positions[part.key] = [*images]
-            lag.size += len(old or b"")
-            lag.changed_at = self._node.env.now
+            lag = self._lags.setdefault((index or table).id, _Lag())
+            lag.add(part.key, images, self._node.env.now)
+
+    def show(self, part: Part, behaviors: frozenset[Behavior]) -> None:
+        """Make an item current in the table and indexes whose behavior is not in ``behaviors``."""
+        for index in (None, *part.table.indexes):
+            lag = self._lags.get((index or part.table).id)
+            if lag is not None and stale_behavior(index) not in behaviors:
+                lag.show(part.key)
 
     def _entry(
         self, table: DynamoTable, index: SecondaryIndex | None, item: Item | None
@@ -96,9 +129,6 @@ class StaleReads:
         return position, item if index is None else index.keys.project(item)
 
     def _settle(self) -> None:
-        since = self._node.env.now - SETTLE_US
-        self._lags = {
-            storage: lag
-            for storage, lag in self._lags.items()
-            if lag.changed_at > since and len(lag.positions) < CHANGES_MAX and lag.size < BYTES_MAX
-        }
+        for lag in self._lags.values():
+            lag.catch_up(self._node.env.now - SETTLE_US)
+        self._lags = {storage: lag for storage, lag in self._lags.items() if lag.images}

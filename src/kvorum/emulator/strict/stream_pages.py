@@ -10,7 +10,7 @@ from kvorum.dynamodb.runtime import Steps
 from kvorum.dynamodb.schema.request_validation import decode
 from kvorum.dynamodb.streams.operations import GetRecords
 from kvorum.emulator.behaviors import Behavior
-from kvorum.emulator.explanations import Explanations
+from kvorum.emulator.explanations import Explainer
 
 # The middle field of a shard iterator, which the API ignores. The second form marks an iterator
 # that has had its empty page.
@@ -23,20 +23,23 @@ class _Page(msgspec.Struct, rename="pascal"):
     next_shard_iterator: str | msgspec.UnsetType = msgspec.UNSET
 
 
-def get_records(call: ApiCall, operation: Operation, explanations: Explanations) -> Steps[bytes]:
+def get_records(call: ApiCall, operation: Operation, explainer: Explainer) -> Steps[bytes]:
     """Run GetRecords, and withhold its records unless the iterator is marked."""
     iterator = decode(GetRecords, call.body).shard_iterator
     response = yield from operation(call)
+    explainer.on_follow_up(iterator)
     page = msgspec.json.decode(response, type=_Page)
     if not page.records:
         return response
     if PLAIN in iterator:
         page = _Page([], iterator)
-        explanations.add(
+        explainer.add(
             Behavior.EMPTY_STREAM_PAGES,
             f"GetRecords on {iterator.partition('/')[2].partition('/')[0]} returned an empty page "
-            "before its records; continue with NextShardIterator, because an empty page does not "
-            "mean that the shard has no more records",
+            "before its records",
+            "continue with NextShardIterator, because an empty page does not mean that the shard "
+            "has no more records",
+            [iterator.replace(PLAIN, MARKED)],
         )
     if page.next_shard_iterator is not msgspec.UNSET:
         page.next_shard_iterator = page.next_shard_iterator.replace(PLAIN, MARKED)

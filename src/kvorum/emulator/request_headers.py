@@ -1,0 +1,9 @@
+"""The request headers with which a test harness describes a call to the emulator."""
+
+from typing import Final
+
+# The file and line that made the call, percent-encoded. Explanations repeat it.
+CALLER: Final = "X-Kvorum-Caller"
+# The behaviors of strict mode that do not apply to the call, separated by commas, or ``ALL``.
+WITHOUT: Final = "X-Kvorum-Without"
+ALL: Final = "all"
