@@ -10,6 +10,7 @@ cluster is migrating to TLS.
 """
 
 import asyncio
+import socket
 from collections import deque
 from collections.abc import Callable
 from time import monotonic, monotonic_ns
@@ -239,6 +240,7 @@ class InboundTls(TlsTransport):
         # queue. The handshake timeout is extended from this time, because the wait was not the
         # peer's fault.
         self._kept_until = 0.0
+        self._has_responded = False  # Whether this node has sent its part of the handshake.
 
     @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -312,6 +314,11 @@ class InboundTls(TlsTransport):
         transport = self._transport
         if transport.is_closing():
             return
+        # Under overload, peers time out and connect again. Handshakes for their abandoned
+        # connections would use all the time, so that no later attempt could succeed either.
+        if not self._has_responded and self._peer_has_closed():
+            transport.close()
+            return
         now = monotonic()
         # Extend the handshake timeout only after a long wait in the queue. Otherwise a client could
         # keep the connection open by sending one byte at a time.
@@ -331,7 +338,9 @@ class InboundTls(TlsTransport):
             return
         transport.resume_reading()
         if not stream.is_open:
-            transport.write(stream.take_output())
+            if output := stream.take_output():
+                self._has_responded = True
+                transport.write(output)
             if stream.ended:
                 transport.close()
             return
@@ -340,6 +349,14 @@ class InboundTls(TlsTransport):
             transport.write(output)
         if plain:
             self._inner.data_received(plain)
+
+    def _peer_has_closed(self) -> bool:
+        """Ask the socket, because the event loop reports nothing while reading is paused."""
+        try:
+            with self._transport.get_extra_info("socket").dup() as duplicate:
+                return not duplicate.recv(1, socket.MSG_PEEK)
+        except OSError as error:  # Usually BlockingIOError: the peer is waiting for the response.
+            return isinstance(error, ConnectionError)
 
     @override
     def is_outdated(self) -> bool:

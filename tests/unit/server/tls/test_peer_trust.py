@@ -11,6 +11,7 @@ from kvorum.server.tls import certificates, contexts, open_peers
 from kvorum.server.tls.certificates import encode_foreign_file, with_rotated_secret
 from kvorum.server.tls.node_identity import Security
 from kvorum.server.tls.peer_trust import PeerTrust, split_proofs
+from tests.support.fakes.socket_transport import SocketTransport
 from tests.support.fakes.tls_layer import reload, secure_node
 
 COMPANY = certificates.new_cluster()
@@ -29,7 +30,9 @@ class Pair:
             caller.open(self.inner[0], called.member, Mock()),
             called.guard_members(lambda: self.inner[1])(),
         ]
-        self._sockets = [Mock(is_closing=bool, get_extra_info=lambda *_: None) for _ in range(2)]
+        self._sockets = [
+            Mock(is_closing=bool, get_extra_info=SocketTransport().get_extra_info) for _ in range(2)
+        ]
         for side, socket in zip(self._sides, self._sockets, strict=True):
             side.connection_made(socket)
 

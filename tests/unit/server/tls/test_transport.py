@@ -22,7 +22,7 @@ from kvorum.server.tls.transport import InboundTls
 from kvorum.wire.codec import decode_reply
 from kvorum.wire.framing import LENGTH_BYTES
 from kvorum.wire.messages import Reject
-from tests.support.fakes.http_node import FakeTransport
+from tests.support.fakes.socket_transport import SocketTransport
 
 SEED = int(os.environ.get("KVORUM_FUZZ_SEED", "1"))
 ROUNDS = int(os.environ.get("KVORUM_FUZZ_ROUNDS", "300"))
@@ -110,8 +110,8 @@ def security(tmp_path: Path) -> Security:
     return security_of(tmp_path, plain_too=False)
 
 
-def accepted(security: Security) -> tuple[InboundTls, InnerProtocol, FakeTransport]:
-    inside, transport = InnerProtocol(), FakeTransport()
+def accepted(security: Security) -> tuple[InboundTls, InnerProtocol, SocketTransport]:
+    inside, transport = InnerProtocol(), SocketTransport()
     connection = InboundTls(inside, security, TlsStream(security.contexts.native, accepted=True))
     connection.connection_made(cast(Any, transport))
     return connection, inside, transport
@@ -160,6 +160,36 @@ def test_connection_deadline_is_extended_when_its_tls_handshake_was_long_queued(
 
     assert asyncio.run(kept_until(0.5)) == 0
     assert asyncio.run(kept_until(2)) == 102.5
+
+
+def test_connection_that_its_peer_has_abandoned_gets_no_handshake(security: Security) -> None:
+    async def run() -> None:
+        connection, _, transport = accepted(security)
+        connection.data_received(TlsStream(security.contexts.outbound).start())
+        transport.peer_has_closed = True
+        connection.advance_handshake()
+        assert (transport.closed, transport.written) == (True, b"")
+
+    asyncio.run(run())
+
+
+def test_request_is_delivered_if_the_peer_closes_right_after_its_handshake(
+    security: Security,
+) -> None:
+    context = ssl.create_default_context()
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+
+    async def run() -> None:
+        (connection, inside, transport), client = accepted(security), TlsStream(context)
+        connection.data_received(client.start())
+        connection.advance_handshake()
+        client.receive(transport.written)
+        connection.data_received(client.take_output() + client.encrypt(b"request"))
+        transport.peer_has_closed = True
+        connection.advance_handshake()
+        assert inside.received == b"request"
+
+    asyncio.run(run())
 
 
 def test_exception_in_one_handshake_does_not_block_the_next(security: Security) -> None:
