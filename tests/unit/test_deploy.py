@@ -1,10 +1,13 @@
 """The files in ``deploy`` are valid, and refer only to metrics and options that exist."""
 
 import json
+import os
 import re
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import Any
 
@@ -184,6 +187,29 @@ def test_container_runs_one_node_as_a_non_root_user() -> None:
     check = json.loads(by_name["HEALTHCHECK"].partition("CMD ")[2])
     compile(check[2], "healthcheck", "exec")
     _check_command(json.loads(texts_of("ENTRYPOINT")[0])[1:])
+
+
+@pytest.mark.parametrize("status", [200, 503])
+def test_health_check_asks_the_node_even_if_a_proxy_is_set(status: int) -> None:
+    class Node(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            # A request to a proxy has the whole URL as its path.
+            self.send_response(status if self.path == "/health/live" else 502)
+            self.end_headers()
+
+    program = json.loads(texts_of("HEALTHCHECK")[0].partition("CMD ")[2])[2]
+    with HTTPServer(("127.0.0.1", 0), Node) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        address = f"127.0.0.1:{server.server_port}"
+        proxy = dict.fromkeys(("http_proxy", "https_proxy"), f"http://{address}")
+        done = subprocess.run(
+            [sys.executable, "-c", program.replace("127.0.0.1:7490", address)],
+            env=os.environ | proxy | {"no_proxy": "127.0.0.0/8", "NO_PROXY": ""},
+            capture_output=True,
+            check=False,
+        )
+        server.shutdown()
+    assert (done.returncode == 0) == (status == 200)
 
 
 def test_one_compose_service_builds_the_image_for_all_services() -> None:

@@ -21,7 +21,7 @@ from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.ops.multi_request import WINDOW_BYTES
 from kvorum.client.ops.requests import Put
 from kvorum.client.sync_client import Client
-from kvorum.errors import TRANSIENT_ERRORS, CommandFailed, KvorumError
+from kvorum.errors import TRANSIENT_ERRORS, CommandFailed, KvorumError, TooLarge
 from kvorum.model.key_hashing import SORT_KEY_OFFSET, begin_hash, blake2b
 from kvorum.model.records.merge import dot_set_of, encode, values_by_dot
 from kvorum.retry import Retry
@@ -39,6 +39,10 @@ PUTS_PER_STEP: Final = 2_000
 # A record of more than this many bytes is split, and each of its siblings is restored by a separate
 # write.
 PART_BYTES: Final = 1 << 20
+RAISE_LIMIT: Final = (
+    "Raise that setting on every node to its value in the original cluster, restart the nodes, and "
+    "run the same command again"
+)
 
 
 class RecordWriter:
@@ -150,7 +154,10 @@ class RecordWriter:
                     errors.append(result)
                 elif isinstance(result, KvorumError):
                     key = write[0].partition_key
-                    raise CommandFailed(f"the record of {key!r} cannot be written: {result}")
+                    advice = f". {RAISE_LIMIT}" if isinstance(result, TooLarge) else ""
+                    raise CommandFailed(
+                        f"the record of {key!r} cannot be written: {result}{advice}"
+                    )
             if failed and not retry.pause(*errors, remaining=len(failed)):
                 raise CommandFailed(
                     f"{errors[-1]}. {self.written:,} records had been written; run the same "

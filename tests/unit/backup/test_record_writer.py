@@ -5,8 +5,11 @@ from contextlib import closing
 from pathlib import Path
 from random import Random
 from statistics import mean
+from typing import Any
+from unittest.mock import patch
 
 import pytest
+from msgspec.structs import replace
 
 from kvorum.backup import record_writer
 from kvorum.backup.create import make_backup
@@ -14,12 +17,17 @@ from kvorum.backup.data_file import BackupRow
 from kvorum.backup.repository import Backup
 from kvorum.backup.restore import Restore
 from kvorum.backup.restore_buffer import RestoreBuffer
+from kvorum.config import NodeConfig
+from kvorum.errors import CommandFailed
 from kvorum.features.backup.run_writer import RunWriter
 from kvorum.model.key_hashing import SORT_KEY_OFFSET
 from kvorum.model.records.stored_record import partition_key_of, record_of
+from kvorum.simulator.runtime import machine
+from kvorum.simulator.runtime.process import Process
 from kvorum.testing import Cluster
 from kvorum.thresholds import RESTORE_RUN_RECORDS
 from kvorum.wire.messages.backup import RUN_BYTES_MAX, RUN_ROWS_MAX
+from tests.support.mentions import assert_mentions
 from tests.unit.backup.test_backups import process_of
 
 # The records of one partition key are in one partition, so those of "many" need two runs.
@@ -164,3 +172,34 @@ def test_only_records_that_are_too_large_for_a_run_are_sent_as_puts(tmp_path: Pa
         assert Restore(cluster.client(), backup).run().records == len(sizes)
         assert count_puts(cluster, "abc") == 1
         assert stored_at(cluster, "a") == expected
+
+
+@pytest.mark.parametrize("resolution", ["lww", "atomic"])
+@pytest.mark.parametrize(
+    ("setting", "limit", "key", "size"),
+    [
+        ("partition_key_bytes_max", 50, ("k" * 100, ""), 1),
+        ("sort_key_bytes_max", 50, ("k", "s" * 100), 1),
+        ("value_bytes_max", 1_000, ("k", ""), 5_000),
+        ("value_bytes_max", 1_000, ("k", ""), 100_000),  # The client refuses to send this one.
+    ],
+)
+def test_restore_that_exceeds_a_limit_names_the_setting_to_raise(
+    tmp_path: Path, resolution: str, setting: str, limit: int, key: tuple[str, str], size: int
+) -> None:
+    with Cluster(1) as cluster:
+        cluster.client().create_table("large", resolution=resolution)
+        cluster.client().table("large").set_many({key: bytes(size)})
+        path, _ = make_backup(cluster.client(), tmp_path, "a test")
+
+    def limited_process(host: Any, store: Any, config: NodeConfig) -> Process:
+        return Process(host, store, replace(config, context_bytes_max=1_000, **{setting: limit}))
+
+    with (
+        patch.object(machine, "Process", limited_process),
+        Cluster(1) as cluster,
+        closing(Backup(path)) as backup,
+        pytest.raises(CommandFailed) as raised,
+    ):
+        Restore(cluster.client(), backup).run()
+    assert_mentions(str(raised.value), setting, "Raise")

@@ -37,7 +37,14 @@ from kvorum.client.ops.requests import make_change
 from kvorum.client.results import Found, Sibling, Stored, live_versions, oldest_first
 from kvorum.client.sync_client import Client
 from kvorum.config import VALUE_BYTES_LIMIT
-from kvorum.errors import KvorumError, QuorumNotMet, SettingsInvalid, SiblingsError, UnknownTable
+from kvorum.errors import (
+    Conflict,
+    KvorumError,
+    QuorumNotMet,
+    SettingsInvalid,
+    SiblingsError,
+    UnknownTable,
+)
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.crdt_set_map import encode_element_removal
@@ -269,23 +276,24 @@ def put(
         table = client.table(record.table)
         replaced: tuple[Sibling, ...] = ()
         causal_context = context_from_text(context) if context is not None else None
-        if not blind and context is None and not if_absent:
+        reads_first = not blind and context is None and not if_absent
+        if reads_first:
             with explaining_read_failure(
                 client, record.table, "--blind to write without reading first"
             ):
                 found = table.get(key, sort_key=sort_key, r=r, sloppy=write.sloppy)
             causal_context = found.context
             replaced = tuple(sibling for sibling in found.siblings if sibling.value is not None)
-        stored = table.put(
-            key,
-            data,
-            context=causal_context,
-            sort_key=sort_key,
-            ttl_seconds=ttl_seconds,
-            content_type=content_type,
-            if_absent=if_absent,
-            **write._asdict(),
-        )
+        options = {"ttl_seconds": ttl_seconds, "content_type": content_type, **write._asdict()}
+        try:
+            stored = table.put(
+                key, data, context=causal_context, sort_key=sort_key, if_absent=if_absent, **options
+            )
+        except Conflict:
+            if not reads_first:
+                raise
+            # An atomic table takes a context as a condition, which the user has not asked for.
+            stored = table.set(key, data, sort_key=sort_key, **options)
         show_stored(record.key, stored, client.topology)
     if len(replaced) > 1:
         out.note(f"replaced {len(replaced)} siblings")
@@ -367,7 +375,13 @@ def delete(
             if not found.values:
                 raise NotFound(f"{record} has no value to delete{_fallback_caveat(found)}")
             causal_context = found.context
-        stored = table.delete(key, causal_context, sort_key=sort_key, **write._asdict())
+        try:
+            stored = table.delete(key, causal_context, sort_key=sort_key, **write._asdict())
+        except Conflict:
+            if blind or context is not None:
+                raise
+            # As in ``put``, the command's own read is not a condition.
+            stored = table.delete(key, sort_key=sort_key, **write._asdict())
         show_stored(record.key, stored, client.topology)
 
 

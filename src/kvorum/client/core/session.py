@@ -402,6 +402,7 @@ class ClientSession(PendingRequests):
             self._waiting.pop(request.sequence, None)
             limit = connection.frame_bytes_max
             text = f"the request has {len(frame)} bytes; {connection.address} accepts only {limit}"
+            text += " (this follows from value_bytes_max)"
             self.fail_request(request, error_of(TOO_LARGE, text))
             return
         connection.in_flight[number] = request

@@ -49,13 +49,15 @@ def size_error(
 ) -> TooLarge | None:
     """Return the error for the first size limit that is exceeded, or None."""
     if key_length > config.partition_key_bytes_max:
-        return _too_long("partition key", key_length, config.partition_key_bytes_max)
+        return _too_long(
+            "partition key", key_length, config.partition_key_bytes_max, "partition_key_bytes_max"
+        )
     if sort_length > config.sort_key_bytes_max:
-        return _too_long("sort key", sort_length, config.sort_key_bytes_max)
+        return _too_long("sort key", sort_length, config.sort_key_bytes_max, "sort_key_bytes_max")
     if value_bytes > config.value_bytes_max:
-        return _too_long("value", value_bytes, config.value_bytes_max)
+        return _too_long("value", value_bytes, config.value_bytes_max, "value_bytes_max")
     if context_length > config.context_bytes_max:
-        return _too_long("context", context_length, config.context_bytes_max)
+        return _too_long("context", context_length, config.context_bytes_max, "context_bytes_max")
     return None
 
 
@@ -131,7 +133,7 @@ def _check_record(config: NodeConfig, n: int, put: PutRequest, table: TableSetti
     error = size_error(config, put.key_length, put.sort_length, 0, 0)
     limit = config.value_bytes_max + config.context_bytes_max
     if error is None and len(record) > limit:
-        error = _too_long("record", len(record), limit)
+        error = _too_long("record", len(record), limit, "value_bytes_max + context_bytes_max")
     if error:
         raise NotWritten(TOO_LARGE, str(error))
     if not put.key_length or put.w > n or DURABILITY_MAX < put.durability != DEFAULT:
@@ -261,5 +263,5 @@ def put_error(n: int, key_length: int, w: int, durability: int, ttl: int) -> str
     return "a delete must not have a value"
 
 
-def _too_long(what: str, length: int, limit: int) -> TooLarge:
-    return TooLarge(f"the {what} has {length} bytes; the limit is {limit}")
+def _too_long(what: str, length: int, limit: int, setting: str) -> TooLarge:
+    return TooLarge(f"the {what} has {length} bytes; the limit is {limit} ({setting})")

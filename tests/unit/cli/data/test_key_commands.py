@@ -93,6 +93,29 @@ def test_missing_key_message_warns_if_too_few_owners_responded(
     assert_mentions(terminal.stderr, "too few", "owners")
 
 
+@pytest.mark.parametrize(
+    ("command", "value"), [(["put", "k", "mine"], b"mine"), (["delete", "k"], None)]
+)
+def test_only_a_given_context_makes_a_write_to_a_busy_atomic_key_fail(
+    command: list[str], value: bytes | None, terminal: Terminal, cluster, monkeypatch
+) -> None:
+    client = cluster.client()
+    client.create_table("busy", resolution="atomic")
+    table, get = client.table("busy"), kvorum.Table.get
+    table.set("k", b"first")
+
+    def get_and_be_overtaken(*arguments: Any, **options: Any) -> Found[bytes]:
+        found = get(*arguments, **options)
+        table.set("k", b"other")
+        return found
+
+    monkeypatch.setattr(kvorum.Table, "get", get_and_be_overtaken)
+    outdated = table.get("k").context_text
+    assert terminal.run(*command, "--table", "busy", f"--context={outdated}") == 1
+    assert terminal.run(*command, "--table", "busy") == 0
+    assert get(table, "k").value == value
+
+
 @pytest.mark.parametrize("command", ["get", "delete"])
 def test_missing_key_message_includes_the_key_and_the_sort_key(
     command: str, terminal: Terminal
