@@ -311,6 +311,34 @@ groups:
           action: "The records are repaired from other replicas automatically. Check the node's disk and memory."
           runbook: docs/operate/alerts.md#kvorumdamagedrecords
 
+      - alert: KvorumDeadLetters
+        expr: max by (table, consumer) (kvorum_consumer_dead_letters) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.consumer }} has failed to handle {{ $value }} changes of {{ $labels.table }}"
+          action: "Read the errors with kvorum dead-letters list, fix their cause, and retry the changes."
+          runbook: docs/operate/alerts.md#kvorumdeadletters
+
+      - alert: KvorumConsumerMissesChanges
+        expr: max by (table, consumer) (kvorum_consumer_lag_seconds) > scalar(min(kvorum_change_retention_seconds)) / 2
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.consumer }} is about to miss changes of {{ $labels.table }}, or has missed some"
+          action: "Start or repair the consumer. If you no longer need it, run kvorum consumer drop."
+          runbook: docs/operate/alerts.md#kvorumconsumermisseschanges
+
+      # Only NaN differs from itself.
+      - alert: KvorumConsumerLagUnknown
+        expr: group by (table, consumer) (kvorum_consumer_lag_seconds != kvorum_consumer_lag_seconds)
+        for: 6h
+        labels: {severity: warning}
+        annotations:
+          summary: "The lag of {{ $labels.consumer }} on {{ $labels.table }} has been unknown for 6 hours"
+          action: "Check that the consumer is running, because it may miss changes."
+          runbook: docs/operate/alerts.md#kvorumconsumerlagunknown
+
       - alert: KvorumInternalErrors
         expr: >-
           increase(kvorum_internal_errors_total[1h]) > 0

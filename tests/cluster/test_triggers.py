@@ -21,7 +21,7 @@ from aws_lambda_powertools.utilities.batch import (
 )
 
 import kvorum
-from kvorum.admin.consumer_status import log_triggers
+from kvorum.admin.consumer_status import consumer_state
 from kvorum.cli.node.child_processes import LocalCluster
 from kvorum.client.dynamodb import DynamoRequest
 from kvorum.client.locks.lease_record import LeaseRecord
@@ -227,6 +227,7 @@ def test_stream_with_two_shards_is_delivered_in_order_and_its_backlog_is_listed(
             options = ["--table", "dynamodb.orders", "--nodes", cluster.addresses[0], "--json"]
             (trigger,) = json.loads(command("consumer", "list", *options).out)
             assert (trigger["name"], trigger["is_exact"]) == ("trigger/t", False)
+            assert bool(trigger["lag_us"]) == bool(trigger["backlog"])
             return trigger["backlog"]
 
         write(1, 2)
@@ -557,7 +558,8 @@ def test_each_missing_right_is_reported_at_the_start(tmp_path):
                 admin.change_user("worker", "set", rights={table: level})
             assert run_trigger(client.table("jobs"), "t", print, until_idle=True).handled == 1
             admin.change_user("worker", "set", rights={"kvorum.*": "none", "kvorum.leases": "none"})
-            (unlisted,) = log_triggers(client, admin.tables())
+            (unlisted,) = consumer_state(client, admin.tables()).readers
+            assert consumer_state(client, admin.tables()).dead_letters == {("jobs", "t"): 0}
             assert (unlisted.name, unlisted.backlog) == ("trigger/*", None)
             listing = command("consumer", "list", "--table", "jobs", "--nodes", url)
             assert (listing.code, "triggers on atomic" in listing.err) == (0, True)

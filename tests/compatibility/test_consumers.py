@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from kvorum.admin.consumer_status import log_triggers
+from kvorum.admin.consumer_status import consumer_state
 from kvorum.triggers import DeadLetters
 from kvorum.triggers.state.records import LegacyLetterRecords
 from tests.compatibility.consumers import (
@@ -82,7 +82,9 @@ def test_trigger_keeps_its_position_and_dead_letters_after_the_upgrade(
         assert all(ERROR in one.error and one.failed_at.year == YEAR for one in stored)
 
         listed = ["trigger/ship"] if table != "products" else []
-        assert [one.name for one in log_triggers(client, client.tables(), table)] == listed
+        assert [
+            one.name for one in consumer_state(client, client.tables(), table).readers
+        ] == listed
 
         unhandled = PENDING | ADDED | {"queued": 1}
         assert values_of(trigger(nodes, table, len(unhandled))) == unhandled
@@ -91,7 +93,9 @@ def test_trigger_keeps_its_position_and_dead_letters_after_the_upgrade(
         # Only releases that kept a trigger's state in this table have created it.
         if any(each.name == "kvorum.consumers" for each in client.tables()):
             assert not client.table("kvorum.consumers").get(f"{table}/trigger/ship")
-        assert [one.name for one in log_triggers(client, client.tables(), table)] == listed
+        assert [
+            one.name for one in consumer_state(client, client.tables(), table).readers
+        ] == listed
 
         assert letters.retry() == 1
         assert values_of(trigger(nodes, table, 1)) == {"failed": 1}

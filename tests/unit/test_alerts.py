@@ -70,7 +70,10 @@ def assert_firing(
         "exp_samples": samples,
     }
     inputs = [one for one in series(down or [], apart, host, faulty or {}) if only in one["series"]]
-    test = {"interval": "1m", "input_series": inputs, "promql_expr_test": [query]}
+    run_promtool(folder, {"interval": "1m", "input_series": inputs, "promql_expr_test": [query]})
+
+
+def run_promtool(folder: Path, test: dict[str, object]) -> None:
     file = folder / "test.yml"
     file.write_text(json.dumps({"rule_files": [str(RULES)], "tests": [test]}))
     done = subprocess.run(
@@ -121,3 +124,45 @@ def test_problem_of_a_machines_disk_or_clock_is_one_alert(tmp_path: Path) -> Non
     }
     alerts = ("TakesNoWrites", "DiskFillsUp", "DiskHung", "ClockOff")
     assert_firing(tmp_path, [f"Kvorum{alert} m3 west" for alert in alerts], faulty=faulty)
+
+
+@pytest.mark.parametrize(
+    ("retention_hours", "hour", "expected"),
+    [
+        (24, 1, {"failing": "DeadLetters", "lost": "ConsumerMissesChanges"}),
+        (24, 11, {"unmeasured": "ConsumerLagUnknown"}),
+        (24, 13, {"unmeasured": "ConsumerLagUnknown", "stopped": "ConsumerMissesChanges"}),
+        (4, 3, {"stopped": "ConsumerMissesChanges"}),
+    ],
+)
+def test_failing_or_stopped_consumer_raises_an_alert_before_it_misses_changes(
+    retention_hours: int, hour: int, expected: dict[str, str], tmp_path: Path
+) -> None:
+    """The failing and the lost consumer are repaired after two hours."""
+    values = {
+        "dead_letters": {"failing": "10x24 0x150", "healthy": "0x174"},
+        "lag_seconds": {
+            "failing": "0x174",
+            "healthy": "2x174",
+            "stopped": "0+300x174",
+            "lost": "Inf " * 25 + "0x150",
+            "unmeasured": "NaN " * 175,
+        },
+    }
+    inputs = [
+        {"series": f'kvorum_consumer_{metric}{{table="jobs",consumer="{name}"}}', "values": text}
+        for metric, by_consumer in values.items()
+        for name, text in by_consumer.items()
+    ]
+    for node, hours in (("a", 24), ("b", retention_hours)):
+        name = f'kvorum_change_retention_seconds{{instance="{node}"}}'
+        inputs.append({"series": name, "values": f"{hours * 3600}x174"})
+    query = {
+        "expr": 'count by (alertname, consumer) (ALERTS{alertstate="firing",consumer!=""})',
+        "eval_time": f"{hour}h",
+        "exp_samples": [
+            {"labels": f'{{alertname="Kvorum{alert}",consumer="{name}"}}', "value": 1}
+            for name, alert in expected.items()
+        ],
+    }
+    run_promtool(tmp_path, {"interval": "5m", "input_series": inputs, "promql_expr_test": [query]})

@@ -12,10 +12,10 @@ from prometheus_client.exposition import choose_encoder
 from kvorum.admin import item_browser
 from kvorum.admin.cluster_client import Cluster
 from kvorum.admin.consumer_status import (
-    Consumer,
-    TriggerBacklogs,
-    async_log_triggers,
-    consumer_document,
+    NO_CONSUMERS,
+    ConsumerMonitor,
+    ConsumerState,
+    async_consumer_state,
 )
 from kvorum.admin.explain import explain_document
 from kvorum.admin.hot_keys import KEYS_DEFAULT, KEYS_MAX, LIVE_SECONDS, Measurement
@@ -49,7 +49,7 @@ from kvorum.http.query_string import int_parameter
 from kvorum.model.cluster.machines import failure_domains
 from kvorum.model.dynamodb_names import PREFIX
 from kvorum.model.quorum import Resolution
-from kvorum.model.tables import DEFAULT_TABLE, LEASES
+from kvorum.model.tables import CONSUMERS, DEAD_LETTERS, DEFAULT_TABLE, LEASES, LEGACY_CONSUMERS
 from kvorum.protocol.core import Core
 from kvorum.protocol.health.conditions import WRITE, Condition
 from kvorum.protocol.inspection.status import summary_of
@@ -81,7 +81,7 @@ class Api:
         self._node = node
         self.cluster = cluster
         self.software = node.driver.node.software
-        self.triggers = TriggerBacklogs(
+        self.consumer_monitor = ConsumerMonitor(
             cluster, partial(report_error, node.driver.node, "the metrics of triggers")
         )
         self._encoder = MetricsEncoder()
@@ -126,7 +126,7 @@ class Api:
         body = BytesIO()
         async with self._scrape_lock:
             step_began = perf_counter()
-            scrape = begin_scrape(self._node, self._scrape_triggers())
+            scrape = begin_scrape(self._node, self._scrape_consumers())
             for part in self._encoder.parts(scrape, encode):
                 body.write(part)
                 if perf_counter() - step_began >= SCRAPE_STEP_SECONDS:
@@ -135,17 +135,18 @@ class Api:
             await asyncio.sleep(0)  # Sending a large response is a step of its own.
         return answer_of(content_type, body.getvalue())
 
-    def _scrape_triggers(self) -> list[Consumer]:
-        """Return the last count of the triggers that read logs, and start the next one.
+    def _scrape_consumers(self) -> ConsumerState:
+        """Return the consumers' stored state as it was last read, and start to read it again.
 
-        Only one node of each region reports them, so that the region's metrics can be added up.
+        Only one node of each region reports it, so that the region's metrics can be added up.
         """
         core = self._node.driver.node
-        if core.me not in core.ring.owners(0)[:1] or core.registry.by_name(LEASES) is None:
-            self.triggers.latest = []
+        stores = (CONSUMERS, DEAD_LETTERS, LEASES, LEGACY_CONSUMERS)
+        if core.me in core.ring.owners(0)[:1] and any(map(core.registry.by_name, stores)):
+            self.consumer_monitor.refresh()
         else:
-            self.triggers.refresh()
-        return self.triggers.latest
+            self.consumer_monitor.latest = NO_CONSUMERS
+        return self.consumer_monitor.latest
 
     # Requests about this node.
 
@@ -200,8 +201,8 @@ class Api:
 
     async def consumers(self, request: Request) -> HttpResponse:
         client = await self.cluster.client()
-        consumers = [consumer_document(consumer) for consumer in await client.consumers()]
-        return json_response(consumers + await async_log_triggers(client))
+        followers = await client.consumers()
+        return json_response((await async_consumer_state(client)).with_followers(followers))
 
     async def top(self, request: Request) -> HttpResponse:
         seconds = int_parameter("seconds", request.query, 1, TOP_SECONDS_MAX, LIVE_SECONDS)

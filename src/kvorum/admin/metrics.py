@@ -12,10 +12,11 @@ from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from kvorum.admin import dynamodb_metrics
-from kvorum.admin.consumer_status import Consumer, consumer_document
+from kvorum.admin.consumer_status import Consumer, ConsumerState, consumer_document
 from kvorum.build_info import BUILD
 from kvorum.client.follow.results import describe_consumers
 from kvorum.counters import DURATION_BOUNDS, MEANINGS, OperationCounts
+from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.follow.feature import Consumers
 from kvorum.features.load.feature import LoadMonitor
 from kvorum.features.load.sizing import FULL, Sizing
@@ -26,6 +27,8 @@ from kvorum.protocol.background_scheduler import FULL_SHARE
 from kvorum.protocol.inspection.status import summary_of
 from kvorum.server.process import RunningNode
 from kvorum.storage.engine import EngineFailed, EngineStats
+from kvorum.thresholds import RETENTION_US
+from kvorum.triggers.backlog import TRIGGER
 from kvorum.wire.messages import StatusAnswer
 
 PREFIX: Final = "kvorum_"
@@ -310,7 +313,7 @@ class Scrape(NamedTuple):
     # exported even then.
     engine: EngineStats | None
     consumers: list[Consumer]
-    triggers: list[Consumer]  # The triggers on atomic and DynamoDB tables.
+    stored: ConsumerState  # Empty unless this node reports it for its region.
     sizing: Sizing
 
 
@@ -734,13 +737,13 @@ def _local_consumers(node: RunningNode) -> list[Consumer]:
 
 def _consumer_backlogs(scrape: Scrape) -> Samples:
     """Yield the known backlogs. An unknown backlog has no sample, because it is not zero."""
-    for consumer in scrape.consumers + scrape.triggers:
+    for consumer in scrape.consumers + scrape.stored.readers:
         if consumer.backlog is not None:
             yield (consumer.table, consumer.name), consumer.backlog
 
 
 def _consumer_exactness(scrape: Scrape) -> Samples:
-    for consumer in scrape.consumers + scrape.triggers:
+    for consumer in scrape.consumers + scrape.stored.readers:
         yield (consumer.table, consumer.name), float(consumer.is_exact)
 
 
@@ -751,14 +754,40 @@ def _consumer_idle_times(scrape: Scrape) -> Samples:
         yield (consumer.table, consumer.name), seconds
 
 
+def _consumer_lags(scrape: Scrape) -> Samples:
+    for reader in scrape.stored.readers:
+        seconds = float("nan") if reader.lag_us is None else reader.lag_us / MICROSECONDS
+        yield (reader.table, reader.name), float("inf") if reader.has_lost_changes else seconds
+
+
+def _dead_letters(scrape: Scrape) -> Samples:
+    logged = {(reader.table, reader.name) for reader in scrape.stored.readers}
+    for (table, name), count in (scrape.stored.dead_letters or {}).items():
+        listed = (table, TRIGGER + name)
+        yield listed if listed in logged else (table, name), count
+
+
+def _change_retention(scrape: Scrape) -> float:
+    """Estimate the age at which changes are discarded, from how fast the largest log has grown."""
+    core = scrape.node.driver.node
+    groups, retention_us = core.feature(AtomicTables).groups, RETENTION_US.value
+    size, limit = groups.retention.size_bytes, groups.retention.bytes_max
+    logs = [log for log in groups.logs.values() if log.first_stored_time]
+    if logs and 2 * size > limit:
+        largest = max(logs, key=lambda log: log.retained_bytes)
+        age_us = max(0, core.env.wall - largest.first_stored_time)
+        retention_us = min(retention_us, age_us * limit // size)
+    return retention_us / MICROSECONDS
+
+
 CONSUMERS: Final = (
     MetricDefinition(
         "consumer_backlog_keys",
         "gauge",
         ("table", "consumer"),
         "changed keys that are known to be waiting for delivery to a consumer. Each partition is "
-        "counted only by the first node in its list of owners. For a trigger on an atomic or "
-        "DynamoDB table, one node of each region counts all changes. Absent if the number is "
+        "counted only by the first node in its list of owners. For `trigger/NAME` and "
+        "`feed/NAME`, one node of each region counts all changes. Absent if the number is "
         "unknown",
         _consumer_backlogs,
     ),
@@ -776,6 +805,29 @@ CONSUMERS: Final = (
         "time since a consumer of `follow()` last asked this node for changes; infinite if the "
         "consumer has not asked since the node started",
         _consumer_idle_times,
+    ),
+    MetricDefinition(
+        "consumer_lag_seconds",
+        "gauge",
+        ("table", "consumer"),
+        "age of the oldest change that `trigger/NAME` or `feed/NAME` has not handled; +Inf if it "
+        "has lost changes, and NaN if unknown. One node of each region reports it",
+        _consumer_lags,
+    ),
+    MetricDefinition(
+        "consumer_dead_letters",
+        "gauge",
+        ("table", "consumer"),
+        "dead letters of a trigger. One node of each region reports them",
+        _dead_letters,
+    ),
+    MetricDefinition(
+        "change_retention_seconds",
+        "gauge",
+        (),
+        "how long this node keeps changes: one day, or an estimate for the busiest tables if their "
+        "changes approach the size limit",
+        _unlabeled(_change_retention),
     ),
 )
 
@@ -825,13 +877,13 @@ def describe() -> list[MetricDefinition]:
     return [metric._replace(name=PREFIX + metric.name) for metric in metrics]
 
 
-def begin_scrape(node: RunningNode, triggers: list[Consumer]) -> Scrape:
+def begin_scrape(node: RunningNode, stored: ConsumerState) -> Scrape:
     engine: EngineStats | None = None
     with suppress(EngineFailed):
         engine = node.opened.engine.stats()
     core = node.driver.node
     sizing = core.feature(LoadMonitor).sizing()
-    return Scrape(node, summary_of(core), engine, _local_consumers(node), triggers, sizing)
+    return Scrape(node, summary_of(core), engine, _local_consumers(node), stored, sizing)
 
 
 def histogram_of(durations: list[int]) -> tuple[list[tuple[str, float]], float]:

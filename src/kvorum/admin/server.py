@@ -111,7 +111,7 @@ class AdminPort(HttpServer):
     @override
     async def close(self) -> None:
         await super().close()
-        await self._api.triggers.close()
+        await self._api.consumer_monitor.close()
         await self._cluster.close()
 
     @override

@@ -1,7 +1,9 @@
 """The backlogs of consumers in the metrics of real nodes, and on the cluster page."""
 
+from msgspec import to_builtins
 from prometheus_client.parser import text_string_to_metric_families
 
+from kvorum.admin.consumer_status import Consumer
 from kvorum.triggers import run_trigger
 from tests.support.fakes.admin_page import FakeCluster, serve_admin_page
 from tests.support.processes.browser import open_browser
@@ -9,6 +11,8 @@ from tests.support.processes.cluster import RunningCluster
 from tests.support.processes.http import ask
 from tests.support.requirements import requires
 from tests.support.waiting import wait_until
+
+DASH = "\N{EN DASH}"
 
 
 def scrape(
@@ -55,8 +59,14 @@ def test_one_node_reports_a_trigger_on_an_atomic_table(cluster: RunningCluster) 
         jobs["a"] = b"0"
         run_trigger(jobs, "mail", lambda change: None, until_idle=True)
         jobs["a"], jobs["b"] = b"1", b"2"
-        expected = {"backlog_keys": [2], "backlog_exact": [1]}
-        wait_until(lambda: scrape(cluster, "jobs", "trigger/mail") == expected, "no count of 2")
+
+        def is_reported() -> bool:
+            values = scrape(cluster, "jobs", "trigger/mail")
+            lags = [lag > 0 for lag in values.pop("lag_seconds", [])]
+            expected = {"backlog_keys": [2], "backlog_exact": [1], "dead_letters": [0]}
+            return (values, lags) == (expected, [True])
+
+        wait_until(is_reported, "no count of 2")
 
         def listed() -> list[tuple[str, int]]:
             consumers = ask(cluster.processes["b"].admin, "/api/consumers").json()
@@ -71,19 +81,24 @@ def test_one_node_reports_a_trigger_on_an_atomic_table(cluster: RunningCluster) 
 def test_page_shows_exact_incomplete_and_unknown_backlogs() -> None:
     fake = FakeCluster(3)
     fake.consumers = [
-        {"table": "carts", "name": name, "backlog": keys, "is_exact": is_exact, "idle_us": idle_us}
-        for name, keys, is_exact, idle_us in (
-            ("crm", 0, True, 0),
-            ("mail", 512, False, 120_000_000),
-            ("search", None, False, None),
+        to_builtins(consumer)
+        for consumer in (
+            Consumer("carts", "crm", 0, True, 0, dead_letters=10),
+            Consumer("carts", "mail", 512, False, 120_000_000),
+            Consumer("carts", "trigger/search", None, False, None),
+            Consumer("carts", "feed/late", 3, True, None, 120_000_000),
+            Consumer("carts", "feed/lost", None, False, None, has_lost_changes=True),
         )
     ]
     with serve_admin_page(fake) as url, open_browser(1280, 900) as page:
         page.get(url)
         page.wait_for_text("#consumers", "search")
         assert page.texts("#consumers .number") == [
-            *("0", "0 s ago"),
-            *("at least 512", "2 min ago"),
-            *("unknown", "unknown"),
+            *("0", "0 s ago", DASH, "10"),
+            *("at least 512", "2 min ago", DASH, DASH),
+            *("unknown", "unknown", "unknown", "unknown"),
+            *("3", "unknown", "2 min", DASH),
+            *("unknown", "unknown", "changes lost", DASH),
         ]
+        assert page.texts("#consumers .warn, #consumers .bad") == ["10", "changes lost"]
         assert page.console_messages() == []

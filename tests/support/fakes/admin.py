@@ -10,6 +10,7 @@ from typing import Any, Final, cast
 
 from prometheus_client import generate_latest
 
+from kvorum.admin.consumer_status import NO_CONSUMERS, ConsumerState
 from kvorum.admin.metrics import begin_scrape
 from kvorum.admin.metrics_encoder import MetricsEncoder
 from kvorum.admin.server import AdminPort
@@ -45,8 +46,8 @@ def idle_node(
     return RunningNode(member, one.config, driver, cast(Any, opened), files)
 
 
-def scraped_text(node: RunningNode) -> str:
-    return b"".join(MetricsEncoder().parts(begin_scrape(node, []), generate_latest)).decode()
+def scraped_text(node: RunningNode, stored: ConsumerState = NO_CONSUMERS) -> str:
+    return b"".join(MetricsEncoder().parts(begin_scrape(node, stored), generate_latest)).decode()
 
 
 def ask(

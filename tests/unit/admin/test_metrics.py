@@ -7,6 +7,7 @@ import msgspec
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from kvorum.admin.consumer_status import Consumer, ConsumerState
 from kvorum.admin.metrics import (
     GAUGES,
     PEER_GAUGES,
@@ -15,6 +16,7 @@ from kvorum.admin.metrics import (
     histogram_of,
 )
 from kvorum.counters import DURATION_BOUNDS, MEANINGS, DynamoCounts, bucket_of
+from kvorum.features.atomic.feature import AtomicTables
 from kvorum.features.follow.feature import Consumers
 from kvorum.model.cluster.topology import Topology
 from kvorum.model.consumers import ConsumerId
@@ -45,11 +47,23 @@ NON_GAUGE_FIELDS = (
 NON_GAUGE_PEER_FIELDS = ("member", "name", "belief", "equal_for")
 
 
+HOUR_US = 3_600_000_000
+STORED = ConsumerState(
+    [
+        Consumer("jobs", "trigger/mail", 0, True, None, 0),
+        Consumer("jobs", "feed/late", 3, True, None, 90_000_000),
+        Consumer("jobs", "feed/lost", None, False, None, has_lost_changes=True),
+        Consumer("jobs", "feed/unknown", None, False, None),
+    ],
+    {("jobs", "mail"): 10, ("carts", "search"): 0},
+)
+
+
 def samples(
     harness: OneNode, path: str = ""
 ) -> dict[str, dict[tuple[tuple[str, str], ...], float]]:
     """Scrape the node, and return the values by metric name and then by labels."""
-    text = scraped_text(idle_node(harness, path=path))
+    text = scraped_text(idle_node(harness, path=path), STORED)
     scraped: dict[str, dict[tuple[tuple[str, str], ...], float]] = {}
     for family in text_string_to_metric_families(text):
         for sample in family.samples:
@@ -93,6 +107,35 @@ def test_exported_metrics_match_the_reference_exactly(
     for name, metric in described.items():
         last = name + "_bucket" if metric.kind == "histogram" else name
         assert last in kvorum_metrics, f"{name} is described and never answered"
+
+
+def test_lags_and_dead_letters_have_the_listed_names_of_their_consumers() -> None:
+    scraped = samples(OneNode())
+
+    def by_consumer(metric: str) -> dict[str, str]:
+        values = scraped[f"kvorum_consumer_{metric}"].items()
+        return {dict(labels)["consumer"]: str(float(value)) for labels, value in values}
+
+    assert by_consumer("dead_letters") == {"trigger/mail": "10.0", "search": "0.0"}
+    assert by_consumer("lag_seconds") == {
+        "trigger/mail": "0.0",
+        "feed/late": "90.0",
+        "feed/lost": "inf",
+        "feed/unknown": "nan",
+    }
+
+
+@pytest.mark.parametrize(("used_percent", "hours"), [(40, 24), (75, 4), (100, 3)])
+def test_retention_of_changes_falls_when_they_approach_the_size_limit(
+    used_percent: int, hours: int
+) -> None:
+    harness = OneNode()
+    groups = harness.node.feature(AtomicTables).groups
+    groups.retention.bytes_max, groups.retention._bytes = 100, used_percent
+    for partition, (size, age_hours) in enumerate([(1, 20), (30, 3)]):
+        log = groups.open(partition)
+        log.retained_bytes, log.first_stored_time = size, harness.env.wall - age_hours * HOUR_US
+    assert samples(harness)["kvorum_change_retention_seconds"] == {(): hours * 3600}
 
 
 def test_latest_restorable_time_is_absent_without_a_continuous_backup() -> None:

@@ -8,6 +8,7 @@ from prometheus_client.openmetrics import exposition as openmetrics
 from prometheus_client.openmetrics import parser as openmetrics_parser
 
 from kvorum.admin import handlers
+from kvorum.admin.consumer_status import NO_CONSUMERS
 from kvorum.admin.metrics import begin_scrape
 from kvorum.admin.metrics_encoder import PART_LINES, MetricsEncoder
 from kvorum.admin.schemas import Request
@@ -37,7 +38,9 @@ def one():
 )
 def test_parts_are_small_and_form_a_valid_document_while_tables_are_created(one, writer, reader):
     parts = []
-    for part in MetricsEncoder().parts(begin_scrape(idle_node(one), []), writer.generate_latest):
+    for part in MetricsEncoder().parts(
+        begin_scrape(idle_node(one), NO_CONSUMERS), writer.generate_latest
+    ):
         assert part.count(b"\n") < 2 * PART_LINES
         parts.append(part)
         add_table(one, TABLES + len(parts))

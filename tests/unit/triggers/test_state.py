@@ -6,7 +6,7 @@ import threading
 import pytest
 
 import kvorum
-from kvorum.admin.consumer_status import log_triggers
+from kvorum.admin.consumer_status import consumer_state
 from kvorum.client.arguments import BYTES
 from kvorum.client.locks.lease import Lease
 from kvorum.model.tables import DEAD_LETTERS, LEASES
@@ -133,7 +133,7 @@ def test_position_of_many_partitions_has_one_checkpoint(client, jobs, monkeypatc
         assert sorted(run(jobs)) == list(range(count))
     records = StateRecords(client, LEASES, find_table(client, "jobs").id, "worker")
     assert len(records.items(CHECKPOINTS)) == 1
-    assert [one.backlog for one in log_triggers(client, client.tables())] == [0]
+    assert [one.backlog for one in consumer_state(client, client.tables()).readers] == [0]
 
 
 def test_trigger_at_latest_skips_only_what_precedes_its_first_start(cluster, orders):

@@ -15,8 +15,8 @@ from kvorum.admin.consumer_status import (
     Consumer,
     activity_text,
     backlog_text,
-    consumer_document,
-    log_triggers,
+    consumer_state,
+    lag_text,
 )
 from kvorum.admin.fault_tolerance import margin_of
 from kvorum.admin.hidden_tables import hidden_tables
@@ -313,10 +313,10 @@ def _tables_text(tables: list[TableDescription]) -> str:
 def _consumers_of(client: Client, tables: list[TableDescription]) -> list[Consumer] | KvorumError:
     """Describe the consumers. An error is returned, so that it cannot hide the other results."""
     try:
-        consumers = [consumer_document(consumer) for consumer in client.consumers()]
+        followers = client.consumers()
     except KvorumError as error:
         return error
-    return consumers + log_triggers(client, tables)
+    return consumer_state(client, tables).with_followers(followers)
 
 
 def _show_consumers(consumers: list[Consumer] | KvorumError) -> None:
@@ -324,10 +324,18 @@ def _show_consumers(consumers: list[Consumer] | KvorumError) -> None:
         out.line(f"consumers: unknown ({consumers})")
         return
     for consumer in consumers:
-        out.line(
+        text = (
             f"consumer {consumer.name} of table {consumer.table}: backlog "
             f"{backlog_text(consumer)}, last active {activity_text(consumer)}"
         )
+        if consumer.lag_us:
+            text += f", lag {lag_text(consumer)}"
+        if consumer.dead_letters:
+            text += f", {counted(consumer.dead_letters, 'dead letter')}"
+        if consumer.has_lost_changes:
+            text += ", has lost changes and must be started with --anew"
+        is_failing = consumer.dead_letters or consumer.has_lost_changes
+        out.line(Styled(text, YELLOW) if is_failing else text)
 
 
 def _show_software(statuses: Statuses) -> None:

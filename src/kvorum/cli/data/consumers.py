@@ -7,7 +7,9 @@ from kvorum.admin.consumer_status import (
     activity_text,
     backlog_text,
     consumer_document,
-    log_triggers,
+    consumer_state,
+    dead_letters_text,
+    lag_text,
 )
 from kvorum.cli.framework.common_options import (
     DEFAULT_NODES,
@@ -19,14 +21,16 @@ from kvorum.cli.framework.common_options import (
     utf8,
 )
 from kvorum.cli.framework.output import out, require_consent
+from kvorum.client.sync_client import Client
 from kvorum.errors import BadRequest, NotAllowed, UnknownTable
-from kvorum.model.tables import LEASES
-from kvorum.triggers.backlog import logged_tables
+from kvorum.model.tables import CONSUMERS, LEASES, LEGACY_CONSUMERS
+from kvorum.triggers.backlog import FEED, logged_tables, saved_position
 from kvorum.triggers.source_table import find_table
 from kvorum.triggers.state.removal import drop_trigger, has_trigger
-from kvorum.triggers.state_tables import check_name
+from kvorum.triggers.state_tables import TRIGGER_NAME
 
 NOT_LISTED: Final = "triggers on atomic and DynamoDB tables are not listed"
+COLUMNS: Final = (backlog_text, activity_text, lag_text, dead_letters_text)
 
 
 def list_consumers(
@@ -35,11 +39,12 @@ def list_consumers(
     ] = None,
     nodes: Nodes = DEFAULT_NODES,
 ) -> None:
-    """List the consumers and triggers, with the backlog of each.
+    """List the consumers and triggers, with their backlogs and dead letters.
 
     A consumer is created by follow() in Python, and by kvorum trigger or kvorum watch on a table
-    that is not atomic. A trigger on an atomic or DynamoDB table is listed as trigger/NAME, with the
-    number of changes that it has left. Other readers of change feeds and streams are not listed.
+    that is not atomic. A trigger on an atomic or DynamoDB table is listed as trigger/NAME, and a
+    named consumer of changes() as feed/NAME. Their lag is the age of the oldest change that they
+    have not handled, and they lose changes that are older than a day.
 
     The backlog is "at least N" or "unknown" if the nodes have not counted all keys, for example
     because there are very many, or because the table is being written to.
@@ -54,12 +59,12 @@ def list_consumers(
                 out.note(f"{NOT_LISTED}, because {error}")
         is_dynamodb = table is not None and logged_tables(tables).get(table, False)
         followers = [] if is_dynamodb else client.consumers(table)
-        consumers = [*map(consumer_document, followers), *log_triggers(client, tables, table)]
+        consumers = consumer_state(client, tables, table).with_followers(followers)
     out.json(consumers)
     out.table(
-        ["table", "consumer", ">backlog", "last active"],
+        ["table", "consumer", ">backlog", "last active", ">lag", ">dead letters"],
         [
-            [consumer.table, consumer.name, backlog_text(consumer), activity_text(consumer)]
+            [consumer.table, consumer.name, *(text(consumer) for text in COLUMNS)]
             for consumer in consumers
         ],
     )
@@ -77,7 +82,8 @@ def drop(
     all existing keys, but never learns of keys that were deleted in the meantime. The table's
     records are not affected.
 
-    If an atomic table has both a consumer and a trigger of this name, trigger/NAME is the trigger.
+    If an atomic table has several consumers of this name, trigger/NAME is the trigger, and
+    feed/NAME is the consumer of changes(), which you must stop first.
 
     The command asks for confirmation. If there is no terminal, for example in a script, pass --yes.
     """
@@ -86,10 +92,13 @@ def drop(
         source = find_table(client, table)
         followers = [] if source.items else client.consumers(table)
         follower = next((consumer for consumer in followers if consumer.name == name), None)
-        is_trigger = False
+        is_trigger, feed_stores = False, []
+        feed_key = f"{table}/{name.removeprefix(FEED)}"
         if follower is None:
-            check_name(trigger)
-            is_trigger = has_trigger(client, source, trigger)
+            if TRIGGER_NAME.fullmatch(trigger):
+                is_trigger = has_trigger(client, source, trigger)
+            if not is_trigger and source.has_log:
+                feed_stores = _tables_with_position(client, feed_key)
         elif not source.has_log:
             try:
                 is_trigger = has_trigger(client, source, trigger)
@@ -110,6 +119,12 @@ def drop(
                 f"Dropping the trigger {trigger} of table {table} permanently deletes its position "
                 "and its dead letters. Processes that are running this trigger stop."
             )
+        elif feed_stores:
+            out.note(
+                f"Dropping the consumer {name} of table {table} permanently deletes its position. "
+                "A new consumer of that name starts with the oldest stored change. A process that "
+                "is still running saves its position again."
+            )
         else:
             raise BadRequest(
                 f"table {table!r} has no consumer {name!r}; see `kvorum consumer list`"
@@ -117,7 +132,23 @@ def drop(
         require_consent(f"Drop the consumer {name}?", yes, "nothing was dropped")
         if is_trigger:
             drop_trigger(client, table, trigger)
+        elif feed_stores:
+            for store in feed_stores:
+                client.table(store).delete(feed_key)
         else:
             client.drop_consumer(table, name)
     out.json({"outcome": "ok", "table": table, "dropped": name})
     out.line(f"dropped the consumer {name} of table {table}")
+
+
+def _tables_with_position(client: Client, key: str) -> list[str]:
+    """Return the tables in which a consumer of ``changes()`` has saved its position."""
+    stores = []
+    with suppress(UnknownTable):
+        if client.table(CONSUMERS).get(key):
+            stores.append(CONSUMERS)
+    # A table with the old name may belong to an application.
+    with suppress(UnknownTable, NotAllowed):
+        if saved_position(client.table(LEGACY_CONSUMERS).get(key)):
+            stores.append(LEGACY_CONSUMERS)
+    return stores

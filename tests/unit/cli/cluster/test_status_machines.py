@@ -8,6 +8,7 @@ from unittest.mock import create_autospec
 import pytest
 from msgspec.structs import replace
 
+from kvorum.admin.consumer_status import NO_CONSUMERS
 from kvorum.cli.cluster import status
 from kvorum.cli.framework.output import out
 from kvorum.client.sync_client import Client
@@ -42,7 +43,7 @@ def client(healthy: StatusAnswer, monkeypatch: pytest.MonkeyPatch) -> Any:
     fake.tables.return_value = [PLAIN, ATOMIC]
     fake.consumers.return_value = []
     monkeypatch.setattr(status, "connect_to", lambda *_: nullcontext(fake))
-    monkeypatch.setattr(status, "log_triggers", lambda *_: [])
+    monkeypatch.setattr(status, "consumer_state", lambda *_: NO_CONSUMERS)
     return fake
 
 

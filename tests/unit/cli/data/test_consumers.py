@@ -92,7 +92,7 @@ def test_list_and_status_show_an_exact_backlog(cluster: Cluster, terminal: Termi
     cluster.client().table("default").set_many({"a": b"1", "b": b"1"})
     cluster.sleep(5)
     assert terminal.run("consumer", "list") == 0
-    assert terminal.stdout.splitlines()[1] == b"default\ttail\t2\t5 s ago"
+    assert terminal.stdout.splitlines()[1] == b"default\ttail\t2\t5 s ago\t-\t-"
     assert terminal.run("status") == 0
     assert_mentions(terminal.stdout, "consumer tail", "table default", "backlog 2", "5 s ago")
     assert terminal.run("status", "--json") == 0
@@ -116,7 +116,7 @@ def test_backlog_that_cannot_be_counted_is_unknown(
     cluster.client().table("default").follow("tail").close()
     monkeypatch.setattr(backlog.Backlog, "_begin_scan", lambda *_: False)
     assert terminal.run("consumer", "list") == 0
-    assert terminal.stdout.splitlines()[1] == b"default\ttail\tunknown\tunknown"
+    assert terminal.stdout.splitlines()[1] == b"default\ttail\tunknown\tunknown\t-\t-"
     assert terminal.run("consumer", "list", "--json") == 0
     assert json.loads(terminal.stdout)[0]["backlog"] is None
 
@@ -132,7 +132,7 @@ def test_trigger_on_an_atomic_table_is_listed_with_its_unhandled_changes(
 
     def listed(*options: str) -> list[bytes]:
         assert terminal.run("consumer", "list", *options) == 0
-        return terminal.stdout.splitlines()[1:]
+        return [line.rsplit(b"\t", 2)[0] for line in terminal.stdout.splitlines()[1:]]
 
     assert listed() == [b"jobs\ttrigger/mail\t0\tunknown"]
     for value in (b"1", b"2", b"3"):
@@ -149,6 +149,51 @@ def test_trigger_on_an_atomic_table_is_listed_with_its_unhandled_changes(
     assert listed() == [b"jobs\ttrigger/mail\tunknown\tunknown"]
     assert terminal.run("consumer", "drop", "trigger/mail", "--table", "jobs", "--yes") == 0
     assert listed() == []
+
+
+@pytest.mark.parametrize(("resolution", "name"), [("lww", "mail"), ("atomic", "trigger/mail")])
+def test_dead_letters_are_shown_although_the_backlog_is_empty(
+    cluster: Cluster, terminal: Terminal, resolution: str, name: str
+) -> None:
+    def send(change: Any) -> None:
+        if change.key.startswith(b"bad"):
+            raise ValueError("the address is invalid")
+
+    client = cluster.client()
+    client.create_table("jobs", resolution=resolution)
+    client.table("jobs").set_many(dict.fromkeys(("bad 1", "good", "bad 2"), b"1"))
+    for trigger, handler in (("mail", send), ("log", lambda change: None)):
+        run_trigger(client.table("jobs"), trigger, handler, until_idle=True, retry_for_seconds=1)
+    cluster.sleep(5)
+
+    def counts() -> dict[str, tuple[int, int]]:
+        assert terminal.run("consumer", "list", "--json") == 0
+        listed = json.loads(terminal.stdout)
+        return {one["name"]: (one["backlog"], one["dead_letters"]) for one in listed}
+
+    assert counts() == {name: (0, 2), name.replace("mail", "log"): (0, 0)}
+    assert terminal.run("status") == 0
+    assert terminal.stdout.count(b"dead letter") == terminal.stdout.count(b", 2 dead letters") == 1
+    assert terminal.run("dead-letters", "discard", "-t", "jobs", "--name", "mail", "--yes") == 0
+    cluster.sleep(1)
+    assert counts()[name] == (0, 0)
+
+
+def test_named_feed_is_listed_until_it_is_dropped(cluster: Cluster, terminal: Terminal) -> None:
+    client = cluster.client()
+    client.create_table("jobs", resolution="atomic")
+    client.table("jobs").set("a", b"1")
+    assert watch(terminal, "jobs") == ["a: 1"]
+    client.table("jobs").set("a", b"2")
+    cluster.sleep(1)
+    assert terminal.run("status") == 0
+    assert_mentions(terminal.stdout, "consumer feed/tail of table jobs", "backlog 1,", "lag")
+    drop = ("consumer", "drop", "feed/tail", "--table", "jobs")
+    assert terminal.run(*drop) == 2
+    assert terminal.run(*drop, "--yes") == 0
+    assert terminal.run("consumer", "list", "--json") == 0
+    assert json.loads(terminal.stdout) == []
+    assert terminal.run(*drop, "--yes") == 1
 
 
 def test_status_works_if_the_consumers_cannot_be_listed(
