@@ -95,6 +95,8 @@ OVERTIME: Final = Derived("overtime", lambda: 3 * QUERY_TIMEOUT.us)
 # A node responds to a long poll after this time, even if nothing has changed. The next poll catches
 # what a node can overlook, such as an expired value, a missed write or a silent region.
 LONG_POLL: Final = Scalable("long_poll", 5_000_000)
+# While a table is not written, its consumers cause no message between nodes for this long.
+QUIET_PERIOD: Final = Derived("quiet_period", lambda: 12 * LONG_POLL.us)
 
 # Clients. A hedge delay is the time after which a request is also sent to another node.
 

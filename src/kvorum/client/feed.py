@@ -152,8 +152,11 @@ class Reader(Generic[V]):
         if self._needs_position:
             self._load_position()
         wait = LONG_POLL.us if deadline is None else max(0, deadline - self.runtime.now())
-        has_advanced, is_complete = self._fetch(min(wait, LONG_POLL.us))
-        if self.consumer.batch.changes or deadline is None or self.runtime.now() < deadline:
+        is_repeated = deadline is None or wait > LONG_POLL.us
+        has_advanced, is_complete = self._fetch(min(wait, LONG_POLL.us), is_repeated)
+        if self.consumer.batch.changes or is_repeated:
+            return True
+        if deadline is not None and self.runtime.now() < deadline:
             return True
         if not is_complete and not has_advanced:
             raise QuorumNotMet(
@@ -162,13 +165,13 @@ class Reader(Generic[V]):
             )
         return not is_complete
 
-    def _fetch(self, wait: int) -> tuple[bool, bool]:
+    def _fetch(self, wait: int, is_repeated: bool = False) -> tuple[bool, bool]:
         """Fetch the next batch, waiting up to ``wait`` microseconds for a change.
 
         Returns whether the position has advanced, and whether every partition's log was read to its
         end.
         """
-        request = self.consumer.changes_request(wait)
+        request = self.consumer.changes_request(wait, is_repeated)
         request.hedge_delay_us = LONG_POLL_HEDGE.us - LONG_POLL.us + wait
         request.timeout = wait + self.runtime.timeout_us
         try:

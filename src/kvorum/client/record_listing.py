@@ -2,7 +2,8 @@
 
 The client divides the next part of the ring into ranges of about one page each, and requests them
 from their owners in parallel (``features/listing/record_pages.py``). It yields the records in ring
-order, so all its progress is described by one position.
+order, so all its progress is described by one position. If the owners change so often that such
+pages would be small, it requests longer ranges, which a node gathers from all their owners.
 
 If the page at that position fails or is declined, the client lists the next keys from the same
 position (``listing.py``), reads them with gets, and then tries pages again. This is how it deals
@@ -30,6 +31,8 @@ from kvorum.wire.client_frames import FALLBACK_READ, MAY_MISS
 from kvorum.wire.codec import ClientAnswer, MessageInvalid
 from kvorum.wire.messages.record_pages import (
     FULL_PAGE,
+    GATHERED_PAGES,
+    PagePartsQuery,
     RecordPageAnswer,
     RecordPageQuery,
     RecordRow,
@@ -47,8 +50,11 @@ PARALLEL_PAGES: Final = 6  # The maximum number of pages that are requested at o
 HELD_PAGES_MAX: Final = 2 * PARALLEL_PAGES
 # Ranges are sized to fill this much of a page, so that few of them need a second request.
 TARGET_FILL: Final = FULL_PAGE * 3 // 4
-# A page ends where the owners change. If that leaves less than this fraction of a page, listing the
-# keys of many partitions at once and getting each record takes fewer round trips.
+# An owner's page ends where the owners change. If that leaves less than this fraction of a page, a
+# gathered page takes fewer messages.
+GATHERED_FRACTION: Final = 8
+# Compatibility with 1149973: it gathers no pages. Below this fraction, listing the keys of many
+# partitions at once and getting each record takes fewer round trips.
 SPARSE_FRACTION: Final = 64
 READ_FIRST_COUNT: Final = 32  # Records to get in the first batch, when their size is unknown.
 READ_COUNT_MAX: Final = 1000
@@ -127,11 +133,16 @@ class PagePlanner:
         held = self._held = {first: page for first, page in self._held.items() if first >= start}
         count = max(1, min(self._parallel, HELD_PAGES_MAX - len(held)))
         ranges: list[tuple[bytes, bytes, tuple[int, ...]]] = []
-        while start < SPACE_HINTS and len(ranges) < count:
+        while start < SPACE_HINTS and count > 0:
             if start in held:
                 start = held[start].end
                 continue
-            end = _position_of(self._end_of_range(_point_of(start), routes))
+            if _gathers_pages(routes) and self._is_below(GATHERED_FRACTION, start, routes):
+                end = _position_of(_point_of(start) + GATHERED_PAGES * self._width)
+                count -= GATHERED_PAGES
+            else:
+                end = _position_of(self._end_of_range(_point_of(start), routes))
+                count -= 1
             end = min([end, *(first for first in held if first > start)])
             partition = _point_of(start) * len(routes.owners_by_partition) // RING_POINTS
             self._turn += 1
@@ -151,11 +162,15 @@ class PagePlanner:
         return end
 
     def is_sparse(self, start: bytes, routes: Routes) -> bool:
-        """Return whether the owners change so soon after ``start`` that pages are nearly empty."""
+        """Return whether the pages from ``start`` on would be nearly empty."""
+        return not _gathers_pages(routes) and self._is_below(SPARSE_FRACTION, start, routes)
+
+    def _is_below(self, fraction: int, start: bytes, routes: Routes) -> bool:
+        """Return whether the owners change after less than a fraction of a page."""
         size = RING_POINTS // len(routes.owners_by_partition)
         point = _point_of(start) // size * size
         end = self._end_of_range(point, routes)
-        return end < RING_POINTS and (end - point) * SPARSE_FRACTION < self._width
+        return end < RING_POINTS and (end - point) * fraction < self._width
 
     def add(self, start: bytes, page: RecordPageAnswer) -> None:
         """Keep a page that a node has served."""
@@ -349,6 +364,11 @@ def records_of(rows: Iterable[ReadRow], codec: Codec[Any]) -> Iterator[Record[An
             yield Record(key, sort_key, found)
         else:
             yield Record(key_of(key, True), key_of(sort_key, True), found)
+
+
+def _gathers_pages(routes: Routes) -> bool:
+    """Return whether all connected nodes can gather a page from several owners."""
+    return all(one.handles(PagePartsQuery) for one in routes.connections if one.ready)
 
 
 def _may_request_pages(routes: Routes) -> bool:

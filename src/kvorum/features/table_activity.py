@@ -1,9 +1,9 @@
 """Lets an idle consumer wait for the next write of a table, without polling its partitions.
 
-A search for changes visits every partition. Waiting costs one query for each node of the region,
-which responds as soon as it stores a record of the table (``wire/messages/activity.py``). Triggers
-wait with a request of their own. For change feeds and ``follow()``, the node that serves them keeps
-one subscription for each table, however many consumers are waiting.
+A search for changes visits every partition. The node that serves consumers instead keeps one
+**subscription** for each table, however many are waiting. That is an open query at each node of the
+region, which responds as soon as it stores a record of the table (``wire/messages/activity.py``).
+The response also tells where to search (``targeted_search.py``).
 
 The result is only a hint. A consumer searches whenever a table is not reported as quiet, and now
 and then in any case. So nothing is stored, and restarts, restores, moving partitions, lost regions
@@ -12,18 +12,20 @@ and wrong clocks can only make a search happen earlier or later. A dropped table
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
-from kvorum.durations import LONG_POLL
+from kvorum.durations import LONG_POLL, QUIET_PERIOD
 from kvorum.model.tables import TableSettings
 from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
 from kvorum.protocol.feature import Feature, MessageHandler
+from kvorum.protocol.health.conditions import READ, SYNC, WRITE
 from kvorum.protocol.internal_errors import OpenRequest, OpenRequests
 from kvorum.protocol.peer_queries import NoResponse
 from kvorum.protocol.request_handlers import RequestHandler, readers
 from kvorum.protocol.shared_state import SharedState
+from kvorum.protocol.timers import Timer
 from kvorum.wire.codec import encode
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.activity import ActivityAnswer, ActivityQuery, Stamp, StampQuery
@@ -46,69 +48,40 @@ class _LocalStamp:
         self._shared = shared
         # The stamp starts at the wall time, so that it differs from the stamps before a restart.
         self._value = shared.env.wall
-        self._waiting: dict[Callable[[int], None], None] = {}
-        self.asked_at = 0
+        self._waiting: dict[Callable[[int], None], Timer] = {}
+        self._asked_at = 0
+
+    @property
+    def is_unused(self) -> bool:
+        return not self._waiting and self._shared.env.now >= self._asked_at + UNUSED_US
 
     def wait(self, known: int, wait_ms: int, callback: Callable[[int], None]) -> None:
         """Call ``callback`` once, when the stamp differs from ``known`` or the wait has ended."""
-        now = self.asked_at = self._shared.env.now
+        self._asked_at = self._shared.env.now
         if known != self._value:
             callback(self._value)
             return
-        self._waiting[callback] = None
-        self._shared.timers.at(now + _limited(wait_ms) * 1000, partial(self._on_timeout, callback))
+        timer = Timer(self._shared.timers, partial(self._on_timeout, callback))
+        timer.start(max(0, min(wait_ms * 1000, QUIET_PERIOD.us)))
+        self._waiting[callback] = timer
 
     def _on_timeout(self, callback: Callable[[int], None]) -> None:
-        if callback in self._waiting:
-            del self._waiting[callback]
-            callback(self._value)
+        del self._waiting[callback]
+        callback(self._value)
 
     def on_write(self, key: bytes) -> None:
         self._value += 1
         while self._waiting:  # The callbacks must not run in the middle of the write.
-            callback, _ = self._waiting.popitem()
+            callback, timer = self._waiting.popitem()
+            timer.close()
             self._shared.timers.at(self._shared.env.now, partial(callback, self._value))
 
 
-class _Wait:
-    """A client's request, which collects the stamps of the region's members."""
+class QuietPeriod:
+    """The time between two reports of one member about one table."""
 
-    def __init__(
-        self, shared: SharedState, request: OpenRequest, query: ActivityQuery, members: list[int]
-    ) -> None:
-        self._shared = shared
-        self._request = request
-        self._number = query.request
-        self._gather_us = GATHER_US if query.wait_ms else MEMBER_TIMEOUT_US
-        known = dict(query.stamps)
-        self.stamps = {member: known.get(member, 0) for member in members}
-        self._awaited = len(members)
-        self._silent = 0
-        self._has_changed = False
-
-    def on_result(self, member: int, result: Stamp | NoResponse) -> None:
-        if isinstance(result, Stamp):
-            self.on_stamp(member, result.stamp)
-        else:
-            self._silent += 1
-            self.on_stamp(member, self.stamps[member])
-
-    def on_stamp(self, member: int, stamp: int) -> None:
-        if stamp != self.stamps[member] and not self._has_changed:
-            self._has_changed = True
-            self._shared.timers.at(self._shared.env.now + self._gather_us, self._respond)
-        self.stamps[member] = stamp
-        self._awaited -= 1
-        if not self._awaited:
-            self._respond()
-
-    def _respond(self) -> None:
-        if not self._request.is_open:
-            return
-        with self._request:
-            is_quiet = not self._has_changed and self._silent <= self._shared.ring.n // 2
-            response = ActivityAnswer(self._number, list(self.stamps.items()), is_quiet)
-            self._request.respond(encode(response))
+    def __init__(self) -> None:
+        self.results: dict[str, Any] = {}  # The results that searches have kept.
 
 
 class _Subscription:
@@ -123,30 +96,69 @@ class _Subscription:
         # is missed between a subscriber's search and the arrival of the query.
         self._stamps: dict[int, int] = {}
         self.asking: set[int] = set()  # The members with an open or scheduled query.
+        self._asked_at: dict[int, int] = {}
+        self._unreachable: list[int] = []  # As of the last call of ``check_members``.
+        self.periods: dict[int, QuietPeriod] = {}
+        # A write can change what a member has to offer although only other owners report it. All
+        # quiet periods therefore end some time after a report. It is 0 if none has arrived.
+        self._periods_end_at = 0
+
+    def stamp_of(self, member: int) -> int:
+        """Return a member's last stamp, or 0 if the member would not report its next write."""
+        is_reachable = member == self._core.me or self._core.env.reaches(member)
+        return self._stamps.get(member, 0) if member in self.asking and is_reachable else 0
+
+    def awaits_first_stamp(self, member: int) -> bool:
+        return member in self.asking and member not in self._stamps
+
+    def quiet_period(self, member: int) -> QuietPeriod | None:
+        if 0 < self._periods_end_at <= self._core.env.now:
+            self._periods_end_at = 0
+            self.periods.clear()
+        if not (self.stamp_of(member) and self._core.env.prefers(member)):
+            return None
+        return self.periods.setdefault(member, QuietPeriod())
 
     def ask_all(self) -> None:
         """Query the members that are not being queried, such as those that were unreachable."""
-        core = self._core
-        for member in (core.me, *core.peer_ids):
-            if member not in self.asking and not core.ring.is_remote(member):
+        for member in _members_of_region(self._core):
+            if member not in self.asking:
                 self._ask(member)
+
+    def check_members(self) -> None:
+        """Wake the subscribers if a member has stopped responding, or responds again."""
+        unreachable = _unreachable_members(self._core)
+        if unreachable != self._unreachable:
+            self._unreachable = unreachable
+            self.reset()
+
+    def reset(self) -> None:
+        """Have the subscribers search all members."""
+        self.periods.clear()
+        self.wake()
 
     def wake(self) -> None:
         for subscriber in list(self.subscribers):
             subscriber(self._table_id)
 
-    def _ask(self, member: int) -> None:
+    def _ask(self, member: int, is_second: bool = False) -> None:
         core, known = self._core, self._stamps.get(member, 0)
         self.asking.discard(member)
-        if not self.subscribers:
+        # The first query only learns the stamp. The second is sent even if the consumer is between
+        # two requests, because quiet periods need an open query.
+        if not (self.subscribers or is_second):
+            self.periods.pop(member, None)
             return
-        wait_ms = LONG_POLL.us // 1000
+        self._asked_at[member] = core.env.now
+        # Without a permanent connection, only the query's timeout shows that the member has failed.
+        wait_us = (LONG_POLL if member in core.env.on_demand else QUIET_PERIOD).us
         if member == core.me:
             self.asking.add(member)
-            self._local(self._table_id).wait(known, wait_ms, partial(self._on_stamp, member))
+            on_stamp = partial(self._on_stamp, member)
+            self._local(self._table_id).wait(known, wait_us // 1000, on_stamp)
         elif core.peer_features.handles(member, StampQuery) or member in core.env.on_demand:
-            query = StampQuery(0, self._table_id, known, wait_ms)
-            timeout = LONG_POLL.us + MEMBER_TIMEOUT_US
+            query = StampQuery(0, self._table_id, known, wait_us // 1000)
+            timeout = wait_us + MEMBER_TIMEOUT_US
             if core.queries.ask(member, query, Stamp, partial(self._on_result, member), timeout):
                 self.asking.add(member)
 
@@ -155,11 +167,66 @@ class _Subscription:
 
     def _on_stamp(self, member: int, stamp: int) -> None:
         """Handle a member's stamp. It is 0 after a failure, when other owners have to take over."""
-        has_changed = stamp != self._stamps.get(member, 0)
+        known, now = self._stamps.get(member, 0), self._core.env.now
         self._stamps[member] = stamp
-        self._core.timers.at(self._core.env.now + WAKE_INTERVAL_US, partial(self._ask, member))
-        if has_changed:
+        self.periods.pop(member, None)
+        self._core.timers.at(
+            max(now, self._asked_at[member] + WAKE_INTERVAL_US),
+            partial(self._ask, member, stamp != 0 and not known),
+        )
+        if stamp != known:
+            if known and not self._periods_end_at:
+                self._periods_end_at = now + 2 * LONG_POLL.us
             self.wake()
+
+
+class _Wait:
+    """A trigger's request, which ends when the stamps differ from those that the trigger knows."""
+
+    def __init__(
+        self, core: Core, request: OpenRequest, query: ActivityQuery, subscription: _Subscription
+    ) -> None:
+        self._core = core
+        self._request = request
+        self._query = query
+        self._subscription = subscription
+        self._known = dict(query.stamps)
+        self._timer = Timer(core.timers, self._respond)
+
+    def begin(self) -> None:
+        wait_us = min(self._query.wait_ms * 1000, LONG_POLL.us)
+        self._timer.start(wait_us if wait_us > 0 else MEMBER_TIMEOUT_US)
+        self._subscription.subscribers[self._on_report] = None
+        self._subscription.ask_all()
+        self._on_report(self._query.table_id)
+
+    def _on_report(self, table_id: bytes) -> None:
+        members = _members_of_region(self._core)
+        if self._query.wait_ms > 0:
+            if changed := sum(map(self._has_changed, members)):
+                has_all_replicas = changed >= min(self._core.ring.n, len(members))
+                self._timer.start_within(0 if has_all_replicas else GATHER_US)
+        elif not any(map(self._subscription.awaits_first_stamp, members)):
+            self._timer.start_within(0)
+
+    def _has_changed(self, member: int) -> bool:
+        return self._subscription.stamp_of(member) not in (0, self._known.get(member))
+
+    def _respond(self) -> None:
+        core, subscription = self._core, self._subscription
+        self._timer.close()
+        del subscription.subscribers[self._on_report]
+        with self._request:
+            members = _members_of_region(core)
+            stamps = {member: subscription.stamp_of(member) for member in members}
+            silent = list(stamps.values()).count(0)
+            response = ActivityAnswer(
+                self._query.request,
+                [(member, stamp or self._known.get(member, 0)) for member, stamp in stamps.items()],
+                silent <= core.ring.n // 2 and not any(map(self._has_changed, members)),
+                suits_consumers(core),
+            )
+            self._request.respond(encode(response))
 
 
 class TableActivity(Feature):
@@ -177,25 +244,36 @@ class TableActivity(Feature):
         It is also called when the table's settings or the topology change, or a member fails. It
         should only schedule its work.
         """
-        subscription = self._subscriptions.get(table_id)
-        if subscription is None:
-            subscription = _Subscription(self._core, table_id, self._stamp_of)
-            self._subscriptions[table_id] = subscription
+        subscription = self._subscription_of(table_id)
         subscription.subscribers[subscriber] = None
         subscription.ask_all()
 
     def unsubscribe(self, table_id: bytes, subscriber: Subscriber) -> None:
         del self._subscriptions[table_id].subscribers[subscriber]
 
+    def quiet_period(self, table_id: bytes, member: int) -> QuietPeriod | None:
+        """Return another member's quiet period, or None if it may not report its next write."""
+        subscription = self._subscriptions.get(table_id)
+        return None if subscription is None else subscription.quiet_period(member)
+
+    def end_quiet_periods(self, table_id: bytes) -> None:
+        if table_id in self._subscriptions:
+            self._subscriptions[table_id].periods.clear()
+
+    def _subscription_of(self, table_id: bytes) -> _Subscription:
+        if table_id not in self._subscriptions:
+            self._subscriptions[table_id] = _Subscription(self._core, table_id, self._stamp_of)
+        return self._subscriptions[table_id]
+
     @override
     def on_table(self, settings: TableSettings) -> None:
         if settings.id in self._subscriptions:
-            self._subscriptions[settings.id].wake()
+            self._subscriptions[settings.id].reset()
 
     @override
     def on_topology(self, changed: list[int]) -> None:
         for subscription in self._subscriptions.values():
-            subscription.wake()
+            subscription.reset()
 
     @override
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
@@ -210,10 +288,11 @@ class TableActivity(Feature):
         for table_id, subscription in list(self._subscriptions.items()):
             if subscription.subscribers:
                 subscription.ask_all()
-            elif not subscription.asking:
+                subscription.check_members()
+            elif not subscription.asking or self._core.registry.live(table_id) is None:
                 del self._subscriptions[table_id]
         for table_id, stamp in list(self._stamps.items()):
-            if self._core.env.now >= stamp.asked_at + UNUSED_US:
+            if stamp.is_unused:
                 del self._stamps[table_id]
                 self._core.records.remove_observer(table_id, stamp.on_write)
 
@@ -225,23 +304,10 @@ class TableActivity(Feature):
         return stamp
 
     def _on_query(self, client: ClientChannel, query: ActivityQuery) -> None:
-        core, table_id, wait_ms = self._core, query.table_id, _limited(query.wait_ms)
-        core.tables.live(table_id)
+        self._core.tables.live(query.table_id)
         self.requests.make_room(client, REQUESTS_MAX, "waiting triggers")
         with self.requests.admit(client, query.request) as request:
-            peers = [peer for peer in core.peer_ids if not core.ring.is_remote(peer)]
-            wait = _Wait(core, request, query, [core.me, *peers])
-            timeout = wait_ms * 1000 + MEMBER_TIMEOUT_US
-            for peer in peers:
-                forwarded = StampQuery(0, table_id, wait.stamps[peer], wait_ms)
-                on_result = partial(wait.on_result, peer)
-                if not (
-                    core.peer_features.handles(peer, StampQuery)
-                    and core.queries.ask(peer, forwarded, Stamp, on_result, timeout)
-                ):
-                    on_result(NoResponse.DISCONNECTED)
-            on_stamp = partial(wait.on_stamp, core.me)
-            self._stamp_of(table_id).wait(wait.stamps[core.me], wait_ms, on_stamp)
+            _Wait(self._core, request, query, self._subscription_of(query.table_id)).begin()
 
     def _on_stamp_query(self, member: int, query: StampQuery) -> None:
         def respond(stamp: int) -> None:
@@ -250,5 +316,17 @@ class TableActivity(Feature):
         self._stamp_of(query.table_id).wait(query.stamp, query.wait_ms, respond)
 
 
-def _limited(wait_ms: int) -> int:
-    return max(0, min(wait_ms, LONG_POLL.us // 1000))
+def suits_consumers(core: Core) -> bool:
+    """Return whether a consumer should keep using this node, because no other would serve better.
+
+    Otherwise the consumer uses the nodes in turn, of which some may see more changes.
+    """
+    return core.conditions.find(READ | WRITE | SYNC) is None and not _unreachable_members(core)
+
+
+def _members_of_region(core: Core) -> list[int]:
+    return [core.me, *(peer for peer in core.peer_ids if not core.ring.is_remote(peer))]
+
+
+def _unreachable_members(core: Core) -> list[int]:
+    return [peer for peer in _members_of_region(core)[1:] if not core.env.reaches(peer)]

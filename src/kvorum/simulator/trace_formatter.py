@@ -144,6 +144,8 @@ from kvorum.wire.messages.reaping import (
 from kvorum.wire.messages.record_pages import (
     PageCheckQuery,
     PageCheckResponse,
+    PagePartsQuery,
+    PagePartsResponse,
     RecordPageAnswer,
     RecordPageQuery,
 )
@@ -668,6 +670,11 @@ def _record_page(message: Control, shown: Callable[[Found], str]) -> str:
     if isinstance(message, PageCheckResponse):
         result = "refused" if message.unmatched is None else f"{len(message.unmatched)} differ"
         return f"PageCheckResponse: {result}"
+    if isinstance(message, PagePartsQuery):
+        return f"PagePartsQuery: {len(message.parts)} ranges"
+    if isinstance(message, PagePartsResponse):
+        count = sum(len(part.rows) for part in message.parts)
+        return f"PagePartsResponse: {f'{count} rows' if message.parts else 'refused'}"
     return ""
 
 

@@ -46,6 +46,7 @@ class Runner:
 
     def run(self, until_idle: bool, retry_for_seconds: float | None) -> TriggerResult:
         """Deliver changes until the trigger is stopped or, with ``until_idle``, none is left."""
+        self._source.is_endless = not until_idle
         with closing(self._target), suppress(Stopped):
             while True:
                 try:

@@ -1,18 +1,24 @@
 """Waiting consumers cause no searches while their table is quiet, and a write wakes them."""
 
 from collections.abc import Iterator
+from contextlib import contextmanager
+from itertools import islice
 from unittest import mock
 
 import pytest
 
+from kvorum.client.changes import make_changes_request
+from kvorum.durations import LONG_POLL, QUIET_PERIOD
 from kvorum.errors import UNKNOWN_TABLE
 from kvorum.features.atomic.change_feed import ChangeFeeds
 from kvorum.features.follow.feature import Consumers
 from kvorum.features.follow.survey import Surveys
 from kvorum.features.table_activity import TableActivity
+from kvorum.protocol.peer_queries import PeerQueries
 from kvorum.testing import Cluster
+from kvorum.wire.messages.activity import StampQuery
 from kvorum.wire.messages.changes import NOW, ChangesQuery, WaitQuery
-from kvorum.wire.messages.consumers import CandidatesQuery
+from kvorum.wire.messages.consumers import CandidatesQuery, LocalCandidatesQuery
 from tests.support.job_costs import WaitingClient, table_id_in
 
 
@@ -82,7 +88,7 @@ def test_dropping_the_table_ends_its_feeds_and_its_subscription(cluster):
     cluster.client().drop_table("news")
     cluster.sleep(0.2)
     assert waiting.result.code == UNKNOWN_TABLE
-    cluster.sleep(6)
+    cluster.sleep(1)
     assert not cluster._world.process(1).node.feature(TableActivity)._subscriptions
 
 
@@ -115,3 +121,78 @@ def test_write_wakes_only_the_watches_of_its_key(cluster):
     cluster.client().table("default").set(key, b"hello")
     cluster.sleep(0.1)
     assert [watch.result is not None for watch in watches] == [True, False]
+
+
+@contextmanager
+def consumer_of(cluster: Cluster, resolution: str, timeout_seconds: float = 300):
+    """Yield a table, and an iterator over its changes that has been served for a while."""
+    client = cluster.client()
+    client.create_table("jobs", resolution=resolution)
+    table = client.table("jobs")
+    options = {"timeout_seconds": timeout_seconds}
+    read = table.changes if resolution == "atomic" else table.follow
+    with read("copy", **options) as changes:
+        for number in range(4):
+            table.set(f"first {number}", b"1")
+            next(changes)
+            cluster.sleep(0.6)
+        yield table, changes
+
+
+def searched_members(queries) -> list[int]:
+    kinds = (ChangesQuery, LocalCandidatesQuery)
+    return [call.args[1] for call in queries.call_args_list if isinstance(call.args[2], kinds)]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("resolution", ["atomic", "lww"])
+def test_consumer_searches_only_the_nodes_that_were_written(resolution):
+    with Cluster(9) as cluster, consumer_of(cluster, resolution) as (table, changes):
+        for _ in range(2):
+            table.set("key", b"1")
+            next(changes)
+            cluster.sleep(0.6)
+        with spy(PeerQueries, "ask") as queries:
+            table.set("key", b"2")
+            assert next(changes).value == b"2"
+        owners = cluster.client().explain("jobs", "key").owners
+        assert set(searched_members(queries)) <= set(owners)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("resolution", ["atomic", "lww"])
+def test_idle_consumer_does_not_poll_the_nodes(resolution):
+    with Cluster(9) as cluster, consumer_of(cluster, resolution, 50) as (_, changes):
+        with spy(PeerQueries, "ask") as queries:
+            assert next(changes, None) is None
+        # All nodes are searched once after the last write, and again before the consumer gives up.
+        assert len(searched_members(queries)) <= 4 * 8
+        assert sum(isinstance(call.args[2], StampQuery) for call in queries.call_args_list) <= 3 * 8
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("resolution", "timeout_seconds"), [("atomic", 300), ("lww", 300), ("lww", 1)]
+)
+def test_change_is_delivered_although_all_reports_of_it_are_lost(resolution, timeout_seconds):
+    with Cluster(5) as cluster, consumer_of(cluster, resolution, timeout_seconds) as pair:
+        for process in cluster._world.running:
+            for table_id, stamp in process.node.feature(TableActivity)._stamps.items():
+                process.node.records.remove_observer(table_id, stamp.on_write)
+                stamp.on_write = lambda _: None
+                process.node.records.add_observer(table_id, stamp.on_write)
+        table, changes = pair
+        keys = {b"key %d" % number for number in range(10)}
+        table.put_many(dict.fromkeys(keys, b"1"))
+        began = cluster.now
+        assert {change.key for change in islice(changes, len(keys))} == keys
+        assert cluster.now - began < QUIET_PERIOD.us + 3 * LONG_POLL.us
+
+
+def test_node_that_lacks_a_member_does_not_keep_its_consumers(cluster):
+    def is_kept() -> bool:
+        return cluster.client().runtime.run(make_changes_request("news", [NOW], 0)).keep_node
+
+    assert is_kept()
+    cluster.kill("e")
+    assert not is_kept()

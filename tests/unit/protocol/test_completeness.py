@@ -24,7 +24,7 @@ FROM_MEMBERS = {
     "DiskProgress", "RestorableNews",
     "TablesUpdate", "TablesUpdated", "LocalRead", "LocalRecord",
     "KeyScanQuery", "KeyScanResponse",
-    "PageCheckQuery", "PageCheckResponse",
+    "PageCheckQuery", "PageCheckResponse", "PagePartsQuery", "PagePartsResponse",
     "GenerationStates", "GenerationQuery", "GenerationState", "ReapPrepare", "ReapPrepareResponse",
     "ReapCommit", "ReapCommitted", "ReapDrop",
     "Probe", "ProbeAck", "ProbeRequest", "ProbeRelayed", "ProbeNack", "PushPull",

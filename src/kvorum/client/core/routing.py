@@ -384,7 +384,10 @@ class Routes:
         """
         topology = self.topology
         if topology is None or not request.partition_key:
-            return request.preferred_members()
+            known, remote = self._by_member, self.remote_members
+            return tuple(
+                [one for one in request.preferred_members() if one in known and one not in remote]
+            )
         number = self._partition_of(topology, request)
         if self._nearest and not request.is_write and request.table_id not in self.atomic:
             return self._nearest[number]

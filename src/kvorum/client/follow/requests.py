@@ -5,6 +5,7 @@ from typing import Any, Final
 import msgspec
 
 from kvorum.client.arguments import PutOptions, table_name
+from kvorum.client.ops.consumer_polls import ConsumerPoll, ServingNode
 from kvorum.client.ops.control_requests import ControlRequest
 from kvorum.client.ops.requests import Put, make_put
 from kvorum.client.results import Found
@@ -104,11 +105,15 @@ def _slow(query: Any, table: str) -> ControlRequest[ConsumerAnswer]:
 
 
 def make_candidates_request(
-    consumer: ConsumerId, limit: int, wait: int, timeout: int
+    consumer: ConsumerId, limit: int, wait: int, timeout: int, node: ServingNode, is_repeated: bool
 ) -> ControlRequest[CandidatesAnswer]:
-    """Return the request for keys that await delivery, waiting up to ``wait`` microseconds."""
+    """Return the request for keys that await delivery, waiting up to ``wait`` microseconds.
+
+    ``is_repeated`` promises that an empty response will not be taken for the end of the changes.
+    """
     query = CandidatesQuery(0, consumer.receipts_table, limit, -(-wait // 1000))
-    request = ControlRequest(query, CandidatesAnswer)
+    query.may_skip = is_repeated and node.is_kept
+    request = ConsumerPoll(query, CandidatesAnswer, "", node)
     request.hedge_delay_us = wait + OVERTIME.us
     request.timeout = request.hedge_delay_us + timeout
     return request

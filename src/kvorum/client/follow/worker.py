@@ -11,6 +11,7 @@ from kvorum.client.arguments import Codec, Key, V, key_bytes, sort_key_bytes
 from kvorum.client.follow import requests
 from kvorum.client.follow.requests import LEASE_KEY, Lease, RecordKey, decode_lease
 from kvorum.client.follow.results import LatestChange
+from kvorum.client.ops.consumer_polls import ServingNode
 from kvorum.client.ops.requests import Get, Request, make_get
 from kvorum.client.results import Found
 from kvorum.durations import LONG_POLL
@@ -83,6 +84,9 @@ class Worker(Generic[V]):
         self.name = requests.checked_name(name)
         self.is_active = False  # Whether this worker holds the lease, as far as it knows.
         self.is_stopping = False  # Makes ``take`` return as soon as its current request ends.
+        # Whether the caller always calls ``take`` again, so that an empty result need not be exact.
+        self.is_endless = False
+        self.node = ServingNode()
         self.logger = logger
         self._values = values
         self._skip_existing = skip_existing
@@ -153,7 +157,9 @@ class Worker(Generic[V]):
                         break
                     self._back_off(deadline)
                     continue
-                answer = self._poll(min(limit, CANDIDATES_MAX), deadline)
+                is_last = deadline is not None and deadline <= runtime.now() + LONG_POLL.us
+                is_repeated = self.is_endless or not is_last
+                answer = self._poll(min(limit, CANDIDATES_MAX), deadline, is_repeated)
                 index = self._index
                 changes = self._open_batch(answer, limit)
             except RETRYABLE as error:
@@ -173,7 +179,7 @@ class Worker(Generic[V]):
                 progress_at = runtime.now()
             is_blocked = bool(answer.unread or self._unconfirmed or self._confirmed)
             is_settled = not (is_blocked or answer.candidates or answer.is_searching)
-            if deadline is not None and runtime.now() >= deadline:
+            if is_last and deadline is not None and runtime.now() >= deadline:
                 if is_settled:
                     break
                 # Candidates that turn out to be unchanged mean that replicas differ. That usually
@@ -346,7 +352,7 @@ class Worker(Generic[V]):
 
     # Batches.
 
-    def _poll(self, limit: int, deadline: int | None) -> CandidatesAnswer:
+    def _poll(self, limit: int, deadline: int | None, is_repeated: bool) -> CandidatesAnswer:
         """Write the outstanding receipts, and ask for candidates."""
         try:
             self.confirm()
@@ -363,11 +369,11 @@ class Worker(Generic[V]):
             wait = min(wait, CLOSE_DELAY_US)
         if deadline is not None:
             wait = min(wait, deadline - now)
-        return self._ask(limit, 0 if self._unconfirmed else max(0, wait))
+        return self._ask(limit, 0 if self._unconfirmed else max(0, wait), is_repeated)
 
-    def _ask(self, limit: int, wait: int) -> CandidatesAnswer:
+    def _ask(self, limit: int, wait: int, is_repeated: bool = False) -> CandidatesAnswer:
         request = requests.make_candidates_request(
-            self._opened, limit, wait, self.runtime.timeout_us
+            self._opened, limit, wait, self.runtime.timeout_us, self.node, is_repeated
         )
         answer: CandidatesAnswer = self._run(request)
         self._wall_offset = answer.wall - self.runtime.lease_now()

@@ -5,6 +5,7 @@ to any node. That node reads its own logs, and queries one owner of each other p
 means the same on all owners, and only committed entries are returned, so the consumer can send its
 next request to a different node. Nodes keep no state for a consumer between requests.
 ``change_reader.py`` reads the logs, and ``change_feed_start.py`` finds a new consumer's position.
+``quiet_logs.py`` skips the owners that have nothing new.
 This module responds as soon as it has read the logs, and ``waiting_feeds.py`` lets requests wait.
 
 Entries stay on disk for a day after they are compacted (``raft/retention.py``). If no owner has the
@@ -34,9 +35,11 @@ from kvorum.errors import (
 from kvorum.features.atomic.change_feed_start import StartSearch, ask_leader
 from kvorum.features.atomic.change_reader import ChangeReader
 from kvorum.features.atomic.leader_scan import CorruptRecord, scan_log
+from kvorum.features.atomic.quiet_logs import QuietLogs
 from kvorum.features.atomic.raft.entry import parse_log_key
 from kvorum.features.atomic.raft.groups import RaftGroups
 from kvorum.features.atomic.raft.log import NO_LEADER_ID
+from kvorum.features.table_activity import suits_consumers
 from kvorum.model.quorum import Resolution
 from kvorum.model.records.record import HEAD_BYTES
 from kvorum.protocol.core import Core
@@ -200,18 +203,29 @@ class ChangeFeeds:
                     queries[member].changes_max = waiter.query.changes_max
                 queries[member].position[partition] = position[partition]
         responses: dict[int, ChangesAnswer] = {}
+        quiet = None
+        if waiter.query.may_skip and min(position) >= 0:
+            quiet = QuietLogs(core, table_id, queries)
         if local := queries.pop(core.me, None):
             responses[core.me] = self.read(0, table_id, local.position, local.changes_max)
+        if quiet is not None:
+            responses |= quiet.recall(responses.get(core.me))
 
         def on_results(results: dict[int, ChangesAnswer | NoResponse]) -> None:
             for member, result in results.items():
                 if isinstance(result, ChangesAnswer):
                     responses[member] = result
+                    if quiet is not None:
+                        quiet.keep(member, result)
             if waiter.request.is_open:
                 with waiter.request:
                     on_done(responses)
 
-        reachable = {member: query for member, query in queries.items() if core.env.reaches(member)}
+        reachable = {
+            member: query
+            for member, query in queries.items()
+            if member not in responses and core.env.reaches(member)
+        }
         core.queries.ask_all(reachable, ChangesAnswer, on_results)
 
     def _on_start_searched(self, waiter: _FeedRequest) -> None:
@@ -225,7 +239,7 @@ class ChangeFeeds:
         gone = waiter.owners_without_entries.get(partition, ())
         failed = waiter.failed_owners.get(partition, ())
         is_here = self._groups.primary_region.owns(partition) and core.me not in gone
-        if is_here and core.me not in failed:
+        if is_here and core.me not in failed and not self._prefers_leader(partition, waiter):
             return [core.me]
         owners = [
             owner
@@ -235,6 +249,16 @@ class ChangeFeeds:
         if failed:
             owners.sort(key=lambda owner: failed.index(owner) if owner in failed else -1)
         return owners
+
+    def _prefers_leader(self, partition: int, waiter: _FeedRequest) -> bool:
+        """Return whether to ask the first owner, usually the leader, in place of the local replica.
+
+        A follower learns late that an entry is committed, which would delay the change.
+        """
+        log = self._groups.loaded(partition) if waiter.query.may_skip else None
+        return log is not None and log.last_change_of(waiter.query.table_id) > max(
+            log.applied_index, waiter.position[partition]
+        )
 
     def _on_changes(
         self,
@@ -313,6 +337,7 @@ class ChangeFeeds:
                 waiter.changes,
                 details=waiter.details,
                 unread=list(waiter.unread),
+                keep_node=suits_consumers(core) and not waiter.failed_owners,
             )
             waiter.request.respond(encode(response))
 

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 
 from kvorum.errors import Refused
 from kvorum.features.atomic.change_feed import ChangeFeeds, check_capacity
-from kvorum.features.table_activity import WAKE_INTERVAL_US, TableActivity
+from kvorum.features.table_activity import WAKE_INTERVAL_US, TableActivity, suits_consumers
 from kvorum.overrides import override
 from kvorum.protocol.core import Core
 from kvorum.protocol.environment import ClientChannel
@@ -80,6 +80,7 @@ class _Group:
             self.since is not None
             and query.knows_changes_lost == self.query.knows_changes_lost
             and query.changes_max == self.query.changes_max
+            and query.may_skip == self.query.may_skip
             and query.position in (self.query.position, self.since)
         )
 
@@ -89,6 +90,7 @@ class _Group:
             self.since is not None
             and other.query.knows_changes_lost == self.query.knows_changes_lost
             and other.query.changes_max == self.query.changes_max
+            and other.query.may_skip == self.query.may_skip
             and all(map(le, other.query.position, self.query.position))
             and all(map(le, self.since, other.query.position))
         )
@@ -184,7 +186,8 @@ class WaitingFeeds:
         """Report that there was no change. If the group is awake, its read responds instead."""
         group = waiter.group
         if group.state is _State.SLEEPING and waiter.request in group.requests:
-            waiter.respond(ChangesAnswer(0, group.query.position, []))
+            keep_node = suits_consumers(self._core)
+            waiter.respond(ChangesAnswer(0, group.query.position, [], keep_node=keep_node))
 
     def _on_due(self, group: _Group) -> None:
         if group.requests:

@@ -17,6 +17,8 @@ from kvorum.features.follow.backlog import COMPONENT, Backlog
 from kvorum.features.follow.catalog import Catalog
 from kvorum.features.follow.survey import Surveys
 from kvorum.features.follow.waiting import WaitingSurvey
+from kvorum.features.table_activity import suits_consumers
+from kvorum.features.targeted_search import TargetedSearch
 from kvorum.model.consumers import ConsumerId, consumer_name_error, consumer_of
 from kvorum.model.quorum import Resolution
 from kvorum.model.tables import CONSUMERS, TableSettings
@@ -260,11 +262,14 @@ class Consumers(Feature):
                 len(total.refused),
                 total.is_searching or total.is_full,
                 total.in_first_scan,
+                suits_consumers(self._core) and not total.refused,
             )
             admitted.respond(encode(response))
 
         until = self._core.env.now + min(query.wait_ms * 1000, LONG_POLL.us)
-        self._survey_until(admitted, query.receipts_table, query.limit, until, respond)
+        self._survey_until(
+            admitted, query.receipts_table, query.limit, until, respond, query.may_skip
+        )
 
     def _admit(self, client: ClientChannel, number: int, reads: bytes = b"") -> OpenRequest:
         self.requests.make_room(client, REQUESTS_MAX, "waiting consumers")
@@ -277,6 +282,7 @@ class Consumers(Feature):
         limit: int,
         until: int,
         on_done: Callable[[LocalCandidates], None],
+        may_skip: bool = False,
     ) -> None:
         """Repeat a survey until it has candidates or, if ``limit`` is 0, until they are counted."""
 
@@ -289,9 +295,16 @@ class Consumers(Feature):
             return backlog is None or (bool(total.candidates) if limit else not total.is_searching)
 
         backlog = self._backlogs.get(receipts_table)
-        may_wait = limit and until > self._core.env.now
-        tables = [backlog.table_id, backlog.receipts_id] if backlog is not None and may_wait else []
-        survey = partial(self._surveys.begin, request, receipts_table, limit)
+        tables = []
+        if backlog is not None and limit and (may_skip or until > self._core.env.now):
+            tables = [backlog.table_id, backlog.receipts_id]
+
+        def survey(on_total: Callable[[LocalCandidates], None]) -> None:
+            targeted = None
+            if may_skip and tables:
+                targeted = TargetedSearch(self._core, tables, receipts_table)
+            self._surveys.begin(request, receipts_table, limit, targeted, on_total)
+
         WaitingSurvey(self._core, request, survey, is_final, on_done).begin(tables, until)
 
     def _serve(self, member: int, query: LocalCandidatesQuery) -> LocalCandidates:

@@ -3,12 +3,16 @@
 The first owner in this region is preferred, whichever node asks. The same owner therefore serves a
 partition for as long as it is available, and the others need not scan it. If that owner refuses or
 does not respond, the next one is asked, and finally the owners that are still catching up.
+
+A targeted survey skips an owner that had nothing in the same partitions, and has reported no write
+of a record or a receipt since.
 """
 
 from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from kvorum.features.targeted_search import TargetedSearch
 from kvorum.protocol.internal_errors import OpenRequest
 from kvorum.protocol.peer_queries import NoResponse
 from kvorum.protocol.shared_state import SharedState
@@ -56,6 +60,7 @@ class Surveys:
         request: OpenRequest,
         receipts_table: str,
         limit: int,
+        targeted: TargetedSearch | None,
         on_done: Callable[[LocalCandidates], None],
     ) -> None:
         """Survey all partitions. In the result, ``refused`` has those that no owner has served."""
@@ -63,10 +68,12 @@ class Surveys:
         slow = [member for member, until in self._slow_until.items() if until > now]
         survey = _Survey(request, receipts_table, limit, slow, on_done)
         survey.open = 1
-        self._ask(survey, list(range(self._shared.ring.partitions)))
+        self._ask(survey, list(range(self._shared.ring.partitions)), targeted)
         self._end_request(survey)
 
-    def _ask(self, survey: _Survey, partitions: list[int]) -> None:
+    def _ask(
+        self, survey: _Survey, partitions: list[int], targeted: TargetedSearch | None = None
+    ) -> None:
         """Request each partition from the next of its owners."""
         shared = self._shared
         assigned: dict[tuple[int, bool], list[int]] = {}
@@ -78,11 +85,18 @@ class Surveys:
                 survey.total.refused.append(partition)
             else:
                 assigned.setdefault(choice, []).append(partition)
+        if targeted is not None:
+            assigned = {
+                (owner, caught_up_only): numbers
+                for (owner, caught_up_only), numbers in assigned.items()
+                if not (caught_up_only and targeted.recall(owner) == numbers)
+            }
         for (owner, caught_up_only), numbers in assigned.items():
             limit = -(-survey.limit // len(assigned))
             query = LocalCandidatesQuery(0, survey.receipts_table, numbers, limit, caught_up_only)
             survey.open += 1
-            on_result = partial(self._on_result, survey, owner, numbers)
+            keeper = targeted if caught_up_only else None
+            on_result = partial(self._on_result, survey, keeper, owner, numbers)
             if owner == shared.me:
                 on_result(self._serve(owner, query))
             elif not shared.queries.ask(owner, query, LocalCandidates, on_result):
@@ -104,6 +118,7 @@ class Surveys:
     def _on_result(
         self,
         survey: _Survey,
+        targeted: TargetedSearch | None,
         owner: int,
         partitions: list[int],
         response: LocalCandidates | NoResponse,
@@ -113,6 +128,8 @@ class Surveys:
             self._slow_until[owner] = self._shared.env.now + SLOW_OWNER_PENALTY_US
         if isinstance(response, NoResponse):
             response = LocalCandidates(0, refused=partitions)
+        elif targeted is not None and _has_nothing(response):
+            targeted.keep(owner, partitions)
         total = survey.total
         total.candidates += response.candidates
         total.backlog += response.backlog
@@ -131,3 +148,15 @@ class Surveys:
         survey.open -= 1
         if not survey.open:
             survey.on_done(survey.total)
+
+
+def _has_nothing(response: LocalCandidates) -> bool:
+    """Return whether an owner will have no candidates in these partitions until it is written."""
+    return not (
+        response.refused
+        or response.candidates
+        or response.backlog
+        or response.is_searching
+        or response.is_full
+        or response.in_first_scan
+    )

@@ -2,7 +2,7 @@
 
 After a complete survey without candidates, the request sleeps until a record or a receipt is
 written or expires (``table_activity.py``). The worker's next request always
-begins with a survey, so a lost wake-up delays a delivery by at most one wait.
+begins with a survey, so a lost wake-up delays a delivery only until that survey asks the owner.
 """
 
 from collections.abc import Callable
@@ -47,7 +47,7 @@ class WaitingSurvey:
 
     def begin(self, table_ids: list[bytes], until: int) -> None:
         """Survey until a result is final or the time is up. Writes of the tables cause surveys."""
-        self._table_ids, self._until = table_ids, until
+        self._table_ids, self._until = table_ids[:], until
         for table_id in table_ids:
             self._core.feature(TableActivity).subscribe(table_id, self._on_write)
         self._deadline_timer.start_at(until)

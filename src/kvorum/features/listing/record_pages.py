@@ -6,6 +6,9 @@ so the page contains the response of that get. For any other record, and for a l
 contains only the key. The client reads such a record with a get, which also repairs it. The other
 owners also name the keys that only they have, and these are added to the page in the same way.
 
+A range whose partitions have different owners is instead gathered from all of them
+(``gathered_pages.py``).
+
 On an atomic table, all owners in the primary region must have the same record, and none may have an
 unapplied write of its key in the Raft log.
 
@@ -25,18 +28,26 @@ from typing import Final
 
 from kvorum.durations import CHECK_TIMEOUT
 from kvorum.errors import BadRequest
+from kvorum.features.listing.gathered_pages import GatheredPage, gathered_partitions
 from kvorum.features.listing.local_replica import (
-    damaged_keys,
     partition_at,
-    partitions_between,
     pending_keys,
     pending_writes,
-    standing_of,
 )
-from kvorum.model.cluster.regions import primary_region_of
+from kvorum.features.listing.page_parts import PageParts
+from kvorum.features.listing.page_rows import (
+    PAGES_MAX,
+    ROW_COST,
+    SCAN_COST_MAX,
+    counts_for_reads,
+    leave_to_gets,
+    needs_gets,
+    owners_needed,
+    read_chunk,
+    rows_of,
+)
 from kvorum.model.key_hashing import SORT_KEY_OFFSET, SPACE_HINTS, SPACE_RECORDS
 from kvorum.model.merkle import entry_hash
-from kvorum.model.quorum import Resolution
 from kvorum.model.records.liveness import is_live
 from kvorum.model.records.stored_record import HEAD_BYTES, record_offset
 from kvorum.model.request_settings import RequestSettings
@@ -50,35 +61,26 @@ from kvorum.protocol.peer_queries import NoResponse
 from kvorum.protocol.replicas.scanner import ROWS_MAX
 from kvorum.protocol.replicas.table_scanner import TableScanner
 from kvorum.protocol.request_handlers import RequestHandler, readers
-from kvorum.protocol.requests.get import response_frame
-from kvorum.protocol.requests.quorum_read import RESPONSE_FLAGS
-from kvorum.storage.engine import EngineFailed
-from kvorum.thresholds import LISTED_RECORD_BYTES, RECORD_PAGE_BYTES
+from kvorum.thresholds import RECORD_PAGE_BYTES
 from kvorum.wire.codec import encode
-from kvorum.wire.framing import LENGTH_BYTES
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.listing import KeyPair, Standing
 from kvorum.wire.messages.record_pages import (
     FULL_PAGE,
     PageCheckQuery,
     PageCheckResponse,
+    PagePartsQuery,
+    PagePartsResponse,
     RecordPageAnswer,
     RecordPageQuery,
     RecordRow,
 )
 
-# A page is also complete when its scan has cost this many units of background work, so that the
-# client sees progress even if few records match.
-SCAN_COST_MAX: Final = 4096 * RECORD_READ
 # A check is refused at this cost. It can cost more than the page did, because the checking owner
 # may have more records in the range.
 CHECK_COST_MAX: Final = 2 * SCAN_COST_MAX
 # A check is also refused when the keys that the page lacks exceed this many bytes.
 OTHER_BYTES_MAX: Final = 128 << 10
-ROW_COST: Final = 3  # The cost of encoding one record for the client, in units of background work.
-# Maximum number of pages that this node reads for its clients at the same time. Checks on behalf of
-# other owners have a separate limit of the same size.
-PAGES_MAX: Final = 64
 
 
 class _Page:
@@ -138,6 +140,7 @@ class RecordPages(Task, Feature):
         self._scans: deque[_Page] = deque()  # The pages that are being scanned, oldest first.
         self._checks: deque[_Check] = deque()
         self.requests = OpenRequests(core, "a listing of records")
+        self._parts = PageParts(core, self.requests)
 
     @override
     def request_handlers(self) -> Mapping[type[Message], RequestHandler]:
@@ -152,6 +155,8 @@ class RecordPages(Task, Feature):
         return {
             PageCheckQuery: self.on_check_query,
             PageCheckResponse: self._core.queries.on_response,
+            PagePartsQuery: self._parts.on_query,
+            PagePartsResponse: self._core.queries.on_response,
         }
 
     @override
@@ -187,14 +192,6 @@ class RecordPages(Task, Feature):
         self._scans.clear()
         self._checks.clear()
 
-    def _counts_for_reads(self, start: bytes, end: bytes, epoch: int) -> bool:
-        """Return whether this node's replicas from ``start`` to ``end`` count toward a read quorum.
-
-        They do not count if their owners have changed since the topology version ``epoch``.
-        """
-        partitions = partitions_between(self._core.ring, start, end)
-        return standing_of(self._core, partitions, epoch) is Standing.COMPLETE
-
     # Client requests.
 
     def on_query(self, client: ClientChannel, query: RecordPageQuery) -> None:
@@ -204,7 +201,10 @@ class RecordPages(Task, Feature):
             raise BadRequest("the start and end of a page must be ring positions, in this order")
         self.requests.make_room(client, PAGES_MAX, "pages of records")
         with self.requests.admit(client, query.request, query.table_id) as request:
-            self._begin(request, query, table, [])
+            if partitions := gathered_partitions(self._core, query):
+                GatheredPage(self._core, self._parts, request, query, table, partitions).begin()
+            else:
+                self._begin(request, query, table, [])
 
     def _begin(
         self,
@@ -234,7 +234,6 @@ class RecordPages(Task, Feature):
         """Return the position up to which this node can read with one choice of other owners."""
         core = self._core
         ring, partitions = core.ring, core.partitions
-        is_atomic = table.resolution is Resolution.ATOMIC
         first = partition_at(ring, query.start)
         owners = sorted(ring.owners(first))
         for partition in range(first, ring.partitions):
@@ -243,11 +242,7 @@ class RecordPages(Task, Feature):
                 start >= query.end
                 or partitions.standing(partition) is not Standing.COMPLETE
                 or sorted(ring.owners(partition)) != owners
-                # The partition has moved without the data of a dead owner. A get tells the client
-                # whether it may miss writes because of that.
-                or ring.entries[partition].passed
-                # The leader of a moving partition need not be one of its current owners.
-                or (is_atomic and ring.others(partition))
+                or needs_gets(core, table, partition)
             ):
                 return min(start, query.end)
         return query.end
@@ -257,12 +252,9 @@ class RecordPages(Task, Feature):
     ) -> list[int] | None:
         """Return the other owners that must check a page, or None if the page must be declined."""
         core = self._core
-        topology = core.ring.topology
         replicas = core.requests.replica_sets.of(query.start.ljust(3, b"\0"))
-        is_atomic = table.resolution is Resolution.ATOMIC
-        if not 0 <= query.r <= (1 if is_atomic else core.ring.n):
-            return None  # The client's gets will report the invalid quorum.
-        if is_atomic and primary_region_of(topology.members, topology.voters) != core.ring.region:
+        needed = owners_needed(core, query, table, replicas.n) - 1
+        if needed < 0:
             return None
         if replicas.can_be_replaced and replicas.is_isolated():
             return None  # The other nodes may have replaced this node without its knowledge.
@@ -276,7 +268,6 @@ class RecordPages(Task, Feature):
         # Within a zone, each owner prefers the one with the next higher id, so that all owners
         # check equally many pages.
         able.sort(key=lambda owner: (owner.zone_penalty_us, owner.member < core.me, owner.member))
-        needed = (replicas.n if is_atomic else min(query.r or table.r, replicas.n)) - 1
         return [owner.member for owner in able[:needed]] if len(able) >= needed else None
 
     def _advance_scan(self, page: _Page, records: int) -> int:
@@ -289,7 +280,7 @@ class RecordPages(Task, Feature):
                 return records * RECORD_READ
         stored_records = None
         if page.request.is_awaited and not page.pending.unknown:
-            stored_records = self._read(scanner, page.table.id, records, page.epoch)
+            stored_records = read_chunk(self._core, scanner, page.table.id, records, page.epoch)
         if stored_records is None:
             self._decline(page)
             return max(scanner.cost, 1)  # A cost of 0 would mean that no page is left.
@@ -302,42 +293,14 @@ class RecordPages(Task, Feature):
             self._scans.appendleft(page)
         return cost
 
-    def _read(
-        self, scanner: TableScanner, table_id: bytes, records: int, epoch: int
-    ) -> list[tuple[bytes, bytes]] | None:
-        """Return the next chunk of a scan, or None if it cannot count toward a read quorum."""
-        start = scanner.at
-        try:
-            stored_records = scanner.read(records)
-        except EngineFailed:
-            return None  # The client's listing of keys will use another owner, or report the error.
-        if damaged_keys(self._core, table_id, start, scanner.at):
-            return None
-        return stored_records if self._counts_for_reads(start, scanner.at, epoch) else None
-
     def _add_rows(self, page: _Page, stored_records: list[tuple[bytes, bytes]]) -> None:
-        """Add a row for each record that matches the query and has a value."""
-        core, table, rows = self._core, page.table, page.rows
-        prefix, with_sort_keys = page.query.prefix, page.query.with_sort_keys
-        flags, wall = RESPONSE_FLAGS[table.resolution], core.clocks.wall
-        for key, stored in stored_records:
-            offset = record_offset(stored)
-            partition_key, sort_key = stored[HEAD_BYTES:offset], key[SORT_KEY_OFFSET:]
-            if (
-                (sort_key and not with_sort_keys)
-                or not partition_key.startswith(prefix)
-                or not is_live(stored, offset, wall)
-            ):
-                continue
-            payload = b""
-            page.row_of_hash[entry_hash(key, stored)] = len(rows)
-            if not LISTED_RECORD_BYTES.is_exceeded_by(len(stored)):
-                frame = response_frame(
-                    core, table, 0, flags, page.replica_ids, key, stored[offset:]
-                )
-                payload = frame[LENGTH_BYTES:]
-            rows.append((partition_key, sort_key, payload))
-            page.size += len(partition_key) + len(sort_key) + len(payload)
+        rows = page.rows
+        for record_hash, row in rows_of(
+            self._core, page.table, page.query, page.replica_ids, stored_records
+        ):
+            page.row_of_hash[record_hash] = len(rows)
+            rows.append(row)
+            page.size += len(row[0]) + len(row[1]) + len(row[2])
 
     def _request_checks(self, page: _Page, pending: PendingWrites) -> None:
         """Send the hashes of a scanned page to the other owners, even if the page is empty."""
@@ -382,23 +345,13 @@ class RecordPages(Task, Feature):
                 disputed += [page.rows[index][:2] for index in indexes if index is not None]
                 disputed += result.others
             if disputed:
-                self._leave_to_gets(page, disputed)
+                page.rows = leave_to_gets(self._core, page.query, page.rows, disputed)
             self._deliver(page)
-
-    def _leave_to_gets(self, page: _Page, keys: list[KeyPair]) -> None:
-        """Give each of these keys a row without a value."""
-        rows = {row[:2]: row for row in page.rows}
-        rows.update({key: (*key, b"") for key in keys if page.query.with_sort_keys or not key[1]})
-        has_new_keys = len(rows) > len(page.rows)
-        page.rows = list(rows.values())
-        if has_new_keys:
-            engine_key = self._core.requests.locator.engine_key
-            page.rows.sort(key=lambda row: engine_key(page.table.id, row[0], row[1]))
 
     def _deliver(self, page: _Page) -> None:
         query, end = page.query, page.scanner.at
         table_exists = self._core.registry.live(query.table_id) is not None
-        if table_exists and self._counts_for_reads(query.start, end, page.epoch):
+        if table_exists and counts_for_reads(self._core, query.start, end, page.epoch):
             self._respond(page, RecordPageAnswer(query.request, page.rows, end, page.fill))
         else:
             self._decline(page)
@@ -433,7 +386,7 @@ class RecordPages(Task, Feature):
             if check.pending is None:
                 self._checks.appendleft(check)
                 return records * RECORD_READ
-        stored_records = self._read(scanner, query.table_id, records, query.epoch)
+        stored_records = read_chunk(core, scanner, query.table_id, records, query.epoch)
         self._compare(check, stored_records or [])
         check.cost += scanner.cost
         is_too_large = check.cost >= CHECK_COST_MAX or check.size > OTHER_BYTES_MAX

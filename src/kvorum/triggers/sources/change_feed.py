@@ -104,7 +104,9 @@ class ChangeFeedSource(LeasedSource):
 
     def _fetch(self, wait_us: int) -> bool:
         """Fetch more changes, and return whether every log has been read to its end."""
-        request = make_changes_request(self.table, self._batch.end, wait_us)
+        request = make_changes_request(
+            self.table, self._batch.end, wait_us, self._watch.node, self.is_endless
+        )
         request.hedge_delay_us = wait_us + OVERTIME.us
         request.timeout = wait_us + self.client.runtime.timeout_us
         answer = self.client.runtime.run(request)

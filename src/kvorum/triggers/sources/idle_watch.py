@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Final
 
-from kvorum.client.ops.control_requests import ControlRequest
+from kvorum.client.ops.consumer_polls import ConsumerPoll, ServingNode
 from kvorum.client.sync_client import Client
 from kvorum.errors import KvorumError
 from kvorum.triggers.log import logger
@@ -11,6 +11,8 @@ from kvorum.triggers.sources.source import WAIT_US
 from kvorum.wire.messages.activity import ActivityAnswer, ActivityQuery
 
 TIMEOUT_US: Final = WAIT_US + 1_500_000
+# A request to a silent node is repeated after an eighth of this, which must not be within the wait.
+HEDGE_DELAY_US: Final = 8 * (WAIT_US + 100_000)
 POLL_AFTER_ERROR_US: Final = 10_000_000
 
 
@@ -20,6 +22,8 @@ class IdleWatch:
     def __init__(self, client: Client, table_id: bytes, search_interval_us: int) -> None:
         """Even a quiet table is searched at least once in ``search_interval_us``."""
         self._client = client
+        # The searches must use this node too, because it knows which members were written.
+        self.node = ServingNode()
         self._table_id = table_id
         self._search_interval_us = search_interval_us
         # The stamps are older than the last search, so any write that it has missed changes them.
@@ -59,8 +63,8 @@ class IdleWatch:
         if not self.can_wait:
             return None
         query = ActivityQuery(0, self._table_id, self._stamps, wait_us // 1000)
-        request = ControlRequest(query, ActivityAnswer)
-        request.timeout = request.hedge_delay_us = TIMEOUT_US
+        request = ConsumerPoll(query, ActivityAnswer, "", self.node)
+        request.timeout, request.hedge_delay_us = TIMEOUT_US, HEDGE_DELAY_US
         try:
             return self._client.runtime.run(request)
         except KvorumError as error:

@@ -56,6 +56,7 @@ class LatestStateSource(Source):
             lease_us=LEASE_TTL_US,
         )
         self._watch = IdleWatch(client, table.id, IDLE_SEARCH_INTERVAL_US)
+        self._worker.node = self._watch.node
         self._renewal = Renewal(client.runtime)  # Its mutex is held during each call of the worker.
         self._pending: deque[LatestChange[Any]] = deque()  # The rest of the current batch.
         self._batch: dict[tuple[bytes, bytes], LatestChange[Any]] = {}
@@ -80,6 +81,7 @@ class LatestStateSource(Source):
     def _take(self, wait_us: int = WAIT_US) -> bool:
         """Take the next batch, and return whether it is empty."""
         with self._renewal.mutex:
+            self._worker.is_endless = self.is_endless
             self._pending = deque(self._worker.take(wait=wait_us))
         self._batch = {change.record_key: change for change in self._pending}
         return not self._pending

@@ -34,6 +34,8 @@ class Source(ABC):
     promise: str  # The delivery guarantee, for the first line of output.
     is_log = True  # Whether events stay as they were read, and are acknowledged in order.
     has_siblings = False  # Whether an event can have several concurrent values.
+    # Whether the runner keeps reading after an empty result, which then need not be exact.
+    is_endless = False
 
     def __init__(self, client: Client, table: SourceTable, name: str, codec: Codec[Any]) -> None:
         self.client = client

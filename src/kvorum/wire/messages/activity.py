@@ -25,6 +25,8 @@ class ActivityAnswer(Message, tag=241):
     stamps: list[tuple[int, int]]
     # No stamp has changed, and enough members have responded to notice a write to a majority.
     is_quiet: bool
+    # Whether the consumer should send its next request to the same node.
+    keep_node: bool = False
 
 
 class StampQuery(Message, tag=242):

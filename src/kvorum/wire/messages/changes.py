@@ -45,6 +45,9 @@ class ChangesQuery(Message, tag=152):
     knows_changes_lost: bool = False
     # If not 0, each owner stops reading at about this many changes. Older nodes ignore it.
     changes_max: int = 0
+    # Whether the consumer will ask again after an empty response, so that the node may skip the
+    # members that have reported no write (``features/targeted_search.py``).
+    may_skip: bool = False
 
 
 class ChangesAnswer(Message, tag=153):
@@ -62,6 +65,8 @@ class ChangesAnswer(Message, tag=153):
     unread: list[int] = []
     # The partitions in which another owner may know a later ``NOW`` or an earlier ``OLDEST``.
     uncertain: list[int] = []
+    # Whether the consumer should send its next request to the same node.
+    keep_node: bool = False
 
 
 class WaitQuery(Message, tag=150):

@@ -81,6 +81,9 @@ class CandidatesQuery(Message, tag=194):
     receipts_table: str
     limit: int  # The maximum number of keys.
     wait_ms: int
+    # Whether the consumer will ask again after an empty response, so that the node may skip the
+    # members that have reported no write (``features/targeted_search.py``).
+    may_skip: bool = False
 
 
 class CandidatesAnswer(Message, tag=195):
@@ -93,6 +96,8 @@ class CandidatesAnswer(Message, tag=195):
     unread: int  # The number of partitions for which no owner has responded.
     is_searching: bool  # An owner has records that it has yet to compare with their receipts.
     in_first_scan: bool  # An owner has not finished its first scan, or still offers its results.
+    # Whether the consumer should send its next request to the same node.
+    keep_node: bool = False
 
 
 class LocalCandidatesQuery(Message, tag=196):

@@ -6,6 +6,8 @@ in a listing of keys (``listing.py``), so a client can switch between the two at
 
 from typing import Final
 
+import msgspec
+
 from kvorum.wire.messages import Message
 from kvorum.wire.messages.listing import KeyPair
 
@@ -13,13 +15,16 @@ from kvorum.wire.messages.listing import KeyPair
 # must read the record with a get.
 RecordRow = tuple[bytes, bytes, bytes]
 FULL_PAGE: Final = 1000  # The value of ``RecordPageAnswer.fill`` for a page that is just full.
+# A page that is gathered from many owners is this many times as large, because each of them costs a
+# round trip.
+GATHERED_PAGES: Final = 4
 
 
 class RecordPageQuery(Message, tag=210):
     """Client to node: requests the first records with a value in a range of the ring.
 
-    The node must own the partition of ``start``. The response is ``RecordPageAnswer`` or
-    ``ControlRefused``.
+    The node should own the partition of ``start``. The response is ``RecordPageAnswer`` or
+    ``ControlRefused``. A node that lacks ``PagePartsQuery`` ends the page where the owners change.
     """
 
     request: int
@@ -69,3 +74,39 @@ class PageCheckResponse(Message, tag=213):
     # The keys for which the receiver has a value that the page lacks, or an unapplied Raft log
     # entry. This is None in a refusal.
     others: list[KeyPair] | None = None
+
+
+class PagePartsQuery(Message, tag=770):
+    """Member to member: requests the receiver's records in several ranges of the ring.
+
+    The receiver handles this as background work, and responds with ``PagePartsResponse``.
+    """
+
+    request: int
+    table_id: bytes
+    epoch: int  # The version (epoch) of the sender's topology.
+    prefix: bytes  # As in ``RecordPageQuery``.
+    with_sort_keys: bool  # As in ``RecordPageQuery``.
+    # The start and the exclusive end of each range, in ring order, and the encoded ids of the
+    # owners that its rows name. If there are no ids, only keys and hashes are requested.
+    parts: list[tuple[bytes, bytes, bytes]]
+    bytes_max: int  # The receiver stops when its rows have reached this size.
+
+
+class ScannedPart(msgspec.Struct, array_like=True, gc=False):
+    """An owner's records with a value in one range of a ``PagePartsQuery``."""
+
+    end: bytes  # The position up to which the range has been read.
+    rows: list[RecordRow]
+    hashes: list[int]  # The hash of each row's record, as in a Merkle tree.
+    pending: list[KeyPair]  # The keys that have an unapplied Raft log entry.
+
+
+class PagePartsResponse(Message, tag=771):
+    """The response to ``PagePartsQuery``."""
+
+    request: int
+    # The first of the requested ranges. The list is empty if the receiver refuses the query, for
+    # example because it is catching up.
+    parts: list[ScannedPart]
+    cost: int = 0  # The cost of the scan, in units of background work.

@@ -71,6 +71,8 @@ from kvorum.wire.messages.reaping import ReapMessage
 from kvorum.wire.messages.record_pages import (
     PageCheckQuery,
     PageCheckResponse,
+    PagePartsQuery,
+    PagePartsResponse,
     RecordPageAnswer,
     RecordPageQuery,
 )
@@ -127,6 +129,8 @@ Control = (
     | RecordPageAnswer
     | PageCheckQuery
     | PageCheckResponse
+    | PagePartsQuery
+    | PagePartsResponse
     | StaleCopyMessage
     | RollbackMessage
     | BackupMessage

@@ -1,6 +1,7 @@
 """A page contains a record's value only if a read quorum of owners has the same record."""
 
 import pytest
+from msgspec.structs import replace
 
 from kvorum.client.ops.requests import decode_found
 from kvorum.durations import CHECK_TIMEOUT
@@ -98,15 +99,13 @@ def test_full_page_ends_early_and_the_next_one_continues(monkeypatch: pytest.Mon
     assert [row[0] for page in pages for row in page.rows] == sorted(KEYS, key=cluster[1].key)
 
 
-def test_page_ends_where_the_owners_change_and_other_nodes_decline() -> None:
+def test_page_of_one_partition_is_declined_by_a_node_that_does_not_own_it() -> None:
     cluster = filled(5)
     ring = cluster[1].node.ring
     for partition in range(ring.partitions):
-        start = ring.partition_range(partition)[0]
-        end = read(cluster, query(start), 30_000).end
-        covered = [p for p in range(ring.partitions) if start <= ring.partition_range(p)[0] < end]
-        assert bool(covered) == (1 in ring.owners(partition))
-        assert all(set(ring.owners(p)) == set(ring.owners(partition)) for p in covered)
+        start, end = ring.partition_range(partition)
+        page = read(cluster, replace(query(start), end=end), 30_000)
+        assert page.end == (end if 1 in ring.owners(partition) else start)
 
 
 @pytest.mark.parametrize("problem", ["catching up", "down", "not announced", "newer topology"])
