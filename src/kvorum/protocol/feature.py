@@ -141,6 +141,11 @@ class Feature:
         """
         return False
 
+    @property
+    def needs_sweep(self) -> bool:
+        """Whether ``on_sweep`` has anything to check. If not, the next sweep may be canceled."""
+        return self.has_pending_requests
+
     def on_probe_interval(self) -> None:
         """Called once per probe interval, for periodic maintenance."""
 

@@ -19,6 +19,9 @@ from kvorum.protocol.environment import Environment
 # the first pause of the default backoff, which doubles up to ``RETRY_PAUSE_MAX_US``.
 RETRY_PAUSE_US: Final = 100_000
 RETRY_PAUSE_MAX_US: Final = 10_000_000
+# A periodic timer keeps its phase if it is late by at most this fraction of its interval. Timers
+# that were started together then stay together, and share their wake-ups.
+LATENESS_DIVISOR: Final = 16
 
 
 def default_backoff() -> Backoff:
@@ -122,12 +125,14 @@ class Timer:
         heappush(self._timers._heap, (self.deadline, self._sequence, self))
 
     def _fire(self) -> None:
-        sequence = self._sequence
+        sequence, deadline = self._sequence, self.deadline
         self.deadline = -1
         self._entry_sequence = 0
         self._callback()
         if self._interval_us and self._sequence == sequence:
-            self.start(self._interval_us)
+            now = self._timers.env.now
+            is_on_time = now - deadline <= self._interval_us // LATENESS_DIVISOR
+            self.start_at((deadline if is_on_time else now) + self._interval_us)
 
 
 class Timers:
@@ -154,8 +159,8 @@ class Timers:
     def every(self, interval_us: int, callback: Callable[[], None]) -> Timer:
         """Start a timer that runs ``callback`` after each ``interval_us``, until it is stopped.
 
-        The interval counts from the previous call, so missed calls are not made up for. The timer
-        can be restarted like any other, also by the callback, to change the time of the next call.
+        After a late call, the interval counts from that call, so missed calls are not made up for.
+        The timer can be restarted like any other, also by the callback, to move the next call.
         """
         assert interval_us > 0
         timer = Timer(self, callback)

@@ -47,8 +47,9 @@ class NodeDriver:
         self.deferred: list[Connection] = []
         self.dirty: list[Connection] = []
         self.accepted = Listener(self, node.config)
-        self._timer: TimerHandle | None = None
-        self._timer_deadline = -1
+        # The event loop's timers with their deadlines, earliest last. A request's short timer is
+        # usually canceled again, and the longer one below it then need not be set anew.
+        self._timers: list[tuple[int, TimerHandle]] = []
         self._is_stopped = False
         self._last_refusal = ""  # The text that was logged last, so that it is not repeated.
         # The number of damaged records that have been reported in the log so far.
@@ -130,7 +131,8 @@ class NodeDriver:
             # to run that work.
             self.begin()
         self.committer.wake()
-        self._schedule_timer()
+        node.stop_idle_sweep()
+        self._schedule_timer(ended_at)
 
     def _flush(self) -> None:
         now = self.env.now
@@ -157,22 +159,23 @@ class NodeDriver:
             env.report("log_refused", reason=refusal)
         self._refused_writes.on_refused(self.node, self.dirty)
 
-    def _schedule_timer(self) -> None:
-        deadline = self.node.next_deadline()
-        if deadline < 0 or (self._timer is not None and 0 <= self._timer_deadline <= deadline):
+    def _schedule_timer(self, now: int) -> None:
+        """Make the event loop wake up at the node's next deadline, and not before."""
+        deadline, timers = self.node.next_deadline(), self._timers
+        while timers and timers[-1][0] < deadline:
+            timers.pop()[1].cancel()
+        if deadline < 0 or (timers and timers[-1][0] == deadline):
             return
-        if self._timer is not None:
-            self._timer.cancel()
-        self._timer_deadline = deadline
-        delay = max(deadline - self.env.now, 0) / 1_000_000
-        self._timer = self.loop.call_later(delay, self._on_timer)
+        # uvloop counts whole milliseconds. If it rounded down, it would spin until the deadline.
+        delay_ms = max(deadline - now + 999, 0) // 1000
+        timers.append((deadline, self.loop.call_later(delay_ms / 1000, self._on_timer, deadline)))
 
-    def _on_timer(self) -> None:
-        due = self._timer_deadline
-        self._timer = None
-        self._timer_deadline = -1
+    def _on_timer(self, deadline: int) -> None:
+        timers = self._timers
+        while timers and timers[-1][0] <= deadline:
+            timers.pop()[1].cancel()
         self.begin()
-        self.lags[bucket_of(max(self.env.now - due, 0))] += 1
+        self.lags[bucket_of(max(self.env.now - deadline, 0))] += 1
 
     def on_storage_change(self) -> None:
         """Handle the completion or failure of a sync or a flush."""
@@ -185,9 +188,10 @@ class NodeDriver:
             self._last_refusal = refusal
             if refusal:
                 env.report("store_failed" if store.failed else "engine_full", reason=refusal)
-        for key in store.buffer.quarantined_since(self._quarantines):
-            env.report("quarantined", engine_key=key.hex())
-        self._quarantines = store.buffer.quarantine_count
+        if self._quarantines != store.buffer.quarantine_count:
+            for key in store.buffer.quarantined_since(self._quarantines):
+                env.report("quarantined", engine_key=key.hex())
+            self._quarantines = store.buffer.quarantine_count
         self.accepted.on_durable()
         node.on_durable()
 
@@ -214,8 +218,8 @@ class NodeDriver:
         self._is_stopped = True
         self.env.audit_dropped()
         self._stalls.close()
-        if self._timer is not None:
-            self._timer.cancel()
+        while self._timers:
+            self._timers.pop()[1].cancel()
         self._readers.stop()
         self.committer.stop()
 

@@ -97,6 +97,41 @@ def test_timeout_check_visits_only_connections_with_pending_requests() -> None:
     assert not env.in_use
 
 
+def has_sweep_pending(harness: OneNode) -> bool:
+    harness.end_turn().node.stop_idle_sweep()
+    return harness.node.next_deadline() == harness.env.now + SWEEP_INTERVAL_US
+
+
+def test_sweep_is_canceled_when_the_last_response_has_arrived() -> None:
+    harness = OneNode().connect()
+    harness.put()
+    assert has_sweep_pending(harness)
+    harness.accepts(2)
+    harness.sync()
+    assert harness.client.stored()
+    assert has_sweep_pending(harness), "the third owner can still become overdue"
+    harness.accepts(3)
+    assert not has_sweep_pending(harness)
+
+
+def test_get_after_a_canceled_sweep_is_hedged_on_time() -> None:
+    harness = OneNode().connect()
+    for link in harness.env.links.values():
+        link.latency.p95 = 0
+    assert not has_sweep_pending(harness)
+    harness.get()
+    assert has_sweep_pending(harness)
+    assert sum(len(harness.asked(member)) for member in (2, 3)) == 1
+    harness.advance(SWEEP_INTERVAL_US)
+    assert sum(len(harness.asked(member)) for member in (2, 3)) == 2
+
+
+def test_sweep_stays_for_a_forwarded_request() -> None:
+    harness = OneNode(count=5).connect()
+    harness.get(harness.owned_key(owned=False))
+    assert has_sweep_pending(harness)
+
+
 def test_local_clock_is_trusted_again_after_the_disagreeing_peer_disconnects() -> None:
     harness = OneNode()
     clocks = harness.node.clocks

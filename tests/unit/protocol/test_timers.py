@@ -123,6 +123,13 @@ def test_periodic_timer_does_not_make_up_for_missed_calls(clock):
     assert clock.calls == [10, 20, 75, 85]
 
 
+def test_periodic_timer_keeps_its_phase_after_a_slightly_late_call(clock):
+    clock.timers.every(1000, clock.record)
+    clock.env.now = 1020
+    clock.run_until(3000)
+    assert clock.calls == [1020, 2000, 3000]
+
+
 def test_callback_can_restart_and_stop_its_periodic_timer(clock):
     def tick() -> None:
         clock.record()

@@ -222,6 +222,11 @@ class AtomicTables(Feature):
     def on_sweep(self) -> bool:
         return self.requests.sweep()
 
+    @property
+    @override
+    def needs_sweep(self) -> bool:
+        return self.requests.needs_sweep
+
     @override
     def on_probe_interval(self) -> None:
         meter = self._core.space.meter

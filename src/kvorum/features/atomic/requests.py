@@ -864,6 +864,10 @@ class AtomicRequests(TableKind):
 
     # Timeouts and retries.
 
+    @property
+    def needs_sweep(self) -> bool:
+        return self.in_flight > 0 or len(self.groups.active_leaders) > 0 or len(self._relayed) > 0
+
     def sweep(self) -> bool:
         """Fail overdue requests and retry the other waiting ones. Return whether work remains."""
         limit = self.env.now - self.config.request_timeout_ms * 1000

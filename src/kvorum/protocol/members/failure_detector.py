@@ -276,6 +276,7 @@ class FailureDetector:
         self._heard_at = self._core.env.now
         if self._round is not None and self._round.target == member:
             self._round.answered = True
+            self._probe_timer.stop()
         self._core.handshakes.on_heard(member, nonce)
 
     def on_probe(self, member: int, probe: Probe) -> ProbeAck:

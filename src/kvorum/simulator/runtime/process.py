@@ -369,6 +369,7 @@ class Process:
         except ProcessDied:
             return
         self._turn_at = -1
+        self.node.stop_idle_sweep()
         if self.unsent or self.env.dirty or self._inbox or self.put_off or self._deferred:
             self.wake(self.schedule.now + self._gather)
         else:

@@ -833,6 +833,17 @@ class RaftLeader:
                 return
             pending.popleft()
             request.on_committed(self)
+        if self._has_nothing_to_resend:
+            self.groups.active_leaders.pop(log.partition, None)
+
+    @property
+    def _has_nothing_to_resend(self) -> bool:
+        if self.role is not Role.LEADER or self.checks.of_entries or self.checks.of_responses:
+            return False
+        for follower in self.followers:
+            if follower.paused or follower.next_index <= self.log.last_index:
+                return False
+        return True
 
     def _commit(self, index: int) -> None:
         """Commit and apply the entries up to ``index``."""
