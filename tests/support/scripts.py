@@ -8,6 +8,7 @@ ms, so the traces are the same on every machine. The commands are:
                    [hints=200]         Limit each node's hints to this many bytes.
                    [forget=20]         Replace dead nodes after 2 s, and forget them after 20 s.
                    [disks=9000000]     Give each disk this many bytes.
+                   [sync=500]          Let a sync take this many microseconds.
                    [away=c]            Do not start these nodes yet.
                    [regions=eu,us]     Put a in the first region, b in the second, and so on.
                    [joins=us]          New nodes join this region, which does not exist yet.
@@ -275,7 +276,7 @@ class Stage:
             limit_bytes=4 << 20,
             delay=MILLISECOND,
             jitter=0,
-            disk_delay=5 * MILLISECOND,
+            disk_delay=int(options.get("sync", 5 * MILLISECOND)),
             client_timeout=20_000_000,
             steady=True,
             regions=tuple(filter(None, options.get("regions", "").split(","))),

@@ -44,7 +44,7 @@ COMPILED: Final = {
     " record stored_record version_vector",
     "protocol": "clock_monitor core disk_space durability_queue environment feature node outcomes"
     " peer_features request_handlers shared_state timers",
-    "protocol/connections": "fair_queue inbound outbound peer_connector session",
+    "protocol/connections": "fair_queue held_acks inbound outbound peer_connector session",
     "protocol/health": "conditions detection",
     "protocol/replicas": "dead_ranges due_index merge_remote reap_generations record_sender"
     " record_store read_checks scanner table_scanner table_positions table_stats version_writer",
